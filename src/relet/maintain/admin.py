@@ -11,7 +11,10 @@ from relet.store.port.store import Store
 
 
 class WakeHeldJobs:
-    """Make postponed jobs ready again once their customer's pause or throttle allows them to run."""
+    """Make jobs ready again that were postponed because an operator had paused or throttled their customer.
+
+    A job becomes ready as soon as the pause or throttle allows it to run.
+    """
 
     name = "release held jobs"
     every_us = SECOND
@@ -42,8 +45,9 @@ class AdvanceBulk:
 class TrackCauses:
     """Group dead letters by cause (the same task and error), and raise an alert when a cause is new or has recurred.
 
-    The first run reads all unresolved dead letters, and later runs only the new ones. A dead letter is dated before its
-    transaction commits, so once a minute a run reads further back, in order to find the ones that were committed late.
+    The first run reads all unresolved dead letters. Later runs read only those with a newer timestamp. That could miss
+    a dead letter whose transaction committed long after its timestamp was taken, so once a minute a run reads further
+    back.
     """
 
     name = "causes"

@@ -19,9 +19,9 @@ from relet.store.port.store import Store
 
 CHECK_INTERVAL_US = 15 * SECOND
 HOLD_US = 2 * MINUTE
-"""How long a process reserves an alert channel to send one message.
+"""How long a process locks an alert channel, such as email, in order to send one message.
 
-If the process dies, another one takes the channel over after this time.
+If that process dies, another process may use the channel after this time.
 """
 MAX_RETRY_US = 2 * MINUTE
 COUNT_CAP = 10_000
@@ -32,7 +32,10 @@ class AlertRound:
     """Sends pending alerts to every channel that is due for a check. Several processes may do so at once."""
 
     def __init__(self, store: Store, settings: Settings, clock: Clock, emit: Emitter) -> None:
-        """Prepare to send alerts. `store` must not be shared, because decryption of job errors is turned off on it."""
+        """Prepare to send alerts.
+
+        `store` must be a connection that nothing else uses, because this class turns off its decryption of job errors.
+        """
         self._store = store
         self._settings = settings
         self._clock = clock
@@ -71,15 +74,20 @@ class AlertRound:
         return find_problems(self._snapshot)
 
     def _ongoing(self, state: AlertState) -> set[str]:
-        """Return the keys of the problems that may still exist although the current problem list omits them."""
+        """Return the keys of the problems that must not be announced as resolved, although they are no longer listed.
+
+        Such a problem is either an effect of another, listed problem, or is of a kind that cannot be detected right
+        now.
+        """
         keys = {effect.key for problem in self._problems for effect in problem.effects}
         unknown = undetectable_kinds(self._snapshot)
         return keys | {key for key in state.announced if key.partition(":")[0] in unknown}
 
     def _send_unsent(self, channel: AlertChannelRow, state: AlertState, sender: AlertSender, now: int) -> int:
-        """Send messages in order until one fails, and return the delay until the channel's next check.
+        """Send a channel's pending messages in order until one fails. Return the delay until the channel's next check.
 
-        The state is saved before each message, which also proves that this process still holds the channel.
+        The channel's state is saved before each message. Saving fails if another process has taken the channel over,
+        and sending then stops.
         """
         while state.unsent and self._store.save_alert_state(channel.name, self._token, state, HOLD_US):
             result = sender.send(state.unsent)

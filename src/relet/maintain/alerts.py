@@ -15,9 +15,9 @@ from relet.store.port.store import Store
 
 
 class SendAlerts:
-    """Check for problems whenever an alert channel is due.
+    """Check for problems and send alerts, whenever an alert channel such as email is due for a check.
 
-    The work has its own thread and connection, so that a slow mail server cannot delay other maintenance.
+    This runs in its own thread with its own connection, so that a slow mail server cannot delay other maintenance.
     """
 
     name = "send alerts"
@@ -26,7 +26,11 @@ class SendAlerts:
     def __init__(
         self, open_store: Callable[[], Store], settings: Settings, clock: Clock, emit: Emitter, *, polls: bool = False
     ) -> None:
-        """Set up the task. With `polls=True` it runs on a timer, for processes with no `PendingCheck` to wake it."""
+        """Set up the task.
+
+        The task normally runs when `PendingCheck` finds that an alert channel is due. A process without that check
+        passes `polls=True`, and the task then runs on a timer.
+        """
         self.runs_when = None if polls else PendingWork.ALERTS
         self._open_store = open_store
         self._settings = settings

@@ -1,6 +1,4 @@
-"""When a worker starts, save to the store the limits, circuit breakers, budgets and scheduled tasks that the app
-defines in code.
-"""
+"""Save the app's limits, circuit breakers, budgets and scheduled tasks to the store when a worker starts."""
 
 from __future__ import annotations
 
@@ -19,9 +17,7 @@ T = TypeVar("T")
 
 
 class KeptNames(NamedTuple):
-    """The names of the queues, limits and schedules whose stored settings must not be overwritten from the
-    app's code.
-    """
+    """The queues, limits and schedules that keep their stored settings, even if the app's code defines others."""
 
     queues: Collection[str] = ()
     limits: Collection[str] = ()

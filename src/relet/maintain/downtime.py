@@ -1,7 +1,7 @@
-"""Track the periods in which this process was alive but could not work, because it was suspended or could not write.
+"""Track the periods in which this process was alive but could not work.
 
-To other workers, such a period looks as if no worker had been running. The affected process knows the real cause, and
-records it in the store afterwards.
+That happens when the process is suspended, or when it cannot write to the store. To other workers, it looks as if no
+worker had been running. Only this process knows the real cause, so it records the cause in the store afterwards.
 """
 
 from __future__ import annotations
@@ -57,10 +57,10 @@ class DowntimeTracker:
         return self._clock.steady() + self._slept()
 
     def beat(self) -> None:
-        """Record that the process is running. A thread that never blocks calls this about once a second.
+        """Record that the process is running. Call this about once a second, from a thread that never blocks.
 
-        A long gap between two calls means that the process was suspended. If the process used the CPU during the gap,
-        however, a job was merely holding the GIL.
+        A long gap between two calls is recorded as a suspension of the process. The exception is a gap in which the
+        process kept using the CPU, which only means that a job was holding the GIL.
         """
         with self._lock:
             now = self._now()
@@ -72,7 +72,7 @@ class DowntimeTracker:
             self._cpu_used_us = used
 
     def unrecorded(self, delays: Sequence[tuple[int, int]]) -> list[Downtime]:
-        """Return the periods in which this process could not work, and that have not been written to the store yet.
+        """Return the periods in which this process could not work, except those already written to the store.
 
         This may be called during an outage, which later calls then return with a later end. `delays` adds the (start,
         end) periods in which the store connection reported delayed writes.
@@ -92,8 +92,9 @@ class DowntimeTracker:
         return [Downtime(now - span.since, now - span.until, because) for span, because in sorted(spans)]
 
     def _is_due_to_suspension(self, refused: _Span) -> bool:
-        """Return whether a slow store call is mostly explained by this process having been suspended during
-        the call.
+        """Return whether an apparent store outage was really a suspension of this process.
+
+        That is assumed if the process was suspended for more than half of the period `refused`.
         """
         return any(2 * refused.overlap_us(suspension) > refused.us for suspension in self._suspensions)
 

@@ -8,9 +8,9 @@ from relet.store.port.store import Store
 
 
 class CorrectRetries:
-    """Move retries earlier if they were scheduled while the store's clock was ahead.
+    """Correct the due times of retries that were scheduled while the store's clock was wrongly ahead.
 
-    Such a retry then waits for its usual delay, counted from now.
+    Such a retry would wait too long. It is moved earlier, so that it waits for its usual delay from now.
     """
 
     name = "correct retry times"
@@ -21,9 +21,9 @@ class CorrectRetries:
 
 
 class CorrectSchedules:
-    """Compute the next due time of each cron schedule again, because the rules of its time zone may have changed.
+    """Recompute the next due time of each cron schedule, because the rules of its time zone may have changed.
 
-    Python caches the rules of a zone, so the first run after a worker's start is the one that usually finds a change.
+    Python caches time zone rules, so a change is usually noticed only after a worker restarts.
     """
 
     name = "correct schedule times"

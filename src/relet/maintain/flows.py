@@ -32,8 +32,9 @@ class DeliverToFlows:
 class SweepFlows:
     """Delete old flow events, and clean up after workers that run an older version of Relet.
 
-    Those workers do not delete the stored steps of a deleted flow, or pass the outcome of a finished child job to its
-    flow. This task does both for them.
+    Those workers skip two things, which this task does for them:
+    - deleting the stored steps of a deleted flow
+    - passing the result of a finished child job to its flow
     """
 
     name = "sweep flows"
@@ -43,8 +44,8 @@ class SweepFlows:
     def __init__(self, keep_us: int, plain_tasks: Collection[str] = ()) -> None:
         """Set up the cleanup.
 
-        `plain_tasks` names the worker's tasks that are not flows. Old events need not be kept for dead jobs of those
-        tasks.
+        `plain_tasks` names the worker's tasks that are not flows. Old events are kept for failed jobs that may be
+        flows, but need not be kept for jobs of these tasks.
         """
         self._keep_us = keep_us
         self._plain_tasks = plain_tasks

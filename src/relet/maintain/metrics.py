@@ -45,10 +45,12 @@ class Counts(Protocol):
 
 
 class WriteMetrics:
-    """Write new statistics to the store once a second in one transaction, and evaluate health.
+    """Write the worker's new statistics to the store once a second, and run the health checks.
 
-    If it is unknown whether a write was committed, it is not repeated, so that nothing is counted twice. Every few
-    seconds each worker evaluates its own health, and one of the workers evaluates the health of the whole system.
+    The statistics are written in one transaction. If its reply is lost, the write is not repeated, so that nothing is
+    counted twice.
+
+    Every few seconds, each worker checks its own health, and one worker checks the health of the whole system.
     """
 
     name = "record metrics"
@@ -64,10 +66,10 @@ class WriteMetrics:
         downtime: DowntimeTracker | None = None,
         pending_check: PendingCheck | None = None,
     ) -> None:
-        """Set up the task that writes statistics and evaluates health.
+        """Set up the task that writes statistics and runs health checks.
 
-        `rules` are the thresholds for health checks. If it is None, health is not evaluated. `pending_check` signals
-        when the queue depths are due to be recorded. If it is None, every run queries the store to find that out.
+        `rules` holds the thresholds for the health checks, or is None to skip the checks. `pending_check` tells this
+        task when it is time to record the queue depths. Without one, the task asks the store each time it runs.
         """
         self._pending_check = pending_check
         self._downtime = downtime
@@ -77,12 +79,15 @@ class WriteMetrics:
         self._clock = clock
         self._emit = emit
         self._samples: deque[tuple[int, int, int]] = deque([(clock.steady(), 0, 0)])
-        """Samples of (time, runs succeeded, runs failed).
+        """Recent samples of the worker's totals, as (time, successes, failures).
 
-        The oldest predates the period over which health is evaluated.
+        The oldest sample is from before the health check's time window, and serves as the baseline for that window.
         """
         self._evaluated_at = clock.steady() - HEALTH_CHECK_US
-        """Backdated so that the first health check runs at once and replaces a previous worker's stale status."""
+        """The time of this worker's last health check.
+
+        It starts in the past, so that the first check runs at once and replaces any stale status of a previous worker.
+        """
         self._last_tally: HealthTally | None = None
 
     def run(self, store: Store) -> int | None:
@@ -94,7 +99,8 @@ class WriteMetrics:
     def _evaluate_health(self, store: Store, rules: Rules) -> None:
         run_one = store.isolation.run_one
         due = run_one("the count of waiting jobs", partial(self._record_depths, store, rules))
-        # Save this process's downtime early, or another worker would report that no worker was running.
+        # Save the periods in which this process could not work before health is checked. Otherwise the check could
+        # wrongly report that no worker was running during them.
         run_one("outage records", partial(self._record_downtime, store))
         now = self._clock.steady()
         worker_check_due = now - self._evaluated_at >= HEALTH_CHECK_US

@@ -12,7 +12,10 @@ from relet.store.port.store import Store
 
 MAX_QUEUES = 20
 HEAD_JOBS = 20
-"""The number of jobs that are checked at the front of each queue, where jobs that no worker claims pile up."""
+"""How many jobs at the front of each queue are checked for a missing encryption key.
+
+Checking the front is enough, because jobs that no worker can claim pile up there.
+"""
 
 
 class ReportMissingKeys:

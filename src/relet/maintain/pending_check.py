@@ -18,29 +18,34 @@ IDLE_US = SECOND
 Workers are not notified of delayed jobs, so such a job may start late by up to this interval.
 """
 SOON_US = BUSY_US + IDLE_US
-"""Maintenance work that will be due within this time is already reported as pending, so that it can start on time."""
-LATE_US = 100 * MS
-"""How late the check for pending work may be before the heartbeat thread starts polling for commands itself.
+"""How far ahead the check for maintenance work looks.
 
-Normally that check also detects commands to this worker, such as a request to stop.
+Work that will be due within this time is already reported as pending, so that it can start on time.
+"""
+LATE_US = 100 * MS
+"""How overdue the check for maintenance work may be before the heartbeat thread stops relying on it.
+
+That check also detects commands to this worker, such as a request to stop. If it is late, the heartbeat thread polls
+for commands itself.
 """
 IDLE_AFTER_US = 30 * SECOND
 DEPTH_US = 5 * SECOND
 """The interval at which one of the workers records the queue depths and evaluates health."""
 
 WATCHERS = 3
-"""The number of identical workers that poll for maintenance work at the full rate.
+"""How many of a set of identical workers poll for maintenance work at the full rate.
 
-The others are "in reserve" and poll less often. The newest workers are chosen, so that a restarted worker never relies
-on its dead predecessors.
+The others poll less often, and are said to be "in reserve". The newest workers poll at the full rate. A restarted
+worker therefore never leaves the polling to its dead predecessors.
 """
 RESERVE_SLOWDOWN = 4
-"""The factor by which a worker lengthens its idle polling interval when enough other workers poll at the full rate."""
+"""How many times less often a worker polls for maintenance work if enough other workers poll at the full rate."""
 COUNT_PEERS_US = 6 * SECOND
 _TIME_CRITICAL = frozenset((PendingWork.DUE, PendingWork.SCHEDULES, PendingWork.WEBHOOKS, PendingWork.DEPTH))
 """The kinds of maintenance work that are urgent.
 
-While any is pending, a worker that had slowed its polling returns to the normal idle rate.
+A worker polls less often if enough other workers are polling. While urgent work is pending, it returns to the normal
+rate of an idle worker.
 """
 
 
@@ -60,18 +65,19 @@ class PendingCheck:
         session: Callable[[], bytes | None] = lambda: None,
         tasks: Iterable[str] = (),
     ) -> None:
-        """Set up the check.
+        """Set up the check for pending maintenance work.
 
-        `progress` returns a value that changes whenever a job finishes on this worker. `tasks` names the tasks for
-        which this worker can create jobs from requests that SQL clients have inserted.
+        `progress` returns a value that changes whenever a job finishes on this worker, which shows that the worker is
+        busy. SQL clients can request jobs by inserting rows, and `tasks` names the tasks for which this worker handles
+        such requests.
         """
         self.every_us = min(poll_us, IDLE_US)
         self.pending: frozenset[PendingWork] = frozenset(PendingWork)
         """The kinds of work that the last check found."""
         self.skip_polls_until = FAR_PAST
-        """The time until which the heartbeat thread can skip polling the store for commands to this worker.
+        """The time until which the heartbeat thread need not poll the store for commands to this worker.
 
-        `PendingCheck` also detects those commands. It found none in its last run.
+        This check also detects such commands, and moves the time forward whenever it finds none.
         """
         self._session = session
         self._tasks = tasks
@@ -88,10 +94,12 @@ class PendingCheck:
             self._in_reserve = store.newer_peers(session_id, WATCHERS) >= WATCHERS
             self._count_peers_at = self._clock.steady() + COUNT_PEERS_US
         if self._in_reserve:
-            # This worker polls rarely, so it looks further ahead and records queue depths only if they are overdue.
+            # Enough other workers poll at the full rate, so this one polls rarely. It must therefore look further
+            # ahead. It records the queue depths only if the others are late in doing so.
             soon_us, depth_us = BUSY_US + RESERVE_SLOWDOWN * IDLE_US, DEPTH_US + 2 * IDLE_US
         else:
-            # Report the queue depths as due `IDLE_US` early, because this result may be that old when it is used.
+            # Treat recording the queue depths as due `IDLE_US` early, because that much time may pass before the next
+            # check.
             soon_us, depth_us = SOON_US, DEPTH_US - IDLE_US
         self.pending = store.pending_work(soon_us, depth_us, session_id, list(self._tasks))
         now = self._clock.steady()

@@ -28,7 +28,10 @@ FALLBACK_INTERVAL_US = 600 * SECOND
 This is a safety net, so that work that `PendingCheck` misses is delayed but still done.
 """
 _SWEEP = "sweep"
-"""The pseudo task name that schedules a sweep: one run of every maintenance task that can make jobs ready."""
+"""A placeholder name in the schedule of maintenance tasks.
+
+When it is due, every maintenance task that can make jobs ready is run once. That is called a "sweep".
+"""
 
 
 class SweepResult(NamedTuple):
@@ -41,8 +44,8 @@ class SweepResult(NamedTuple):
 class MaintenanceRunner:
     """Runs each maintenance task at startup, and then at the task's interval with some jitter.
 
-    A task with a `runs_when` attribute runs only when it has work. If there is such a task, the list of tasks must
-    include a `PendingCheck`, which detects that work.
+    A task with a `runs_when` attribute runs only when there is work for it. The task `PendingCheck` detects that work,
+    so it must be in the list whenever such a task is.
     """
 
     def __init__(
@@ -94,16 +97,19 @@ class MaintenanceRunner:
                 self._changed.notify()
 
     def sweep(self) -> Future[SweepResult]:
-        """Request one run of each task that can make jobs ready, whether or not work was detected for it.
+        """Request one run of every maintenance task that can make jobs ready, even if no work was detected for it.
 
-        The sweep follows the tasks that are already due. Wait for its result before requesting another one.
+        Tasks that are already due run first. Wait for the returned future before calling this again.
         """
         self._sweep = Future()
         self.expedite(_SWEEP, 0)
         return self._sweep
 
     def pause(self, timeout_us: int) -> bool:
-        """Start no more tasks, but keep lending the connection. Return whether it became free within `timeout_us`."""
+        """Start no more maintenance tasks. Other threads may still borrow this thread's store connection.
+
+        Return whether that connection became free within `timeout_us`.
+        """
         with self._changed:
             self._paused = True
         if is_free := self._store_lock.acquire(timeout=timeout_us / SECOND):
@@ -211,8 +217,9 @@ class MaintenanceRunner:
         except Exception as error:  # noqa: BLE001  one failing task must not stop the others
             if not self._connectivity.record_failure(error, began):
                 self._emit("chore.failed", name=task.name, error=describe(error), stack=stack_of(error))
-            # Reopen only a file. A broken connection to a server replaces itself, and a sound one must stay open,
-            # because the heartbeat borrows it and the server may have no room for another.
+            # After a store error, reopen the connection only if the database is a local file. A connection to a
+            # database server reconnects by itself if it is broken, and must stay open if it is not. The heartbeat
+            # thread borrows it, and the server may have no room for a new one.
             if isinstance(error, StoreError) and self._store is not None and self._store.has_single_writer:
                 self._close()
             retry_us = min(2 * self._retry_us.get(task.name, FIRST_RETRY_US), MAX_TASK_RETRY_US)
@@ -232,7 +239,7 @@ class MaintenanceRunner:
 
 
 def _has_left_work(name: str, delay_us: int | None) -> bool:
-    """Return whether a task has left work undone, which it signals by asking to run again after a short pause."""
+    """Return whether a maintenance task has more work to do, judging by how soon it asked to run again."""
     # For these two tasks, a short delay may only mean that something is due soon, not that work is left.
     longest_pause_us = MS if name in (Promote.name, FireSchedules.name) else EXIT_CAUSE_WAIT_US
     return delay_us is not None and delay_us <= longest_pause_us

@@ -1,4 +1,4 @@
-"""Maintenance tasks for schedules and routines (schedules declared in code).
+"""Maintenance tasks that create the jobs of schedules. A schedule that is declared in code is called a "routine".
 
 Every worker runs these tasks. The first worker to notice that a schedule is due creates its job.
 """
@@ -38,9 +38,9 @@ class FireSchedules(msgspec.Struct):
     notify_work: NotifyWork
     emit: Emitter
     fired_once: set[str] | None = None
-    """The names of the schedules that have already created a job.
+    """For a `--burst` worker, the names of the schedules that have already created a job. Otherwise None.
 
-    Set only if each schedule may do so just once, as in a worker that exits when it runs out of work (`--burst`).
+    A `--burst` worker exits when it runs out of work, so it lets each schedule create only one job.
     """
     _unreadable: frozenset[str] = frozenset()
 
@@ -96,10 +96,10 @@ class FireSchedules(msgspec.Struct):
 
 
 class RecordPasses(msgspec.Struct):
-    """Record the successful iterations ("passes") of this worker's continuous routines, which are tasks that run in an
-    endless loop.
+    """Record in the store how many times this worker's continuous tasks have run successfully.
 
-    The job of such a routine does not finish between iterations, so its successes would otherwise be invisible.
+    A continuous task calls its function in an endless loop, and each call is a "pass". Its job does not finish between
+    calls, so these successes would otherwise be invisible.
     """
 
     name = "record continuous passes"
@@ -121,10 +121,10 @@ class RecordPasses(msgspec.Struct):
 
 
 class TrimContinuousRuns(msgspec.Struct):
-    """Cancel the jobs of continuous (endlessly looping) schedules that are no longer wanted, because they would
-    otherwise run forever.
+    """Cancel the jobs of continuous schedules that are no longer wanted.
 
-    A job is no longer wanted if its schedule was disabled, paused or deleted, or now specifies fewer concurrent runs.
+    Such a job calls its function in an endless loop, so it would otherwise run forever. It is no longer wanted if its
+    schedule was disabled, paused or deleted, or now asks for fewer concurrent jobs.
     """
 
     name = "trim continuous runs"

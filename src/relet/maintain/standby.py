@@ -1,6 +1,6 @@
-"""Elect the one active worker in a group of standby workers.
+"""Elect the one active worker in an active/standby group.
 
-The active role is called the seat. The worker that holds the seat claims jobs, and the others wait to take over.
+The active worker claims jobs, and the others wait to take over. The code calls the active role the "seat".
 """
 
 from __future__ import annotations
@@ -16,21 +16,24 @@ from relet.store.port.store import Store
 
 PREFERRED_WAIT_POLLS = 3
 STARTUP_WAIT_POLLS = 20
-"""The number of polls that a standby worker waits before becoming active, so that a preferred worker can go first.
+"""How many polls a standby worker waits before it takes a vacant active role.
 
-`PREFERRED_WAIT_POLLS` applies if a preferred worker is known to be on standby. `STARTUP_WAIT_POLLS` applies if the
-other workers may still be starting.
+The wait gives a more preferred worker (one with a lower `rank`) the chance to take the role first.
+`PREFERRED_WAIT_POLLS` applies if such a worker is known to exist. `STARTUP_WAIT_POLLS` applies if the other workers may
+still be starting.
 """
 PROMISE_WAIT_POLLS = 30
-"""The number of polls that standby workers wait for the chosen successor to become the active worker."""
+"""How many polls the other standby workers wait when the active role is being handed to one particular worker."""
 
 
 class AcquireSeat(msgspec.Struct):
-    """Make this standby worker the active one when no other worker is, and step down when a successor is chosen.
+    """Manage this worker's role in its active/standby group, in which only the active worker claims jobs.
 
-    The active role is called the seat. It has no lease of its own, and becomes free when the store ends the active
-    worker's session. By then that worker has stopped claiming jobs, because it could not renew its lease. Each run of
-    this task normally costs one read.
+    This worker becomes active if no other worker is. It steps down if another worker is chosen to take over.
+
+    The active role (the "seat") has no lease of its own. It becomes vacant when the store deregisters the active
+    worker. A worker whose lease has expired has already stopped claiming jobs by then. Each run of this task normally
+    costs one read.
     """
 
     name = "seat"
@@ -41,12 +44,13 @@ class AcquireSeat(msgspec.Struct):
     session: Callable[[], bytes | None]
     is_leaving: Callable[[], bool]
     on_seat_change: Callable[[bytes, bool], None]
-    """Called with the session id and a flag that is true if this worker is now active (may claim jobs) instead of on
-    standby.
+    """Called when this worker becomes active (may claim jobs) or goes on standby.
+
+    The arguments are the worker's session id and whether it is now active.
     """
     emit: Emitter
     failback: bool
-    """Whether this worker takes the active role back from a less preferred worker (one with a higher `rank` number)."""
+    """Whether this worker takes over from an active worker that is less preferred, meaning one with a higher `rank`."""
     _seated_session: bytes | None = None
     _reported_holder: bytes | None = None
     """The session id of the active worker that was last reported in an event."""
@@ -74,9 +78,10 @@ class AcquireSeat(msgspec.Struct):
         return None
 
     def _should_wait(self, seat: Seat) -> bool:
-        """Return whether this worker should stay on standby for now, so that a preferred worker can become active.
+        """Return whether this worker should leave the vacant active role to a more preferred worker for now.
 
-        The wait is limited, because the preferred worker may be stuck even though its lease is still valid.
+        It waits only for a limited time, because the preferred worker may be stuck even though its lease is still
+        valid.
         """
         if seat.heir is not None or not self.rank:
             return False

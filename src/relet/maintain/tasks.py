@@ -26,7 +26,10 @@ BATCH = 500
 IDEMPOTENCY_KEEP_US = 7 * DAY
 """The time for which the idempotency keys of requests are kept."""
 MAX_TRANSACTION_US = 60 * SECOND
-"""The longest time that a transaction which writes a dead letter is assumed to stay open."""
+"""How long a transaction that writes a dead letter is assumed to take at most.
+
+A task that scans for new dead letters looks back this far, to find the ones that were committed late.
+"""
 BATCH_PAUSE_US = 20 * MS
 """The pause between two large transactions, which lets other writers proceed."""
 MAX_BATCHES = 20
@@ -38,11 +41,12 @@ Remaining work is done after a pause.
 
 
 class MaintenanceTask(Protocol):
-    """Periodic housekeeping that any worker may do for the whole system. It must be safe to run twice, or in two
-    workers at once.
+    """Periodic housekeeping that any worker may do for the whole system.
 
-    A task may have a `runs_when` attribute that names a kind of `PendingWork`. It then runs only while `PendingCheck`
-    finds that kind of work, and `every_us` is its minimum interval.
+    A maintenance task must be safe to run twice, and in two workers at once.
+
+    It may have a `runs_when` attribute that names a kind of `PendingWork`. It then runs only while `PendingCheck` finds
+    that kind of work, and at most once per `every_us`.
     """
 
     @property
@@ -59,20 +63,19 @@ class NotifyWork(Protocol):
     """The callback through which a maintenance task notifies the worker that jobs are ready."""
 
     def __call__(self, *, again: bool) -> None:
-        """Wake the worker to claim jobs.
+        """Wake the worker so that it claims jobs.
 
-        With `again`, the worker rescans its queues from the start, because the new jobs may sort before its current
-        position.
+        A worker normally continues scanning each queue where it last stopped. Pass `again=True` if the new jobs may be
+        ahead of that point, so that it scans from the start.
         """
         ...
 
 
 class Reclaim(msgspec.Struct):
-    """End the sessions of workers whose lease has expired, and requeue their jobs.
+    """Requeue the jobs of workers whose lease has expired, and mark those workers as ended.
 
-    A worker that recently failed to renew its own lease does not do this yet, because the store may have been
-    unavailable to all workers. It first renews its lease, and then waits one heartbeat interval so that the others can
-    renew theirs.
+    If this worker recently failed to renew its own lease, the store may have been down for all workers. So it first
+    renews its lease. It then waits one heartbeat interval, to give the other workers time to renew theirs.
     """
 
     name = "reclaim"
@@ -102,9 +105,10 @@ class Reclaim(msgspec.Struct):
 
 
 class ReclaimLocal(msgspec.Struct):
-    """Requeue the jobs of dead worker processes on this host, and end their sessions.
+    """Requeue the jobs of dead worker processes on this host, and mark those workers as ended.
 
-    A dead process no longer locks its lock file, which reveals the death long before its lease expires.
+    Each worker keeps a file locked while it runs. An unlocked file reveals a death long before the worker's lease
+    expires.
     """
 
     name = "reclaim local workers"
@@ -114,16 +118,16 @@ class ReclaimLocal(msgspec.Struct):
     dead: Callable[[Sequence[SessionRow]], list[SessionRow]]
     forget: Callable[[bytes], None]
     causes: MutableMapping[bytes, str]
-    """The reasons for process exits that a supervisor has reported, by session id.
+    """Why each dead worker process exited, by session id, as reported by its supervisor.
 
-    They appear in messages, but never serve as proof that a process is dead.
+    These reasons are used only in messages. They never count as proof that a process is dead.
     """
     notify_work: NotifyWork
     emit: Emitter
     _foreign_locks: set[bytes] = set()
-    """The session ids of lock files to ignore, because they belong to no worker of this store."""
+    """The session ids of unlocked files that are ignored, because this store has no worker with that id."""
     _unexplained: set[bytes] = set()
-    """The sessions of dead workers for which no exit reason had been reported at the last check."""
+    """The session ids of the dead workers whose supervisor had not yet reported a cause at the last check."""
 
     def run(self, store: Store) -> int | None:
         causes = dict(self.causes)
@@ -134,10 +138,10 @@ class ReclaimLocal(msgspec.Struct):
         return delay_us
 
     def _reclaim_dead(self, store: Store, free: set[bytes], causes: Mapping[bytes, str]) -> int | None:
-        """End the sessions of dead workers, and requeue their jobs.
+        """Requeue the jobs of dead workers on this host, and mark those workers as ended.
 
-        A session whose exit reason is unknown is deferred briefly, because a supervisor may be about to report the
-        reason.
+        If it is not yet known why a worker exited, handling it is postponed briefly, because its supervisor may be
+        about to report the cause.
         """
         rows = store.insights.sessions()
         dead = self.dead(rows)
@@ -166,9 +170,10 @@ class Promote:
     runs_when = PendingWork.DUE
 
     def __init__(self, poll_us: int, notify_work: NotifyWork, *, flows: bool = False) -> None:
-        """`flows` is True if this worker runs flows.
+        """Set up the task that makes due jobs ready.
 
-        A flow that resumes goes to the front of its queue, so the worker must then rescan the queue.
+        `flows` is True if this worker runs flows. A resuming flow goes to the front of its queue, so such a worker has
+        to scan its queues from the start when jobs become ready.
         """
         self._flows = flows
         self.every_us = min(poll_us, BUSY_US)
@@ -200,9 +205,10 @@ class Promote:
 
 
 class HonourCancels:
-    """Finish cancelling jobs that were rescheduled, for example for a retry, before their cancellation took effect.
+    """Cancel the jobs that were rescheduled while a request to cancel them was pending.
 
-    Without this task, such a job would not be cancelled until it is due again.
+    For example, a running job may fail and be scheduled for a retry just as it is being cancelled. Without this task,
+    it would not be cancelled until the retry is due.
     """
 
     name = "honour cancels"
@@ -214,7 +220,7 @@ class HonourCancels:
 
 
 class ResolveDependencies:
-    """Create the dependency links of jobs that were enqueued inside the application's own database transaction."""
+    """Link jobs to the jobs that they depend on, if they were enqueued inside the application's own transaction."""
 
     name = "resolve dependencies"
     every_us = SECOND
@@ -228,8 +234,10 @@ class ResolveDependencies:
 
 
 class ProcessFanOut:
-    """Update the jobs that depend on a finished job, if there were too many to update in the transaction that finished
-    it.
+    """Tell dependent jobs that their parent job has finished.
+
+    The transaction that finishes the parent normally does this. This task takes over if there are too many dependent
+    jobs for one transaction.
     """
 
     name = "notify children"
@@ -241,10 +249,11 @@ class ProcessFanOut:
 
 
 class RepairWaiting:
-    """Find and repair stuck waiting jobs, batches and concurrency limit slots, one page at a time.
+    """Find and repair stuck jobs, batches and concurrency limits, one page at a time.
 
-    A waiting job is stuck if neither an unfinished job nor a full limit blocks it. A slot is stuck if the job that
-    occupies it no longer exists. A repair should never be needed, so each one is reported as an error.
+    A waiting job is stuck if nothing blocks it any more: neither an unfinished job nor a full limit. A concurrency
+    limit is stuck if it still counts a job that no longer exists. A repair should never be needed, so each one is
+    reported as an error.
     """
 
     name = "repair waiting jobs"
@@ -273,10 +282,10 @@ class RepairWaiting:
 
 
 class AdvanceOrderKeys(msgspec.Struct):
-    """Unblock jobs that must run in sequence (they share an order key) and whose predecessor has already finished.
+    """Start the next job of a sequence if the previous job finished without unblocking it.
 
-    Finishing a job normally unblocks the next one. That does not happen if an older version of Relet or the
-    application's own transaction finished the job.
+    Jobs that share an order key run one after another, and finishing one normally unblocks the next. That does not
+    happen if the job was finished by an older version of Relet, or in the application's own transaction.
     """
 
     name = "sweep order keys"
@@ -362,7 +371,11 @@ class EnforceMaxBacklog:
         return None
 
     def _count_jobs(self, store: Store) -> list[QueueRow]:
-        """Return the queues with exact job counts. Counting stops at a cap, so retry with higher caps until it fits."""
+        """Return all queues with exact job counts.
+
+        The store stops counting at a given cap, so the query is repeated with higher caps until no count reaches the
+        cap.
+        """
         cap = 2 * self._max_backlog
         while True:
             queues = store.insights.queues(cap)
@@ -383,7 +396,7 @@ class EnforceMaxBacklog:
 
 
 def report_reclaimed(ended: Sequence[Reclaimed], cause: str, notify_work: NotifyWork, emit: Emitter) -> None:
-    """Emit an event for each dead worker session that was ended, and wake this worker if any jobs were requeued."""
+    """Emit an event for each dead worker whose jobs were recovered, and wake this worker if any jobs were requeued."""
     for session in ended:
         emit(
             "session.reclaimed",

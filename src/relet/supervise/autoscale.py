@@ -1,8 +1,8 @@
 """Decide how many worker processes a program needs for its load. This module does no I/O and uses monotonic time.
 
-The number grows at once, but shrinks only after fewer workers would have been enough for a whole cool-down, so it
-cannot oscillate. Kubernetes calls this a stabilization window. The supervisor does not read the store, so it requests
-an estimate of the needed number from one of the program's workers.
+The supervisor does not read the store, so it asks one of the program's workers to estimate the needed number. It scales
+up at once. It scales down only after fewer workers would have been enough for a whole cool-down period, so that the
+number does not oscillate. Kubernetes calls this a stabilization window.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ ESTIMATE_INTERVAL_US = 5 * SECOND
 
 
 class RequestEstimate(NamedTuple):
-    """The action of requesting, from the worker with the index `slot`, an estimate of how many workers are needed."""
+    """An autoscaling action: ask one worker to estimate how many workers are needed. `slot` is that worker's index."""
 
     slot: int
     request: Weigh
 
 
 class ScaleTo(NamedTuple):
-    """The action of scaling the program to `slots` worker processes.
+    """An autoscaling action: change the program's number of worker processes to `slots`.
 
-    When scaling down, `going` lists the indexes of the workers to drain.
+    When scaling down, `going` lists the indexes of the workers that should finish their jobs and exit.
     """
 
     slots: int

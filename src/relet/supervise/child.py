@@ -63,7 +63,11 @@ class ProcessEnd(NamedTuple):
 
 
 class SlotProcess:
-    """A child process in its own OS session, so that Ctrl-C does not reach it and its descendants can be killed too."""
+    """A process that the supervisor has started.
+
+    It runs in its own OS session (`setsid`). Ctrl-C in the terminal therefore does not reach it, and it can be killed
+    together with its descendants.
+    """
 
     def __init__(self, program: Program, environ: Mapping[str, str], listening: socket.socket | None = None) -> None:
         """Start the process.
@@ -110,9 +114,10 @@ class SlotProcess:
             self.channel.send(frame(order))
 
     def signal(self, number: int, *, to_all: bool) -> None:
-        """Send a signal to the process, or with `to_all` to its process group.
+        """Send a signal to the process. With `to_all`, send it to the whole process group if `treekill` is on.
 
-        The process has not been reaped yet, so its PID and group id cannot have been reused.
+        The signal cannot reach an unrelated process, because the PID cannot be reused until this process has been
+        reaped.
         """
         with suppress(OSError):
             (os.killpg if to_all and self._treekill else os.kill)(self.pid, number)
@@ -132,10 +137,10 @@ class SlotProcess:
 
 
 def _command(program: Program, environ: Mapping[str, str], listening: socket.socket | None) -> Sequence[str]:
-    """Return the command line to execute.
+    """Return the command line that starts the program.
 
-    `relet web` accepts the supervisor's listening socket directly. Other programs that listen are started through a
-    wrapper, which passes the socket as systemd's socket activation does.
+    The supervisor may hold a listening socket for the program. `relet web` takes that socket directly. Any other
+    program is started through a wrapper, which passes the socket in the same way as systemd's socket activation.
     """
     if listening is None or program.kind is not ProgramKind.OTHER:
         return program.command

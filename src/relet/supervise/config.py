@@ -211,8 +211,9 @@ def programs(cwd: Path) -> list[Program]:
 
 
 def check_program_names(names: Collection[str]) -> None:
-    """Raise UsageError if a program's name cannot be a log file's name or collides with another program's instance.
+    """Raise UsageError if a program has an unusable name.
 
+    The name must be valid as the name of a log file. It must also differ from the names of other programs' instances.
     For example, "web-2" is reserved for the second instance of "web".
     """
     for name in names:
@@ -224,9 +225,9 @@ def check_program_names(names: Collection[str]) -> None:
 
 
 def _default_programs() -> dict[str, Section]:
-    """Return the default programs: two workers, and the web server if its dependencies are installed.
+    """Return the programs to run if none is configured: two workers, and the web server if it is installed.
 
-    Both workers claim jobs, unless the `seat` setting makes one of them active and the other a standby.
+    Normally both workers claim jobs. If the `seat` setting is used, only one does, and the other waits to take over.
     """
     web: dict[str, Section] = {"web": {}} if find_spec("uvicorn") and find_spec("starlette") else {}
     return {"primary": {}, "backup": {"seat_rank": 1}, **web}
@@ -275,9 +276,11 @@ class _ProgramBuilder:
         return program if kind is ProgramKind.OTHER else _with_relet_defaults(program)
 
     def _working_directory(self, program: Program) -> str:
-        """Return the program's working directory. A relative `cwd` is resolved against the settings file's directory.
+        """Return the program's working directory, or "" for the supervisor's own.
 
-        Relet's own commands default to the supervisor's directory, because they look for their settings from there.
+        A relative `cwd` is resolved against the directory of the settings file, which is also the default.
+        `relet worker` and `relet web` default to the supervisor's directory instead, because they look for their
+        settings from there.
         """
         if not program.cwd:
             return str(self._file.parent) if program.kind is ProgramKind.OTHER else ""
@@ -348,7 +351,8 @@ def _split_command(value: object, name: str) -> list[str]:
 def _with_relet_defaults(program: Program) -> Program:
     """Apply the defaults that are specific to `relet web` and `relet worker`.
 
-    A worker's grace periods are added to its timeouts, so that it is not killed while it may still finish jobs.
+    A worker has its own grace periods for finishing jobs. They are added to the supervisor's timeouts, so that the
+    supervisor does not kill the worker during them.
     """
     restarts = replace(program.restarts, config_error_exit_codes=CONFIG_ERROR_EXIT_CODES)
     if program.kind is ProgramKind.WEB:

@@ -57,9 +57,10 @@ class Delete(_Named, tag="delete", frozen=True):
 
 
 class Scale(msgspec.Struct, tag="scale", frozen=True):
-    """A request to set the number of a program's instances.
+    """A request to change how many instances of a program run.
 
-    When scaling down, the instances whose indexes are in `going` are removed first, and then the highest indexes.
+    When scaling down, the instances whose indexes are listed in `going` are removed first. After those, the instances
+    with the highest indexes are removed.
     """
 
     name: str
@@ -160,7 +161,8 @@ def _send_answer(connection: socket.socket, answer: Answer) -> None:
 def _peer_uid(connection: socket.socket) -> int:
     """Return the user id of the connected client.
 
-    Without SO_PEERCRED, this returns the supervisor's own id and relies on the permissions of the folder and socket.
+    On systems without SO_PEERCRED, that id is unknown, and the supervisor's own id is returned. Only the file
+    permissions of the socket and its folder then keep other users out.
     """
     if not hasattr(socket, "SO_PEERCRED"):
         return os.getuid()

@@ -1,7 +1,7 @@
 """Start, signal and monitor the processes of all supervised programs.
 
-Each instance of a program has a `Slot`, a state machine that decides what to do. This module carries out those
-decisions, and reports process events back to the `Slot`.
+A program runs as one or more instances. Each instance has a `Slot`, a state machine that decides when to start and stop
+its process. This module carries out those decisions, and tells the `Slot` what happens to the process.
 """
 
 from __future__ import annotations
@@ -55,9 +55,9 @@ class UsageSample(NamedTuple):
 
 
 class Fleet:
-    """All of a supervisor's slots (program instances), with their child processes and listening sockets.
+    """All program instances (`Slot` objects) of one supervisor, with their processes and listening sockets.
 
-    Only one thread may use it.
+    Only one thread may use this object.
     """
 
     def __init__(
@@ -68,9 +68,9 @@ class Fleet:
         self.sizes: dict[int, UsageSample] = {}
         self.rolling: RollingReload | None = None
         self._leaving: list[Slot] = []
-        """Slots (program instances) that were removed but still have running processes."""
+        """The program instances that were removed but still have running processes."""
         self.unfinished = False
-        """True if a process had to be killed, or exited after requeuing jobs that it could not finish."""
+        """True if a process did not shut down cleanly: it had to be killed, or it had to requeue unfinished jobs."""
         self._selector = selector
         self.record = record
         self._printer = printer
@@ -80,10 +80,7 @@ class Fleet:
         self._numbers: Iterator[int] = count(1)
         self._sockets: dict[tuple[str, int], socket] = {}
         self._deaths: list[Died] = []
-        """The worker deaths that have not been reported to any live worker yet.
-
-        A live worker then requeues their jobs.
-        """
+        """The dead workers that no live worker has been told about yet. A worker that is told requeues their jobs."""
         self._sampled_at = clock.steady()
         self._oom_kills = oom_kills()
 
@@ -99,10 +96,10 @@ class Fleet:
         self.do(slot, slot.start(self.clock.steady()))
 
     def scale(self, program: Program, instances: int, going: Sequence[int] = ()) -> None:
-        """Set the number of a program's slots (instances).
+        """Start or remove instances of a program, so that it has `instances` of them.
 
-        When scaling down, the slots whose indexes are in `going` are removed first, then the highest indexes. Removed
-        workers finish their running jobs.
+        When scaling down, the instances whose indexes are listed in `going` are removed first. After those, the
+        instances with the highest indexes are removed. A removed worker still finishes its running jobs.
         """
         own = [slot for slot in self.slots.values() if slot.program.name == program.name]
         leaving = sorted(own, key=lambda slot: (slot.index in going, slot.index))[instances:]
@@ -122,16 +119,17 @@ class Fleet:
         self._leaving += [slot for slot in forgotten if slot.processes]
 
     def each(self, method: Callable[[Slot, int], list[Action]], slots: Sequence[Slot] | None = None) -> None:
-        """Call a method such as `Slot.stop` on the given program instances (by default all), and carry out its actions.
+        """Call a method such as `Slot.stop` on each given program instance (by default all), and perform the actions.
 
-        The actions run only after all calls, so that no new process is started for an instance that is about to stop.
+        All calls are made before any of the returned actions is performed. Otherwise an action could start a new
+        process for an instance that is about to be stopped.
         """
         now = self.clock.steady()
         for slot, actions in [(slot, method(slot, now)) for slot in (self._all if slots is None else slots)]:
             self.do(slot, actions)
 
     def request_estimate(self, slot: Slot, request: Weigh) -> None:
-        """Request from this slot's worker process an estimate of how many workers are needed, for autoscaling.
+        """For autoscaling, ask this instance's worker process to estimate how many workers are needed.
 
         The worker includes the estimate in its next status reports.
         """
@@ -139,10 +137,10 @@ class Fleet:
             self.do(slot, [SendOrder(slot.current.number, request)])
 
     def named(self, names: Sequence[str] = (), *, leaving: bool = False) -> list[Slot]:
-        """Return the slots (program instances) whose own name or program name is in `names`, or all if `names` is
-        empty.
+        """Return the program instances that match `names`, or all instances if `names` is empty.
 
-        With `leaving`, slots that were removed but still have running processes are included.
+        A name may refer to one instance or to a whole program. With `leaving`, instances that were removed but still
+        have running processes are included.
         """
         slots = self._all if leaving else self.slots.values()
         return [slot for slot in slots if not names or slot.name in names or slot.program.name in names]
@@ -158,7 +156,10 @@ class Fleet:
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether every program instance has finished or failed for good, rather than being stopped by an operator."""
+        """Whether nothing is left to run, because every program instance has finished or failed permanently.
+
+        An instance that an operator has stopped does not count as finished.
+        """
         return bool(self.slots) and self.is_idle and all(slot.is_finished for slot in self.slots.values())
 
     @property
@@ -331,7 +332,8 @@ class Fleet:
         child.channel.close()
         while not child.output.closed and self._forward_output(slot, child):
             pass
-        if not child.output.closed:  # Another process still holds the write end of the pipe.
+        # The output has not ended, because another process still holds the write end of the pipe. Stop reading anyway.
+        if not child.output.closed:
             self._selector.unregister(child.output.fd)
             child.output.close()
         del self.children[number]
@@ -358,10 +360,10 @@ class Fleet:
         return f"{ended.description} ({process.reason})" if process.reason else ended.description
 
     def _notify_workers_of_deaths(self) -> None:
-        """Notify all live workers that other workers have died, so that the first to react requeues the dead workers'
-        jobs.
+        """Tell all live workers which workers have died.
 
-        If a dead worker was the active one, a standby worker also takes over its role.
+        The first live worker to react requeues the dead workers' jobs. If a dead worker was the active member of an
+        active/standby group, a standby worker also takes over.
         """
         living = [slot for slot in self.slots.values() if slot.state in (SlotState.ONLINE, SlotState.STANDBY)]
         processes = [
@@ -405,10 +407,11 @@ def _describe_start_failure(program: Program, error: Exception) -> str:
 
 
 def _environment(slot: Slot, number: int) -> dict[str, str]:
-    """Return the environment variables for the process of a slot (program instance).
+    """Return the environment variables for the process of one program instance.
 
-    They identify the slot, and give a worker a stable name unless the user has set one. The directory of the
-    supervisor's interpreter is first on PATH, so `python` is that interpreter even if no virtual environment is active.
+    They tell the process which instance it is. They also give a worker a name that is stable across restarts, unless
+    the user has set one. The directory of the supervisor's interpreter comes first on PATH, so `python` runs that
+    interpreter even if no virtual environment is active.
     """
     slot_variables = {"SLOT": str(slot.index), "WORKER_INSTANCE": slot.name}
     slot_variables["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath)])

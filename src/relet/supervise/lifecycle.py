@@ -17,24 +17,27 @@ from relet.work.supervised.protocol import Drain, Order, Phase, Report
 ASSUME_READY_US = SECOND
 """The time after which a process that does not report its readiness is considered online."""
 DUMP_TIMEOUT_US = 5 * SECOND
-"""The time from SIGQUIT, on which Relet's processes print their stack traces, to SIGKILL."""
+"""How long to wait between SIGQUIT and SIGKILL. On SIGQUIT, Relet's processes print their stack traces."""
 FAST_STOP_US = 3 * SECOND
-"""The time that a worker gets to requeue its jobs in a fast shutdown.
+"""How long a worker gets to requeue its jobs in a fast shutdown.
 
-A worker that is far above its memory limit gets the same time to finish its jobs before it is killed.
+It is also how long a worker that is far above its memory limit may keep running jobs before it is killed.
 """
 MAX_OVERSIZED_SAMPLES = 3
 HARD_MEMORY_FACTOR = 1.5
 """The multiple of the memory limit above which a process is killed rather than replaced gracefully."""
 LIFETIME_JITTER = 0.1
 STALL_AILMENTS = frozenset({"loop", "thread"})
-"""The reported problems that only a restart can fix: a stalled event loop or a stalled internal thread."""
+"""The health problems in a worker's report that only a restart can fix.
+
+"loop" means that its event loop is stalled, and "thread" that one of its internal threads has stopped working.
+"""
 
 INITIAL_REPORT = Report(Phase.STARTING)
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGQUIT, signal.SIGKILL)
 DUMP = 1
 KILL = 2
-"""The stage of a process's shutdown that sends SIGKILL. The stage before it, DUMP, sends SIGQUIT for a stack dump."""
+"""The number of the shutdown stage that sends SIGKILL. The previous stage, DUMP, sends SIGQUIT for a stack dump."""
 BACKOFF_FACTOR = 1.5
 MAX_BACKOFF_US = 15 * SECOND
 BACKOFF_JITTER = 0.2
@@ -91,7 +94,8 @@ class ProcessState(msgspec.Struct):
     retire_at: int | None
     """The time at which the process reaches its `max_lifetime`, or None if it has no such limit."""
     due_at: int | None
-    """The deadline by which the process must be ready or, during its shutdown, must have exited."""
+    """The process's current deadline, or None. While it starts, it must be ready by then. While it stops, it must exit.
+    """
     ready_at: int | None = None
     report: Report = INITIAL_REPORT
     reported_at: int = 0
@@ -124,8 +128,9 @@ class ProcessState(msgspec.Struct):
 
     @property
     def hangs_at(self) -> int | None:
-        """The time at which the process counts as hung unless it reports again, or None if that check does
-        not apply.
+        """The time by which the process must send its next status report, or it counts as hung.
+
+        None if the process is not checked for hangs, for example because it is still starting.
         """
         bound = self.program.bounds.hang_us
         is_exempt = not self.program.reports or self.ready_at is None or self.stop_stage
@@ -135,9 +140,10 @@ class ProcessState(msgspec.Struct):
         return 0 if self.ready_at is None else now - self.ready_at
 
     def stop(self, reason: str, now: int, stop_stage: int = 0) -> list[Action]:
-        """Begin stopping the process at `stop_stage`, unless its shutdown is already further along.
+        """Begin stopping the process, unless its shutdown has already passed the stage `stop_stage`.
 
-        Stage 0 sends the stop signal. Pass DUMP or KILL to begin with SIGQUIT or SIGKILL.
+        `stop_stage` selects the first signal to send: 0 for the program's stop signal, DUMP for SIGQUIT, or KILL for
+        SIGKILL.
         """
         self.reason = self.reason or reason
         if self.stop_stage > stop_stage:
@@ -155,10 +161,11 @@ class ProcessState(msgspec.Struct):
         return [Signal(self.number, number, to_all)]
 
     def drain_then_kill(self, reason: str, now: int, timeout_us: int, stop_stage: int) -> list[Action]:
-        """Let an unhealthy worker finish its jobs for `timeout_us`, and then stop it with the signal of `stop_stage`.
+        """Give an unhealthy worker `timeout_us` to finish its jobs, and then kill it. `stop_stage` selects the signal.
 
-        Jobs that are still running then count as crashed, because one of them may be the cause. If they were simply
-        requeued, they would never reach their crash limit, and could take down one worker after another.
+        Jobs that are still running at that point count as crashed, because one of them may have made the worker
+        unhealthy. If they were simply requeued, such a job would never reach its crash limit, and could take down one
+        worker after another.
         """
         self.reason = reason
         if not self.program.reports:
@@ -195,9 +202,10 @@ class ProcessState(msgspec.Struct):
         return bool(bound) and self.stalled_since is not None and now - self.stalled_since >= bound
 
     def check_memory(self, size: int) -> str:
-        """Compare a memory sample with the limit.
+        """Compare the process's memory use (`size`, in bytes) with its limit.
 
-        Returns "huge" if it is far above the limit, "large" after several samples in a row above it, and otherwise "".
+        Return "huge" if it is far above the limit, or "large" if several samples in a row were above the limit.
+        Otherwise return "".
         """
         bound = self.program.bounds.max_memory_bytes
         if not bound or self.stop_stage:
@@ -218,7 +226,7 @@ class ProcessExit(NamedTuple):
     at: int
     """The monotonic time of the exit."""
     lasted_us: int
-    """The time from readiness to exit, or 0 if the process never became ready."""
+    """How long the process ran after it had become ready, or 0 if it never became ready."""
     status: int
     """The exit status, or the negated number of the signal that killed the process."""
 
@@ -230,9 +238,9 @@ class RestartAt(NamedTuple):
 
 
 class GaveUp(NamedTuple):
-    """The decision to stop restarting a program instance and mark it as errored.
+    """The decision to stop restarting a program instance and to mark it as errored.
 
-    The supervisor tries again at the time `until`. If that is None, an operator must restart the instance.
+    The supervisor starts the instance again at the time `until`. If `until` is None, only an operator can restart it.
     """
 
     until: int | None
@@ -254,8 +262,9 @@ class ExitHistory(msgspec.Struct, frozen=True):
     """
 
     ends: tuple[int, ...] = ()
-    """The times of recent exits that count towards `max_restarts`: those before `min_uptime` or with a
-    non-zero status.
+    """The times of the recent exits that count towards `max_restarts`.
+
+    An exit counts if the process ran for less than `min_uptime`, or if its exit status was not zero.
     """
     unstable: int = 0
     """The number of consecutive processes that exited before `min_uptime`."""
@@ -264,7 +273,8 @@ class ExitHistory(msgspec.Struct, frozen=True):
     was_ready: bool = False
     """True once any process of this program instance has become ready.
 
-    The configuration was valid then, so a later configuration error may be temporary, for example during a deploy.
+    That proves that the configuration was valid once. A later configuration error may then be temporary, for example
+    during a deploy, so it does not prevent restarts.
     """
 
     def after(self, end: ProcessExit, rules: Restarts, rng: Rng) -> tuple[ExitHistory, RestartDecision]:

@@ -1,4 +1,4 @@
-"""Write, rotate and read the log file of each slot (one instance of a supervised program).
+"""Write, rotate and read the log files of supervised programs. Each instance of a program has its own log.
 
 A file is rotated by size and by day. Older files are compressed, and the oldest are deleted.
 
@@ -6,7 +6,7 @@ A file is rotated by size and by day. Older files are compressed, and the oldest
     web-1.log.17.gz    an older file; a higher number is newer
     web-1.log.16.gz
 
-Each line starts with a timestamp, so that the files of several slots can be merged.
+Each line starts with a timestamp, so that the logs of several instances can be merged.
 """
 
 from __future__ import annotations
@@ -151,7 +151,10 @@ class LogFolder:
 
 
 def archives(path: Path) -> dict[int, Path]:
-    """Return a log's rotated files by number. For a file that is being compressed, the plain one is returned."""
+    """Return a log's rotated files by their number.
+
+    While a file is being compressed it exists in both forms, and the uncompressed one is returned.
+    """
     by_number: dict[int, Path] = {}
     for file in sorted(path.parent.iterdir()):
         number = file.name.removeprefix(f"{path.name}.").removesuffix(".gz")
@@ -251,7 +254,7 @@ class _Tail:
     def more(self) -> Iterator[SlotLine]:
         """Yield the lines written since the previous call.
 
-        None is missed unless the file was rotated twice meanwhile.
+        Lines can be missed only if the file was rotated twice since that call.
         """
         if self._file.tell() > os.fstat(self._file.fileno()).st_size:
             self._file.seek(0)  # The file has been truncated.

@@ -1,9 +1,11 @@
 """Stop the processes that a dead supervisor has left behind.
 
 This module runs as a separate small program beside the supervisor, so it imports almost nothing. It waits for the end
-of its standard input, which means that the supervisor has exited. It then stops each process in the record file, and
-kills it after its timeout. A PID may have been reused, so a process is signalled only if its start time and the boot id
-match the record.
+of its standard input, which means that the supervisor has exited.
+
+The supervisor lists its child processes in the file RECORD. This program then stops each listed process, and kills any
+that is still running after its timeout. A PID may have been reused, so a process is signalled only if its start time
+and the host's boot id match the file.
 
     python -m relet.supervise.orphans RECORD < PIPE_FROM_SUPERVISOR
 """
@@ -57,9 +59,9 @@ class Orphan(NamedTuple):
     needs_sigterm: bool
     """True if the process must be sent SIGTERM, because it does not notice the supervisor's exit by itself."""
     mark: str
-    """The value of the environment variable `RELET_RUN` that identifies the process's descendants.
+    """The value of the environment variable `RELET_RUN`, which the process's descendants inherit.
 
-    They are killed together with the process. If this is empty, they are left running.
+    It is used to find those descendants and kill them too. If it is empty, they are left running.
     """
 
     @property
@@ -86,7 +88,8 @@ def read_record(record: Path) -> list[Orphan]:
 def boot_id() -> str:
     """Return the kernel's boot id, or "-" if the system has none.
 
-    Such systems report process start times with the date, so no boot id is needed to compare them.
+    On Linux, a process's start time counts from the boot, so it is meaningful only with the boot id. Systems without a
+    boot id report start times with the date, and do not need one.
     """
     with suppress(OSError):
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()

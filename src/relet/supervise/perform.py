@@ -30,7 +30,7 @@ class RequestHandler:
     def __init__(
         self, fleet: Fleet, read: Callable[[], Sequence[Program]], end: Callable[[], None], emit: Emitter
     ) -> None:
-        """`read` returns the configured programs, and `end` shuts the supervisor down."""
+        """Set up the handler. `read` returns the configured programs, and `end` shuts the supervisor down."""
         self._fleet = fleet
         self._read_programs = read
         self._shut_down = end
@@ -120,7 +120,10 @@ class RequestHandler:
                     self._run_cron_restart(program)
 
     def _run_cron_restart(self, program: Program) -> None:
-        """Reload a program whose `cron_restart` is due, and start any of its instances that have finished normally."""
+        """Restart a program because its `cron_restart` time has come.
+
+        Instances that have finished normally are started again, and the others get a rolling reload.
+        """
         slots = self._fleet.named((program.name,))
         done = [slot for slot in slots if slot.is_finished and not slot.error]
         for slot in done:
@@ -199,7 +202,8 @@ class RequestHandler:
 def _configured_count(program: Program) -> tuple[int, int]:
     """Return the program's configured (minimum, maximum) number of instances.
 
-    A count that an operator set with `scale` survives a reload as long as this pair does not change.
+    An operator can override the number of instances with `scale`. A reload keeps that override unless this pair has
+    changed in the configuration.
     """
     return program.instances, program.scaling.max_instances
 
@@ -256,7 +260,10 @@ def _is_steady(slot: Slot) -> bool:
 
 
 def _lease_age(process: ProcessState, now: int) -> float | None:
-    """Return the age of a worker's lease in seconds. It keeps growing if the worker has stopped reporting."""
+    """Return the seconds since a worker last renewed its lease, or None if it reported no lease.
+
+    The time since the worker's last status report is added, so the result keeps growing if reports stop.
+    """
     reported_age = process.report.lease_age_seconds
     return None if reported_age is None else reported_age + (now - process.reported_at) / SECOND
 

@@ -24,7 +24,7 @@ from relet.supervise.config import BOUND_KEYS, KEYS, PROGRAM_KEYS, RESTART_KEYS,
 _BARE = re.compile(r"[A-Za-z0-9_-]+")
 _UNUSABLE_CHARACTER = re.compile(r"[\0\ud800-\udfff]")
 _MAX_NUMBER = 1e21
-"""From this size on, JavaScript writes a number with an exponent, and its digits are lost."""
+"""The smallest number that is rejected as too large. JavaScript would write it with an exponent, and lose digits."""
 INTERPRETERS = {
     ".sh": "bash",
     ".py": "python",
@@ -151,7 +151,10 @@ def from_ecosystem(text: str, environment: str = "", *, yaml: bool = False) -> l
 
 
 def _check_environment(apps: Iterable[Mapping[str, Any]], environment: str) -> None:
-    """Raise UsageError if no app has the environment, because the default variables would be used unnoticed."""
+    """Raise UsageError if no app in the PM2 file has an `env_NAME` section for this environment.
+
+    Otherwise a mistyped name would silently import only the default variables.
+    """
     names = sorted({key.removeprefix("env_") for app in apps for key in app if _is_environment(app, key)})
     if environment not in names:
         advice = f"Choose one of: {', '.join(names)}." if names else "Leave out --env."
@@ -206,7 +209,7 @@ def _parse_yaml(text: str) -> Any:
 
 
 def _as_json(value: object) -> Any:
-    """Return a parsed value as JavaScript holds it: every key is text, and 2.0 is the same as 2."""
+    """Normalize a parsed value to match JavaScript: dict keys become strings, and 2.0 becomes 2."""
     if isinstance(value, dict):
         entries = cast("dict[object, object]", value).items()
         return {_env_value(_as_json(key)): _as_json(inner) for key, inner in entries}
@@ -259,7 +262,10 @@ def _import_app(app: Mapping[str, Any], environment: str) -> Imported:
 
 
 def _variables(app: Mapping[str, Any], environment: str, notes: list[str]) -> dict[str, str]:
-    """Return the app's environment variables. Adds a note for whatever may differ from the user's expectation."""
+    """Return the environment variables of a PM2 app.
+
+    A note is appended to `notes` if the app lacks the requested environment, and for each variable without a value.
+    """
     env = {**_mapping(app.get("env")), **_mapping(app.get(f"env_{environment}"))}
     if "port" in app:
         env["PORT"] = app["port"]

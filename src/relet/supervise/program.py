@@ -58,9 +58,9 @@ class Restarts(msgspec.Struct, frozen=True):
     stop_exit_codes: tuple[int, ...] = ()
     """A process that exits with one of these statuses is not restarted."""
     config_error_exit_codes: tuple[int, ...] = (EXIT_CONFIG_ERROR,)
-    """The exit statuses that mean a wrong configuration.
+    """The exit statuses with which a process reports a wrong configuration.
 
-    After such an exit, a program instance is not restarted unless it has been ready at least once.
+    After such an exit, the process is restarted only if this instance of the program has been ready before.
     """
 
 

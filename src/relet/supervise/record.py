@@ -18,9 +18,9 @@ _SUFFIX = ".children"
 
 
 class ProcessRecord:
-    """The file that lists this supervisor's child processes, and the watcher process that stops them if it dies.
+    """Keeps a file that lists the supervisor's child processes, so that they can be stopped if the supervisor dies.
 
-    The watcher is `orphans.py`.
+    It also runs the watcher process (`orphans.py`) that reads the file and stops them in that case.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -36,7 +36,8 @@ class ProcessRecord:
     def begin(self) -> None:
         """Create the file that lists the child processes, and start the watcher that stops them if the supervisor dies.
 
-        Processes that earlier supervisors left behind are stopped in the background, while new ones start.
+        If an earlier supervisor left such a file, its processes are stopped in the background. New processes can start
+        in the meantime.
         """
         for stale_record in self._folder.glob(f"*{_SUFFIX}"):
             _start_watcher(stale_record, subprocess.DEVNULL)
@@ -46,10 +47,10 @@ class ProcessRecord:
         self._watcher = _start_watcher(self._file, subprocess.PIPE)
 
     def write(self, living: Iterable[tuple[int, int, Program]]) -> None:
-        """Rewrite the file of running processes. Each entry of `living` is (PID, the supervisor's process number,
-        program).
+        """Rewrite the file that lists the running child processes.
 
-        A failed write, for example on a full disk, only sets `error`.
+        Each entry of `living` is (PID, the supervisor's own number for the process, program). If the write fails, for
+        example on a full disk, nothing is raised and `error` is set.
         """
         lines = [orphans.boot_id()]
         for pid, number, program in living:

@@ -1,6 +1,6 @@
-"""Track a rolling reload, which replaces the processes of one or a few slots (program instances) at a time.
+"""Track a rolling reload, which replaces the processes of one or a few program instances at a time.
 
-The reload is aborted at the first new process that does not become ready. This module does no I/O.
+The reload is aborted as soon as a new process fails to become ready. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ class RollingReload:
     """The progress of a rolling reload. It chooses the next program instance to replace, and records each result."""
 
     def __init__(self, slots: Mapping[str, int], reason: str, on_done: Callable[[str], None]) -> None:
-        """Prepare the reload of the program instances that are named in `slots`.
+        """Prepare a rolling reload.
 
-        `slots` maps each name to the maximum number of instances that may be replaced in parallel. When the reload is
-        over, the caller must call `on_done(self.error)`.
+        The keys of `slots` name the program instances to reload. Each value is the most instances that may be replaced
+        at the same time. When the reload is over, the caller must call `on_done(self.error)`.
         """
         self._remaining = dict(slots)
         self._in_progress: set[str] = set()

@@ -1,11 +1,11 @@
-"""The state machine of one slot, which keeps one instance of a program running.
+"""The state machine that keeps one instance of a program running. Such an instance is called a "slot".
 
-A slot receives events and returns the actions to take. This module does no I/O and uses monotonic time.
+It receives events and returns the actions to take. This module does no I/O and uses monotonic time. The states are:
 
     launching → online → draining → stopped | waiting → launching | errored → launching
 
-A slot briefly has two processes while a replacement starts and the old process keeps working. The old process then
-drains for as long as its jobs take.
+An instance briefly has two processes while a replacement starts and the old process keeps working. The old process then
+exits once it has finished its jobs, however long they take.
 """
 
 from __future__ import annotations
@@ -35,11 +35,14 @@ from relet.supervise.program import Program, ProgramKind
 from relet.work.supervised.protocol import Drain, Phase, Report, StopWorker
 
 REPLACEMENT_RETRY_US = MINUTE
-"""The time for which automatic process replacements are suspended after one has failed. Operators can still reload."""
+"""How long the supervisor waits before it automatically replaces a process again, after a replacement has failed.
+
+Operators can still reload during that time.
+"""
 
 
 class SlotState(StrEnum):
-    """The state of a slot (one instance of a program), as shown by `relet up status`."""
+    """The state of one instance of a supervised program, as shown by `relet up status`."""
 
     LAUNCHING = "launching"
     ONLINE = "online"
@@ -56,15 +59,15 @@ class Slot:
     """One instance of a supervised program, across the restarts and replacements of its process."""
 
     def __init__(self, program: Program, index: int, numbers: Iterator[int], rng: Rng) -> None:
-        """`index` counts the program's slots from 1.
+        """Create the instance of `program` with this `index`, which counts from 1.
 
-        `numbers` yields process numbers that are unique across all slots.
+        `numbers` yields a unique number for each new process. All instances of all programs share it.
         """
         self.program = program
         self.index = index
         self.name = program.slot_name(index)
         self.processes: dict[int, ProcessState] = {}
-        """All processes of the slot by number: the current one, its replacement, and old ones that are draining."""
+        """This instance's processes by number: the current one, its replacement, and old ones still finishing jobs."""
         self.current: ProcessState | None = None
         self.replacement: ProcessState | None = None
         self.wanted = False
@@ -77,7 +80,7 @@ class Slot:
         self.cause = ""
         """The description of how the last process of this program instance exited."""
         self.is_finished = False
-        """True if this program instance has finished or failed for good, rather than being stopped by an operator."""
+        """True if this program instance has finished or failed permanently. False if an operator has stopped it."""
         self.misconfigured = False
         self._numbers = numbers
         self._rng = rng
@@ -167,8 +170,9 @@ class Slot:
         return actions + [action for process in self.processes.values() for action in self._retire(process, now)]
 
     def pause(self, now: int) -> list[Action]:
-        """Let the processes finish their jobs and exit, and start no new one until `resume` or another command is
-        called.
+        """Pause this program instance: let its processes finish their jobs and exit.
+
+        No new process starts until `resume` or another command is called.
         """
         paused = self.paused or self.wanted
         actions = self.drain(now)
@@ -192,7 +196,8 @@ class Slot:
             self.history = self.history.cleared()
             return actions + self._launch(now)
         if self.program.kind is ProgramKind.OTHER and self.program.listens is None:
-            # Stop the old process first, because the program may bind a port that two processes cannot share.
+            # This is not a Relet program, and it may bind its own port. The old and the new process could not both do
+            # that, so stop the old one first.
             self.current.restart_on_exit = True
             return actions + self.current.stop(reason, now)
         older, self.replacement = self.replacement, self._new_process(now)
@@ -305,7 +310,7 @@ class Slot:
         return actions + (self._finish_replacement() if process is self.current and self.replacement is None else [])
 
     def _retire(self, process: ProcessState, now: int) -> list[Action]:
-        """Make a process exit. A healthy worker stops claiming and first finishes its jobs."""
+        """Ask a process that is no longer needed to exit. A healthy worker first finishes its running jobs."""
         if process.is_ending:  # The process is already being stopped.
             return []
         if process.program.kind is not ProgramKind.WORKER or process.ready_at is None:
@@ -337,7 +342,8 @@ class Slot:
         )
         match verdict:
             case RestartAt(at):
-                # Defer even an immediate restart to `tick`, so that a failing program cannot block the event loop.
+                # Even a restart without delay waits for the next `tick`. Otherwise a program that always fails to start
+                # would keep the supervisor's event loop from running.
                 self.restart_at = at
                 return []
             case GaveUp(until, reason):

@@ -1,7 +1,7 @@
-"""Find and kill processes that have left a supervised program's process group, as daemons do.
+"""Find and kill daemons: processes that have left the process group of the supervised program that started them.
 
-When its parent exits, such a process becomes a child of the supervisor. It is killed when the supervised process that
-it descends from exits. This works only on Linux. Elsewhere, init adopts these processes.
+When a daemon's parent exits, the daemon becomes a child of the supervisor. The supervisor kills it once the supervised
+process that it descends from has exited. This works only on Linux. Elsewhere, init adopts the daemons.
 
 This module imports almost nothing, because the small watcher process (`orphans.py`) uses it too.
 """
@@ -49,9 +49,10 @@ def reap_adopted(known: Collection[int]) -> None:
 
 
 def kill_abandoned(known: Collection[int], living: Collection[int]) -> None:
-    """Kill the daemons that exited supervised processes have left behind.
+    """Kill the daemons that were started by supervised processes which have since exited.
 
-    `living` holds the supervisor's numbers for the supervised processes that are still running.
+    `known` holds the PIDs of the supervisor's own children, which are skipped. `living` identifies the supervised
+    processes that are still running, by the supervisor's own numbers for them.
     """
     marks = {*map(mark_of, living)}
     for pid in children(os.getpid()) - {*known}:

@@ -52,10 +52,10 @@ class Supervisor:
         *,
         patient: bool = False,
     ) -> None:
-        """`read` returns the programs to run, and is called at the start and for each reload.
+        """Set up the supervisor. `read` returns the programs to run, and is called at the start and for each reload.
 
-        The supervisor normally exits once all programs have finished or failed for good. With `patient`, it waits for a
-        reload instead.
+        The supervisor normally exits once all programs have finished or failed permanently. With `patient=True`, it
+        keeps running and waits for a reload.
         """
         self.clock = clock or SystemClock()
         self._state_dir = state_dir
@@ -188,8 +188,10 @@ class Supervisor:
                 self._requests.perform(*self._posted.get_nowait())
 
     def _escalate_shutdown(self) -> None:
-        """Shut down: gracefully on the first call, by requeuing running jobs on the second, and by killing on the
-        third.
+        """Shut down, more forcefully with each call.
+
+        The first call stops the programs gracefully. The second makes workers requeue their running jobs. The third
+        kills all processes.
         """
         now = self.clock.steady()
         if now - self._shutdown_requested_at < SIGNAL_DEBOUNCE_US:

@@ -18,10 +18,13 @@ import msgspec
 from relet.runtime.clock import SECOND
 
 EXTEND_US = 30 * SECOND
-"""The extension of systemd's stop timeout, which is requested repeatedly while processes are draining."""
+"""How much more time the supervisor requests from systemd at shutdown, while workers are still finishing jobs.
+
+The request is repeated until they are done.
+"""
 EXTEND_INTERVAL_US = 5 * SECOND
 STOP_MARGIN_US = 10 * SECOND
-"""The margin that systemd waits beyond the programs' own stop timeouts before it kills them."""
+"""How much longer systemd's stop timeout is than the stop timeouts of the supervised programs."""
 
 
 class SupervisorState(NamedTuple):
@@ -112,7 +115,10 @@ class Service(msgspec.Struct, frozen=True):
     user: str = ""
     """The user of a system service. Empty means a user service (`systemctl --user`)."""
     node_unit: str = ""
-    """The systemd unit of this host's cluster node, if any, which starts before this service and stops after it."""
+    """The name of the systemd unit that runs this host's node of the database cluster, or "" if there is none.
+
+    That unit starts before this service and stops after it.
+    """
 
 
 def unit(service: Service) -> Iterator[str]:
@@ -149,7 +155,10 @@ def unit(service: Service) -> Iterator[str]:
 
 
 def node_unit(service: Service) -> Iterator[str]:
-    """Yield the lines of a cluster node's unit file. A node runs no project code, so a deploy does not restart it."""
+    """Yield the lines of the systemd unit file for a node of the database cluster.
+
+    A node runs none of the project's code, so a deploy does not restart it.
+    """
     folder = _escape_specifiers(str(service.folder))
     yield from (
         "[Unit]",
@@ -175,9 +184,9 @@ def _common_lines(service: Service) -> Iterator[str]:
 
 
 def _hardening(service: Service) -> Iterator[str]:
-    """Yield the sandboxing options, which allow writes only to the service's own directories.
+    """Yield the unit file's sandboxing options, which allow writes only to the service's own directories.
 
-    The runtime directory lets the workers find each other's lock files.
+    They include a runtime directory for the workers' lock files, through which workers detect each other's death.
     """
     yield f"User={service.user}"
     yield "RuntimeDirectory=%N"

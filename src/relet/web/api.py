@@ -1,4 +1,4 @@
-"""The HTTP API, which exposes each operation as a route.
+"""The HTTP API. Each operation (a named action such as `jobs.cancel`) becomes a route.
 
 Responses are JSON, and errors are `application/problem+json`.
 """
@@ -34,7 +34,10 @@ Handler = Callable[[Request], Awaitable[Response]]
 
 
 def routes(pool: RequestPool, auth: Auth, operations: Iterable[AnyOperation]) -> list[Route]:
-    """Return one route per path, so that a 405 response can list all methods that the path supports."""
+    """Return the API's routes.
+
+    Operations with the same path share one route, so that a 405 response can list all methods that the path supports.
+    """
     ordered = sorted(operations, key=_path_order)
     return [
         _route(pool, auth, path, list(group)) for path, group in groupby(ordered, key=lambda operation: operation.path)

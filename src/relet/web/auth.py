@@ -1,8 +1,8 @@
 """Authenticate requests by bearer token, by sign-in cookie, or without credentials if they come from this host.
 
 A browser sends its cookie even when another site triggers the request. A browser request that changes data must
-therefore include the CSRF token, which only our own pages contain. If the browser reports that another site triggered
-such a request, it is refused even with a valid cookie and CSRF token.
+therefore pass two more checks. It must include the CSRF token, which only our own pages contain. And the browser must
+not report that another site triggered it.
 """
 
 from __future__ import annotations
@@ -78,9 +78,10 @@ class Auth:
         return self._open_to_all or (self._open_to_local and is_local(request.scope))
 
     def proxy_notice(self, request: Request) -> str:
-        """Return a message that explains why a request through a proxy must sign in although local requests need not.
+        """Return a notice for a user who must sign in only because the request came through a proxy.
 
-        Return "" for any other request.
+        Such a user may be surprised, because direct requests from this host need no sign-in. Return "" for any other
+        request.
         """
         return PROXY_NOTICE if self._open_to_local and not self.is_open(request) else ""
 
@@ -102,7 +103,8 @@ class Auth:
 
     async def _authenticate(self, request: Request) -> Visitor | None:
         text = bearer_token(request)
-        # Only Relet's own tokens are checked first, because a sign-on proxy may send its ID token as the bearer token.
+        # A bearer token takes precedence only if it is one of Relet's own API tokens. Any other may be the ID token of
+        # a single sign-on proxy, so look for a signed-in user first.
         is_own_token = text is not None and text.startswith(tokens.PREFIX)
         if not is_own_token and (visitor := await self._signed_in_user(request)) is not None:
             return visitor
@@ -146,9 +148,10 @@ class Auth:
         )
 
     async def _csrf_token_for(self, name: str) -> str:
-        """Derive a CSRF token from the user's name, for a user who is admitted without a sign-in cookie.
+        """Return the CSRF token for a user who has no sign-in cookie, such as a local user.
 
-        The token differs between users and is the same in all processes of a deployment.
+        The token is derived from the user's name and a secret in the store. It therefore differs between users, but is
+        the same in all server processes.
         """
         if not self._csrf_key:
             self._csrf_key = (await self._pool.run(lambda store: store.common_secret("csrf", secret(24)))).encode()
@@ -192,10 +195,10 @@ class Auth:
         return await self._find_credential(request, text, lambda store: tokens.redeem(store, text))
 
     async def _find_credential(self, request: Request, text: str, find: Callable[[Store], T | None]) -> T | None:
-        """Look up a token or link code with `find`, and count a failure against the client's address.
+        """Look up an API token or the code of a sign-in link by calling `find`. Return None if it is not valid.
 
-        A valid credential is accepted even while its address is throttled, because many users may share a proxy's
-        address.
+        Each failure counts towards the rate limit of the client's address. A valid credential is accepted even from an
+        address that is over that limit, because many users may share a proxy's address.
         """
         credential = await self._pool.run(find) if text else None
         if credential is None:
@@ -237,8 +240,9 @@ class Auth:
 def _is_behind_untrusted_proxy(request: Request) -> bool:
     """Return whether the request came through a proxy whose X-Forwarded-For header is not trusted.
 
-    uvicorn replaces the client address with the forwarded one only for proxies in FORWARDED_ALLOW_IPS
-    (uvicorn.org/settings, `--forwarded-allow-ips`).
+    For a trusted proxy, uvicorn replaces the client's address with the one from that header. So the proxy is untrusted
+    if the two differ. Trusted proxies are listed in FORWARDED_ALLOW_IPS (uvicorn.org/settings,
+    `--forwarded-allow-ips`).
     """
     forwarded_for = request.headers.get("x-forwarded-for", "")
     return bool(forwarded_for) and _client_address(request) not in forwarded_for

@@ -10,10 +10,10 @@ from relet.web.pages.page import ROOT
 
 
 class CompressMiddleware:
-    """Middleware that compresses dashboard responses with gzip, except for requests that another site triggered.
+    """Middleware that compresses dashboard responses with gzip, unless another site triggered the request.
 
-    A page contains both text from its URL and the CSRF token. Another site could therefore vary the URL and work out
-    the token from the compressed length (the BREACH attack).
+    The exception prevents the BREACH attack. A page contains both the CSRF token and text from its URL. Another site
+    could vary that text and work out the token from the compressed length.
     """
 
     def __init__(self, app: ASGIApp) -> None:

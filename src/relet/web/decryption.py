@@ -1,6 +1,6 @@
-"""Control which users see encrypted values over HTTP.
+"""Control which users of the API and the dashboard may see encrypted job data in decrypted form.
 
-The server's store connections decrypt nothing, except inside `DecryptionGuard.for_visitor`.
+The server's store connections decrypt values only inside a `DecryptionGuard.for_visitor` block.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from relet.store.port.store import Store
 
 AUDIT_ACTION = "values.decrypt"
 REFRESH_AUDIT_INTERVAL_US = 60 * SECOND
-"""The interval between audit log entries for a self-updating page that shows decrypted values.
+"""How often an open dashboard page that shows decrypted values is recorded in the audit log.
 
-The page refreshes every second, and not every refresh is logged.
+Such a page refreshes every second, which is too often to log each time.
 """
 
 
@@ -32,11 +32,11 @@ class DecryptionGuard:
         self._audited_refreshes: tuple[int, set[tuple[str, ...]]] = (0, set())
 
     def cache_scope(self, visitor: Visitor, *, refresh: bool = False) -> object:
-        """Return a value to add to the response cache's key, so that one user's decrypted data never reaches another
-        user.
+        """Return a value to add to the response cache's key, so that decrypted data is never shared between users.
 
-        A user who may see decrypted values never gets a cached response, because that access would be missing from the
-        audit log. The exception is a live update of an open page (`refresh`), which is cached per user.
+        For a user who may see decrypted values, the value is normally unique, which bypasses the cache. A cached
+        response would leave the access out of the audit log. Live updates of an open page (`refresh`) are the
+        exception, and are cached per user.
         """
         if not (self._app.settings.keys and self._may_decrypt(visitor)):
             return None
@@ -48,9 +48,11 @@ class DecryptionGuard:
     ) -> Generator[None]:
         """Let the store decrypt values inside this block, if the user's role allows it.
 
-        `subject` and `params` describe the access for the audit log. Leave `subject` empty for an operation that
-        changes data, which has its own audit entry. `refresh` marks an update of an open stream rather than a new
-        request. Raises the store's error if the access cannot be audited.
+        If anything is decrypted, the access is recorded in the audit log with `subject` and `params`. Pass an empty
+        `subject` for a request that changes data, because such a request gets its own audit entry.
+
+        `refresh` is True for a live update of an open page or stream, which is not logged every time. Raises the
+        store's error if the audit entry cannot be written.
         """
         keys = store.encryption
         if keys is None or not self._may_decrypt(visitor):

@@ -43,7 +43,8 @@ class EventStreams:
         return Route(f"{ROOT}/jobs/{{id}}/events", self._handle, name="jobs.events")
 
     async def _handle(self, request: Request) -> Response:
-        # Refuse cross-site requests, which cannot read a stream but could use up the limit on open streams.
+        # Refuse requests that another site triggered. That site could not read the stream, but it could open so many
+        # that none is left for real users.
         reject_cross_site(request)
         visitor = await self._auth.authorize(request, jobs.show)
         if self._open_streams >= MAX_STREAMS:

@@ -87,7 +87,7 @@ TONES: Mapping[str, str] = {
     "admin": "cancelled",
     "timeout": "retrying",
 }
-"""The colours of statuses that are not job states. Each status maps to the job state whose colour it uses."""
+"""The colours of other statuses, such as "timeout". Each maps to the job state whose colour it borrows."""
 
 
 def glyph(state: str) -> str:
@@ -168,7 +168,7 @@ def time_up(fraction: float | None, since: str | None, now: str, zone: tzinfo = 
 
 
 def since(text: str, now: str, zone: tzinfo = UTC) -> str:
-    """Format a past timestamp for a phrase such as "since …", which describes a period that lasts until `now`."""
+    """Format a past timestamp briefly, for use after the word "since". `now` is the current time."""
     return formatting.short_time(text, formatting.to_epoch_us(now), zone)
 
 
@@ -262,9 +262,9 @@ def store_name(url: str) -> str:
 
 
 def reason(text: str) -> tuple[str, str]:
-    """Split an explanation that ends in a `relet` command into its text and the command.
+    """Split a message of the form "Explanation. Advice: relet COMMAND" into (text, command).
 
-    The command is dropped if a button on the page does the same.
+    If a button on the page does the same as the command, the advice is dropped and the command is "".
     """
     explanation, _, command = text.partition(": relet ")
     if not command:
@@ -275,7 +275,7 @@ def reason(text: str) -> tuple[str, str]:
 
 
 def short(job_id: str) -> str:
-    """Return the end of a job id, which distinguishes jobs that were created at the same time."""
+    """Shorten a job id to its last digits. The first digits would be the same for jobs created at the same time."""
     return f"…{job_id[-SHOWN_DIGITS:]}"
 
 

@@ -58,10 +58,10 @@ def routes(pool: RequestPool, emit: Emitter) -> list[Route]:
 def _enqueue_once(
     pool: RequestPool, store: Store, hook: InboundHook, event: InboundEvent, body: bytes, headers: dict[str, str]
 ) -> tuple[bytes, bool]:
-    """Enqueue the job for a webhook event unless it already exists. Return the job id and whether the job is new.
+    """Enqueue one job for an incoming webhook event. Return the job's id, and whether the job is new.
 
-    The event is recorded with its job id before the job is enqueued, so a redelivery after a lost response creates no
-    second job.
+    A sender that gets no response delivers the event again. To avoid a second job, the event is recorded with its job
+    id before the job is enqueued.
     """
     app = pool.app
     scope = f"hook:{hook.name}"

@@ -179,7 +179,8 @@ class LegacyApi:
     def _parse_form(self, form: Mapping[str, str]) -> dict[str, Any]:
         """Convert a form's text values to typed arguments, such as numbers, except where the task expects a string."""
         signature = None
-        # Ignore an unknown task here. The enqueue that follows either rejects it or enqueues it by name alone.
+        # If the task is unknown, parse the values without its signature. Enqueuing the job later either reports the
+        # unknown task or accepts it by name.
         with suppress(NotFound):
             signature = find_task(self._pool.app.tasks, form.get("task") or self._only_task()).codec.signature
         return {
@@ -187,9 +188,10 @@ class LegacyApi:
         }
 
     def _only_task(self) -> str:
-        """Choose the task for a request that names none: the app's only task, or else its only flow.
+        """Choose the task to enqueue for a request that does not name one.
 
-        In an app with one flow, the other tasks are assumed to be that flow's steps.
+        If the app has exactly one flow, that flow is chosen, and the other tasks are assumed to be its steps. If the
+        app has no flow, it must have exactly one task.
         """
         tasks = {name: task.spec.flow for name, task in self._pool.app.tasks.items() if task.spec.flow != "undo"}
         candidates = [name for name, is_flow in tasks.items() if is_flow] or list(tasks)
@@ -233,7 +235,7 @@ def routes(pool: RequestPool, auth: Auth) -> list[Route]:
 
 
 def _worker_sessions(store: Store) -> list[SessionRow]:
-    """Return the stored sessions of the workers that run jobs, excluding Relet's internal webhook senders."""
+    """Return the stored record of each worker, except Relet's internal workers that only send webhooks."""
     return [row for row in store.insights.sessions() if not row.sends_only]
 
 

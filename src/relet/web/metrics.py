@@ -1,8 +1,8 @@
 """`/metrics`, in the Prometheus text format or in OpenMetrics.
 
 Counters come from totals that workers accumulate in the store, so they survive restarts and are the same on every
-server. No label identifies a single job. Labels are names that code or users chose, for queues, tasks, workers,
-breakers, schedules and models.
+server. Labels hold the names of queues, tasks, workers, circuit breakers, schedules and language models. No label
+identifies a single job.
 """
 
 from __future__ import annotations
@@ -61,10 +61,10 @@ BREAKER_STATES = (BreakerState.CLOSED, BreakerState.HALF_OPEN, BreakerState.OPEN
 def exposition(
     store: Store, rules: Rules, accept: str = "", rising: Rising | None = None, url: str = ""
 ) -> tuple[bytes, str]:
-    """Return the metrics as (body, content type), in the format that the Accept header `accept` requests.
+    """Return the metrics as (body, content type). `accept` is the request's Accept header, which selects the format.
 
-    `rising` remembers earlier counter values. Pass the same object on every call to keep counters from decreasing, for
-    example after a database failover. With the store's `url`, its nodes are checked too.
+    `rising` remembers earlier counter values, so that counters do not decrease after a database failover, for example.
+    Pass the same object on every call. If the store's `url` is given, the store's cluster nodes are checked too.
     """
     encode, content_type = choose_encoder(accept)
     rising = Rising() if rising is None else rising
@@ -78,8 +78,8 @@ def exposition(
 def limit_samples(families: Iterable[Metric]) -> Iterator[Metric]:
     """Truncate each metric to `MAX_SAMPLES`, and add a gauge with the number of samples that were dropped.
 
-    The limit exists because any user who may enqueue can create queue names, and Prometheus keeps each series for a
-    long time.
+    Any user who may enqueue jobs can create any number of queue names. Each name becomes a series, which Prometheus
+    keeps for a long time.
     """
     dropped = 0
     for metric in families:

@@ -54,9 +54,11 @@ class GuardMiddleware:
     ) -> None:
         """Wrap an ASGI application.
 
-        `hosts` lists the accepted host names, and all are accepted if it is empty. On loopback this check blocks pages
-        of other sites whose names were made to point here (DNS rebinding). With `hosts_only_if_local`, forwarded
-        requests may name any host. They must sign in, so rebinding gains nothing.
+        `hosts` lists the names that the Host header may contain. If it is empty, all are accepted. On a loopback
+        address, this check prevents DNS rebinding, in which another site points its own name at this server.
+
+        With `hosts_only_if_local`, requests that come through a proxy skip the check. They have to sign in anyway, so
+        rebinding gains an attacker nothing.
 
         `request_context` returns a context manager that is entered around each request.
         """
@@ -132,7 +134,10 @@ class GuardMiddleware:
         return limited
 
     def _too_large(self, scope: Scope) -> HttpProblem:
-        """Log an oversized request, which may be a webhook event that is never sent again, and return its error."""
+        """Log a request whose body is too large, and return the error to send.
+
+        It is logged because it may be an incoming webhook event that the sender will not deliver again.
+        """
         self._emit("web.too_large", method=scope["method"], path=scope["path"], limit=f"{self._max_bytes:,}")
         return too_large(self._max_bytes)
 

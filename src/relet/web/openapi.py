@@ -61,9 +61,10 @@ def describe(operations: Sequence[AnyOperation], server: str = "") -> dict[str, 
 
 
 def _open_free_form_objects(node: Any) -> None:
-    """State that an object without declared properties may have any.
+    """Add `additionalProperties: true` to every object schema that declares no properties.
 
-    JSON Schema implies this, but client generators such as openapi-typescript type such an object as empty.
+    That is already the default in JSON Schema. Without it, however, client generators such as openapi-typescript type
+    the object as empty.
     """
     if isinstance(node, dict):
         schema = cast("dict[str, Any]", node)

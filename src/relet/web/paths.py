@@ -29,9 +29,10 @@ def with_mount_point(scope: Scope) -> Scope:
 
 
 def encoded_path(scope: Scope) -> str:
-    """Return the request path with its segments percent-encoded, so that a slash inside a name is not a separator.
+    """Return the request path with each segment percent-encoded.
 
-    The mount point, which the host application has already matched, is left as that application decoded it.
+    A name in the path may contain a slash, which must stay encoded so that routing does not split the name. The prefix
+    at which this site is mounted stays decoded, because the host application has already matched it in that form.
     """
     path: str = scope["path"]
     root: str = scope.get("root_path", "")

@@ -1,4 +1,7 @@
-"""Run an operation for an HTTP request, in a pool thread and at most once per idempotency key."""
+"""Run an API operation, such as `jobs.cancel`, for an HTTP request.
+
+The operation runs in a pool thread. If the request has an idempotency key, it runs at most once for that key.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ from relet.web.request_pool import RequestPool
 KEY_CHARS = 255
 
 BULK_TIME_BUDGET_US = 20 * SECOND
-"""The time that one request may spend on changing many jobs. A further request continues the work."""
+"""How long one request may work on a bulk change of jobs. If jobs are left, another request has to continue."""
 WRITE_TIMEOUT_US = 30 * SECOND
 """The timeout for an operation that changes data."""
 
@@ -36,10 +39,10 @@ KEY_LOCK_US = 2 * WRITE_TIMEOUT_US
 async def perform(
     pool: RequestPool, operation: AnyOperation, visitor: Visitor, params: Input, *, reason: str = "", key: str = ""
 ) -> tuple[int, bytes]:
-    """Run an operation, and return the HTTP status and the JSON body of its result.
+    """Run an API operation, and return the HTTP status and the JSON body of its result.
 
-    A request with an idempotency `key` runs once, and a repeat gets the first response. Keys are separate for each
-    user. Raises HttpProblem, and any error of the operation.
+    `key` is the request's idempotency key, if any. If the same user repeats a request with that key, the operation does
+    not run again, and the first response is returned. Raises HttpProblem, and any error of the operation.
     """
     check_permission(operation, visitor)
     job_id = pool.app.ids.job()
@@ -78,8 +81,8 @@ async def perform(
 def advance_bulk(pool: RequestPool) -> None:
     """Continue unfinished bulk actions in a background thread of the web server.
 
-    This is called when a bulk action starts and whenever a user views one. During an incident there may be no worker to
-    continue the action, and the process that started it may have died.
+    This is called when a bulk action starts, and whenever a user views one. Workers also continue bulk actions, but
+    during an incident no worker may be running. The process that started the action may have died too.
     """
     pool.repeat_in_background(partial(step_any, ids=pool.app.ids))
 
@@ -121,6 +124,7 @@ def _run_idempotently(
             store.leave_once(scope, key)
         raise
     with suppress(StoreError):  # The operation has succeeded, so the caller gets its result even if storing it fails.
-        # Redact the response that is stored for repeated requests, so that a new API token is shown only once.
+        # The response is stored in case the request is repeated. Redact it, so that a secret such as a new API token is
+        # shown only once.
         store.end_once(scope, key, operation.status, redact_json(answer.decode()))
     return operation.status, answer

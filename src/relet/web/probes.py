@@ -37,7 +37,8 @@ class Probes:
     def stopping(self) -> bool:
         """Return whether the server is about to stop.
 
-        A mounted application gets no lifespan events, so this also checks the state of the host's uvicorn server.
+        If this site is mounted in another ASGI application, it gets no shutdown event. So this also checks whether the
+        uvicorn server that hosts that application is exiting.
         """
         return self.drained.is_set() or _uvicorn_is_exiting()
 

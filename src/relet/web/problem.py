@@ -51,7 +51,10 @@ class HttpProblem(Exception):
     """The message that unauthenticated callers get instead of `detail`. If it is empty, they get `detail`."""
 
     def for_caller(self, scope: Scope) -> HttpProblem:
-        """Return this problem, with its detail replaced by the public message if the request is not authenticated."""
+        """Return the version of this error that may be shown to the caller.
+
+        If the request is not authenticated and a `public` message is set, that message replaces `detail`.
+        """
         return self if not self.public or AUTHENTICATED in scope else replace(self, detail=self.public, public="")
 
     def body(self, instance: str) -> bytes:

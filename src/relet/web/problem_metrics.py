@@ -1,4 +1,4 @@
-"""Prometheus metrics for detected problems, schedules, blocked ordered jobs, and flows' undo (compensation) jobs."""
+"""Prometheus metrics for detected problems, schedules, flow rollbacks, and jobs stuck behind an earlier job."""
 
 from __future__ import annotations
 

@@ -30,10 +30,13 @@ def parse_root_path(text: str) -> str:
 
 
 class ProxyMiddleware:
-    """Records the peer's address, applies trusted `X-Forwarded-…` headers, and serves the site below `root_path`.
+    """Middleware for running behind a reverse proxy.
 
-    A request may arrive with or without the prefix. Some proxies remove it and others keep it, and probes and remote
-    workers often bypass the proxy.
+    It records the address that really opened the connection, applies trusted `X-Forwarded-…` headers, and serves the
+    site below the path prefix `root_path`.
+
+    A request may arrive with or without that prefix. Some proxies remove it and others keep it, and health checks and
+    remote workers often bypass the proxy.
     """
 
     def __init__(self, app: ASGIApp, routes: Sequence[BaseRoute], root_path: str) -> None:
@@ -53,7 +56,8 @@ class ProxyMiddleware:
         path: str = scope["raw_path"].decode("latin-1")
         root = self._root_path
         inner_path = path.removeprefix(root) or "/"
-        # A path that starts with the proxy's prefix is ambiguous if the site has such a path itself, like /jobs.
+        # A path may only appear to have the prefix, for example if the prefix is /jobs and the site has its own /jobs.
+        # Treat it as prefixed unless only the unchanged path matches a route.
         has_prefix = f"{path}/".startswith(f"{root}/") and (
             self._has_route(scope, inner_path) or not self._has_route(scope, path)
         )

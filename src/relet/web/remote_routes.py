@@ -44,7 +44,7 @@ T = TypeVar("T")
 
 MAX_WAIT_S = 30
 PAUSE_S = 0.02
-"""The pause before a long poll tries again, after it was notified of new jobs but could claim none.
+"""How long a long poll pauses after a new-job notification that did not lead to a job for this worker.
 
 That happens if the queue is paused, or if its jobs are meant for other workers.
 """
@@ -121,25 +121,26 @@ class RemoteWorkerRoutes:
             from relet.web.remote.maintenance import RemoteMaintenance
 
             maintenance = RemoteMaintenance(self._server)
-            # A mounted ASGI application is never closed, so stop the maintenance threads on garbage collection.
+            # If this site is mounted in another ASGI application, it is never closed explicitly. So also stop the
+            # maintenance threads when this object is garbage collected.
             self._maintenance = maintenance, weakref.finalize(self, maintenance.close)
         return self._maintenance[0]
 
     async def _long_poll(
         self, request: Request, visitor: Visitor, params: TurnRequest
     ) -> tuple[RemoteTurn, TurnAnswer]:
-        """Save the job outcomes that a remote worker reports, renew its lease, and claim new jobs for it.
+        """Save the job results that a remote worker reports, renew its lease, and claim new jobs for it.
 
-        If no job is found, keep polling until a job or a new command arrives, or the wait that the worker requested is
-        over.
+        If there is no job, keep the request open and poll. Reply as soon as a job or a new command for the worker
+        arrives, or when the wait that the worker asked for is over.
         """
         now = asyncio.get_running_loop().time
         began = now()
         turn, first = await self._call(visitor, partial(_take_turn, params, renew=True))
         if first.jobs or not params.wait:
             return turn, first
-        # Replies repeat job cancellations (`cancel`) and shutdown commands (`go`) until the worker obeys.
-        # Delay such replies briefly, because the worker would otherwise poll in a busy loop.
+        # Every reply repeats a job cancellation (`cancel`) or shutdown command (`go`) until the worker has obeyed it.
+        # Wait briefly before sending such a reply, because the worker would otherwise poll in a busy loop.
         max_wait_s = POLL_INTERVAL_US / SECOND if first.cancel or first.go else MAX_WAIT_S
         until = began + min(params.wait, max_wait_s, turn.session.lease_us / 3 / SECOND)
         answer = first
@@ -183,9 +184,11 @@ async def _wait_for_wakeup(wakeup: asyncio.Event, timeout_s: float) -> bool:
 async def _fields(request: Request) -> dict[str, Any]:
     """Return the request's fields from its JSON body and its path.
 
-    Parsing is lenient, so that invalid Unicode (a lone surrogate) or a NaN in one job's report fails only that job, not
-    every request of its worker. A null `holding` (the worker's list of claimed jobs) counts as an empty list, because
-    Go encodes empty lists as null.
+    Parsing is lenient. One job's report may contain a NaN or invalid Unicode (a lone surrogate). That must fail only
+    that job, and not every request of its worker.
+
+    If `holding` (the worker's list of claimed jobs) is null, it counts as an empty list, because Go encodes empty lists
+    as null.
     """
     if request.query_params:
         raise invalid("Send the fields as JSON in the body, not in the query. Nothing was done.")
@@ -209,10 +212,11 @@ async def _parse_json(body: bytes) -> Any:
 
 
 def _truncate_nesting(body: bytes) -> bytes:
-    """Make a too deeply nested JSON body parsable, by emptying its arrays and objects at depth `TRUNCATE_DEPTH`.
+    """Cut off the deepest levels of a JSON body that is nested too deeply to parse.
 
-    A job result that was truncated this way is still too deep to be accepted. Only that job fails, and the rest of the
-    request is processed.
+    Arrays and objects at depth `TRUNCATE_DEPTH` are emptied. A job result that was cut this way still exceeds the
+    allowed depth, so it is never saved in its truncated form. Only that job fails, and the rest of the request is
+    processed.
     """
     parts = list[bytes]()
     start = 0

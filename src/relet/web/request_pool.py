@@ -52,9 +52,10 @@ class RequestPool:
     ) -> T:
         """Call `work` in a pool thread with a store connection of its own, and return the result.
 
-        Methods of the app that `work` calls use the same connection. Errors of `work` propagate. If `work` exceeds the
-        timeout, it keeps running and `timeout_error` is raised. If no thread becomes free in that time, `work` never
-        runs and StoreUnavailable is raised.
+        If `work` calls methods of the app, they use the same connection. Errors of `work` propagate.
+
+        If `work` exceeds the timeout, `timeout_error` is raised, but `work` keeps running. If no thread even becomes
+        free within the timeout, StoreUnavailable is raised and `work` never runs.
         """
         # Copy the context variables, so that the pool thread continues the request's trace.
         future = self._threads.submit(copy_context().run, self._with_store, work)
@@ -88,9 +89,9 @@ class RequestPool:
         return await asyncio.shield(asyncio.wrap_future(self.cache.get(key, begin)))
 
     def repeat_in_background(self, work: Callable[[Store], bool]) -> None:
-        """Call `work` repeatedly in the background until it returns False or fails.
+        """Call `work` repeatedly in a pool thread until it returns False or fails. Return without waiting.
 
-        Each call queues behind waiting requests.
+        Each call goes to the back of the pool's queue, so that HTTP requests are served in between.
         """
         threads = self._threads
 

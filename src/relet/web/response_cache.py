@@ -15,9 +15,9 @@ T = TypeVar("T")
 MIN_TTL_US = SECOND
 MAX_TTL_US = 5 * SECOND
 TTL_FACTOR = 20
-"""A slow response stays cached for this many times its computation time, up to `MAX_TTL_US`.
+"""How long a slow response stays cached, as a multiple of the time that it took to compute.
 
-This limits any one query to about a twentieth of a processor.
+The lifetime is capped at `MAX_TTL_US`. Recomputing any one response thus takes about 5% of a processor's time.
 """
 MAX_ENTRIES = 200
 """The maximum number of cached responses. The least recently used one is evicted first."""

@@ -1,9 +1,10 @@
-"""Keep exported counters from decreasing when the store's counters do.
+"""Keep the exported Prometheus counters from decreasing, even if the store's counters decrease.
 
-The store's counters can drop after a failover to a server that lacks the last second of writes, or when they are read
-from a replica. Prometheus treats any decrease as a reset to zero, so a drop from 500 to 499 would count as 499 new
-events (prometheus.io/docs/prometheus/latest/querying/functions, `rate` and `increase`). An offset therefore makes each
-exported value continue from its previous one.
+The store's counters can drop after a failover to a server that lacks the last second of writes. They can also drop when
+they are read from a replica. Prometheus treats any decrease as a reset to zero, so a drop from 500 to 499 would count
+as 499 new events (prometheus.io/docs/prometheus/latest/querying/functions, `rate` and `increase`).
+
+After a drop, an offset is therefore added, so that the exported value continues from where it was.
 """
 
 from __future__ import annotations

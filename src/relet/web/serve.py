@@ -38,14 +38,14 @@ LOOPBACK = ("localhost", "127.0.0.1", "::1")
 DRAIN_S = 10
 SHUTDOWN_CHECK_INTERVAL_S = 0.01
 SHUTDOWN_CHECKS = 50
-"""How many times the server checks, at shutdown, whether newly accepted connections have sent their first request.
+"""How many times a stopping server checks for connections that have not sent their first request yet.
 
-The checks take half a second in total.
+It waits for those requests so that they are not lost. The checks take half a second in total.
 """
 REQUEST_READ_TIMEOUT_S = 30
-"""The time in seconds that a client has to send a complete request.
+"""How many seconds a client has to send a complete request.
 
-The connection is closed after at most twice this time.
+The server checks only at this interval, so a slow client is disconnected after at most twice this time.
 """
 
 
@@ -78,8 +78,12 @@ def server_options(
 ) -> ServerOptions:
     """Validate the options of `relet web` and return the server's configuration.
 
-    `auth` is "on", "off" (allowed only on loopback) or "auto", which requires sign-in except for direct requests to a
-    loopback address. Raises Refused for a public address without sign-in.
+    `auth` is one of:
+    - "on": every request must sign in.
+    - "off": no request has to. This is allowed only on a loopback address.
+    - "auto": every request must sign in, except direct requests to a loopback address.
+
+    Raises Refused if "off" is used with a public address or with single sign-on.
     """
     public = not is_loopback(host)
     if auth == "off" and public:
@@ -170,10 +174,10 @@ def _offer_link(app: App, root: str, log: Callable[[str], None], print_link: Cal
 
 
 class Server(uvicorn.Server):
-    """A uvicorn server that notifies the web application as soon as shutdown begins, so that live-update streams are
-    closed.
+    """A uvicorn server that tells the web application as soon as shutdown begins.
 
-    If it runs under `relet up`, it also reports its status to the supervisor and follows its commands.
+    The application can then close its live-update streams. Under `relet up`, the server also reports its status to the
+    supervisor and follows the supervisor's commands.
     """
 
     def __init__(self, config: uvicorn.Config, when_stopping: Callable[[], None], orphan_grace_us: int) -> None:
@@ -198,8 +202,9 @@ class Server(uvicorn.Server):
         self._notify_supervisor()
 
     async def _close_stalled_connections(self) -> None:
-        """Periodically close connections whose client has not finished sending its request for a whole
-        check interval.
+        """Periodically close the connections on which a client is taking too long to send its request.
+
+        A connection is closed if two consecutive checks find it waiting for the same request.
         """
         previous: set[_PendingRequest] = set()
         while True:

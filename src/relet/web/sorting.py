@@ -1,7 +1,7 @@
-"""Sort a table by the column whose heading the user has clicked. The choice is kept in the page's address.
+"""Sort a dashboard table by the column whose heading the user has clicked. The choice is kept in the page's URL.
 
 A template creates a `TableSorter`, draws each sortable heading with `th`, and then passes its rows through `rows`. The
-address names a column only by its heading, so it cannot sort by anything that the page does not show.
+URL names a column only by its heading, so a user cannot sort by data that the page does not show.
 """
 
 from __future__ import annotations
@@ -34,12 +34,13 @@ class TableSorter:
     def th(
         self, label: str, *path: str | int | Mapping[str, Any], kind: str = "", numeric: bool = False, age: bool = False
     ) -> Markup:
-        """Return a clickable table heading that sorts the rows by the value at `path` in each row.
+        """Return a clickable table heading that sorts the rows by one value of each row.
 
-        If an element of `path` is a mapping, the value reached so far is used as its key. `kind` is the heading's CSS
-        class. Right-aligned columns sort in descending order first. Pass `numeric` to compare amounts that are stored
-        as text. Pass `age` for a timestamp that is displayed as an age, so that the earliest time counts as the
-        largest.
+        - `path` leads from a row to that value, one attribute, key or index at a time. If an element of `path` is a
+          mapping, the value reached so far is looked up in that mapping.
+        - `kind` is the heading's CSS class. A right-aligned column ("r") sorts in descending order on the first click.
+        - `numeric` compares amounts that are stored as text by their numeric value.
+        - `age` is for a timestamp that is displayed as an age. The earliest time then counts as the largest.
         """
         name = "".join(letter for letter in label.lower() if letter.isalnum())
         descending = kind == "r"

@@ -23,7 +23,8 @@ MAX_JOBS_LOGGED = 20
 EVENTS = frozenset(("job.started", "job.succeeded", "job.postponed", "worker.busy", "worker.summary"))
 """The names of the events that this module logs.
 
-They are not counted as metrics, because the log level determines whether they are emitted.
+They are emitted only at some log levels, so counting them would give wrong numbers. They are therefore left out of the
+metrics.
 """
 
 _LOG = get_logger()
@@ -53,8 +54,10 @@ class _Interval:
 class ActivityLog:
     """Logs the start and end of each job, or one summary per interval while the worker is busy.
 
-    Does nothing if the logger `relet` is above the level INFO, and never summarizes at the level DEBUG. Failures are
-    only counted here, because `runs/events.py` reports each of them. Must be used by a single thread.
+    Nothing is logged if the logger `relet` is set above INFO. At DEBUG, every job is logged and there are no summaries.
+    Failed jobs are only counted here, because `runs/events.py` logs each of them.
+
+    Only one thread may use this object.
     """
 
     def __init__(self, clock: Clock, emit: Emitter) -> None:

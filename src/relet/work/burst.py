@@ -1,7 +1,7 @@
-"""Burst mode: end a worker once it has run everything that is due.
+"""Burst mode (`--burst`): the worker runs every job that is due, and then exits.
 
-The worker is finished when several rounds in a row find no job. A round runs each maintenance task that can make a job
-ready, and then scans all of the worker's queues from their start.
+The worker checks for remaining jobs in rounds, and exits when several consecutive rounds find none. Each round first
+runs the maintenance tasks that can make a job ready. It then scans all of the worker's queues from their start.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ from relet.work.claiming.consumer import Consumer
 from relet.work.consumer_thread import ConsumerThread
 
 QUIET_ROUNDS = 3
-"""The number of consecutive checks that must find no job before a `--burst` worker exits.
+"""How many checks in a row must find no job before a `--burst` worker exits.
 
-One is not enough, because a maintenance task may create work for another that has already run.
+Each check runs the maintenance tasks. One check is not enough, because a task may create work for another task that has
+already run.
 """
 
 RATE_WAIT_US = 65 * SECOND
@@ -54,16 +55,20 @@ class BurstWorker(Protocol):
 class Burst:
     """The state of burst mode, in which a worker runs all due jobs and then exits.
 
-    It is kept outside the worker, because the process starts a new worker after a pause.
+    The process replaces its `Worker` object after it has been paused. This state must survive that, so it is kept
+    outside the worker.
     """
 
     def __init__(self, patience_us: int) -> None:
-        """Set up the state. The worker gives up if it runs no job and the store is unresponsive for `patience_us`."""
+        """Set up the state of burst mode.
+
+        `patience_us` is a timeout: the worker gives up after that long without running a job or hearing from the store.
+        """
         self.patience_us = patience_us
         self.fired: set[str] = set()
-        """The schedules that have already created a job.
+        """The schedules that have already created a job since this `--burst` worker started.
 
-        Each may do so only once, or a frequent schedule could keep a `--burst` worker from ever exiting.
+        Each schedule may create only one. Otherwise a frequent schedule could keep the worker from ever exiting.
         """
         self.is_complete = False
         """True if the worker has found that nothing is left to run."""
@@ -111,7 +116,10 @@ class BurstMonitor:
         return False
 
     def _round(self, parts: BurstParts) -> bool:
-        """Run maintenance and scan the queues. Return False if maintenance has more to do, or the worker is stopping."""
+        """Look for remaining jobs once: run the maintenance tasks, and then scan all queues.
+
+        Return False if maintenance failed or has more to do, or if the worker is stopping.
+        """
         sweep = parts.maintenance.sweep()
         if not self._wait_for(sweep.done):
             return False
@@ -134,9 +142,10 @@ class BurstMonitor:
         return self._wait_for(answer.done) and answer.result()
 
     def _wait_for(self, condition: Callable[[], bool]) -> bool:
-        """Wait until the condition holds. Return False if the worker is stopping instead.
+        """Wait until `condition()` is true, and return True. Return False if the worker starts to shut down first.
 
-        Raises TimeoutError if the worker neither runs a job nor completes a check for work within `Burst.patience_us`.
+        Raises TimeoutError if the worker makes no progress for `Burst.patience_us`. Progress means running a job or
+        completing a check for jobs.
         """
         pause_us = MS
         claimed = self._claimed()
@@ -162,7 +171,10 @@ class BurstMonitor:
         return sum(parts.consumer_thread.consumer.claimed for parts in self._worker.burst_parts())
 
     def _rate_wait_us(self) -> int | None:
-        """Return the time until a rate limit admits a waiting job, or None if that is too far off to wait for."""
+        """Return how many microseconds remain until a rate limit lets the next waiting job start.
+
+        Return None if no job is waiting for a rate limit, or if the wait is too long for a `--burst` worker.
+        """
         rate_limited = self._worker.burst_parts()[0].consumer_thread.consumer.limits.rate_ends.copy()
         with suppress(StoreError), closing(self._open_store()) as store:
             times = [at for queue, at in rate_limited.items() if store.insights.queue(queue, 1).ready]

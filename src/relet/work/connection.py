@@ -65,10 +65,11 @@ class WorkerConnection:
 
     @contextmanager
     def borrowing(self, loan: AbstractContextManager[Store | None]) -> Generator[None]:
-        """Use another thread's connection within the block, and close this thread's own.
+        """Within the block, use a store connection borrowed from another thread, and close this thread's own.
 
-        If `loan` yields None, the thread uses its own connection. After a failure it alternates between the two,
-        because the borrowed one may be broken, or the server may be at its connection limit.
+        `loan` yields the borrowed connection, or None, in which case this thread's own connection is used. While calls
+        keep failing, the two connections are tried alternately. The borrowed one may be broken, and opening a new one
+        may fail because the server is at its connection limit.
         """
         with nullcontext() if self._failures % 2 else loan as self._borrowed:
             try:

@@ -46,9 +46,9 @@ from relet.work.runs.stats import CLAIMED, DELAYED
 from relet.work.system.wakeup import Wake
 
 MIN_OVERLAPPED_CLAIMS = 100
-"""If a transaction claims at least this many jobs, they are started while the database executes the next transaction.
+"""The smallest batch of claimed jobs that the worker starts while its next transaction is already running.
 
-The database would otherwise be idle while the jobs are being started.
+Starting many jobs takes a while, and the database would otherwise be idle during that time.
 """
 
 
@@ -66,7 +66,9 @@ class ConsumerThread:
     ) -> None:
         self.consumer = consumer
         self.on_session_doubt: Callable[[], None] = ignore
-        """Called when the store replies that this worker's session has ended or its lease has expired."""
+        """Called when the store replies that this worker's lease has expired or that the worker is no longer
+        registered.
+        """
         self.on_job_rescheduled: Callable[[int], None] = ignore
         """Called with the delay in microseconds when a job has been rescheduled."""
         self.on_routine_succeeded: Callable[[], None] = ignore
@@ -120,14 +122,14 @@ class ConsumerThread:
         return not self._thread.is_alive()
 
     def unanswered_us(self, now: int) -> int:
-        """Return how long the consumer has been trying to reach the store without a reply, or 0 while it is idle."""
+        """Return how long this thread has been trying to reach the store without a reply, or 0 while it is idle."""
         return 0 if self._idle else now - self._answered_at
 
     def caught_up_at(self, now: int) -> int:
-        """Return the last time, by the store's clock, at which this worker was known not to be stuck.
+        """Return the last time at which this worker was known to be keeping up, measured by the store's clock.
 
-        That is the time of the store's last reply, or the current time while the consumer is idle. It is 0 before the
-        first reply.
+        While the worker is waiting for the store, that is the time of the store's last reply. While the worker is idle,
+        it is the current time. Before the first reply, it is 0.
         """
         if self._last_reply_times is None:
             return 0
@@ -212,10 +214,12 @@ class ConsumerThread:
         )
 
     def _take_ended(self, now: int) -> set[LineKey]:
-        """Pass the outcomes of finished runs to the consumer.
+        """Pass the results of finished jobs to the `Consumer`.
 
-        Return the keys of the log lines that those runs already committed in `ctx.transaction()`. Collect job updates
-        (logs, progress, usage) only after this call, so that none from the finished runs is missed.
+        Return the identifiers of the log lines that those jobs have already saved in their own `ctx.transaction()`.
+
+        Call this before collecting logs, progress and costs. Otherwise the last updates of a finished job could be
+        missed.
         """
         written: set[LineKey] = set()
         ended = self._runner.ended
@@ -233,9 +237,9 @@ class ConsumerThread:
         return written
 
     def _take_breaker_outcomes(self, now: int) -> None:
-        """Pass the results of finished runs to the circuit breakers.
+        """Pass the success or failure of each finished job to the circuit breakers.
 
-        The runner queues each result here before it queues the run's outcome for the store.
+        `Runner` queues this information before it queues the same job's result for saving.
         """
         outcomes = self._runner.breaker_results
         while outcomes:
@@ -273,9 +277,9 @@ class ConsumerThread:
         self._activity.flush()
 
     def _has_work(self, batch_size: int) -> bool:
-        """Return whether there is work to do.
+        """Return whether this thread has work to do, and so must not go to sleep.
 
-        Call this after setting `_asleep`, so that later events wake the thread.
+        Set `_asleep` before calling this. An event that arrives after the check then wakes the thread.
         """
         runner = self._runner
         ended = len(runner.ended) >= batch_size or (runner.ended and not runner.runs)
@@ -335,10 +339,10 @@ class ConsumerThread:
             self.on_session_doubt()
 
     def _start_pending(self, fraction: float = 1) -> None:
-        """Start the jobs that the last transaction claimed and that have not started yet, or the given fraction of
-        them.
+        """Start the jobs from the last transaction that are claimed but not started yet.
 
-        The transaction is added to the statistics when its last jobs start.
+        If `fraction` is below 1, only that fraction of them is started. The transaction is counted in the statistics
+        when its last jobs start.
         """
         if self._unstarted is None:
             return
@@ -434,7 +438,7 @@ class ConsumerThread:
 
 
 def _is_refused_alone(part: Part, failure: Failure) -> bool:
-    """Return whether the store rejected a transaction with just one job's result, and the data was not to blame."""
+    """Return whether the store rejected a single job's result for a reason other than the job's own data."""
     if len(part.settles) > 1 or part.tries:
         return False
     return failure is Failure.DEFECT or (failure is Failure.DATA and part.original is not None)

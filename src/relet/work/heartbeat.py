@@ -1,12 +1,14 @@
 """Decide when a worker renews its lease, and when it has to give the lease up.
 
-This module does no I/O and reads no clock. Its driver (`HeartbeatThread`) calls `next(now)`, performs the returned
-step, and reports the result. All times are microseconds of one monotonic clock.
+This module does no I/O and reads no clock. `HeartbeatThread` calls `next(now)`, performs the returned step, and reports
+the result. All times are microseconds of one monotonic clock.
 
-A worker trusts its lease until shortly before the last *accepted* renewal expires. It counts from the time at which
-that renewal was *sent*, because the expiry that the store recorded cannot be earlier. At that deadline the worker
-fences itself, regardless of any later reply: it stops claiming, starts no more jobs, and cancels its runs. It then
-opens a new session and continues with new claims.
+A worker trusts its lease until shortly before the last renewal that the store *accepted* expires. It measures that from
+the time when it *sent* the renewal, because the store cannot have recorded an earlier time.
+
+At that deadline the worker gives up the lease, whatever the store replies later. It stops claiming and starting jobs,
+and cancels its running jobs. This is called "fencing". The worker then registers under a new session id, with a new
+lease, and claims jobs again.
 """
 
 from __future__ import annotations
@@ -31,13 +33,16 @@ class HeartbeatStep(StrEnum):
     """The next step that the heartbeat thread has to perform."""
 
     OPEN = "open"
-    """Open a session with a new id, then call `opened` or `failed`."""
+    """Register the worker in the store under a new session id, then call `opened` or `failed`."""
     RENEW = "renew"
     """Renew the lease, then call `handle_reply` or `failed`."""
     LISTEN = "listen"
     """Poll the store for cancellations and commands without renewing, then call `handle_reply` or `failed`."""
     FENCE = "fence"
-    """Stop claiming and starting jobs, cancel the runs and kill child processes, then call `fenced`."""
+    """Give up the lease: stop claiming and starting jobs, cancel running ones and kill child processes.
+
+    Then call `fenced`.
+    """
     SLEEP = "sleep"
 
 
@@ -68,13 +73,13 @@ class Heartbeat:
         self.helper_renewed_at: Callable[[], int] = lambda: FAR_PAST
         """Returns the time at which the helper process last renewed the lease on behalf of this worker."""
         self.skip_polls_until: Callable[[], int] = lambda: FAR_PAST
-        """Returns the time until which the heartbeat may skip polling the store for operator commands.
+        """A callback that returns until when the heartbeat need not poll the store for operator commands.
 
-        It may skip polls while no job is running, if another periodic query (`PendingCheck`) has found no command for
-        this worker.
+        Polling is unnecessary while no job is running and another periodic query (`PendingCheck`) has found no command
+        for this worker.
         """
         self.accepted_at = FAR_PAST
-        """The time at which this worker sent its last accepted renewal."""
+        """The time at which this worker sent the most recent lease renewal that the store accepted."""
         self.loss_reason = NOT_RENEWED
         """The reason to report when the lease is lost."""
         self._config = config
@@ -129,9 +134,10 @@ class Heartbeat:
     def handle_reply(
         self, answer: SessionStatus, step: HeartbeatStep, sent_at: int, now: int, running: Collection[ClaimKey]
     ) -> HeartbeatResult:
-        """Apply the store's reply to a lease renewal or a poll for commands.
+        """Apply the store's reply to a lease renewal or to a poll for commands.
 
-        `running` lists the claimed jobs that were running before the call and still are.
+        `running` lists the jobs that have been running during the whole call. Any of them that the store no longer
+        lists for this worker is reported as lost.
         """
         self._listen_at = now + LISTEN_US
         self._retry_us = FIRST_RETRY_US
@@ -163,11 +169,11 @@ class Heartbeat:
                 self._listen_at = now + max(wait, LISTEN_US)
 
     def renew_now(self) -> None:
-        """Renew the lease immediately, because only a renewal proves that the session is still valid."""
+        """Make the next lease renewal due immediately. Only a renewal can prove that the lease is still valid."""
         self._renew_at = FAR_PAST
 
     def fenced(self, now: int) -> None:
-        """Record that the worker has stopped all work under the lost session, so that a new session can be opened."""
+        """Record that the worker has stopped all its jobs after losing its lease. It may now request a new one."""
         self.live = self._lost = False
         self._open_at = now
 
@@ -177,14 +183,15 @@ class Heartbeat:
         self.live = False
 
     def is_fresh(self, now: int) -> bool:
-        """Return whether this worker's lease was renewed recently enough for it to recover the jobs of expired workers.
+        """Return whether this worker renewed its own lease recently, within half the lease's duration.
 
-        Without this check, the first worker to reconnect after a store outage would take away the jobs of all others.
+        Only then may it recover the jobs of workers whose leases have expired. While the store is down, all leases
+        expire. Without this check, the first worker to reconnect would take away the jobs of all the others.
         """
         return self.live and now - self.accepted_at <= self.lease_us // 2
 
 
 def lost_claims(running: Iterable[ClaimKey], held: Iterable[ClaimKey]) -> list[ClaimKey]:
-    """Return the running jobs that this worker no longer owns. `held` lists the ones that the store says it owns."""
+    """Return the jobs in `running` that are missing from `held`, the store's list of the jobs that this worker owns."""
     valid = set(held)
     return [key for key in running if key not in valid]

@@ -31,7 +31,10 @@ from relet.work.system.liveness_locks import LivenessLocks
 from relet.work.system.wakeup import Wake
 
 MAX_BORROW_WAIT_US = 500 * MS
-"""How long the heartbeat waits to borrow the maintenance thread's connection. Also capped at 2% of the lease."""
+"""The longest time that the heartbeat thread waits to borrow the maintenance thread's store connection.
+
+With a short lease, it waits at most 2% of the lease's duration.
+"""
 KEEP_OWN_CONNECTION_US = 20 * SECOND
 """How long the heartbeat keeps its own connection after failing to borrow one, to avoid constant reconnects."""
 
@@ -41,9 +44,9 @@ class HeartbeatHooks:
 
     def __init__(self) -> None:
         self.before_open: Callable[[Store], None] = ignore
-        """Called before a session is opened."""
+        """Called before the worker registers in the store, at startup and after losing its lease."""
         self.on_opened: Callable[[bytes], None] = ignore
-        """Called with the session id after a session was opened."""
+        """Called with the worker's new session id, after the worker has registered in the store."""
         self.on_renewed: Callable[[], None] = ignore
         """Called after the lease was renewed."""
         self.on_lease_lost: Callable[[bytes, str], None] = ignore
@@ -52,7 +55,7 @@ class HeartbeatHooks:
         The worker must stop claiming and cancel its runs.
         """
         self.on_claims_listed: Callable[[bytes, tuple[tuple[bytes, int], ...]], None] = ignore
-        """Called with the worker's session id and the jobs that this session owns according to the store."""
+        """Called with the worker's session id, and with the jobs that the store lists as claimed by this worker."""
         self.on_breakers_listed: Callable[[tuple[BreakerRow, ...], int], None] = ignore
         """Called with the open and half-open circuit breakers, and the store's time when they were read."""
         self.on_command: Callable[[str], None] = ignore
@@ -96,9 +99,10 @@ class HeartbeatThread:
         self._emit = emit
         self._stall_detector = StallDetector(clock, heartbeat.lease_us // 2)
         self._lost_session = b""
-        """The id of the last session that lost its lease.
+        """The session id that this worker had when it last lost its lease.
 
-        The next session reports it to the store, so that its jobs are not suspected of having crashed the worker.
+        The worker sends it to the store when it registers again. The store then knows that the worker did not crash,
+        and does not blame a crash on the jobs that were running.
         """
         self._wake = Wake()
         self._check_requested = False
@@ -117,11 +121,11 @@ class HeartbeatThread:
         self.heartbeat.helper_renewed_at = holder.helper_renewed_at
 
     def start(self) -> None:
-        """Start the thread. It opens a session as soon as the store is available."""
+        """Start the thread. It registers the worker and takes a lease as soon as the store is available."""
         self._thread.start()
 
     def check_session(self) -> None:
-        """Renew immediately, to find out whether the session is still live. Safe to call from any thread."""
+        """Renew the lease immediately, to find out whether it is still valid. Safe to call from any thread."""
         self._check_requested = True
         self._wake.set()
 
@@ -131,9 +135,9 @@ class HeartbeatThread:
         self._wake.set()
 
     def finish(self, cause: str, timeout_us: int) -> bool:
-        """End the session and stop the thread.
+        """Tell the store that this worker has ended, and stop the thread.
 
-        Return False if the store does not reply in time, so the lease has to expire.
+        Return False if the store does not reply in time. The worker's lease is then left to expire.
         """
         self._end_cause = cause
         self._wake.set()
@@ -215,10 +219,10 @@ class HeartbeatThread:
             self._keep_connection_until = self._clock.steady() + KEEP_OWN_CONNECTION_US
 
     def _publish_shutdown(self, command: str) -> None:
-        """Publish in the store that this worker is draining or stopping.
+        """Record in the store that this worker is draining or stopping. `command` is "drain" or "stop".
 
-        Nothing is written if an operator has already sent the same command or "stop". A lease renewal follows
-        immediately, which publishes the worker's statistics.
+        Nothing is written if an operator has already sent this worker the same command, or "stop". The lease is then
+        renewed at once, because a renewal also publishes the worker's statistics.
         """
         assert self.session_id is not None
         self._listen(HeartbeatStep.LISTEN)
@@ -291,8 +295,9 @@ class HeartbeatThread:
         session_id, self.session_id = self.session_id, None
         if session_id is not None:
             self.hooks.on_lease_lost(session_id, self.heartbeat.loss_reason)
-            # Mark the lease loss as not the jobs' fault, unless a job blocked the renewal by holding the GIL.
-            # Jobs that are suspected of harming their worker run in child processes the next time.
+            # Remember to tell the store that the running jobs did not cause the loss of the lease. Skip that if a job
+            # blocked the renewal by holding the GIL. The jobs then stay under suspicion, and run in child processes
+            # next time.
             if not self._stall_detector.gil_was_held:
                 self._lost_session = session_id
         self.heartbeat.fenced(self._clock.steady())

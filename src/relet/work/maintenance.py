@@ -62,16 +62,16 @@ class WorkerParts(msgspec.Struct, frozen=True):
     notify_work: NotifyWork
     """Notifies the worker that jobs may be ready."""
     causes: MutableMapping[bytes, str]
-    """Why other worker processes on this host have exited, by session id, as reported by their supervisor."""
+    """For each other worker on this host that has exited, the cause that its supervisor reported, by session id."""
     is_leaving: Callable[[], bool]
     """Returns whether the worker is shutting down."""
     on_seat_change: Callable[[bytes, bool], None]
-    """Called when this worker switches between active (claiming jobs) and standby.
+    """Called when this worker becomes, or stops being, the active member of an active/standby group.
 
-    The arguments are the session id and whether the worker is now active.
+    Only the active member claims jobs. The arguments are the worker's session id and whether it is now active.
     """
     start_webhook_sender: Callable[[], None]
-    """Starts the webhook sender of this process, if it is allowed to have one."""
+    """Starts the background worker that sends webhooks, if this process is allowed to run one."""
     beat: Callable[[], SessionStats]
     """Returns the worker's current statistics."""
     downtime: DowntimeTracker
@@ -132,10 +132,10 @@ def sessionless_tasks(
     plain_tasks: frozenset[str] = frozenset(),
     fired_once: set[str] | None = None,
 ) -> list[MaintenanceTask]:
-    """Return the maintenance tasks that can run without a worker session.
+    """Return the maintenance tasks that can also run in a process that is not registered as a worker.
 
-    The HTTP server also runs them on behalf of its remote workers. `flows` is True if the worker runs flows,
-    and `plain_tasks` names its other tasks.
+    The HTTP server runs them too, on behalf of its remote workers. `flows` is True if the worker runs flows.
+    `plain_tasks` names its tasks that are not flows.
     """
     tasks: list[MaintenanceTask] = [
         Promote(settings.poll_us, notify_work, flows=flows),
@@ -190,18 +190,19 @@ def _seat_task(parts: WorkerParts) -> AcquireSeat:
 
 
 def webhook_sender_tasks(parts: WorkerParts) -> list[MaintenanceTask]:
-    """Return the few maintenance tasks of the worker that sends webhooks. The main worker of the same process runs the
-    others.
+    """Return the few maintenance tasks that the internal worker for sending webhooks runs.
 
-    No health rules apply to this worker, because failed deliveries are not its fault.
+    The main worker of the same process runs all the others. The webhook worker's health is not checked against any
+    rules, because a failed delivery is not its fault.
     """
     return [_pending_check(parts), Promote(parts.settings.poll_us, parts.notify_work), _metrics_task(parts, None)]
 
 
 def _pending_check(parts: WorkerParts, inbox_tasks: Iterable[str] = ()) -> PendingCheck:
-    """Create the periodic query that checks whether any maintenance work or worker command is pending.
+    """Create the periodic query that checks for pending maintenance work and for commands to this worker.
 
-    While no job runs and no circuit breaker is open, it replaces the heartbeat's own polls for commands.
+    The heartbeat normally polls for commands too. It relies on this query instead while no job is running and no
+    circuit breaker is open.
     """
     heartbeat_thread = parts.heartbeat_thread
     runner = parts.runner

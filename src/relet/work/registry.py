@@ -17,10 +17,10 @@ Registry = Mapping[str, AnyTask]
 
 
 def local_tasks(registry: Registry, *, continuous: bool = True) -> dict[str, AnyTask]:
-    """Return the tasks that a Python worker claims.
+    """Return the tasks whose jobs a Python worker can run.
 
-    Tasks for remote (HTTP) workers are left out, because their Python functions are only stubs. Continuous routines,
-    which never end, are left out if `continuous` is False.
+    Tasks for remote (HTTP) workers are left out, because their Python functions are only stubs. If `continuous` is
+    False, continuous tasks are left out too. Those call their function in a loop, so their jobs never end.
     """
     return {
         name: task
@@ -47,11 +47,13 @@ class RegisteredTask:
     )
 
     def __init__(self, task: AnyTask, libraries: RunLibraries | Callable[..., Any], *, lent: bool = False) -> None:
-        """Prepare a task for running, by wrapping its function in hooks. Raises DefinitionError if a hook cannot wrap
-        it.
+        """Prepare a task for running, by wrapping its function in hooks.
 
-        For a flow step, pass the step's function as `libraries`. It is used unwrapped, because the step already runs
-        inside its flow's hooks. `lent` is True if the task runs in the caller's thread instead of a worker's thread.
+        `libraries` normally provides the cleanup hooks for Django and SQLAlchemy. For a flow step, pass the step's
+        function instead. That function is not wrapped, because a step already runs inside its flow's hooks.
+
+        `lent` is True if the task runs in the caller's thread instead of a worker's thread. Raises DefinitionError if a
+        hook cannot wrap the function.
         """
         spec = task.spec
         self.task = task
@@ -68,9 +70,9 @@ class RegisteredTask:
         self.allows_no_args = False
         """True if the task can be called without arguments."""
         self.none_outcome: Outcome | None = None
-        """The precomputed outcome of a run whose function returns None.
+        """A precomputed successful outcome, to reuse whenever the task's function returns None.
 
-        It is None if that result cannot be encoded in advance.
+        This attribute is None if that return value cannot be encoded in advance.
         """
         # An encoding error can be ignored here, because it recurs during the run and fails the job.
         with suppress(Exception):

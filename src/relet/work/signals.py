@@ -66,14 +66,17 @@ def run_until_signal(worker: Startable) -> None:
 
 
 class WorkerLifecycle:
-    """Starts, pauses and stops the successive workers of this process. Signals map to `end`, `pause` and `resume`."""
+    """Starts, pauses and stops the worker of this process in response to signals.
+
+    The signal handlers call `end`, `pause` and `resume`. Resuming after a pause starts a new worker.
+    """
 
     def __init__(
         self, start_worker: Callable[[], Stoppable], on_action: Callable[[str], None] = lambda _: None
     ) -> None:
-        """`start_worker` starts a new worker.
+        """Set up the lifecycle. `start_worker` is the function that starts a new worker.
 
-        `on_action` is called before each action with "drain", "stop", "rest" (pause) or "go on" (resume).
+        `on_action` is called before each action with its name: "drain", "stop", "rest" (pause) or "go on" (resume).
         """
         self._start_worker = start_worker
         self._on_action = on_action
@@ -86,11 +89,10 @@ class WorkerLifecycle:
     def install_handlers(
         self, actions: Mapping[str, Callable[[], None] | None], *, only_if_default: bool = False
     ) -> dict[int, Any]:
-        """Install a handler for each named signal, or ignore the signal if its action is None. Return the previous
-        handlers.
+        """Install signal handlers, and return the previous ones.
 
-        With `only_if_default`, signals that already have a non-default handler are left alone, such as SIGHUP under
-        nohup.
+        `actions` maps each signal's name to the function to call, or to None to ignore the signal. With
+        `only_if_default`, a signal is skipped if its handler has already been changed, as nohup does for SIGHUP.
         """
         previous: dict[int, Any] = {}
         for name, action in actions.items():
@@ -115,8 +117,9 @@ class WorkerLifecycle:
                 self._pending_actions.get(timeout=SIGNAL_POLL_S)()
 
     def end(self) -> None:
-        """Shut down. The first call drains the workers, the second requeues their running jobs, and the third kills the
-        process.
+        """Shut down, more forcefully with each call.
+
+        The first call lets running jobs finish, the second requeues them, and the third kills the process.
         """
         self.shutdown_requests += 1
         self._paused = False

@@ -41,11 +41,11 @@ class WorkerStatus:
     abandoned: int
     """The number of runs since the start that ignored a request to stop. Their threads may still be running."""
     session_id: bytes
-    """The id of the worker's current session in the store, or empty if it has none."""
+    """The id under which the worker is currently registered in the store, or empty if it is not registered."""
     asked: str
     """The command that an operator has sent to the worker: "drain", "stop", or empty if there was none."""
     standby: bool
-    """True while the worker is a standby, which claims no jobs until it becomes the active worker of its group."""
+    """True while the worker is the passive member of an active/standby group, and so claims no jobs."""
     lag_seconds: float
     """How long the most recently claimed job waited in its queue, or 0 if the last poll found no job."""
     lease_age_seconds: float | None
@@ -53,13 +53,13 @@ class WorkerStatus:
 
 
 NOT_STARTED = (False, False, True, (), 0, 0, 0, b"", "", False, 0.0, None)
-"""The values of the last `WorkerStatus` fields, in order, for a worker that has not been started."""
+"""The values that a worker reports before it has started, for the `WorkerStatus` fields from `is_draining` on."""
 
 
 def ailments(
     started_at: int, now: int, consumer_thread: ConsumerThread, heartbeat_thread: HeartbeatThread, loop: LoopExecutor
 ) -> tuple[str, ...]:
-    """Return the reasons why a worker that is still alive makes no progress."""
+    """Return the names of the health checks that a running worker fails. The result is empty if it is healthy."""
     heartbeat = heartbeat_thread.heartbeat
     limit_us = min(max(heartbeat.lease_us, MIN_STALL_US), MAX_STALL_US)
     checks: Mapping[str, bool] = {

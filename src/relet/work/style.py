@@ -120,8 +120,10 @@ class ProcessingWorker:
     ) -> None:
         """Create the worker. Additional keyword arguments are worker settings.
 
-        The lease is renewed when `extension_threshold_percent` of it has passed. A lease shorter than two minutes is
-        renewed after a third of it at the latest. Raises SettingsError or DefinitionError.
+        The worker renews its lease when `extension_threshold_percent` of the lease's duration has passed. If the lease
+        is shorter than two minutes, it is renewed after at most a third of its duration.
+
+        Raises SettingsError or DefinitionError.
         """
         if not 1 <= extension_threshold_percent <= 100:
             raise DefinitionError("extension_threshold_percent must be between 1 and 100.")
@@ -202,7 +204,7 @@ class ProcessingWorker:
 
 
 class _SingleTaskApp:
-    """A view of an app that exposes only one task to its worker."""
+    """A wrapper around an app that shows a worker only one task, so that the worker runs no other jobs."""
 
     def __init__(self, app: App, task: Task[..., Any]) -> None:
         self._app = app

@@ -1,5 +1,7 @@
-"""The watchdog thread, which enforces run timeouts and the lease deadline, grows the thread pool, and detects a blocked
-event loop.
+"""The watchdog thread of a worker.
+
+It enforces job timeouts, and stops the jobs if the worker's lease runs out. It also grows the thread pool and detects a
+blocked event loop.
 """
 
 from __future__ import annotations
@@ -28,9 +30,9 @@ class Watchdog:
         self, runner: Runner, heartbeat: Heartbeat, loop: LoopExecutor, threads: ThreadPool, clock: Clock, emit: Emitter
     ) -> None:
         self.fence: Callable[[bytes, str], None] = ignore
-        """Called to stop all runs when the lease deadline passes.
+        """Called to stop all running jobs when the worker's lease was not renewed in time.
 
-        The watchdog does this because the heartbeat thread may be stuck in a store call.
+        The heartbeat thread normally does that, but it may be stuck in a call to the store.
         """
         self.beat: Callable[[], None] = ignore
         """A heartbeat callback that the watchdog calls on each iteration of its loop, to show that the process is
@@ -77,14 +79,16 @@ class Watchdog:
 
     def _step(self, now: int) -> int:
         self.beat()
-        # Set the wake-up time before checking deadlines, so that one added meanwhile can shorten the sleep.
+        # Set `_until` before checking the deadlines. If another thread adds a deadline during the check, it can then
+        # still move the wake-up time earlier.
         self._until = now + MAX_SLEEP_US
         self._loop.ping(now)
         times = [self._until, self._check_lease(now), self._check_threads(now), self._runner.sweep(now)]
         return min(time for time in [*times, self._until] if time is not None)
 
     def _check_lease(self, now: int) -> int | None:
-        # Read the session id first, so that an old session's expired lease deadline never ends a newer session.
+        # Read the session id before the lease deadline. In the other order, the worker could get a new lease between
+        # the two reads, and the old deadline would stop the new lease's jobs.
         session_id = self._runner.session
         heartbeat = self._heartbeat
         if not heartbeat.live:

@@ -68,9 +68,10 @@ STOP_US = SECOND
 SHUTDOWN_REASON = "the worker was stopping"
 
 FLUSH_US = 10 * SECOND
-"""The time allowed at shutdown for writing the last job outcomes to the store.
+"""How long a worker that is shutting down may take to save its last job results.
 
-`Worker.stop` allows only a fifth of it. Jobs whose outcome is still unwritten are requeued when the session ends.
+After `Worker.stop`, it gets only a fifth of this time. Jobs whose results are still unsaved are requeued when the
+worker deregisters from the store.
 """
 
 
@@ -294,8 +295,8 @@ class Worker(WorkerContextManager):
     def died(self, session_id: bytes, cause: str) -> None:
         """Report that another worker process on this host has exited, with a cause such as "killed by SIGKILL".
 
-        This worker immediately checks that the other process has released its lock file, and only then recovers its
-        jobs.
+        This worker then recovers the dead worker's jobs right away. It first confirms the death by checking that the
+        dead worker's lock file is unlocked.
         """
         self._exit_causes[session_id] = cause
         if self._started:
@@ -348,9 +349,9 @@ class Worker(WorkerContextManager):
         self._stopped.set()
 
     def _finish_store_threads(self, flush_us: int) -> None:
-        """End the session, and stop the threads that call the store.
+        """Deregister the worker from the store, and stop the threads that call the store.
 
-        The maintenance thread stops last, because the heartbeat may need its connection to end the session.
+        The maintenance thread stops last, because the heartbeat thread may need to borrow its connection to deregister.
         """
         is_free = self._maintenance.pause(SECOND)
         self._consumer_thread.finish(SECOND)
@@ -412,9 +413,9 @@ class Worker(WorkerContextManager):
         self._effect_connections.close_unused()
 
     def _fence(self, session_id: bytes, reason: str) -> None:
-        """Stop all work under a session whose lease is lost.
+        """Stop claiming and running jobs under this session id, because its lease is lost.
 
-        Both the heartbeat thread and the watchdog may call this. Only the first call for a session has an effect.
+        Both the heartbeat thread and the watchdog may call this. Only the first call for a session id has an effect.
         """
         if self._runner.fence(session_id, reason):
             self._consumer_thread.post(
@@ -423,9 +424,9 @@ class Worker(WorkerContextManager):
             self._emit("session.lost", cause=reason)
 
     def _check_seat(self) -> None:
-        """Check now whether this worker should switch between active and standby.
+        """If this worker belongs to an active/standby group, check right away whether its role should change.
 
-        Its standby group may have no active worker, or the active role may be due to pass to another worker.
+        The group may have lost its active worker, or the active role may be due to pass to another worker.
         """
         if self.settings.seat:
             self._maintenance.expedite(AcquireSeat.name, 0)
@@ -493,7 +494,8 @@ class Worker(WorkerContextManager):
             settings.lease_us / SECOND,
             tuple(UUID(bytes=job_id) for job_id, _ in runs),
             self._drain_deadline is not None,
-            # The watchdog may have given up the session's lease before the heartbeat thread noticed.
+            # Check the runner too, because the watchdog may have given up the lease before the heartbeat thread
+            # noticed.
             self._heartbeat_thread.heartbeat.live and self._runner.session is not None,
             not problems,
             problems,

@@ -36,9 +36,9 @@ class Event(Record, frozen=True):
 
 
 def recent_activity(request: PageRequest) -> list[Event]:
-    """Return the most recent events, newest first.
+    """Return the most recent job and worker events for the overview, newest first.
 
-    For each state, only the most recently enqueued jobs are considered.
+    To keep this cheap, only the few most recently enqueued jobs in each state are read.
     """
     insights = request.call.store.insights
     least = insights.window(None, SCAN_WINDOW)

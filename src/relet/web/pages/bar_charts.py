@@ -39,9 +39,10 @@ class ChartColumn(NamedTuple):
 
     @property
     def before(self) -> str:
-        """Return the pagination cursor (a job id) for the column's link to the job list.
+        """Return the `before` parameter for the link from this column to the job list.
 
-        Job ids are ordered by time, so the list can skip millions of newer jobs without searching them.
+        It is a made-up job id for the end of the column's time range. Job ids are ordered by time, so the list can
+        start there and skip millions of newer jobs.
         """
         return id_text(id_at(to_epoch_us(self.until) + SKEW_US))
 
@@ -76,7 +77,8 @@ def chart(
 ) -> Chart:
     """Build a bar chart with the first series at the bottom.
 
-    If the series are not stacked, each must be at least as high as the one before it.
+    With `stacked=False`, each value is the height of its bar's top instead of being added to the series below. Each
+    series must then be at least as high as the one before it.
     """
     steps = list(zip(*(entry.values for entry in series), strict=True))
     tops = [list(accumulate(values) if stacked else values) for values in steps]

@@ -36,8 +36,9 @@ def spark(values: Sequence[float], box: Box = SPARK, top: float | None = None) -
 
 
 def ticks_with_spacing(maximum: float, spacings: Sequence[float], steps: int = 4) -> list[float]:
-    """Return axis ticks from zero to at least `maximum`, spaced by the smallest of `spacings` that needs at most
-    `steps` ticks.
+    """Return evenly spaced axis ticks from zero to at least `maximum`.
+
+    The spacing is the smallest one in `spacings` that reaches `maximum` in at most `steps` intervals.
     """
     step = next((spacing for spacing in spacings if spacing * steps >= maximum), spacings[-1])
     count = max(1, ceil(maximum / step))

@@ -13,8 +13,9 @@ from relet.web.pages.page import Page, PageData, PageRequest
 
 
 def load_page(request: PageRequest) -> PageData:
-    """Compare the job with the last successful one that was enqueued before it, or else with the newest
-    successful one.
+    """Load the comparison of a job with a successful job of the same task.
+
+    The last successful job enqueued before this one is used. If there is none, the newest successful job is used.
     """
     bad: ShownJob = request.read("jobs.show", id=request.path_params["id"])
     filters = {"task": bad.job.task, "state": "succeeded", "limit": 1}

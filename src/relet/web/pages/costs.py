@@ -28,7 +28,10 @@ MAX_ROWS = 20
 
 
 TONES = ("running", "ready", "cancelled", "retrying", "waiting")
-"""The chart colours for language models, named after job states. All remaining models share the last colour."""
+"""The colours of the language models in the cost chart. Each colour is named after the job state that uses it.
+
+If there are more models than colours, the rest share the last colour.
+"""
 
 
 class CostRow(Record, frozen=True):

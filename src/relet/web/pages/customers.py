@@ -14,7 +14,10 @@ PAGE_SIZE = 50
 
 
 def _field(request: PageRequest) -> str:
-    """Return the field to group by. The name of an argument may be given without its `args.` prefix."""
+    """Return the field by which the page groups jobs: the customer, the tenant or a job argument.
+
+    In the URL, an argument may be named without its `args.` prefix. The result always has the prefix.
+    """
     field = request.query.get("field", "").strip() or CUSTOMER
     return field if field in (CUSTOMER, TENANT) or field.startswith(ARGS) else ARGS + field
 

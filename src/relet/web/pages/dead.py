@@ -26,7 +26,7 @@ from relet.web.pages.page import Page, PageData, PageRequest
 
 PAGE_SIZE = 50
 MAX_LOCATED_CAUSES = 25
-"""The maximum number of failure causes for which the page looks up the source line that raised the error."""
+"""For how many groups of similar failures the page looks up the source line that raised the error."""
 
 MAX_CAUSES = 100
 MAX_NAMED_CUSTOMERS = 12
@@ -107,10 +107,10 @@ def _affected_customers(request: PageRequest, task: str) -> dict[str, list[Affec
 
 
 def _load_letters(request: PageRequest, resolved: bool, counted_causes: list[CauseInfo]) -> PageData:
-    """Load one page of dead letters.
+    """Load one page of dead letters, with their total number.
 
-    If the list is filtered to one cause of failure, `counted_causes` may hold that cause with its job count. That count
-    is then used as the total, which saves a query.
+    If the list is filtered to one kind of error, the caller may already have counted its jobs, and passes the result in
+    `counted_causes`. That count is then used as the total, which saves a query.
     """
     page = {"resolved": resolved, "before": request.param("before"), "limit": PAGE_SIZE, "counted": not counted_causes}
     listing: DeadPage = request.read("dead.list", **conditions(request), **page)

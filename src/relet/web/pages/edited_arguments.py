@@ -14,10 +14,13 @@ from relet.web.problem import invalid
 
 
 def argument_changes(edited: str, shown: str, input_fields: Collection[str]) -> dict[str, Any]:
-    """Return the operation fields (`patch`, `unset`) that turn the `shown` arguments into the `edited` ones.
+    """Compare a job's `edited` arguments with the `shown` originals, and return the changes as API fields.
 
-    `input_fields` lists the fields that the operation accepts. Raises HttpProblem if an argument was removed and the
-    operation cannot remove it, or if a changed value still contains a redacted part.
+    `patch` holds the new and changed arguments, and `unset` lists the removed ones. `input_fields` lists the fields
+    that the API operation accepts.
+
+    Raises HttpProblem if an argument was removed but the operation has no `unset`, or if a changed value still contains
+    a redacted secret.
     """
     new_args = _arguments(edited)
     old_args = _arguments(shown)

@@ -1,7 +1,8 @@
 """The form with which a user sends the event that a flow is waiting for.
 
-The form is generated from the JSON Schema of the expected value, and the submission is parsed back into a value. Each
-input is named `value:WIDGET:FIELD`. An input with an empty FIELD holds the whole value.
+The form is generated from the JSON Schema of the event's value, and the submitted form is parsed back into a value.
+Each input is named `value:WIDGET:FIELD`, where WIDGET is the kind of input and FIELD is the value's field. If FIELD is
+empty, the input holds the whole value.
 """
 
 from __future__ import annotations
@@ -16,7 +17,10 @@ from relet.job.payload import parse_json
 
 PREFIX = "value:"
 DECISION_FIELDS = ("", "approved", "approve", "accepted", "accept", "ok")
-"""The names of boolean fields that are set with Approve and Decline buttons."""
+"""The names of the boolean fields for which the form shows Approve and Decline buttons.
+
+The empty name stands for an event whose whole value is a boolean.
+"""
 
 Schema = Mapping[str, Any]
 
@@ -68,7 +72,8 @@ def _field(name: str, schema: Schema, *, required: bool) -> Field:
         case {"type": "integer" | "number"}:
             widget = schema["type"]
         case {"type": "array", "items": {"type": "string"}}:
-            # Optional lists use a JSON input, because an empty text area means an empty list and not the default.
+            # A required list gets a text area with one item per line. An optional list gets a JSON input, because an
+            # empty text area would mean an empty list, leaving no way to choose the default.
             widget = "lines" if required else "json"
         case _:
             widget = "json"
@@ -76,7 +81,10 @@ def _field(name: str, schema: Schema, *, required: bool) -> Field:
 
 
 def decision_of(value: Any) -> str:
-    """Return "approved" or "declined" if an event's value holds a decision, or else "answered"."""
+    """Return the word that describes a user's answer to a flow: "approved", "declined" or "answered".
+
+    The first two are used if the event's value is a boolean, or has a boolean field such as `approved`.
+    """
     values = (argument(value, [name] if name else []) for name in DECISION_FIELDS)
     return next(("approved" if value else "declined" for value in values if isinstance(value, bool)), "answered")
 

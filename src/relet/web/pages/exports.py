@@ -95,9 +95,10 @@ def _download(name: str, extension: str, media_type: str, text: str, export: Exp
 
 
 def _read_all_pages(page_request: PageRequest, noun: str, filters: Mapping[str, Any], time_field: str = "") -> Export:
-    """Read the results of the operation `{noun}.list` page by page, up to the export's row limit or time limit.
+    """Read all pages of a list such as `jobs.list`, until the export's row limit or time limit is reached.
 
-    `time_field` names the record field to which the requested time range applies.
+    `noun` selects the list, for example "jobs". If `time_field` is given, only records whose timestamp in that field
+    lies in the requested time range are kept.
     """
     steady = page_request.call.app.clock.steady
     records = list[Record]()

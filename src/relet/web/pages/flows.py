@@ -107,14 +107,19 @@ def load_steps_panel(request: PageRequest) -> PageData:
 
 
 def _with_logs(request: PageRequest, job_id: UUID, rows: Sequence[StepBar]) -> list[StepBar]:
-    """Give each step the lines that it wrote to the job's log, and each child job the first lines of its own log."""
+    """Attach log lines to a flow's steps, for display.
+
+    An inline step gets the lines that it wrote to the flow's log. A step that ran as a child job gets the first lines
+    of that job's log.
+    """
     read_log = request.call.store.insights.logs
     positions = defaultdict[str, list[int]](list)
     for position, row in enumerate(rows):
         positions[row.label].append(position)
     logs = defaultdict[int, list[LogEntry]](list)
     for entry in map(LogEntry.of, read_log(job_id.bytes, (0, -1), MAX_PAGE_SIZE)):
-        # A restarted flow repeats step labels, so give the log line to the first match that was still running then.
+        # After a flow has restarted, several steps can have the same label. Give the log line to the first of them that
+        # had not yet ended when the line was written.
         if candidates := positions.get(str(entry.fields.pop(LOG_FIELD, ""))):
             logs[next((n for n in candidates if rows[n].end >= entry.at), candidates[-1])].append(entry)
     children = [(position, row.child_id) for position, row in enumerate(rows) if row.child_id]
@@ -124,9 +129,10 @@ def _with_logs(request: PageRequest, job_id: UUID, rows: Sequence[StepBar]) -> l
 
 
 def earlier_answer(form: Mapping[str, Any], zone: tzinfo, request: PageRequest) -> str:
-    """Detect an outdated event form. Return a message if the flow's wait for the event has ended, or else "".
+    """Check whether the flow still waits for the event that this form sends.
 
-    An outdated form's event must not be sent, because it would be stored and end the flow's next wait by mistake.
+    Return "" if it does, and otherwise a message for the user. In that case the event must not be sent. It would be
+    stored, and would wrongly end the flow's next wait for an event of that name.
     """
     if not request.may("jobs.steps"):
         return ""

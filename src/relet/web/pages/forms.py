@@ -1,4 +1,4 @@
-"""Handle the dashboard's forms. Each form runs an operation in the same way as the API, and works without JavaScript.
+"""Handle the dashboard's forms. Each form calls the same code as the HTTP API, and works without JavaScript.
 
 An action that changes many jobs or removes something permanently must be confirmed first. The confirmation shows how
 many jobs are affected. If there are very many, the user must also type the action's name.
@@ -68,24 +68,27 @@ NEEDS_CONFIRMATION = frozenset(
         "breakers.open",
     )
 )
-"""The operations on a single object that need confirmation. Operations that support a dry run always need it."""
+"""The actions that the user must confirm even though they affect only one object, such as one job.
+
+Actions that support a dry run are not listed, because they always need confirmation.
+"""
 
 TYPE_TO_CONFIRM_ABOVE = 1_000
 """The number of affected jobs above which the user must type the action's name to confirm."""
 
 SELECTION_FIELDS = frozenset(("ids", "causes"))
-"""The form fields that list the rows that the user ticked.
+"""The form fields that list the rows that the user has ticked.
 
-If such a field is empty, the action must apply to nothing rather than to all jobs.
+If the user ticked none, the action must not run. Without a selection it could otherwise apply to all jobs.
 """
 
 _DURATION_FIELDS = ("delay", "lasts")
 """The input fields that take a duration from now. In a dashboard form, the user may type a date and time instead."""
 _LIMIT_FIELDS = ("concurrency", "per_worker", "rate")
-"""The form fields that set a queue's or a shared limit's concurrency or rate.
+"""The form fields that set the concurrency or rate of a queue or of a named limit.
 
-The user removes a limit by entering "none" or by clearing a prefilled field. The form's `filled` field lists which
-fields were prefilled.
+The user removes a limit by entering "none", or by clearing a field that showed the current value. To detect the second
+case, the form's hidden field `filled` lists the fields that showed a value.
 """
 
 _CONTROL_FIELDS = frozenset(
@@ -113,7 +116,7 @@ class Form:
     typed: str
     reason: str
     time: str = ""
-    """The due time or end of a pause that the user typed, parsed and formatted for the confirmation message."""
+    """The time that the user typed, such as a new due time or the end of a pause, formatted for the confirmation."""
 
     @property
     def verb(self) -> str:
@@ -189,7 +192,10 @@ class FormHandler:
     async def _refusal_in_form(
         self, request: Request, visitor: Visitor, data: FormData, problem: HttpProblem | None
     ) -> Response | None:
-        """Show the submitted form again with an error message. Return None if correcting the input would not help."""
+        """Show the submitted form again, with the user's input and the error message from `problem`.
+
+        Return None if the user could not fix the error by changing the input, or if the form cannot be shown.
+        """
         if problem is None or problem.status not in (400, 404, 409, 422):
             return None
         name = request.path_params["name"]

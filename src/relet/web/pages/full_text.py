@@ -53,4 +53,4 @@ TEXTS: tuple[tuple[str, tuple[str, TextLoader]], ...] = (
     ("/jobs/{id}/result", ("jobs.show", result)),
     ("/jobs/{id}/attempts/{claim}", ("jobs.show", stack)),
 )
-"""The path of each text, with the operation whose permission it requires and the function that loads it."""
+"""The routes for the full texts, each as (URL path, (name of the required permission, function that loads it))."""

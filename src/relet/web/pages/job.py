@@ -62,7 +62,8 @@ def load_page(request: PageRequest) -> PageData:
     """Load the job's details, history, usage and lease."""
     job_id = request.path_params["id"]
     details: ShownJob = request.read("jobs.show", id=job_id)
-    # Omit attempts in which a flow only paused to wait, because the list of steps already shows them.
+    # Each time a flow is suspended, the store records an attempt. Omit those, because the list of steps already shows
+    # the waits.
     job, attempts = details.job, [attempt for attempt in details.attempts if attempt.outcome != "wait"]
     args = to_output(job)["args"]
     row = request.call.store.insights.job(job.id.bytes)

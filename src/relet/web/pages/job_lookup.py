@@ -37,7 +37,8 @@ def _named_id(page: Page, request: Request) -> ShortId | None:
         return short if short and len(short.digits) < ID_DIGITS else None
     if page.name != "jobs":
         return None
-    # Other terms are ignored, because an id is often pasted after the filters that the search bar already holds.
+    # Look only at the search terms that are job ids. Users often paste an id after filters that are still in the search
+    # bar.
     clauses = [clause for clause in parse_search(request.query_params.get("q", "")) if clause[0].job_id]
     terms = [term for clause in clauses for term in clause]
     return terms[0].job_id if len(terms) == 1 and not terms[0].excluded else None

@@ -47,9 +47,10 @@ def search_text(request: PageRequest) -> str:
 
 
 def conditions(request: PageRequest) -> dict[str, Any]:
-    """Return the search as filter parameters for `jobs.list`.
+    """Convert the search to filter parameters for `jobs.list`.
 
-    Relet's own jobs are excluded unless the search asks for them, or names a queue, task, worker, cause or id.
+    Relet's internal jobs are hidden by default. They are included if the search asks for them, or if it filters by
+    `queue`, `task`, `worker`, `cause` or `id`.
     """
     search = PageQuery.parse(search_text(request))
     params = search.conditions(request.query.get("zone", "UTC"))
@@ -84,7 +85,10 @@ def load_page(request: PageRequest) -> PageData:
 
 
 def _bulk_actions(request: PageRequest, search: PageQuery, state: str) -> dict[str, list[State]]:
-    """Return the bulk actions that could change a job in this search, each with the states that it applies to."""
+    """Return the bulk actions to offer for this search, each with the job states that it applies to.
+
+    An action is left out if it could not change any matching job, or if the user may not run it.
+    """
     possible = (
         PENDING_STATES
         if search.fields.get("pending") == "true"

@@ -66,7 +66,9 @@ class Layout:
         self.auth = auth
         self._pages = [(compile_path(page.path or "/")[0], page) for page in pages]
         self._unused: frozenset[str] = frozenset()
-        """The cached names of the pages for unused features, so that the menu can be drawn without reading the store.
+        """The names of the pages for features that the app does not use.
+
+        They are cached so that the menu can be drawn without reading the store.
         """
         self._navigation = [entry for group in GROUPS for entry in pages if entry.key and entry.group == group]
 
@@ -79,9 +81,9 @@ class Layout:
         raise HttpProblem("not-found", 404, "There is no page at this address.")
 
     async def render_address(self, request: Request, visitor: Visitor, address: str) -> Response:
-        """Render the dashboard page at the given URL instead of the requested one.
+        """Render the dashboard page at `address`, instead of the page that the request names.
 
-        Live updates are off, because they would overwrite changes that the caller makes to the HTML.
+        The page gets no live updates. The caller may edit its HTML, and an update would overwrite those edits.
         """
         page, path_params, query = self.find_page(address)
         data = await self.load_data(visitor, page, path_params, {**query, "zone": zone_name(request)})
@@ -135,7 +137,8 @@ class Layout:
         """Load a page's data and render it, or reuse an identical recent rendering."""
         has_flash = FLASH_COOKIE in request.cookies
         if has_flash:
-            # Drop cached pages, because the user just changed data, possibly through another server.
+            # A flash message means that the user has just changed data, possibly through another server process. Drop
+            # the cached pages, so that the user sees the change.
             self.pool.cache.clear()
         data = await self.load_data(visitor, page, decode_path_params(request.path_params), query_of(request))
         render_key = visitor, origin(request), current_path(request), display_preferences(request)
@@ -225,7 +228,8 @@ class Layout:
             "base": request.scope.get("root_path", "") + ROOT,
             "visitor": visitor,
             "signed_in": visitor.via == "browser"
-            # A user whom the host application identified has no cookie and cannot sign out here.
+            # Offer sign-out only to users with Relet's own cookie. A user who signed in to the application that embeds
+            # the dashboard has none.
             and COOKIE in request.cookies,
             "may": partial(may, visitor),
             "navigation": [entry for entry in self._navigation if may(visitor, entry.required_operation)],
@@ -251,7 +255,7 @@ def error_page(request: Request, problem: HttpProblem) -> Response:
 
 
 async def _return_path(request: Request) -> str:
-    """Return the page that a request is for, or for a POST the page that contained the form."""
+    """Return the path that a back link should lead to: the requested page, or for a POST the page with the form."""
     if request.method != "POST":
         return current_path(request)
     try:
@@ -287,13 +291,13 @@ def count_unresolved(page_request: PageRequest) -> int:
 
 
 def unused_pages(store: Store) -> frozenset[str]:
-    """Return the names of the pages for unused features, for which the store has no data."""
+    """Return the names of the dashboard pages whose feature is not in use, so that they would be empty."""
     has_one_server = store.url.startswith("sqlite")
     return store.insights.unused_features() | ({"nodes"} if has_one_server else set[str]())
 
 
 def badges(page_request: PageRequest) -> PageData:
-    """Return the counts for the navigation's badges: unresolved dead letters and tripped circuit breakers."""
+    """Return the numbers shown next to the menu entries: unresolved dead letters, and circuit breakers not closed."""
     insights = page_request.call.store.insights
     counts = PageData()
     if page_request.may("dead.list"):

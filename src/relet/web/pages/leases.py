@@ -14,9 +14,9 @@ from relet.runtime.clock import SECOND
 from relet.web.pages.page import PageRequest
 
 MISSED_BELOW = 0.5
-"""The remaining fraction of a lease below which a renewal counts as missed.
+"""If less than this fraction of a lease is left, the dashboard shows that the worker has missed a renewal.
 
-A healthy worker renews its lease before more than a third of it has passed.
+A healthy worker renews its lease while at least two thirds of it are left.
 """
 
 

@@ -1,6 +1,7 @@
-"""Live updates: once a second, the blocks of an open page that have changed are sent to the browser.
+"""Live updates: once a second, the parts of an open page that have changed are sent to the browser.
 
-Viewers of the same page with the same permissions share one load of its data, so ten cost the store no more than one.
+Users who view the same page with the same permissions share one load of its data. Ten such viewers cause no more
+queries than one.
 """
 
 from __future__ import annotations
@@ -29,11 +30,11 @@ REFRESH_INTERVAL_S = 1.0
 STREAM_LIFETIME_US = MINUTE
 """The lifetime of a stream. The browser reconnects when it ends."""
 MAX_STREAMS = 64
-"""The maximum number of open streams. Further browsers get pages that do not update."""
+"""The maximum number of browsers that get live updates at once. Any others get pages that do not update."""
 
 
 class PageSource:
-    """The data of one page, which is reloaded once a second while any stream listens."""
+    """The latest data of one dashboard page. It is reloaded once a second while any browser gets live updates of it."""
 
     def __init__(self) -> None:
         self.listeners = 0

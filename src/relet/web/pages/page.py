@@ -57,7 +57,7 @@ class PageRequest:
         return result
 
     def read(self, name: str, /, **params: Any) -> Any:
-        """Run a read-only operation as the current user and return its result.
+        """Run a read-only API operation, such as `jobs.list`, as the current user and return its result.
 
         Raises Forbidden if the user may not run it.
         """
@@ -82,7 +82,7 @@ class Page:
     path: str
     title: str
     required_operation: str
-    """The operation that a user must be allowed to run in order to view the page."""
+    """The permission needed to view the page, given as the name of an API operation such as `jobs.list`."""
     load: Callable[[PageRequest], PageData] = lambda _request: {}
     """The function that loads the page's essential data. If it fails, the whole page fails."""
     panels: Mapping[str, Callable[[PageRequest], PageData]] = field(
@@ -93,13 +93,13 @@ class Page:
     A panel that fails to load shows an error, and the others still work.
     """
     key: str = ""
-    """The keyboard shortcut that opens the page when pressed after `g`. A page without one is not in the navigation."""
+    """The key that opens this page when the user presses it after `g`. A page without one is not in the menu."""
     group: str = "Run"
     """The page's heading in the navigation, which is one of `GROUPS`."""
     parent: str = ""
     """The name of the navigation entry that this page belongs to."""
     live: tuple[str, ...] = ()
-    """The other template blocks, besides the panels, that are updated while the page is open."""
+    """The names of further template blocks that are updated while the page is open. Panels are always updated."""
     template_name: str = ""
     """The name of the page's template, if it differs from the page's name."""
 

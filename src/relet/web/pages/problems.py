@@ -32,7 +32,10 @@ def load_problems(request: PageRequest) -> list[PageData]:
 
 
 def delayed_queues(request: PageRequest) -> set[str]:
-    """Return the unpaused queues whose ready jobs are not starting. Read errors are left to the problems panel."""
+    """Return the queues whose ready jobs are not starting, although the queue is not paused.
+
+    If the store cannot be read, the result is empty. The page's list of problems shows that error.
+    """
     try:
         return {one.queue for problem in request.cached(_find) for one in (problem, *problem.effects)}
     except ReletError:

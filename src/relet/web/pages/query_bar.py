@@ -41,7 +41,7 @@ class PageQuery:
 
     @classmethod
     def of(cls, params: Mapping[str, Any]) -> PageQuery:
-        """Build a query from an operation's filter parameters, for display."""
+        """Convert API filter parameters, such as those of `jobs.list`, to a search that the search bar can show."""
         terms = [Term(name, compact(params[name])) for name in FIELDS if name in params and name != "internal"]
         terms += (Term("cause", cause) for cause in params.get("causes", ()))
         terms += (
@@ -59,10 +59,10 @@ class PageQuery:
         }
 
     def conditions(self, zone: str) -> dict[str, Any]:
-        """Convert the search to filter parameters for an operation. Times without an offset are read in `zone`.
+        """Convert the search to API filter parameters, such as those of `jobs.list`.
 
-        A term such as `queue:mail` becomes a dedicated parameter where possible, because the database can apply most of
-        those directly.
+        Where possible, a term such as `queue:mail` becomes a parameter of its own, which the database can usually apply
+        directly. The other terms go into the parameter `search`. A time without a UTC offset is interpreted in `zone`.
         """
         params: dict[str, Any] = {}
         rest: list[Clause] = []
@@ -89,10 +89,10 @@ class PageQuery:
 
 
 def hints(line: str, names: Mapping[str, Collection[str]]) -> Iterator[tuple[str, str]]:
-    """Yield (message, corrected query) for each likely mistake in a search. The correction is empty if there is none.
+    """Yield (message, corrected search) for each likely mistake in a search.
 
-    `names` maps each search field to its known values, such as the queue names, to detect typos. Pass it only if the
-    search found nothing.
+    The corrected search is "" if none can be suggested. To detect typos, `names` maps each search field to its known
+    values, such as the queue names. Pass an empty mapping unless the search found nothing.
     """
     if names and (without_gaps := _SPACE_AFTER_COLON.sub(r"\1:", line)) != line:
         yield "No space may follow the colon of a field.", without_gaps

@@ -98,7 +98,7 @@ def _load_tenants(request: PageRequest) -> PageData:
 
 
 def slots_for(workers: Sequence[WorkerInfo], queue: str) -> int:
-    """Return the total slots of the workers that serve a queue, which is how many of its jobs could run at once."""
+    """Return how many of a queue's jobs could run at once: the total concurrency of the workers that serve it."""
     return sum(worker.slots for worker in workers if worker.serves(queue))
 
 

@@ -49,9 +49,10 @@ def with_range(request: PageRequest, filters: Mapping[str, Any]) -> dict[str, An
 
 
 def in_range(request: PageRequest, page: P, noun: str, time_field: str) -> P:
-    """Remove the records that are older than the selected time range from a newest-first page of results.
+    """Drop the records that are older than the selected time range from one page of results, sorted newest first.
 
-    `noun` names the page's field that holds the records, and `time_field` names their timestamp.
+    `noun` is the attribute of `page` that holds the records, such as "jobs". `time_field` is the attribute of a record
+    that holds its timestamp.
     """
     chosen = RANGES.get(request.query.get("range", ""))
     if chosen is None:

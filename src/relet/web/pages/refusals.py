@@ -23,7 +23,10 @@ _OPTION = re.compile(r"<option\b([^>]*)>([^<]*)")
 _NAMED_AT_START = re.compile(r"(\w+)(?:: |=| (?=name |['\"]))")
 """Matches the field name at the start of an error message, as in "until: …", "rate='x' …" or "queue name 'x' …"."""
 _VARYING_FIELDS = (CSRF_FIELD, "back", "filled", "shown", "as_of")
-"""The hidden fields to ignore when finding the submitted form on a page, because they can change between renderings."""
+"""The hidden form fields whose values can differ each time a page is rendered.
+
+A submitted form is found on its page by comparing hidden fields, and these are left out of the comparison.
+"""
 
 _FIELD_ALIASES = {
     "arguments": ("edited", "args"),
@@ -42,9 +45,10 @@ _REWORDED = {
 
 
 def with_refusal(page: str, action: str, submitted: FormData, problem: HttpProblem) -> str | None:
-    """Return the page's HTML with the user's input and an error message inserted into the submitted form.
+    """Insert the user's input and an error message into the submitted form, and return the page's new HTML.
 
-    `action` is the end of the form's target path. Returns None if the page has no such form to correct.
+    `page` is the freshly rendered page that contains the form. The form is the one whose `action` attribute ends with
+    `action`. Returns None if the page has no such form.
     """
     forms = [
         form
@@ -126,7 +130,8 @@ def _fill(control: str, submitted: FormData) -> str:
     """Return the HTML of an input, a text area or a select with the value that was submitted."""
     attributes = _attributes(control)
     values = [str(value) for value in submitted.getlist(attributes.get("name", ""))]
-    # Keep the hidden field `shown` as submitted, because it holds the job's arguments from before the user's edits.
+    # Hidden fields keep their freshly rendered value, except `shown`. That field holds the job's arguments as the user
+    # first saw them, and the user's edits are compared with it.
     if not values or (attributes.get("type") == "hidden" and attributes["name"] != "shown"):
         return control
     if control.startswith("<textarea"):
@@ -149,13 +154,16 @@ def _mark(form: str, field: str, message: str) -> str:
     alert = f'<p class="refusal" id="refusal" role="alert"{focus}>{escape(message, quote=False)}</p>'
     name = f' name="{escape(field)}"'
     form = form.replace(name, f'{name} aria-invalid="true" aria-describedby="refusal" autofocus', 1)
-    # In a list's form, put the error message into the action bar, which is always visible.
+    # If the form wraps a list of rows, put the error message into its bar of action buttons, which is always visible.
     end = form.rindex("</div>" if 'class="bulk"' in form else "</form>")
     return form[:end] + alert + form[end:]
 
 
 def _unfold(before: str) -> str:
-    """Expand the collapsed `<details>` elements that enclose the end of this HTML, so that their content is visible."""
+    """Add `open` to each `<details>` element that is still unclosed at the end of this HTML fragment.
+
+    Whatever follows the fragment is then visible to the user.
+    """
     unclosed: list[int] = []
     for tag in re.finditer(r"<(/?)details\b", before):
         unclosed = unclosed[:-1] if tag[1] else [*unclosed, tag.end()]

@@ -57,7 +57,10 @@ def result_message(
 
 
 def new_value(verb: str, fields: Mapping[str, Any], time: str) -> str:
-    """Return the words that name the new due time or priority of jobs, such as " to high"."""
+    """Return the end of a message that says what jobs were changed to, such as " to high" or " to now".
+
+    Return "" unless the action sets a due time or a priority.
+    """
     if verb == "snooze" and (time or is_now(fields.get("due", ""))):
         return f" to {time or 'now'}"
     return f" to {fields['priority']}" if verb == "prioritize" and "priority" in fields else ""
@@ -84,7 +87,7 @@ def _change(operation: AnyOperation, verb: str, fields: Mapping[str, Any], answe
 
 
 def _reach(operation: AnyOperation, answer: Mapping[str, Any]) -> str:
-    """Return a sentence that says how many jobs a change to a customer, a queue or a limit affects."""
+    """Return a sentence that tells the user how many jobs are affected after changing a customer, queue or limit."""
     if operation.noun == "customers":
         return msgspec.convert(answer, HoldChange).summary
     if operation.noun == "queues" and "ready" in answer:

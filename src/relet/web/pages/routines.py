@@ -1,4 +1,7 @@
-"""The pages for routines (declared in code) and schedules (added at run time): their timing, results and history."""
+"""The pages that show the timing, results and history of scheduled tasks.
+
+A scheduled task is a "routine" if it is declared in code, and a "schedule" if it was added at run time.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ HISTORY_PAGE_SIZE = 50
 Routines = Sequence[RoutineStatus]
 
 MAX_STRIPS = 40
-"""The maximum number of rows in each table of scheduled tasks that show their recent outcomes as coloured cells."""
+"""How many scheduled tasks in a table get a row of coloured cells that shows their recent results."""
 
 
 def _list_loader(noun: str) -> Any:
@@ -33,9 +36,9 @@ def _list_loader(noun: str) -> Any:
 
 
 def history_strip(firings: Sequence[FiringInfo]) -> list[Any]:
-    """Return a schedule's recent due times, oldest first, for drawing as a row of coloured cells.
+    """Return the data for the row of coloured cells that shows a schedule's recent results, oldest first.
 
-    Each entry is (job state, record of that due time).
+    There is one cell for each time that the schedule was due, as (state of the resulting job, history record).
     """
     return [(state_of(firing), firing) for firing in reversed(firings)]
 

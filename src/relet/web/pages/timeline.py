@@ -19,9 +19,9 @@ from relet.web.filters import arguments
 MAX_ITEMS = 30
 """The maximum number of jobs in a timeline, and of attempts shown for each job."""
 _IMMEDIATE_US = 50 * MS
-"""The shortest start delay that the timeline draws.
+"""The shortest delay between enqueuing a job and its becoming ready that the timeline draws.
 
-A job that became ready within this time of its enqueueing counts as not delayed, because storing it can take this long.
+A shorter delay is not shown, because merely storing the job can take this long.
 """
 _STATE_BY_OUTCOME = {
     "success": "succeeded",
@@ -120,7 +120,10 @@ def _spans_before_attempt(since: int, ready_at: int | None, started_at: int) -> 
 
 
 def related_job_rows(insights: Insights, job_id: bytes) -> list[TimelineRow]:
-    """Return the timeline rows for a job and its related jobs. A flow's undo (compensation) job appears only if it ran."""
+    """Return the timeline rows for a job and the jobs linked to it by dependencies.
+
+    The job that would roll back a flow is included only if it has run.
+    """
     rows = _relatives(insights, job_id)
     return [
         job_row(insights, row) for row in rows if row.id == job_id or row.epoch or not row.task.endswith(UNDO_SUFFIX)

@@ -1,6 +1,7 @@
 """Build the Undo button for a dashboard action.
 
-An undo is an ordinary operation, submitted as a form. It is offered only if it restores the previous state.
+The button is a form that submits the opposite action, such as resuming a queue that was just paused. It is offered only
+if that action would restore the previous state.
 """
 
 from __future__ import annotations
@@ -27,9 +28,9 @@ Inverse = Callable[[PageRequest, Fields], UndoForm | None]
 
 
 def undo_of(request: PageRequest, name: str, fields: Fields) -> UndoForm | None:
-    """Return the form that would undo an operation, or None if there is none or the user may not run it.
+    """Return the Undo form for the action `name`, or None if it cannot be undone or the user may not undo it.
 
-    Call this before the operation runs, because it reads the state to restore.
+    Call this before the action runs, because it reads the current state in order to restore it later.
     """
     if name in _OPPOSITES:
         undo = UndoForm(_OPPOSITES[name], {key: str(fields[key]) for key in ("name", "key") if key in fields})
@@ -44,7 +45,7 @@ def is_undo_operation(name: str) -> bool:
 
 
 def _undo_queue_resume(request: PageRequest, fields: Fields) -> UndoForm | None:
-    """Return the form that undoes resuming a queue, by pausing or draining the queue again as before."""
+    """Return the Undo form for resuming a queue. The form pauses or drains the queue again, as it was before."""
     previous: QueueInfo = request.read("queues.show", name=fields["name"])
     if previous.state == "open":
         return None
@@ -55,9 +56,10 @@ def _undo_queue_resume(request: PageRequest, fields: Fields) -> UndoForm | None:
 
 
 def _undo_schedule_resume(noun: str, verb: str, reason: str) -> Inverse:
-    """Return a function that builds the Undo form for the "resume" action on a scheduled task.
+    """Return a function that builds the Undo form for resuming or enabling a scheduled task.
 
-    The form pauses or disables the scheduled task again, with its previous reason.
+    The form runs the operation `{noun}.{verb}`, which pauses or disables the scheduled task again. `reason` names the
+    field that holds the reason for which it was paused or disabled before.
     """
 
     def inverse(request: PageRequest, fields: Fields) -> UndoForm | None:
@@ -105,9 +107,9 @@ def _undo_hold(request: PageRequest, fields: Fields) -> UndoForm | None:
 
 
 def _undo_mute(request: PageRequest, fields: Fields) -> UndoForm | None:
-    """Return the Undo form for silencing (muting) known errors, whose dead letters are then resolved automatically.
+    """Return the Undo form for muting errors. The dead letters of a muted error are resolved automatically.
 
-    Errors that were already silenced before the action stay silenced.
+    The form unmutes only the errors that this action mutes, not those that were muted before.
     """
     already_muted = {cause_info.key for cause_info in request.read("dead.muted").muted}
     causes = [cause for cause in fields.get("causes", ()) if cause not in already_muted]
@@ -125,7 +127,7 @@ _OPPOSITES: Mapping[str, str] = {
     **{f"{noun}.pause": f"{noun}.resume" for noun in _SCHEDULE_NOUNS},
     **{f"{noun}.disable": f"{noun}.enable" for noun in _SCHEDULE_NOUNS},
 }
-"""The operations whose undo is a fixed opposite operation on the same object."""
+"""The actions that can always be undone by one opposite action, such as `queues.pause` by `queues.resume`."""
 
 _INVERSES: Mapping[str, Inverse] = {
     "queues.resume": _undo_queue_resume,

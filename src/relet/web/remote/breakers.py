@@ -27,10 +27,10 @@ class TurnBreakers:
         self._tripped = {row.name: row for row in tripped}
 
     def report(self, store: Store, finished: Iterable[tuple[Claim, Outcome]]) -> None:
-        """Report the outcomes of finished runs to their circuit breakers.
+        """Report the successes and failures of finished jobs to their circuit breakers.
 
-        Call this before the outcomes are written to the store. The trial job of a half-open breaker counts only while
-        the worker still holds its claim.
+        Call this before the jobs are marked as finished in the store. A half-open breaker counts the result of its
+        trial job only while that job is still claimed.
         """
         if not (self._declared or self._tripped):
             return
@@ -52,7 +52,7 @@ class TurnBreakers:
         return BreakerReport(name, outcomes, tuple(probes) if name in self._tripped else (), error)
 
     def allowed(self, request: ClaimRequest) -> ClaimRequest | None:
-        """Remove the tasks and queues with a tripped breaker from a claim request.
+        """Return the request for jobs without the tasks and queues whose circuit breaker is open or half-open.
 
         Return None if nothing is left to claim.
         """
@@ -61,8 +61,9 @@ class TurnBreakers:
         return replace(request, lanes=lanes, tasks=tasks) if lanes and tasks and request.limit > 0 else None
 
     def probes(self, request: ClaimRequest, now: int) -> Iterable[ClaimRequest]:
-        """For each half-open circuit breaker on a queue or task in `request`, yield a request to claim one
-        trial job.
+        """Yield a request for one trial job for each half-open circuit breaker.
+
+        Only the breakers of the queues and tasks in `request` are considered.
         """
         for name, row in self._tripped.items():
             lanes = tuple(lane for lane in request.lanes if queue_breaker(lane.queue) == name)

@@ -1,7 +1,8 @@
-"""`POST /work`, the single request that a simple remote worker needs.
+"""`POST /work`, the only request that a simple remote worker needs.
 
-The server opens, replaces and closes the worker's session. A cursor in each response records which jobs the worker
-holds, so the client keeps only that cursor and its running jobs.
+The server registers the worker in the store (its "session"), and replaces or ends that registration as needed. Each
+response contains a cursor, which records the session id and the worker's jobs. The worker only has to run its jobs and
+send the cursor back.
 """
 
 from __future__ import annotations
@@ -19,18 +20,18 @@ from relet.web.remote.sessions import close_session, open_session_for_known_task
 from relet.web.remote.turn import RemoteTurn
 
 IDLE_WAIT_S = 5
-"""The time in seconds that a request waits for jobs when the worker has none running."""
+"""How many seconds a request from an idle worker waits for new jobs."""
 USABLE_LEASE_FRACTION = 0.9
-"""The fraction of the session's lease for which a worker may keep running its jobs.
+"""The fraction of its lease during which a remote worker may keep running its jobs.
 
-The rest allows for the response to reach the worker and for the worker to abort its runs.
+The remainder is a safety margin, for the response to reach the worker and for the worker to abort its jobs.
 """
 
 
 class WorkCursor(msgspec.Struct, frozen=True, array_like=True):
-    """The token that a remote worker sends back with its next request, listing its session and the jobs that it holds.
+    """The token that a remote worker sends back with its next request. It holds the worker's session id and jobs.
 
-    A cursor grants no rights, because the session is checked on every request.
+    A cursor grants no rights, because the server checks the session in the store on every request.
     """
 
     session: UUID | None = None
@@ -45,9 +46,9 @@ _DECODER = msgspec.msgpack.Decoder(WorkCursor)
 
 
 class WorkCall:
-    """One `POST /work` request, which reports finished runs, renews the worker's lease and claims jobs.
+    """One `POST /work` request, which reports finished jobs, renews the worker's lease and claims new jobs.
 
-    The server also opens and closes the worker's session as needed. Raises UsageError if the request's cursor is
+    The server also registers and deregisters the worker as needed. Raises UsageError if the request's cursor is
     invalid.
     """
 
@@ -62,22 +63,24 @@ class WorkCall:
 
     @property
     def turn(self) -> WorkTurn | None:
-        """Convert `POST /work` to the internal request that reports results and claims jobs.
+        """This request, converted to the internal form that reports results and claims jobs.
 
-        Returns None if the worker has no session yet.
+        None for a worker's first request, because the worker is not registered yet.
         """
         request = self._request
         session = self._cursor.session
         if session is None:
             return None
-        # Busy slots are counted later from the store, because the cursor also lists abandoned runs that use no slot.
+        # Ask for the worker's full concurrency here. Its running jobs are subtracted later, using the store's count,
+        # because the cursor also lists jobs that the server has taken away from the worker.
         take = 0 if request.drain else request.slots
         wait = IDLE_WAIT_S if take and not self._holding else 0
         return WorkTurn(session, request.done, request.say, self._holding, take, wait, worker=request)
 
     def continue_session(self, turn: RemoteTurn, answer: TurnAnswer) -> WorkAnswer | None:
-        """Build the response to `POST /work`, or return None if the worker's session must end because of a stop or
-        drain.
+        """Build the response to `POST /work` for a worker that keeps working.
+
+        Return None if the worker has been told to stop, or has finished draining. Its session must then be ended.
         """
         holding = [*self._holding, *((claimed.job, claimed.claim) for claimed in answer.jobs)]
         abandoned = [(job, claim) for job, claim in self._holding if not turn.holds(job.bytes, claim)]
@@ -102,10 +105,10 @@ class WorkCall:
         )
 
     def replace_session(self, call: RemoteCall, answer: TurnAnswer | None) -> WorkAnswer:
-        """Close the worker's current session, and open a new one unless the worker should stop.
+        """Deregister the worker, and register it again under a new session id unless it should stop.
 
-        No jobs are claimed yet. If the response were lost, they would be stuck in a session that the worker does not
-        know.
+        The response contains no jobs. If the response were lost, the worker would never learn its new session id, and
+        jobs claimed under that id would be stuck.
         """
         session = self._cursor.session
         stops = self._request.drain

@@ -1,7 +1,7 @@
-"""Write the app's limits and scheduled tasks to the store on behalf of remote workers.
+"""Save the app's limits and scheduled tasks to the store, which remote workers cannot do themselves.
 
-The server's settings may differ from those of Python workers. In that case the Python workers' settings take
-precedence.
+Python workers save them too, and their settings may differ from this server's. In that case the values from the Python
+workers are kept.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ from relet.store.port.values import DeclareResult
 
 DECLARED_BY = "relet web"
 RESTART_US = HOUR
-"""How long after its exit a Python worker is assumed to be restarting, so that its settings keep their precedence."""
+"""How long after a Python worker has exited the server assumes that it is only restarting.
+
+During that time, the server does not overwrite the limits and schedules that the worker has stored.
+"""
 
 
 def declare_as_server(store: Store, app: App) -> DeclareResult:
@@ -46,7 +49,8 @@ def _has_python_workers(store: Store) -> bool:
 def _declared_by_others(store: Store) -> KeptNames:
     """Return the names of the stored limits and schedules that another process wrote, so that this server keeps them.
 
-    Schedules are included because they also depend on the writer's settings, namely `max_concurrent_routines`.
+    Schedules are included because their stored form depends on a setting too (`max_concurrent_routines`), which may
+    differ between the processes.
     """
     routines = store.insights.limit(ROUTINES, cap=1)
     return KeptNames(

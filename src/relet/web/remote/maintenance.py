@@ -1,6 +1,7 @@
 """Maintenance tasks that the server runs on behalf of its remote workers.
 
-Without a Python worker, no other process would make retries ready, fire schedules or reclaim the jobs of dead workers.
+Python workers normally make retries ready, create the jobs of schedules and requeue the jobs of dead workers. If there
+are only remote workers, the server has to do that.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ class RemoteMaintenance:
 
 
 def _without_default_retention(settings: Settings) -> Settings:
-    """Return settings that keep data for ever, except where a retention period was set explicitly.
+    """Return a copy of the settings in which each retention period is "for ever", unless it was set explicitly.
 
     With the default periods, the server could delete data that workers are configured to keep longer. The cleanup task
     cannot simply be turned off, because it also creates PostgreSQL's partitions.
@@ -71,18 +72,16 @@ def _without_default_retention(settings: Settings) -> Settings:
 
 
 class ReclaimWhenReachable:
-    """A maintenance task that ends sessions whose lease has lapsed.
+    """A maintenance task that requeues the jobs of workers whose lease has expired.
 
-    Remote workers cannot renew their leases while this server or the store is down. After such an outage they get one
-    heartbeat interval to renew before any session is ended.
+    Remote workers cannot renew their leases while this server or the store is down. So after such downtime, the task
+    first waits one heartbeat interval to let them renew.
     """
 
     name = "reclaim"
     every_us = SECOND
     OUTAGE_GAP_US = 5 * SECOND
-    """The gap between two runs of this maintenance task above which the server or the store is assumed to have been
-    down.
-    """
+    """If this task has not run for this long, the server or the store is assumed to have been down."""
 
     def __init__(self, heartbeat_us: int, clock: Clock, work: NotifyWork, emit: Emitter) -> None:
         self._heartbeat_us = heartbeat_us

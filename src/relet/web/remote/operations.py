@@ -1,4 +1,7 @@
-"""The operations that remote workers call. Unlike users' operations, they exist only over HTTP and are not audited."""
+"""The API operations that remote workers call.
+
+Unlike the operations for users, these are available only over HTTP and are not recorded in the audit log.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ from relet.web.remote.turn import RemoteTurn
 
 @act("turns.open", "/turns", status=201)
 def begin(call: Invocation, given: NewSession) -> OpenedSession:
-    """Open the session of a remote worker, for tasks with executor="remote"."""
+    """Register a remote worker, which runs tasks with executor="remote", and return its session id."""
     return open_session(_remote(call), given)
 
 
@@ -33,17 +36,17 @@ def take(call: Invocation, given: TurnRequest) -> TurnAnswer:
 
 @act("turns.close", "/turns/{session}", method="DELETE")
 def end(call: Invocation, given: OfSession) -> ClosedSession:
-    """End the session of a remote worker, and release the jobs that it holds."""
+    """Deregister a remote worker, and requeue the jobs that it has not finished."""
     return close_session(_remote(call), given.session)
 
 
 @act("turns.work", "/work")
 def work(call: Invocation, given: WorkRequest) -> WorkAnswer:
-    """Report finished runs and claim jobs in a session that the server manages.
+    """Report a remote worker's finished jobs, and claim new jobs for it.
 
-    A remote worker needs no other request.
+    The server registers and deregisters the worker automatically, so a remote worker needs no other request.
     """
-    # This handles only a worker's first request. Requests with a session are handled in web/remote_routes.py.
+    # Only a worker's first request gets here. Later ones carry a cursor, and web/remote_routes.py handles them.
     return WorkCall(given).replace_session(_remote(call), None)
 
 

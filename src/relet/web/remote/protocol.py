@@ -24,7 +24,7 @@ Count = Annotated[int, Meta(ge=0, le=10**12)]
 
 
 class NewSession(Input):
-    """A request to open a session for a remote worker."""
+    """A request to register a remote worker. The registration is called a session, and has a lease."""
 
     worker: Name
     tasks: Annotated[list[Name], Meta(min_length=1, max_length=1000)]
@@ -37,17 +37,20 @@ class NewSession(Input):
 
 
 class OpenedSession(Record, frozen=True):
-    """The session of a remote worker."""
+    """The response to registering a remote worker: its session id, and how often it must renew its lease."""
 
     session: UUID
     lease: float
-    """The number of seconds after the worker's last request at which its jobs may go to other workers."""
+    """How many seconds the worker may go without a request before its jobs may be given to other workers."""
     renew: float
     """The longest time in seconds that the worker should leave between two requests."""
 
 
 class OfClaim(Input):
-    """A reference to one run of a job: the job's id, and how many times the job had been claimed when the run began."""
+    """A reference to one run of a job.
+
+    `job` is the job's id. `claim` is the number that came with the job, which counts how often it has been claimed.
+    """
 
     job: UUID
     claim: ClaimNumber
@@ -103,9 +106,9 @@ class RunNote(OfClaim):
     percent: float | None = None
     message: str = ""
     n: Annotated[int, Meta(ge=0, le=10**7)] | None = None
-    """The sequence number of this update within the run, so that a repeated request does not write it twice.
+    """The sequence number of this update among the updates of its run.
 
-    Progress updates do not need one.
+    If a request is repeated, the server uses it to avoid saving the update twice. Progress updates do not need one.
     """
     log: str | None = None
     level: str = "info"
@@ -123,7 +126,7 @@ class RunNote(OfClaim):
 
 
 class OfSession(Input):
-    """A reference to one session."""
+    """A request that names a registered remote worker by its session id."""
 
     session: UUID
 
@@ -134,9 +137,10 @@ class TurnRequest(OfSession):
     done: Annotated[list[RunReport], Meta(max_length=MAX_SLOTS)] = field(default_factory=list[RunReport])
     say: Annotated[list[RunNote], Meta(max_length=MAX_SLOTS)] = field(default_factory=list[RunNote])
     holding: list[tuple[UUID, ClaimNumber]] | None = None
-    """The runs that the worker knows about, each as (job id, the `claim` value that came with the job).
+    """The jobs that the worker has received and not yet reported, each as (job id, the job's `claim` value).
 
-    If the server has assigned other jobs to the worker, their response was lost, so the server sends them again.
+    If the server has assigned a job to the worker that is not listed here, the response with that job was lost. The
+    server then sends the job again.
     """
     take: Annotated[int, Meta(ge=0, le=MAX_SLOTS)] = 0
     wait: Annotated[float, Meta(ge=0)] = 0
@@ -150,9 +154,9 @@ class TurnRequest(OfSession):
 
 
 class WorkRequest(NewSession):
-    """The body of `POST /work`, in which a remote worker describes itself and reports its finished runs.
+    """The body of `POST /work`, in which a remote worker describes itself and reports its finished jobs.
 
-    The server opens and closes the worker's session.
+    The server registers and deregisters the worker automatically.
     """
 
     cursor: str = ""
@@ -164,12 +168,10 @@ class WorkRequest(NewSession):
 
 
 class WorkTurn(TurnRequest, kw_only=True):
-    """The server's internal form of a `POST /work` request, which reports results and claims jobs. Clients never send
-    it.
-    """
+    """The server's internal form of a `POST /work` request. Clients never send it."""
 
     worker: NewSession
-    """The worker's description of itself. It may list tasks that are not yet registered for the worker's session."""
+    """The worker's description of itself. It may list tasks that the store has not yet recorded for this worker."""
 
 
 class RemoteParent(Record, frozen=True):
@@ -186,7 +188,11 @@ class RemoteJob(Record, frozen=True):
 
     job: UUID
     claim: int
-    """The number of times that the job has been claimed. It serves as the fencing token of this run."""
+    """How many times the job has been claimed.
+
+    The worker sends this number back with each report. The server rejects the report if the job has been claimed again
+    since, so the number serves as a fencing token.
+    """
     task: str
     queue: str
     args: Any
@@ -209,7 +215,7 @@ class StopRun(Record, frozen=True):
 
 
 class TurnAnswer(Record, frozen=True):
-    """The response to a `TurnRequest`, with the claimed jobs and the runs to abort."""
+    """The response to a remote worker's `TurnRequest`: the new jobs to start, and the running jobs to abort."""
 
     jobs: list[RemoteJob]
     answers: list[SettleAnswer]
@@ -224,29 +230,29 @@ class WorkAnswer(Record, frozen=True):
     cursor: str
     jobs: list[RemoteJob]
     leases: dict[str, float]
-    """For each run in progress, the seconds after which the worker must abort it. The next response may extend the
-    time.
+    """For each running job, the number of seconds after which the worker must abort it.
 
-    Each key is "JOB/CLAIM": the job's id and the `claim` value that came with the job.
+    The next response may extend that time. Each key is "JOB/CLAIM": the job's id and the `claim` value that came with
+    the job.
     """
     answers: list[SettleAnswer]
-    """For each finished run in the request's `done`, whether the store accepted its outcome.
+    """For each job reported in the request's `done`, whether the store accepted its result.
 
-    The list is empty if the session had already ended.
+    The list is empty if the worker's registration (its session) had already ended.
     """
     go: Literal["stop"] | None
     abandoned: list[str]
-    """The runs that the server has given up on, because their lease was lost or their grace period is over.
+    """The running jobs that the server has taken away from this worker, each given as a key of `leases`.
 
-    Each is a key of `leases`. These runs take up no slot. The worker should report each as aborted, without waiting for
-    it to end.
+    That happens when the worker's lease is lost, or when a job does not stop within its grace period. These jobs no
+    longer count against the worker's `slots`. The worker should report each as aborted, without waiting for it to end.
     """
     warnings: list[str]
     """One message for each requested task whose jobs this worker will not receive, explaining why."""
 
 
 class ClosedSession(Record, frozen=True):
-    """A session that has ended."""
+    """The response to deregistering a remote worker."""
 
     returned: int
-    """The number of jobs that the session still held and that are ready again."""
+    """The number of the worker's unfinished jobs that were put back into their queues."""

@@ -1,6 +1,6 @@
-"""The server's side of a run whose function executes in a remote worker.
+"""The server's side of a job that runs in a remote worker.
 
-Checks before the start, time limits and the retry policy are the same as for a local run.
+The server checks whether the job may start, and applies its time limits and retry policy, just as a Python worker does.
 """
 
 from __future__ import annotations
@@ -33,12 +33,15 @@ from relet.work.runs.outcomes import REASON_CHARS, unserialisable_result, verdic
 from relet.work.runs.run import NullExecutor, Run
 
 USAGE_ROWS_PER_UPDATE = 2 * MAX_USAGE_KINDS
-"""The number of sequence numbers reserved for the usage rows (counters, cost, LLM call) of one remote job update."""
+"""How many sequence numbers are reserved for each update that a remote worker sends about a job.
+
+One update can produce several usage rows (counters, a cost, an LLM call), and each row needs its own number.
+"""
 
 MISSING_KEY_DELAY_S = 5
-"""The seconds by which a job is postponed if this server lacks the key to decrypt its arguments.
+"""How many seconds a job is postponed if this server lacks the key to decrypt its arguments.
 
-This happens only for a job that was claimed through another server.
+A server never claims such a job itself, so this happens only if the worker claimed it through another server.
 """
 
 _ARGUMENTS_DECODER = msgspec.json.Decoder(dict[str, Raw])
@@ -68,9 +71,10 @@ class RemoteTask:
 
 
 class TurnHost:
-    """A minimal stand-in for a worker (`RunHost`) that collects the job updates (logs, progress, usage) of one request.
+    """Collects the logs, progress and costs that a remote worker reports in one request.
 
-    It omits the other methods of `RunHost`, which are needed only where the task's function runs.
+    It stands in for a Python worker, by implementing part of the `RunHost` protocol. The other methods are needed only
+    in the process that runs the task's function.
     """
 
     def __init__(self, worker: str, at: int) -> None:
@@ -162,7 +166,10 @@ class RemoteRun(Run):
             ctx.llm(**asdict(note.llm))
 
     def outcome_of_report(self, report: RunReport) -> Outcome:
-        """Convert a worker's report to an outcome. An invalid report fails its own job and not the whole request."""
+        """Convert what a remote worker reported about a finished job to an `Outcome`.
+
+        If the report is invalid, only that job fails, and the rest of the request is still processed.
+        """
         if report.succeeded:
             return self._outcome_of_result(report.result)
         if report.release or report.aborted:

@@ -22,21 +22,19 @@ CACHED_SESSIONS = 2048
 
 @dataclass(slots=True)
 class SessionCache:
-    """Data that saves store reads between the requests of one session.
+    """Data about one remote worker that is cached between its requests, to avoid reading it from the store again.
 
-    Fields are replaced and never modified in place, because requests of a session may overlap.
+    Requests of the same worker may overlap, so replace a field's value instead of modifying it in place.
     """
 
     claims: dict[ClaimKey, Claim] = field(default_factory=dict[ClaimKey, Claim])
-    """The jobs that the worker's session has claimed and still holds, without their arguments."""
+    """The jobs that the worker has claimed and not yet finished, without their arguments."""
     cancelled_at: dict[bytes, int] = field(default_factory=dict[bytes, int])
-    """The time at which this process first saw each job's cancellation, which starts the job's grace period for
-    stopping.
-    """
+    """For each cancelled job, when this server process first saw the cancellation. The grace period starts then."""
     limited: tuple[str, ...] = ()
     """The worker's queues that have a concurrency or rate limit."""
     wants_notifications: bool = False
-    """Whether the store was asked to send notifications of new jobs for this session."""
+    """Whether the store has been told that this worker is waiting, so that new jobs trigger a notification."""
 
 
 class RemoteServer:
@@ -55,10 +53,10 @@ class RemoteServer:
         return name in self.app.tasks and self.app.tasks[name].spec.executor == "remote"
 
     def task(self, name: str) -> RemoteTask:
-        """Return the task of a claimed job.
+        """Return the task of a job that a remote worker has claimed.
 
-        Raises StoreUnavailable if this server's app lacks the task, which happens when another server handed out the
-        job.
+        Raises StoreUnavailable if this server's app lacks the task. That can happen if the worker got the job from
+        another server.
         """
         if name not in self._tasks:
             if name not in self.app.tasks:

@@ -1,4 +1,8 @@
-"""Open, close and authorize the sessions of remote workers. They are stored like the session of any other worker."""
+"""Register, deregister and authorize remote workers.
+
+A worker's registration in the store is called its session. A remote worker's session is stored in the same way as a
+Python worker's.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,7 @@ from relet.work.system.host import host_name
 
 
 def open_session(call: RemoteCall, request: NewSession) -> OpenedSession:
-    """Open a session for a remote worker. Raises UsageError or Forbidden."""
+    """Register a remote worker in the store, and return its session id and lease. Raises UsageError or Forbidden."""
     server = call.server
     app = call.server.app
     if reasons := unserved_reasons(server, request.tasks, filter(server.offers, request.tasks)):
@@ -49,10 +53,12 @@ def open_session(call: RemoteCall, request: NewSession) -> OpenedSession:
 
 
 def open_session_for_known_tasks(call: RemoteCall, worker: NewSession) -> tuple[UUID, list[str]]:
-    """Open a session for a remote worker, limited to the tasks that this server knows.
+    """Register a remote worker for those of its tasks that this server knows.
 
-    Returns the session id, and a warning for each unknown task. If all tasks are unknown, this raises StoreUnavailable
-    so that the worker retries, because the worker may have been deployed before the server.
+    Returns the session id, and a warning for each unknown task.
+
+    Raises StoreUnavailable if all of the tasks are unknown. That error makes the worker retry, which helps if the
+    worker was deployed before the server.
     """
     known = list(filter(call.server.offers, worker.tasks))
     warnings = unserved_reasons(call.server, worker.tasks, known)
@@ -62,9 +68,10 @@ def open_session_for_known_tasks(call: RemoteCall, worker: NewSession) -> tuple[
 
 
 def add_new_tasks(call: RemoteCall, row: SessionRow, worker: NewSession) -> SessionRow:
-    """Add tasks to a remote worker's session if the server has learned of them since the session was opened.
+    """Extend a remote worker's registration with tasks that the worker requests and this server now knows.
 
-    Returns the updated session. A task is left out if the caller has no permission for its queue.
+    The server may have been updated since the worker registered. A task is left out if the caller has no permission for
+    its queue. Returns the updated registration.
     """
     tasks = decode_string_list(row.tasks)
     queues = set(decode_string_list(row.queues))
@@ -81,12 +88,12 @@ def add_new_tasks(call: RemoteCall, row: SessionRow, worker: NewSession) -> Sess
 
 
 def unserved_reasons(server: RemoteServer, requested: Collection[str], served: Iterable[str]) -> list[str]:
-    """Return a reason for each task that the remote worker asked for but will receive no jobs of."""
+    """For each task that a remote worker requested but will get no jobs for, return a message that explains why."""
     return [_unserved_reason(server, name) for name in sorted(set(requested).difference(served))]
 
 
 def close_session(call: RemoteCall, session: UUID) -> ClosedSession:
-    """End a session and release the jobs that it holds. Repeating the call is harmless. Raises Forbidden."""
+    """Deregister a remote worker and requeue its unfinished jobs. Repeating the call is harmless. Raises Forbidden."""
     try:
         row = session_of(call, session)
     except LeaseLost:
@@ -97,9 +104,10 @@ def close_session(call: RemoteCall, session: UUID) -> ClosedSession:
 
 
 def session_of(call: RemoteCall, session: UUID) -> SessionRow:
-    """Return the open session with this id, after checking that the caller may use it.
+    """Return the registration of the remote worker with this session id.
 
-    Raises LeaseLost or Forbidden.
+    Raises LeaseLost if there is no such worker or it has been deregistered. Raises Forbidden if the caller may not
+    serve its queues.
     """
     row = call.store.insights.session(session.bytes)
     if row is None or row.pid != NO_PID:
@@ -112,9 +120,10 @@ def session_of(call: RemoteCall, session: UUID) -> SessionRow:
 
 
 def _update_encryption_keys(call: RemoteCall, row: SessionRow) -> None:
-    """Store the ids of this server's encryption keys with a remote worker's session.
+    """Record in a remote worker's registration which encryption keys this server has.
 
-    The server decrypts the worker's jobs, and its keys may have changed in a restart since the session was opened.
+    The server decrypts jobs on the worker's behalf, so its keys decide which jobs the worker can run. They may have
+    changed if the server was restarted after the worker registered.
     """
     stored = decode_string_list(row.offers)
     keys = call.store.encryption.key_ids if call.store.encryption else ()
@@ -124,7 +133,7 @@ def _update_encryption_keys(call: RemoteCall, row: SessionRow) -> None:
 
 
 def lease_lost(cause: str = "lease expired") -> LeaseLost:
-    """Return the error for a request whose session has ended."""
+    """Return the error for a remote worker whose registration has ended, for example because its lease expired."""
     return LeaseLost(
         f"This session has ended ({cause}). Other workers may run the jobs that it held. "
         "Abort your runs of these jobs, and open a new session."

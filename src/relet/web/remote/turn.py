@@ -1,7 +1,7 @@
-"""Handle one turn, a request in which a remote worker reports job updates and outcomes, claims jobs and renews its
-lease.
+"""Handle a remote worker's main request, which is called a "turn".
 
-Every step is idempotent, so a worker whose response was lost simply sends the request again.
+In one request, the worker reports the progress and results of its jobs, claims new jobs and renews its lease. Every
+step is idempotent, so a worker whose response was lost simply sends the request again.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ These changes must be polled, because the store sends no notification for them.
 """
 
 CONTENDED_US = 50 * MS
-"""The delay before claiming again from a queue with a limit, if another worker was claiming from it at that moment."""
+"""How long to wait before trying a queue again if another worker had locked its concurrency or rate limit."""
 
 _ACCEPTED = SettleAnswer.ACCEPTED
 _SUCCEEDED = State.SUCCEEDED
@@ -48,10 +48,9 @@ _FORCED_OUTCOMES = (Ended.TIMEOUT, Ended.DEADLINE, Ended.CANCEL)
 
 
 class RemoteTurn:
-    """One exchange with a remote worker: write the outcomes of its runs, claim jobs for it and renew its lease.
+    """Handles one request of a remote worker: saves its job results, claims new jobs for it and renews its lease.
 
-    An instance is created for each request and for each recheck during a long poll. Raises LeaseLost, Forbidden or
-    StoreError.
+    During a long poll, a new instance is created for each check for jobs. Raises LeaseLost, Forbidden or StoreError.
     """
 
     def __init__(self, call: RemoteCall, request: TurnRequest) -> None:
@@ -63,7 +62,7 @@ class RemoteTurn:
             self.session = add_new_tasks(call, self.session, request.worker)
         self.queues = decode_string_list(self.session.queues)
         self.next_poll_us = POLL_INTERVAL_US
-        """The delay after which another poll may find more work, even without a notification."""
+        """How long a long poll should wait before it checks for jobs again, if no notification arrives."""
         self._cache = call.server.cache_of(self.session.id)
         self._accepted: list[Settle] = []
         self._needs_renewal = False
@@ -130,10 +129,10 @@ class RemoteTurn:
 
     # ── Session state ──
     def _read_session_state(self) -> SessionStatus:
-        """Read the state of the worker's session from the store.
+        """Read the worker's lease, claimed jobs and pending commands from the store.
 
-        An expired lease is renewed if the worker's jobs have not been requeued yet. This is safe because no other
-        worker has taken them.
+        If the lease has expired but the worker's jobs have not been requeued yet, the lease is renewed. That is safe,
+        because no other worker has taken those jobs.
         """
         state = self._store.poll_session(self.session.id)
         return state if state.live else self._renew(state.now, len(state.held))
@@ -176,16 +175,18 @@ class RemoteTurn:
         is_waiting = bool(self._request.take and self._request.wait and not found_jobs)
         if first and (is_waiting or (found_jobs and cache.wants_notifications)):
             self._store.set_session_waiting(self.session.id, is_waiting)
-            # Poll again at once, because jobs enqueued before the session was marked as waiting sent no notification.
+            # The store notifies only workers that are marked as waiting. Poll again at once, to find any job that was
+            # enqueued just before the mark was set.
             cache.wants_notifications, self.next_poll_us = is_waiting, 0
 
     # ── Settling finished runs ──
     def _outcomes_to_settle(self) -> dict[ClaimKey, Outcome]:
-        """Return the outcomes to write to the store, keyed by run.
+        """Return the job results to save in this request, by (job id, claim number).
 
-        These are the outcomes that the worker reported, plus those of cancelled or timed-out runs that it failed to
-        abort within the grace period. A success is accepted as long as the worker still holds the job, even after a
-        cancellation or timeout.
+        These include the results that the worker reported. They also include cancelled and timed-out jobs that the
+        worker has failed to abort within the grace period.
+
+        A reported success is accepted even after a cancellation or timeout, as long as the worker still owns the job.
         """
         outcomes: dict[ClaimKey, Outcome] = {}
         for key, report in self._done:
@@ -213,10 +214,11 @@ class RemoteTurn:
             yield StopRun(UUID(bytes=job_id), claim, "this claim has ended")
 
     def _corrected_answer(self, report: RunReport, answer: SettleAnswer) -> SettleAnswer:
-        """Change the store's answer from REPLAYED (duplicate) to FENCED (rejected) for a success that came too late.
+        """Correct the store's answer for a success that the worker reported too late.
 
-        After a timeout or cancellation, the server itself writes the run's outcome on the worker's behalf. If the
-        worker then reports a success, the store mistakes it for a duplicate, although that result was never written.
+        After a timeout or cancellation, the server ends the job on the worker's behalf. If the worker then reports a
+        success, the store takes it for a repeat of that write and answers REPLAYED (duplicate). The success was never
+        saved, so the answer is changed to FENCED (rejected).
         """
         if answer is SettleAnswer.REPLAYED and report.succeeded:
             attempts = self._store.insights.attempts(report.job.bytes)
@@ -232,8 +234,8 @@ class RemoteTurn:
     def _build_claim_request(self, redelivered: int, freed: set[tuple[str, int]]) -> ClaimRequest | None:
         """Build the request to claim jobs for the worker, or return None if the worker cannot take more jobs.
 
-        `freed` holds the (queue, priority) pairs of the jobs that are finishing now. These are searched too, because
-        jobs that were blocked by the finishing jobs become ready there.
+        The request searches the queues and priorities that have ready jobs. It also searches those in `freed`, where
+        jobs are finishing now, because that may unblock other jobs there.
         """
         row = self.session
         server = self._server
@@ -246,7 +248,8 @@ class RemoteTurn:
         ordered = sorted(pairs, key=lambda pair: (queue_order[pair[0]], sign * pair[1]))
         lanes = tuple(Lane(*pair) for pair in ordered[:MAX_LANES])
         tasks = tuple(filter(server.offers, decode_string_list(row.tasks)))
-        # Remove the session's encryption key ids, which may be another server's. The store adds this server's ids.
+        # The worker's stored capabilities (`offers`) include encryption key ids, which another server may have written.
+        # Remove them, because the store adds this server's own key ids to the request.
         return ClaimRequest(
             limit, lanes, tasks, tuple(offer for offer in decode_string_list(row.offers) if not offer.startswith(NEED))
         )
@@ -254,9 +257,9 @@ class RemoteTurn:
     def _settle_and_claim(
         self, settles: Sequence[Settle], claim_request: ClaimRequest | None
     ) -> tuple[Sequence[SettleAnswer], list[Claim]]:
-        """Write the outcomes of finished runs and claim new jobs.
+        """Save the results of finished jobs and claim new jobs.
 
-        Return the store's verdict on each outcome, and the claims.
+        Return the store's answer for each result, such as accepted or duplicate, and the claimed jobs.
         """
         if claim_request is None:
             return self._write(settles, None).answers, []
@@ -264,7 +267,8 @@ class RemoteTurn:
         known = self._cache.limited
         result = self._write(settles, self._breakers.allowed(self._remaining_request(claim_request, claims)))
         claims += result.claims
-        # A queue with a limit returns jobs only to a request that knows of the limit, so retry if one was missed.
+        # Jobs from a queue with a concurrency or rate limit can be claimed only if the request lists that queue as
+        # limited. If the reply has revealed a limit that the request did not list, claim again.
         if any(not limited.held and limited.queue not in known for limited in result.limited):
             claims += self._write((), self._breakers.allowed(self._remaining_request(claim_request, claims))).claims
         return result.answers, claims
@@ -284,10 +288,10 @@ class RemoteTurn:
         return []
 
     def _deliver(self, claims: Sequence[Claim]) -> list[RemoteJob]:
-        """Convert claims to the jobs to send to the worker.
+        """Prepare the claimed jobs for sending to the worker, and return them.
 
-        Jobs that have expired, were cancelled or have invalid arguments are not sent. Their outcome is written here
-        instead. Jobs of a paused or throttled customer are postponed.
+        A job that has expired, was cancelled or has invalid arguments is not sent, and is ended here instead. A job is
+        postponed if an operator has paused or throttled its customer.
         """
         jobs: list[RemoteJob] = []
         refused: list[Settle] = []
@@ -352,8 +356,8 @@ def _single_transaction(store: Store) -> Generator[None]:
 
 
 def _settle_for_lost_claim(report: RunReport) -> Settle:
-    """Build a placeholder outcome for a reported run whose job the worker's session no longer holds.
+    """Build a placeholder write for a result that the worker reported for a job that it no longer owns.
 
-    The store writes nothing for it, and only answers whether the report is a duplicate or came too late.
+    The store saves nothing for it. It only answers whether the report is a duplicate or came too late.
     """
     return Settle(*report.key, Ended.RELEASE if report.release or report.aborted else Ended.FAILURE, State.READY)

@@ -31,9 +31,9 @@ class Failure(StrEnum):
 
 
 class Turn(msgspec.Struct, frozen=True):
-    """A request to write the outcomes of finished runs and claim new jobs in one transaction (`store.turn`).
+    """A request to save the results of finished jobs and claim new jobs, in one transaction (`store.turn`).
 
-    `ConsumerThread` first reads the position of the last job in each queue and priority listed in `lanes_to_measure`.
+    Before that transaction, `ConsumerThread` looks up where each of the queues in `lanes_to_measure` currently ends.
     """
 
     session_id: bytes
@@ -42,19 +42,22 @@ class Turn(msgspec.Struct, frozen=True):
     request: ClaimRequest | None = None
     plan: LanePlan | None = None
     part: Part | None = None
-    """When a rejected transaction is retried in smaller parts, the job results in this part. Otherwise None."""
+    """The subset of job results that this transaction retries after the store rejected a larger one, or None.
+
+    Rejected results are retried in ever smaller subsets, to find the one that caused the rejection.
+    """
 
     @property
     def lanes_to_measure(self) -> tuple[Lane, ...]:
-        """The queues and priorities whose last job position should be read before claiming jobs.
+        """The queues and priorities whose current end should be looked up before jobs are claimed from them.
 
-        The next poll can then start at that position, instead of scanning the same jobs again.
+        The next poll can then continue from that end, instead of scanning the same jobs again.
         """
         return () if self.plan is None else self.plan.to_measure
 
 
 class FetchLanes(NamedTuple):
-    """A request to list the lanes (queue and priority) that have ready jobs.
+    """A request to ask the store which queues and priorities have ready jobs.
 
     `ConsumerThread` calls `store.ranks` and passes the result to `Consumer.handle_lanes`.
     """
@@ -63,16 +66,16 @@ class FetchLanes(NamedTuple):
 
 
 class ListClaims(NamedTuple):
-    """A request to list the jobs that the store records as claimed by this worker's session.
+    """A request to ask the store which jobs this worker currently has claimed.
 
-    The result goes to `Consumer.handle_claim_list` with `exact=True`.
+    The reply goes to `Consumer.handle_claim_list` with `exact=True`, because no claim is in flight at the same time.
     """
 
     session_id: bytes
 
 
 class FetchClaims(NamedTuple):
-    """A request to load the data of jobs that this worker claimed without receiving the store's reply.
+    """A request to load jobs that the store assigned to this worker, although its reply never arrived.
 
     `ConsumerThread` calls `store.claims` and passes the result to `Consumer.handle_fetched_claims`.
     """
@@ -84,8 +87,9 @@ class FetchClaims(NamedTuple):
 class ClaimAwaited(NamedTuple):
     """A request to claim a job that one of this worker's running jobs is waiting for.
 
-    `ConsumerThread` calls `store.ready_prerequisites` and passes the result to `SlotLending.claim_request`. If that
-    returns a request, the thread claims with it in a separate transaction, and calls `Consumer.handle_extra_claims`.
+    `ConsumerThread` first asks the store which of the awaited jobs or their dependencies are ready
+    (`store.ready_prerequisites`). `SlotLending.claim_request` then chooses one that this worker can run. The thread
+    claims that job in a separate transaction, and passes the reply to `Consumer.handle_extra_claims`.
     """
 
     session_id: bytes
@@ -115,10 +119,13 @@ class Probe(NamedTuple):
 
 
 class Sleep(NamedTuple):
-    """A request to wait, because no store call is due.
+    """A request to wait, because the worker has no store call to make yet.
 
-    The wait ends at the time `until` (None means no deadline), when an event arrives, when `ended` more runs have
-    finished, or when no run is left.
+    The wait ends as soon as one of these happens:
+    - The time `until` is reached. None means that there is no deadline.
+    - An event arrives, such as a new-job notification.
+    - The number of jobs given by `ended` have finished.
+    - The last running job has finished.
     """
 
     until: int | None
@@ -143,4 +150,4 @@ class TurnSummary(NamedTuple):
     soonest_us: int | None
     """The delay until the first of the rescheduled jobs is due, or None if no job was rescheduled."""
     live: bool
-    """False if the session has ended or its lease has expired. The heartbeat thread then has to check the session."""
+    """False if the store reported that the worker's lease is no longer valid. The heartbeat thread must then check."""

@@ -1,11 +1,14 @@
-"""Find the one job outcome (`Settle`) that makes the store reject a transaction, so that the others can be written.
+"""Find the one job result (`Settle`) that makes the store reject a transaction, so that the others can be saved.
 
-The outcomes of a rejected transaction are split in halves until the offending one is alone. If the store twice rejects
-that outcome's data, a simplified form is tried, without the result and with ASCII-only error text. If the store accepts
-that form, the data was at fault and the run counts as failed. Otherwise the store is at fault, and the original outcome
-is kept and retried later.
+The results of a rejected transaction are split in halves and retried, until the bad one is alone. What happens next
+depends on why the store rejects it:
 
-An outcome that is rejected for a reason other than its data is also kept and retried later. This module does no I/O.
+- If the store rejects its data twice, a simplified copy is tried, without the return value and with ASCII-only error
+  text. If the store accepts the copy, the data was at fault, and the job counts as failed.
+- If the store rejects the copy too, the store is at fault. The original result is kept and retried later.
+- If the reason is not the data at all, the result is also kept and retried later.
+
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -31,7 +34,10 @@ class Part(msgspec.Struct, frozen=True):
     session_id: bytes
     settles: tuple[Settle, ...]
     original: Settle | None = None
-    """The original run outcome, if this group holds only a simplified copy of it (no result, ASCII-only error)."""
+    """The job result that the store rejected, if a simplified copy of it is being tried instead. Otherwise None.
+
+    The copy has no return value, and its error text is ASCII only.
+    """
     tries: int = 0
 
 
@@ -55,7 +61,7 @@ class Bisection:
         return self._postponed[0][0] if self._postponed else None
 
     def begin(self, session_id: bytes, settles: Sequence[Settle]) -> None:
-        """Queue the run outcomes of a rejected transaction, to be retried without the rest of that transaction."""
+        """Schedule the job results of a rejected transaction to be saved again, in a transaction with nothing else."""
         if settles:
             self._parts.append(Part(session_id, tuple(settles)))
 
@@ -66,10 +72,12 @@ class Bisection:
         self._parts.appendleft(part)
 
     def refused(self, part: Part, now: int, *, is_data_error: bool) -> Settle | None:
-        """Handle a group of run outcomes that the store rejected again, by splitting, retrying or postponing it.
+        """Decide how to continue after the store has rejected a retried group of job results.
 
-        A single offending outcome may instead be replaced by a simplified copy without its result. In that case the
-        offending outcome is returned, and otherwise None.
+        A group of several results is split in half. A single result is tried again, postponed, or replaced by a
+        simplified copy without the job's return value.
+
+        Return the original result if it was replaced by such a copy, and otherwise None.
         """
         culprit, *others = part.settles
         if others:

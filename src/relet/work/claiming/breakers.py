@@ -1,9 +1,11 @@
-"""Track circuit breakers in a worker: which jobs to skip, which outcomes to report, and when to claim a probe (trial
-job).
+"""Track circuit breakers in a worker.
 
-The store holds the authoritative state. Between two replies from the store, a worker combines the last known state with
-the outcomes of its own runs since then. It therefore stops claiming as soon as its own failure opens a breaker, even
-before reporting that failure. While the store is unavailable, the last known state applies. This module does no I/O.
+This module decides which jobs to skip, which results to report, and when to claim a probe (a trial job for a half-open
+breaker). It does no I/O.
+
+The store has the authoritative state of each breaker. Between two replies from the store, the worker also counts the
+results of its own jobs. So when one of its own failures opens a breaker, it stops claiming at once, even before it has
+reported that failure. While the store is unavailable, the last known state applies.
 """
 
 from __future__ import annotations
@@ -51,14 +53,20 @@ LISTING_LAG_US = 100 * MS
 """How long a circuit breaker that has just opened may be missing from the store's list of open breakers."""
 
 TIME_BUDGET_RATIO = 20
-"""Limits the time that a worker spends searching for trial jobs for half-open breakers. A value of 20 means 5%."""
+"""Limits the time that a worker spends looking for trial jobs for half-open circuit breakers.
+
+The limit is one part in this many, so 20 means 5% of the worker's time.
+"""
 
 BLOCKED_BY_BREAKER = Outcome(
     Ended.RELEASE, error="released before it started: a circuit breaker had opened", started=False
 )
 
 FAILED = frozenset({Ended.FAILURE, Ended.TIMEOUT, Ended.RETRY_LATER, Ended.CHILD_DIED, Ended.CRASH})
-"""The outcomes that a breaker counts as failures. Of the other outcomes, only a success is counted."""
+"""The ways for an attempt to end that a circuit breaker counts as a failure.
+
+A success counts as a success. Anything else, such as a cancellation, is not counted at all.
+"""
 
 
 class GuardedOutcome(NamedTuple):
@@ -101,7 +109,10 @@ class _PendingReport(msgspec.Struct):
 
 
 class WorkerBreakers:
-    """One worker's view of the circuit breakers. `tasks`, `queues` and `guarded` may be read from any thread."""
+    """The state of the circuit breakers, as far as one worker knows it.
+
+    The attributes `tasks`, `queues` and `guarded` may be read from any thread.
+    """
 
     def __init__(
         self, rules: Mapping[str, BreakerRule] | None = None, on_unblocked: Callable[[], None] | None = None
@@ -152,7 +163,10 @@ class WorkerBreakers:
     def exclude_blocked(
         self, blocked: Collection[str], tasks: tuple[str, ...]
     ) -> tuple[Collection[str], tuple[str, ...]]:
-        """Return `blocked` plus the queues with an open breaker, and `tasks` minus the tasks with an open breaker."""
+        """Apply the open circuit breakers to a claim request, and return the queues to skip and the tasks to claim.
+
+        Queues with an open breaker are added to `blocked`. Tasks with an open breaker are removed from `tasks`.
+        """
         if not self.any_open:
             return blocked, tasks
         return self.queues.union(blocked), tuple([task for task in tasks if task not in self.tasks])
@@ -217,9 +231,9 @@ class WorkerBreakers:
         self._apply_rows(rows, now)
 
     def report_failed(self, now: int) -> None:
-        """Queue run outcomes again after their report to the store failed.
+        """Handle a failed attempt to report successes and failures to the store, by queuing them to be sent again.
 
-        If the store did receive the first report, it counts them twice.
+        If the store did receive the first report and only its reply was lost, they are counted twice.
         """
         for name, before in self._in_flight.items():
             after = self._unreported.get(name, _PendingReport())
@@ -293,19 +307,22 @@ class WorkerBreakers:
 
     # ── Probes ──
     def probe_at(self, tasks: Collection[str]) -> int:
-        """Return the earliest time at which a trial job is due for an open circuit breaker.
+        """Return when the worker should next try to claim a trial job, to test whether an open breaker can close.
 
-        Only the breakers of queues and of the given `tasks` are considered.
+        All queue breakers are considered. Task breakers are considered only for the given `tasks`.
         """
         return min((self._probe_due_at(name) for name in self._open_breakers(tasks)), default=FAR_FUTURE)
 
     def next(
         self, session_id: bytes, config: WorkerConfig, lanes: Lanes, limits: WorkerLimits, now: int, *, may_claim: bool
     ) -> ReportOutcomes | Probe | None:
-        """Return the store call that is due now: an outcome report, a request for a probe (trial job), or None.
+        """Return the store call that the circuit breakers need now, or None.
 
-        Probes are requested only if `may_claim` is true. Outcomes are reported to the breakers before their jobs are
-        marked as finished, so that a probe counts as running until its breaker has the result.
+        The call either reports successes and failures, or claims a trial job for a half-open breaker. A trial job is
+        claimed only if `may_claim` is true.
+
+        A job's result is reported to its breaker before the job is marked as finished. A trial job therefore counts as
+        running until the breaker knows its result.
         """
         if self.has_unreported and self.report_at() <= now:
             return ReportOutcomes(self.take_reports())
@@ -343,9 +360,9 @@ class WorkerBreakers:
     def _probe_candidates(
         self, name: str, config: WorkerConfig, lanes: Lanes, half_open: Collection[str]
     ) -> tuple[tuple[Lane, ...], tuple[str, ...]]:
-        """Return the lanes (queue and priority) and tasks from which to claim a trial job for this breaker.
+        """Return where to look for a trial job for the half-open breaker `name`, as (queues with priorities, tasks).
 
-        Queues and tasks that another, fully open breaker blocks are left out.
+        A queue or task is left out if another breaker blocks it and is not half-open itself.
         """
         task = name.removeprefix(TASK) if name.startswith(TASK) else None
         blocked = [queue for queue in self.queues if QUEUE + queue not in half_open]

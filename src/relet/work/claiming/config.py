@@ -42,7 +42,10 @@ class WorkerConfig(msgspec.Struct, frozen=True):
     tier: int = 0
     tier_wait_us: int = 5 * SECOND
     seat: str = ""
-    """The name shared by a group of workers of which only one claims jobs while the others stand by, or ""."""
+    """The name of this worker's active/standby group, or "" if it has none.
+
+    Only the active worker of such a group claims jobs. The others wait to take over.
+    """
     breakers: Mapping[str, BreakerRule] = msgspec.field(default_factory=dict[str, BreakerRule])
     """The circuit breakers that the app's code declares, by name."""
     durable_claims: bool = True
@@ -51,16 +54,16 @@ class WorkerConfig(msgspec.Struct, frozen=True):
     def max_claims_per_turn(self) -> int:
         """The maximum number of jobs to claim in one transaction.
 
-        It is at most half of the worker's slots, so that some jobs can run while the store is claiming others.
+        It is at most half of the worker's concurrency, so that some jobs keep running while others are being claimed.
         """
         return max(1, min(self.turn_size, self.slots // 2))
 
     @property
     def has_few_slots(self) -> bool:
-        """Whether the worker has so few slots that it is cheapest to refill them all in one transaction.
+        """Whether the worker runs so few jobs at once that it is cheapest to replace them all in one transaction.
 
-        A transaction's fixed cost then outweighs its cost per job. Such a worker may exceed `max_claims_per_turn` to
-        refill the slots that the same transaction frees.
+        With few jobs, most of a transaction's cost is fixed overhead. Such a worker may therefore claim one new job for
+        each result that it saves, even if that exceeds `max_claims_per_turn`.
         """
         return self.slots <= FEW_SLOTS
 
@@ -68,24 +71,24 @@ class WorkerConfig(msgspec.Struct, frozen=True):
     def can_rely_on_notifier(self) -> bool:
         """Whether the worker can rely on being notified of every new job that it may claim.
 
-        It cannot if it has special capabilities (`offers`) or a standby delay (`tier`). The store ignores both when it
-        chooses a worker to wake, so it may wake a different one.
+        The store chooses which worker to notify without looking at the settings `offers` (special capabilities) and
+        `tier` (a delay before claiming). A worker with either setting can therefore miss a notification.
         """
         return not (self.offers or self.tier)
 
     @property
     def margin_us(self) -> int:
-        """The safety margin of the lease.
+        """How long before its lease expires the worker gives up, if it could not renew the lease.
 
-        The worker gives up an unrenewed lease this long before it expires, to cancel its runs in time.
+        This leaves time to cancel the running jobs before another worker may take them over.
         """
         return self.lease_us // 10
 
     @property
     def younger_than_us(self) -> int | None:
-        """How long a standby worker leaves a ready job to other workers before claiming it.
+        """How long a job must have been ready before this worker claims it, so that other workers get it first.
 
-        None for a regular worker, whose `tier` setting is 0.
+        None if the worker's `tier` setting is 0, which means that it claims jobs at once.
         """
         return self.tier * self.tier_wait_us if self.tier else None
 
@@ -118,7 +121,7 @@ def lease_process_config(settings: Settings) -> LeaseProcessConfig:
 def session_info(
     settings: Settings, session_id: bytes, tasks: tuple[str, ...], boot: str, lock_place: str
 ) -> SessionInfo:
-    """Describe this worker process for the store, in order to open a session."""
+    """Return the description of this worker process that is saved in the store when the worker registers."""
     return SessionInfo(
         session_id,
         settings.worker,

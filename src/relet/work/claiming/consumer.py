@@ -1,25 +1,28 @@
-"""Decide which store call a worker makes next, in order to write the outcomes of finished runs and claim new jobs.
+"""Decide which store call a worker makes next, in order to save the results of finished jobs and claim new jobs.
 
-The main call is the turn: one transaction that settles runs (writes their outcomes) and claims jobs. This module does
-no I/O and reads no clock. `ConsumerThread` reports events to it (`finish`, `notify_work`, ...), calls `next(now)`,
-performs the returned action, and passes the result to a `handle_*` method. The thread performs one action at a time.
-All times are microseconds of one monotonic clock.
+The main call is one transaction that does both. It is called a "turn".
 
-A claim occupies a slot from the moment it may have been made until the store acknowledges its outcome. A turn claims no
-more jobs than it has free slots for, counting the slots that it frees itself. Failed turns are handled as follows:
+This module does no I/O and reads no clock. `ConsumerThread` reports events to it (`finish`, `notify_work`, ...), calls
+`next(now)`, performs the returned action, and passes the result to a `handle_*` method. The thread performs one action
+at a time. All times are microseconds of one monotonic clock.
 
-- A turn that wrote nothing is repeated. So is a turn whose reply was lost, and the store replies to a repeated outcome
-  as it did the first time.
-- If a reply was lost, the slots of the jobs that the turn may have claimed stay reserved until the store has listed the
-  session's claims.
-- A turn that the store rejects because of its content is split in halves until the offending outcome is isolated. Only
-  that outcome fails.
+A worker has one slot for each job that it can run at once. A job occupies its slot from the moment it may have been
+claimed until the store confirms that its result is saved. A turn claims at most one job for each free slot, including
+the slots that the same turn frees.
 
-A worker can hold more jobs than it has slots in two cases:
+Failed turns are handled as follows:
 
-- A run that waits for another job lends its slot to that job, so both are held at once (see `slot_lending.py`).
-- A claim whose reply was lost may be discovered when no slot is free. That surplus job is never started, and is held
-  only until it has been returned to its queue.
+- A turn that wrote nothing is repeated.
+- A turn whose reply was lost is also repeated. If a result was already saved, the store gives the same reply again. The
+  lost turn may have claimed jobs, so their slots stay reserved until the store has listed this worker's jobs.
+- A turn that the store rejects because of its content is split in halves until the bad result is isolated. Only that
+  result fails.
+
+A worker can have more claimed jobs than slots in two cases:
+
+- A running job that waits for another job lends its slot to that job (see `slot_lending.py`).
+- A job from a lost reply may be discovered when no slot is free. That job is never started, and is returned to its
+  queue.
 """
 
 from __future__ import annotations
@@ -57,13 +60,17 @@ from relet.work.claiming.unconfirmed import UnconfirmedClaims
 from relet.work.claiming.update_buffer import NO_UPDATES, UpdateBuffer
 
 CLAIM_SIZES = (1000, 500, 250, 100, 50, 25, 10, 5, 2, 1)
-"""The allowed batch sizes for claiming jobs.
+"""The numbers of jobs that one query may ask for.
 
-The list is short because each size is a literal in the SQL, and so gets its own prepared statement and query plan.
+The number is a literal in the SQL, so each one needs its own prepared statement and query plan. That is why only a few
+are allowed.
 """
 
 MAX_UPDATE_DELAY_US = 200 * MS
-"""The longest time that logs, progress and costs are buffered in the hope of sharing the worker's next transaction."""
+"""The longest time that a job's logs, progress and costs stay buffered.
+
+They wait so that they can be sent with the worker's next transaction, instead of needing one of their own.
+"""
 
 FIRST_BACKOFF_US = 10 * MS
 MAX_BACKOFF_US = SECOND
@@ -85,9 +92,7 @@ class Consumer:
         self.failed_count = 0
         self.stopping = False
         self.standby = bool(config.seat)
-        """True while this worker is a standby, which must not claim jobs until it becomes the active worker of its
-        group.
-        """
+        """True while this worker is the passive member of an active/standby group, and so must not claim jobs."""
         self._rng = rng
         self._session_in_doubt = False
         self._ended: deque[Settle] = deque()
@@ -107,9 +112,9 @@ class Consumer:
 
     # ── Events from the heartbeat thread ──
     def open(self, session_id: bytes) -> None:
-        """Start claiming jobs under this new worker session.
+        """Start claiming jobs under a new session id, which the worker has just registered in the store.
 
-        The outcome of a job that an earlier session claimed is still written under that earlier session.
+        Jobs that were claimed before keep their old session id, and their results are saved under that id.
         """
         self._leave_session()
         self.session_id = session_id
@@ -119,7 +124,7 @@ class Consumer:
         self.poll_timer.reset()
 
     def lapse(self) -> None:
-        """Stop claiming jobs until a new session is opened, because the worker's current session may have ended."""
+        """Stop claiming jobs, because the worker's lease may have expired. Claiming resumes after the next `open`."""
         self._leave_session()
         self.session_id = None
 
@@ -130,7 +135,7 @@ class Consumer:
         self._unconfirmed.reset()
 
     def session_renewed(self) -> None:
-        """Treat the session as live after a successful renewal, even if an earlier reply reported it as ended."""
+        """Record that the worker's lease was renewed. This overrides any earlier reply that reported it as expired."""
         self._session_in_doubt = False
 
     def stop(self) -> None:
@@ -152,7 +157,9 @@ class Consumer:
         self._settle_timer.record_ends(settles)
 
     def settled_elsewhere(self, key: ClaimKey, ended: Ended) -> None:
-        """Forget a claimed job whose outcome was already committed in the task's own `ctx.transaction()`."""
+        """Stop tracking a claimed job whose result is already saved, because the task's `ctx.transaction()` included
+        it.
+        """
         self.held.discard(key)
         self.limits.ended((key,))
         self.done += ended is Ended.SUCCESS
@@ -182,9 +189,9 @@ class Consumer:
 
     @property
     def drained(self) -> bool:
-        """True if the worker has no claimed jobs left, and no logs or progress that it could still write.
+        """True if the worker has no claimed jobs left, and no buffered logs or progress that it could still send.
 
-        Jobs that may have been claimed by a request whose reply was lost count as claimed.
+        It stays False while a request for jobs has gone unanswered, because the store may have assigned jobs.
         """
         updates_written = self.updates.since is None or self.session_id is None
         return updates_written and not self.held and not self._unconfirmed.count
@@ -197,11 +204,15 @@ class Consumer:
         return self._urgent_action(now) or self._next_turn(now) or self._fetch_lanes_if_due(now) or self._sleep(now)
 
     def _urgent_action(self, now: int) -> Action | None:
-        """Return a store call that is more urgent than saving results and claiming jobs, or None.
+        """Return a store call that must come before the regular saving of results and claiming of jobs, or None.
 
-        Such calls retry the parts of a rejected transaction, write outcomes from earlier sessions, look for claims
-        whose reply was lost, list the queues with ready jobs, update circuit breakers, or claim a job that a running
-        job is waiting for.
+        These calls are urgent:
+        - retrying parts of a transaction that the store rejected
+        - saving the results of jobs that were claimed under an earlier lease
+        - looking for jobs that were claimed by a request whose reply was lost
+        - listing the queues that have ready jobs
+        - updating circuit breakers
+        - claiming a job that a running job is waiting for
         """
         if self._send_updates_alone and self.session_id is not None:
             return Turn(self.session_id, (), self.updates.take())
@@ -274,9 +285,10 @@ class Consumer:
         return self._is_claiming() and self._free_slots() > 0
 
     def _lendable_slots(self) -> int:
-        """Return how many slots are available from running jobs that are blocked waiting for other jobs.
+        """Return how many extra jobs the worker may start because some of its running jobs are only waiting.
 
-        Only the awaited jobs may use those slots. The result is 0 while a regular slot is free.
+        A job that waits for another job lends its worker slot to that job, and to no unrelated one. The result is 0
+        while the worker still has a free slot of its own.
         """
         return (
             self.lending.lendable_slots(len(self.held) + self._unconfirmed.count)
@@ -397,7 +409,7 @@ class Consumer:
     def _accept_claims(self, session_id: bytes, claims: Sequence[Claim], now: int) -> list[Claim]:
         """Record newly claimed jobs and return the ones to start.
 
-        A job is requeued instead if the worker is stopping, the session has ended, or the job's circuit breaker is
+        A job is requeued instead if the worker is stopping or has lost its lease, or if the job's circuit breaker is
         open.
         """
         keys = [(claim.job_id, claim.epoch) for claim in claims]
@@ -417,9 +429,10 @@ class Consumer:
             self.finish(session_id, [settle(one, because or _RELEASED, Policy(), self._rng) for one in claims], now)
 
     def handle_turn_failure(self, turn: Turn, failure: Failure, now: int) -> list[Settle]:
-        """Handle a failed transaction that was to save results and claim jobs: back off, then repeat or split it.
+        """Handle a failure of the transaction that saves job results and claims new jobs.
 
-        Returns the outcomes whose data the store rejects. Each is retried in a simplified form, without its result.
+        After a back-off, the transaction is repeated, or split up if the store rejected it. Return the job results that
+        were found to contain data that the store rejects. Each of those is retried without the job's return value.
         """
         if turn.plan is not None:
             self.poll_timer.reset()
@@ -434,7 +447,8 @@ class Consumer:
     def _bisect(self, turn: Turn, now: int, *, is_data_error: bool) -> list[Settle]:
         """Split a transaction that the store rejected, in order to find the part that caused the rejection.
 
-        Its job updates (logs, progress, usage) are retried alone first, and dropped if the store rejects them again.
+        The logs, progress and costs in the transaction are retried first, on their own. They are dropped if the store
+        rejects them again.
         """
         if turn.part is not None:
             culprit = self._bisection.refused(turn.part, now, is_data_error=is_data_error)
@@ -481,17 +495,18 @@ class Consumer:
 
     # ── Claims whose reply was lost ──
     def handle_claim_list(self, held: Iterable[ClaimKey], now: int, *, exact: bool = False, live: bool = True) -> None:
-        """Compare the store's list of this session's claimed jobs with the ones that this worker knows of.
+        """Compare the jobs that the store lists as claimed by this worker (`held`) with the ones the worker knows of.
 
-        `exact` means that no claim request was in flight while the list was read.
+        `exact` means that no claim request was in flight while the store made the list.
         """
         self._session_in_doubt = self._session_in_doubt or not live
         self._unconfirmed.compare(held, self.held, now, exact=exact)
 
     def handle_fetched_claims(self, session_id: bytes, claims: Sequence[Claim], now: int) -> list[Claim]:
-        """Adopt jobs that were claimed by a request whose reply was lost, and return the ones to start.
+        """Take over jobs that the store assigned to this worker in a reply that never arrived. Return the ones to
+        start.
 
-        Jobs beyond the number of free slots are requeued.
+        If there are more of them than the worker can run now, the rest go back to their queues.
         """
         new = [claim for claim in claims if (claim.job_id, claim.epoch) not in self.held]
         self._unconfirmed.confirm(len(new))
@@ -519,9 +534,10 @@ class Consumer:
     def handle_extra_claims(
         self, session_id: bytes, request: ClaimRequest, answer: TurnResult, now: int
     ) -> list[Claim]:
-        """Handle the store's reply to a one-off claim request, and return the jobs to start.
+        """Handle the store's reply to a request for one particular job, and return the jobs to start.
 
-        Such a request claims either a circuit breaker's trial job, or a job whose result a running job needs.
+        The worker makes such a request in two cases: to get a trial job for a half-open circuit breaker, and to get a
+        job that one of its running jobs is waiting for.
         """
         self._session_in_doubt = self._session_in_doubt or (not answer.live and session_id == self.session_id)
         self.limits.handle_claim_result(request.lanes, answer.limited, answer.claims, now, answer.now)

@@ -1,19 +1,21 @@
-"""Choose the lanes that a worker claims from, their order, and the position at which each scan starts.
+"""Choose which queues and priorities a worker claims jobs from, in which order, and where each scan starts.
 
-A lane is one priority of one queue. Queues share the worker by weight. Within a queue the highest priority goes first,
-except that every sixteenth claim takes the lowest first, so that no priority starves. This module does no I/O.
+One priority of one queue is called a "lane". Queues share the worker by weight. Within a queue, the highest priority
+goes first. Every sixteenth claim takes the lowest priority first, so that no priority starves. This module does no I/O.
 
-If there are at most 64 lanes, every claim scans all of them. Otherwise a claim scans only the lanes that have jobs. The
-worker fetches the list of those lanes ten times a second, and immediately when it knows of none. It skips lanes that it
-has emptied. A claim covers more lanes while each queue has too few jobs to fill it. A job therefore costs the same with
-10,000 queues as with 100.
+With at most 64 lanes, every claim query scans all of them. With more, it scans only the lanes that have jobs. The
+worker fetches the list of those lanes ten times a second, and at once when it knows of none. It skips lanes that it has
+emptied. If each queue has only a few jobs, one query covers more lanes. A job therefore costs the same with 10,000
+queues as with 100.
 
-A claim may have to skip many jobs that the worker cannot run, because of an unknown task or an unmet requirement. If
-such a scan was expensive, the worker remembers the position that it reached and continues from there next time. That
-position is only a hint, because transactions that commit late can insert jobs before it. The worker therefore scans
-from the start again after one second, or after twenty times the duration of the last full scan. No position is
-remembered while full scans are cheap. In a queue that tenants share, new jobs are constantly inserted before older
-ones, so a worker that has found such jobs does not wait for the full second.
+A query may have to skip many jobs that this worker cannot run, because of an unknown task or an unmet requirement. If
+that makes the query slow, the worker remembers how far it got and continues from there next time. While scans are fast,
+it remembers nothing.
+
+Continuing like that can miss jobs, because a transaction that commits late can insert a job into the part already
+scanned. So the worker scans from the start again after one second, or after twenty times the duration of the last full
+scan. It does not wait the full second if tenants share a queue fairly, because there new jobs are constantly inserted
+ahead of older ones.
 """
 
 from __future__ import annotations
@@ -30,36 +32,38 @@ from relet.store.port.values import Lane
 RANKS = (-3, -2, -1, 0)
 """The four standard priorities, CRITICAL to LOW, negated so that the highest sorts first.
 
-Claims always scan these. Other priorities are discovered from the store.
+A worker always looks for jobs with these priorities. It looks for others only after the store has reported jobs that
+have them.
 """
 
 MAX_LANES = 64
-"""The usual maximum of lanes (queue and priority) that one claim query scans.
+"""The number of (queue, priority) pairs that one query for jobs normally scans at most.
 
-If there are more, the query scans only lanes that are known to have jobs.
+If the worker serves more pairs than this, the query scans only the ones that are known to have jobs.
 """
 MAX_SPARSE_LANES = 512
-"""The maximum number of lanes (queue and priority) that one claim query scans when each queue has only a few jobs."""
+"""The most (queue, priority) pairs that one query for jobs may scan. It applies when each queue has few jobs."""
 
 LOWEST_FIRST_EVERY = 16
 EXPENSIVE_US = 2 * MS
 TIME_BUDGET_RATIO = 20
-"""Limits the share of a worker's time that slow queries may take. A value of 20 means 5%.
+"""Limits the time that a worker spends on slow queries to one part in this many, so 20 means 5%.
 
-The limit applies separately to scanning queues from their start, and to listing the queues that have ready jobs.
+Two kinds of query each get this much: scanning queues from their start, and listing the queues that have ready jobs.
 """
 
 FORGET_US = 300 * SECOND
-"""The worker stops polling a queue that it discovered in the store once the queue has had no ready jobs for this long.
+"""How long a queue may stay without ready jobs before the worker stops polling it.
 
-It polls the queue again when the store lists it as having jobs.
+This applies only to queues that the worker discovered in the store. Polling resumes when the store lists the queue as
+having jobs again.
 """
 
 REFRESH_INTERVAL_US = 100 * MS
-"""How often to list the lanes (queue and priority) with ready jobs, if there are too many to scan them all in one
-claim.
+"""How often the worker asks the store which queues and priorities have ready jobs.
 
-A job in a lane that was empty can wait this long to be noticed.
+This applies only if there are too many to scan in one query. A new job in a previously empty queue or priority can then
+wait this long to be noticed.
 """
 
 _FAIR = int(Flag.FAIR)
@@ -69,21 +73,21 @@ Pair = tuple[str, int]
 
 
 class LanePlan(NamedTuple):
-    """The lanes (queue and priority) that one claim query scans, in order, and how it scans them."""
+    """The plan for one query for jobs: which queues and priorities it scans, in which order, and from where."""
 
     lanes: tuple[Lane, ...]
     full: bool
-    """True if every lane (queue and priority) is scanned from its start, instead of from a remembered position."""
+    """True if the query scans every queue from its start. False if it continues where the last scan stopped."""
     to_measure: tuple[Lane, ...]
-    """The lanes (queue and priority) whose last job position should be read before claiming jobs.
+    """The queues and priorities whose current end should be looked up before jobs are claimed from them.
 
-    Each carries its remembered scan position. The read is done when the scan will probably be slow and find few jobs,
-    so that the next scan can skip what this one covered.
+    The next scan can then start at that end, and skip the jobs that this scan has covered. This is done only when the
+    scan will probably be slow and find few jobs. Each entry also records where its previous scan stopped.
     """
 
 
 class Lanes:
-    """The lanes (queue and priority) that one worker claims from, and its scan position in each."""
+    """Tracks which queues and priorities a worker should scan for jobs, and how far it has scanned each."""
 
     def __init__(self, queues: Mapping[str, int], known: Iterable[str] = ()) -> None:
         self._named = {name: weight for name, weight in queues.items() if name != "*"}
@@ -92,14 +96,14 @@ class Lanes:
         self._seen: dict[str, int] = {}
         """The time at which the store last listed each queue as having ready jobs."""
         self._ranks: dict[str, list[int]] = {}
-        """The ranks (negated priorities) to scan, for each queue that had jobs with a non-standard priority."""
+        """For each queue that has jobs with a non-standard priority, all the priorities to scan. They are negated."""
         self._found: Collection[str] = ()
         """The queues that had ready jobs in the store's latest list."""
         self._round_robin = WeightedRoundRobin()
         self._recently_emptied: dict[str, None] = {}
         """The queues that this worker has recently emptied, the most recent one last."""
         self._all_fit = True
-        """True if there are so few lanes (queue and priority) that one claim query can scan them all."""
+        """True if the worker serves so few queues and priorities that one query for jobs can scan them all."""
         self._width = MAX_LANES
         self._count = 0
         self._fetched_at = FAR_PAST
@@ -123,19 +127,19 @@ class Lanes:
         return () if self._default_weight else tuple(self._named)
 
     def fetch_at(self) -> int:
-        """Return when to query again which queues and priorities have ready jobs.
+        """Return when to ask the store again which queues and priorities have ready jobs.
 
-        A busy worker does so between two requests for jobs. An idle worker requests jobs first, so that a new job
-        starts without delay. No worker requests jobs before it has run this query once.
+        A busy worker asks between two claims. An idle worker tries to claim first, so that a new job starts without
+        delay. A worker that has just started always asks before its first claim.
         """
         min_interval_us = 0 if self._needs_fetch else SECOND if self._all_fit else REFRESH_INTERVAL_US
         return self._fetched_at + max(min_interval_us, TIME_BUDGET_RATIO * self._fetch_took_us)
 
     @property
     def never_fetched(self) -> bool:
-        """True until the list of lanes (queue and priority) with ready jobs has been fetched for the first time.
+        """True until the worker has first asked the store which queues and priorities have ready jobs.
 
-        Until then, the worker could overlook high-priority jobs in lanes that it does not know.
+        Before that, it could overlook high-priority jobs in a queue or priority that it does not know.
         """
         return self._fetched_at < 0
 
@@ -150,16 +154,17 @@ class Lanes:
         self.reset_positions()
 
     def idle_fetch_at(self) -> int:
-        """Return the time at which an idle worker should query which queues and priorities have ready jobs.
+        """Return when an idle worker should ask the store which queues and priorities have ready jobs.
 
-        The query is due soon if the known ones are all empty and others may have jobs. Otherwise it is never due.
+        That is soon if the queues that it scans are all empty, but other queues may have jobs. Otherwise it is never
+        (`FAR_FUTURE`).
         """
         return self.fetch_at() if self._needs_fetch else FAR_FUTURE
 
     def update(self, pairs: Iterable[Pair], now: int, took_us: int) -> bool:
-        """Record the (queue, negated priority) pairs that have ready jobs.
+        """Record which queues and priorities have ready jobs, given as (queue, negated priority) pairs.
 
-        Return True if one of them was not being scanned before.
+        Return True if the list contains a pair that the worker was not yet scanning.
         """
         self._fetched_at = now
         self._fetch_took_us = took_us
@@ -189,9 +194,10 @@ class Lanes:
         self._fetched_at = now
 
     def _update_round_robin(self, found: Collection[str] | None = None) -> None:
-        """Put all known queues into the round robin.
+        """Choose the queues that take part in the round robin from which the worker claims jobs.
 
-        If there are too many for one claim query and `found` (the queues with ready jobs) is given, use only those.
+        Normally all known queues do. If they are too many to scan in one query, only the queues in `found` do, which
+        are the ones with ready jobs. If `found` is None, all known queues are used regardless.
         """
         known = self._always | self._seen.keys()
         self._all_fit = len(known) * len(RANKS) + sum(map(len, self._ranks.values())) <= MAX_LANES
@@ -206,8 +212,9 @@ class Lanes:
 
     # ── Planning the next claim ──
     def next(self, now: int, blocked: Container[str] = ()) -> LanePlan:
-        """Return the lanes (queue and priority) for the next claim in order of preference, without the `blocked`
-        queues.
+        """Return the queues and priorities that the next query for jobs should scan, in order of preference.
+
+        The queues in `blocked` are left out.
         """
         self._count += 1
         pairs = self._pairs(blocked, lowest_first=self._count % LOWEST_FIRST_EVERY == 0)
@@ -218,11 +225,10 @@ class Lanes:
         return LanePlan(lanes, full, resumed if self._expensive and self._short else ())
 
     def _pairs(self, blocked: Container[str], *, lowest_first: bool) -> list[Pair]:
-        """Return as many (queue, negated priority) pairs as one claim query can scan, with the queues in round-robin
-        order.
+        """Return the (queue, negated priority) pairs for the next query for jobs, as many as one query can scan.
 
-        If space remains, recently emptied queues are appended, so that new jobs in them are found before the store
-        lists those queues again.
+        The queues come in round-robin order. If there is room left, queues that this worker recently emptied are added
+        at the end. New jobs in those queues are then found without waiting for the next list of non-empty queues.
         """
         pairs: list[Pair] = []
         self._covered_all = True
@@ -245,10 +251,10 @@ class Lanes:
         return pairs
 
     def from_start(self, queue: str | None, blocked: Container[str]) -> tuple[Lane, ...]:
-        """Return the lanes (queue and priority) for a one-off claim, such as a circuit breaker's trial job.
+        """Return the queues and priorities to scan for one special job, such as a circuit breaker's trial job.
 
-        They cover `queue`, or all queues that may have jobs if it is None, except the `blocked` ones. Each lane is
-        scanned from its start.
+        The result covers all priorities of `queue`. If `queue` is None, it covers every queue that may have jobs.
+        Queues in `blocked` are left out. Each scan begins at the start of its queue.
         """
         queues = [queue] if queue is not None else {**dict.fromkeys(self._round_robin), **dict.fromkeys(self._found)}
         return tuple(
@@ -256,27 +262,28 @@ class Lanes:
         )
 
     def full_scan_at(self) -> int:
-        """Return the earliest time at which to scan the queues from their start again, instead of from remembered
-        positions.
+        """Return when the worker may next scan its queues from their start.
 
-        That time is sooner if the last claim found too few jobs.
+        Until then, each scan continues where the previous one stopped. The full scan comes sooner if the last claim
+        found fewer jobs than it asked for.
         """
         wait = TIME_BUDGET_RATIO * self._full_scan_took_us
         return self._last_full_scan_at + (wait if self._needs_full_scan or self._has_tenants else max(SECOND, wait))
 
     @property
     def needs_full_scan(self) -> bool:
-        """True if the last search for jobs skipped the front of the queues, and found too few jobs.
+        """True if the queues should be scanned from their start, because the last scan may have missed jobs.
 
-        The queues must then be scanned from their start, because jobs may have been inserted before those positions.
+        That scan continued from where an earlier one had stopped, and found fewer jobs than requested. New jobs may
+        have been inserted into the part that it skipped.
         """
         return self._needs_full_scan
 
     @property
     def covered_all(self) -> bool:
-        """True if recent claims scanned every lane (queue and priority) that may have jobs.
+        """True if the recent queries for jobs have scanned every queue and priority that may have any.
 
-        If a claim then returns fewer jobs than requested, no ready job is known to be left.
+        In that case, a query that returns fewer jobs than requested shows that none are left.
         """
         return self._covered_all
 
@@ -286,10 +293,10 @@ class Lanes:
         self._request_fetch()
 
     def _request_fetch(self) -> None:
-        """Schedule an early query for the queues and priorities that have ready jobs, because the known ones are all
-        empty.
+        """Ask the store soon which queues and priorities have ready jobs, because the ones being scanned are all empty.
 
-        This is skipped if every claim scans them all anyway, or if the query just before this claim found new ones.
+        There is no need to ask if every query already scans all queues. The worker also does not ask again if the
+        previous answer has only just added new queues or priorities.
         """
         self._needs_fetch = not (self._all_fit or self._just_found_lanes)
         self._just_found_lanes = False
@@ -309,9 +316,10 @@ class Lanes:
         took_us: int,
         limited_queues: Collection[str] = (),
     ) -> None:
-        """After claiming jobs, update how far each queue was scanned and which queues are now empty.
+        """After claiming jobs, record how far each queue was scanned and which queues are now empty.
 
-        `limited_queues` may still have jobs, because a concurrency or rate limit ended their scan early.
+        `limited_queues` are the queues in which a concurrency or rate limit ended the scan early. They do not count as
+        empty.
         """
         self._short = len(claims) < limit
         self._needs_full_scan = self._short and not plan.full
@@ -336,8 +344,9 @@ class Lanes:
     def _drop_empty_lanes(
         self, lanes: Sequence[Lane], reached: Pair | None, served: Collection[str], limited_queues: Collection[str]
     ) -> None:
-        """Stop scanning the lanes (queue and priority) that a claim emptied, until the store lists them as having jobs
-        again.
+        """Stop scanning the queues and priorities that the last query for jobs has emptied.
+
+        They are scanned again once the store lists them as having jobs.
         """
         scanned: dict[str, list[int]] = {}
         for queue, rank, _ in lanes:
@@ -371,12 +380,13 @@ class Lanes:
         ends: Sequence[int] | None,
         limited_queues: Collection[str],
     ) -> None:
-        """Remember how far each queue and priority was scanned, so that the next claim can resume there.
+        """Remember how far each queue and priority was scanned, so that the next query for jobs can continue there.
 
-        Each was scanned to its end, except the one in which the claim reached the requested number of jobs.
+        `reached` is the (queue, negated priority) pair in which the query got the last job that it needed. The pairs
+        before that one were scanned to their end.
         """
-        # The claimed jobs are sorted by queue and priority.
-        # Jobs of different tenants may have the same queue position, so such a position is scanned again.
+        # `claims` is sorted by queue and priority, so the last job of each shows how far the scan got. Jobs of
+        # different tenants can share a sequence number. For such a job, step back by one so that none is skipped.
         one_lane = claims and (claims[0].queue, claims[0].rank) == (claims[-1].queue, claims[-1].rank)
         last = {
             (claim.queue, claim.rank): claim.seq - bool(claim.flags & _FAIR)
@@ -394,17 +404,22 @@ class Lanes:
 
 
 ROUND = 2**40
-"""The distance that a queue of weight 1 moves back in the weighted round robin each time it is served."""
+"""How far a queue of weight 1 moves toward the back of the round robin after jobs were claimed from it.
+
+A queue with a higher weight moves only `ROUND / weight`, and so is served again sooner.
+"""
 
 Position = tuple[int, int, str]
 
 
 class WeightedRoundRobin:
-    """A weighted round robin over the queues that may have jobs.
+    """A weighted round robin that decides from which queue a worker claims jobs next.
 
-    Each queue has a position, and the lowest position is served first. A served queue moves back by `ROUND / weight`. A
-    new queue enters as if it had just been served. No queue starves, however many join, and choosing the next queue
-    costs about the same with ten thousand queues as with ten.
+    Each queue has a number, its position, and the queue with the lowest position is served first. Serving a queue adds
+    `ROUND / weight` to its position. A new queue enters as if it had just been served, so no queue starves however many
+    are added.
+
+    Choosing the next queue costs about the same with ten thousand queues as with ten.
     """
 
     def __init__(self) -> None:
@@ -415,7 +430,10 @@ class WeightedRoundRobin:
         It also holds outdated entries, which are discarded when popped.
         """
         self._now = 0
-        """The highest round-robin position at which a queue has been served. New queues enter behind it."""
+        """How far the round robin has advanced: the highest position of any queue at the time it was served.
+
+        A newly added queue is placed behind this position.
+        """
         self._numbers = count()
 
     def __contains__(self, queue: str) -> bool:

@@ -10,12 +10,16 @@ from relet.runtime.clock import FAR_PAST, MS, Rng
 
 FIRST_POLL_US = 5 * MS
 FIRST_POLL_WITH_NOTIFIER_US = 500 * MS
-"""The initial polling interval when the store sends notifications of new jobs.
+"""The initial polling interval if the store notifies workers of new jobs.
 
-It can be long, because after an empty poll the store knows that this worker is idle and notifies it.
+The interval can be long. After a poll that finds nothing, the store knows that this worker is idle and notifies it of
+the next job.
 """
 MAX_NOTIFY_DELAY_US = 20 * MS
-"""The longest delay before reacting to a new-job notification. The delay grows while such wake-ups find no job."""
+"""The longest time that the worker waits between a new-job notification and polling for that job.
+
+The delay grows toward this limit while notifications keep leading to polls that find no job.
+"""
 
 
 class PollTimer:

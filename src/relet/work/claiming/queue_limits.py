@@ -21,13 +21,16 @@ It doubles each time, up to the `poll` setting.
 """
 
 MAX_NOTIFY_DELAY_US = 64 * MS
-"""The longest delay before a new-job notification triggers a claim from a queue that is at its limit.
+"""The longest time that the worker waits after a new-job notification before it tries a full queue again.
 
-The delay grows while the queue stays at its limit.
+A queue is full when it is at its concurrency or rate limit. The delay grows while the queue stays full.
 """
 
 CONTENDED_RETRY_US = 4 * MS
-"""The longest delay before retrying a claim from a queue whose concurrency or rate limit another worker had locked."""
+"""The longest delay before the worker tries a queue again after losing a lock race with another worker.
+
+To claim from a queue with a concurrency or rate limit, a worker must lock that limit in the store.
+"""
 
 
 class QueueBlock(NamedTuple):
@@ -50,7 +53,7 @@ class WorkerLimits:
         self._blocked: dict[str, QueueBlock] = {}
         self._last_claim_at = FAR_PAST
         self._queue_by_claim: dict[ClaimKey, str] = {}
-        """The queue name of each claimed job that counts against its queue's limit."""
+        """For each claimed job from a queue with a concurrency or rate limit, the name of that queue."""
         self.rate_ends: dict[str, int] = {}
         """When the next job may start (by the store's clock), for each queue that has hit its rate limit."""
 
@@ -81,9 +84,10 @@ class WorkerLimits:
         self._blocked.clear()
 
     def unblock_for_settles(self, keys: Iterable[ClaimKey]) -> None:
-        """Allow claiming jobs again from the queues of these finished jobs.
+        """Stop skipping the queues of these finished jobs, even if those queues were at their limit.
 
-        The transaction that saves their results can then reuse the capacity that they free under the queue's limit.
+        The finished jobs free capacity under the limit. The transaction that saves their results can claim new jobs
+        with that capacity.
         """
         if self._queue_by_claim:
             for key in keys:
@@ -99,9 +103,10 @@ class WorkerLimits:
     def handle_claim_result(
         self, lanes: Sequence[Lane], limited: Sequence[LimitedQueue], claims: Sequence[Claim], now: int, wall_now: int
     ) -> Collection[str]:
-        """Update the known concurrency and rate limits of queues from the store's reply to a claim.
+        """Update what the worker knows of each queue's concurrency and rate limit, after it has claimed jobs.
 
-        Return the queues that may still have ready jobs because their limit cut the claim short.
+        Return the queues in which a limit stopped the worker from claiming more. Those queues may still have ready
+        jobs.
         """
         if not (limited or self._known):
             return ()
@@ -115,9 +120,10 @@ class WorkerLimits:
         return [state.queue for state in limited if self._update_block(state, state.queue in started, now, wall_now)]
 
     def _update_block(self, limited: LimitedQueue, started: bool, now: int, wall_now: int) -> bool:
-        """Pause claims from a queue that is at its concurrency or rate limit, and return whether it is now paused.
+        """Decide whether to skip a queue for a while because of its concurrency or rate limit. Return True if so.
 
-        Claims are also paused if the last one could not lock that limit in the store.
+        The queue is skipped if it has reached its limit. It is also skipped briefly if the last attempt to claim jobs
+        could not lock the limit in the store.
         """
         before = self._blocked.pop(limited.queue, None)
         if limited.next_at is not None:

@@ -1,9 +1,13 @@
-"""Decide how long the outcomes of finished runs wait, so that they can share a transaction. This module does no I/O.
+"""Decide when a worker saves the results of finished jobs, so that several can share one transaction.
 
-Outcomes normally wait up to 2 ms for each other. Two cases save more transactions:
+A result normally waits up to 2 ms for other results. The worker saves more transactions in two cases:
 
-- In a backlog, a worker with few slots waits for the runs that it has just started, and then refills all their slots.
-- While jobs arrive in a steady stream, a success on which nothing depends *lingers* until the next job is claimed.
+- There is a backlog, and the worker runs only a few jobs at once. It waits for the jobs that it has just started, and
+  then replaces them all in one transaction.
+- Jobs arrive in a steady stream. A success that nothing depends on then waits ("lingers") for the transaction that
+  claims the next job.
+
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -27,11 +31,14 @@ The time counts from the last poll that found a job.
 
 MIN_STREAM = 2
 MAX_STREAM = 256
-"""The bounds on how many successful polls in quick succession make the worker expect another job soon.
+"""The bounds of an adaptive threshold for detecting a steady stream of jobs.
 
-The worker then delays saving a success until the next poll. The threshold doubles if no job arrives during the first
-such delay. The producer may be waiting for each job to end before it enqueues the next, and every job would be slowed.
-If the series of jobs ends at any other point, the threshold halves.
+The worker counts the polls that find a job in quick succession. Once the count reaches the threshold, the worker
+expects another job soon, and delays saving each success until the next poll.
+
+The threshold doubles if no job arrives during the first such delay. The producer may then be waiting for each job to
+end before it enqueues the next, so the delay would slow every job. The threshold halves if the stream ends at any other
+point.
 """
 
 _FLAGS_WITH_DEPENDANTS = ~int(Flag.FAIR)
@@ -75,9 +82,10 @@ class SettleTimer:
             self._just_started.difference_update([settle.job_id for settle in settles])
 
     def due_at(self, ended: Collection[Settle], ended_since: int, running: int, *, may_linger: bool) -> int:
-        """Return when to save the results of the `ended` jobs.
+        """Return when to save the results of the finished jobs in `ended`, which have been waiting since `ended_since`.
 
-        `running` is the number of jobs that are still running.
+        `running` is the number of jobs that are still running. With `may_linger`, successes may wait for the
+        transaction that claims the next job.
         """
         if len(ended) < self._batch_size and running > 0:
             due_at = ended_since + MAX_SETTLE_DELAY_US
@@ -90,14 +98,18 @@ class SettleTimer:
         return due_at
 
     def runs_to_wait_for(self, ended: int) -> int:
-        """Return how many more jobs must finish to fill a batch of results to save. `ended` have finished so far."""
+        """Return how many more jobs should finish before the worker saves their results in one batch.
+
+        `ended` is the number of finished jobs whose results are already waiting.
+        """
         return max(1, self._batch_size - ended, len(self._just_started)) if ended else 1
 
 
 def _has_no_dependants(settle: Settle) -> bool:
-    """Return whether saving this job's end can be delayed without holding up other jobs or a result.
+    """Return whether this job's result can be saved a little later without making anything else wait.
 
-    That is true of a success that returned None and releases no key, limit or dependent job.
+    That is true if the job succeeded and returned None. In addition, no other job may depend on it, and it must not
+    occupy a unique key, an order key or capacity under a limit.
     """
     return (
         settle.to is State.SUCCEEDED and settle.result in (None, "null") and not settle.flags & _FLAGS_WITH_DEPENDANTS

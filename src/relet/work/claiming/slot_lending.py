@@ -1,8 +1,10 @@
-"""Let a running job that waits for other jobs lend its worker slot to those jobs and to their dependencies.
+"""Let a worker exceed its concurrency to run the jobs that its own running jobs are waiting for.
 
-Without lending, a worker whose runs are all waiting would never start the jobs that they wait for. No other job starts
-in a lent slot, because it might wait too, and so on without bound. Queue limits and named limits apply to a lent slot
-as to any other. This module does no I/O.
+A worker has one slot for each job that it can run at once. If all its running jobs were waiting for other jobs, it
+would never start those. So a waiting job lends its slot to the jobs that it waits for, and to their dependencies.
+
+An unrelated job never gets a lent slot, because it might wait too, and the number of jobs could grow without bound.
+Queue limits and named limits still apply to a job in a lent slot. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -24,20 +26,23 @@ The delay starts at `FIRST_DELAY_US` and doubles.
 """
 
 MAX_JOBS_PER_QUERY = 20
-"""The maximum number of jobs to look up in one query when running jobs are waiting for other jobs.
+"""The most jobs to look up in one query, when checking whether the jobs that running jobs wait for are ready.
 
-If there are more, successive queries rotate through them.
+If more jobs are awaited, each query checks the next group of them.
 """
 
 WARN_AFTER_ATTEMPTS = 8
-"""After this many failed attempts to claim a job whose result a running job needs, a warning is logged.
+"""How many times the worker may fail to claim a job that a running job is waiting for, before it logs a warning.
 
-That takes about two seconds.
+This many attempts take about two seconds.
 """
 
 
 class SlotLending:
-    """Lets a running job that waits for another job lend its worker slot to that job, and decides when to claim it."""
+    """Decides when to claim the jobs that this worker's running jobs are waiting for.
+
+    Such a job may start even if the worker is at its concurrency limit, because the waiting job lends it its place.
+    """
 
     def __init__(self, config: WorkerConfig) -> None:
         self._config = config
@@ -47,7 +52,8 @@ class SlotLending:
         self._offset = 0
         self._failed_attempts = 0
         self.blocked_jobs: tuple[ReadyPosition, ...] = ()
-        """The ready jobs that repeatedly could not be claimed, although running jobs need their results.
+        """The jobs that running jobs are waiting for, and that the worker keeps failing to claim although they are
+        ready.
 
         `ConsumerThread` logs them once and then clears this attribute.
         """
@@ -61,7 +67,7 @@ class SlotLending:
             self._failed_attempts = 0
 
     def lendable_slots(self, held: int) -> int:
-        """Return how many more slots can be borrowed from running jobs that are waiting for other jobs.
+        """Return how many more jobs the worker may start, if each job that is waiting for another job frees its place.
 
         `held` is the number of jobs that the worker has claimed.
         """
@@ -72,9 +78,10 @@ class SlotLending:
         return self._check_at if self._waits else FAR_FUTURE
 
     def next(self, session_id: bytes, lendable: int, now: int) -> ClaimAwaited | None:
-        """Return a request to claim a job whose result a running job needs.
+        """Return a request to claim a job that one of this worker's running jobs is waiting for.
 
-        Return None if no waiting job can lend its slot, or if the next check is not due yet.
+        `lendable` is the number of extra jobs that the worker may start in place of waiting ones. Return None if that
+        number is 0, or if it is too early to try again.
         """
         if lendable <= 0 or now < self.check_at():
             return None
@@ -89,10 +96,10 @@ class SlotLending:
     def claim_request(
         self, positions: Sequence[ReadyPosition], limits: WorkerLimits, tasks: Iterable[str]
     ) -> ClaimRequest | None:
-        """Return a request to claim one of the ready jobs in `positions`, whose results running jobs need.
+        """Return a request to claim one of the jobs that this worker's running jobs are waiting for.
 
-        Return None if this worker can run none of them. The request scans the queue from the chosen job's position, so
-        that this job is the first one found.
+        `positions` lists the awaited jobs that are ready, each with its place in its queue. The request starts scanning
+        at the chosen job's place, so that it finds this job first. Return None if this worker can run none of the jobs.
         """
         config = self._config
         known = set(tasks)
@@ -115,7 +122,7 @@ class SlotLending:
     def handle_claims(self, claims: Sequence[Claim], now: int) -> None:
         """Record the result of trying to claim a job that a running job is waiting for.
 
-        On success, try the next at once.
+        If a job was claimed, the worker looks for the next such job without delay.
         """
         if claims:
             self._check_at = now

@@ -1,6 +1,6 @@
-"""Recover jobs that the store may have assigned to this worker in a reply that was lost.
+"""Recover from a lost reply to a request for jobs. The store may have assigned jobs that the worker does not know of.
 
-Their worker slots stay reserved until the worker has asked the store which jobs it owns. This module does no I/O.
+The worker keeps capacity free for those jobs until it has asked the store which jobs it owns. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ RECHECK_DELAY_US = 200 * MS
 
 
 class UnconfirmedClaims:
-    """Reserves worker slots for jobs that the store may have assigned to this worker in a reply that was lost."""
+    """Keeps capacity free after a request for jobs got no reply, because the store may have assigned the jobs."""
 
     def __init__(self, slots: int) -> None:
         self._slots = slots
@@ -26,21 +26,22 @@ class UnconfirmedClaims:
         self._missing: tuple[bytes, ...] = ()
 
     def reset(self) -> None:
-        """Release all reserved slots, because the worker's session has ended and no longer owns any jobs."""
+        """Stop looking for jobs from lost replies. The worker's lease has ended, so it no longer owns any jobs."""
         self.count = 0
         self.check_at = None
         self._missing = ()
 
     def reserve(self, claims: int, now: int) -> None:
-        """Reserve `claims` worker slots, because a request for that many jobs got no reply and may have succeeded."""
+        """Keep capacity free for `claims` jobs, because a request for that many got no reply and may have succeeded."""
         self.count = min(self.count + claims, self._slots)
         self._checks_left = 2
         self.check_at = now
 
     def next(self, session_id: bytes, now: int) -> ListClaims | FetchClaims | None:
-        """Return the next store call needed to find jobs that were claimed by a request whose reply was lost.
+        """Return the next store call for recovering from a lost reply to a request for jobs, or None if none is due.
 
-        Return None if no call is due.
+        The worker first lists the jobs that the store has assigned to it, and then loads the ones that it did not know
+        of.
         """
         if self.check_at is not None and self.check_at <= now:
             self.check_at = None
@@ -56,11 +57,13 @@ class UnconfirmedClaims:
             self.check_at = now
 
     def compare(self, held: Iterable[ClaimKey], known: Collection[ClaimKey], now: int, *, exact: bool) -> None:
-        """Look for jobs that the store has assigned to this worker (`held`) without the worker knowing.
+        """Detect jobs that the store has assigned to this worker without the worker knowing.
 
-        `exact` means that no request for jobs was in flight when `held` was read. An unknown job then proves that a
-        reply was lost, and the job is loaded next. Otherwise the reply may still arrive, so an exact check is
-        scheduled.
+        `held` is the store's list of this worker's jobs, and `known` is the worker's own list. `exact` means that no
+        request for jobs was in flight while the store made its list.
+
+        With an exact list, an unknown job proves that a reply was lost, so the job is loaded next. With any other list,
+        the reply may still be on its way, so an exact check is scheduled.
         """
         unknown = {key for key in held if key not in known}
         if not exact:
@@ -73,5 +76,7 @@ class UnconfirmedClaims:
             self.count = self.count if self._checks_left else 0
 
     def confirm(self, claims: int) -> None:
-        """Release `claims` reserved slots, because the jobs from a lost reply were found and now use regular slots."""
+        """Stop keeping capacity free for `claims` jobs from a lost reply. They were found, and now count as normal
+        jobs.
+        """
         self.count = max(0, self.count - claims)

@@ -31,13 +31,13 @@ def key_of(line: Line) -> LineKey:
 
 
 class UpdateBuffer:
-    """The progress, log lines and usage that have not been sent to the store yet. Only each run's latest progress is
-    kept.
+    """The progress, log lines and costs that jobs have reported and the worker has not yet sent to the store.
 
-    Everything is sent with the next transaction that writes run outcomes and claims jobs, and is written before those
-    outcomes. The order matters because the store accepts log lines and usage only for a job that is still claimed, or
-    that this session has finished in the task's own `ctx.transaction()`. Entries that were committed in that
-    transaction are removed from the buffer.
+    Only the latest progress of each job is kept. Everything is sent with the worker's next transaction.
+
+    In that transaction, the updates are written before the job results, because the store accepts log lines and costs
+    only for a job that is still claimed. The one exception is a job that this worker has finished inside the task's own
+    `ctx.transaction()`. Entries that were committed in such a transaction are removed from the buffer.
     """
 
     def __init__(self) -> None:
@@ -71,17 +71,18 @@ class UpdateBuffer:
             self._lines.append(update)
 
     def due(self, now: int, after_us: int) -> bool:
-        """Return whether the buffer should be sent, because its oldest update has waited for `after_us`.
+        """Return whether the buffer should be sent to the store now.
 
-        Saved flow steps, and requests to pause a queue or a named limit, are due at once.
+        That is the case once its oldest update has waited for `after_us`. A saved flow step, or a request to pause a
+        queue or a named limit, is sent without waiting.
         """
         return self.since is not None and (now - self.since >= after_us or bool(self._pauses or self._records))
 
     def take(self, begun_by: int = FAR_FUTURE) -> JobUpdates:
-        """Remove and return the buffered updates.
+        """Remove and return the buffered updates, so that they can be sent to the store.
 
-        A flow's "step started" update is included only if the step began by the time `begun_by`, or if log lines or
-        usage records are sent too.
+        Updates that only announce the start of a flow step may stay in the buffer. Such an update is returned if the
+        step began no later than `begun_by`, or if log lines or costs are being sent anyway.
         """
         if self.since is None:
             return NO_UPDATES
@@ -97,7 +98,10 @@ class UpdateBuffer:
         return updates
 
     def forget(self, written: Collection[LineKey]) -> None:
-        """Drop the logs and costs that a job has committed in its own `ctx.transaction()`, and its progress."""
+        """Remove the log lines and costs in `written`, which jobs have already saved in their own `ctx.transaction()`.
+
+        The buffered progress of those jobs is removed too.
+        """
         self._lines = deque(line for line in self._lines if key_of(line) not in written)
         for job_id, epoch, _, _ in written:
             self._progress.pop((job_id, epoch), None)

@@ -13,11 +13,11 @@ from relet.store.external_tx.django import close_connections, roll_back_uncommit
 
 
 def reset_connections() -> None:
-    """Close this thread's connections that are broken or older than CONN_MAX_AGE, and enable a health check for the
-    others.
+    """Prepare this thread's Django database connections for the next job.
 
-    A connection of django-tenants returns to the public schema, so that a job never starts in the schema of the
-    previous job's customer. A connection inside an `atomic()` block is not touched.
+    Connections that are broken or older than CONN_MAX_AGE are closed. The others get a health check on their next use.
+    With django-tenants, each connection also returns to the public schema, so that a job never starts in the previous
+    customer's schema. A connection inside an `atomic()` block is not touched.
     """
     for connection in cast("list[Any]", connections.all()):
         if not connection.in_atomic_block:
@@ -30,11 +30,11 @@ def reset_connections() -> None:
 
 @asynccontextmanager
 async def in_own_thread() -> AsyncGenerator[None]:
-    """Give this async run its own thread for ORM calls. Otherwise all async runs of a process would share one thread
-    and its connections.
+    """Give this async job its own thread for Django ORM calls.
 
-    The thread starts when the ORM is first used, and closes its connections after its last call. A run that is stopped
-    does not wait for that.
+    Otherwise all async jobs of a process would share one thread and its connections. The thread starts when the job
+    first uses the ORM, and closes its connections after the last ORM call. A job that is stopped does not wait for the
+    thread to finish.
     """
     context: Any = ThreadSensitiveContext()
     threads = cast("Any", SyncToAsync).context_to_thread_executor

@@ -1,7 +1,6 @@
-"""Hooks that clean up Django's connections and SQLAlchemy's sessions, so that one job cannot break the next on its
-thread.
+"""Hooks that clean up Django connections and SQLAlchemy sessions, so that one job cannot break the next.
 
-These hooks run outside all of the app's own hooks, and only if the library is loaded.
+These hooks wrap all of the app's own hooks. Each is used only if its library has been imported.
 """
 
 from __future__ import annotations
@@ -49,8 +48,8 @@ class RunLibraries:
     def hooks(self, *, is_async: bool, lent: bool) -> list[Hook]:
         """Return the Django and SQLAlchemy cleanup hooks for a task.
 
-        `lent` means that the task runs in the caller's thread instead of a worker's. That thread's Django connections
-        must not be touched.
+        `lent` is True if the task runs in the caller's own thread, not in a worker's. The Django connections then
+        belong to the caller, so they are not cleaned up.
         """
         hooks = [_ASYNC_CONNECTIONS if is_async else _CONNECTIONS] if self._django and not lent else []
         if self._sqlalchemy:
@@ -106,9 +105,10 @@ def roll_back_sessions() -> Generator[None]:
 
 
 def _hook_with_untracked_sessions() -> Callable[[], Generator[None]]:
-    """Return a hook that rolls back the SQLAlchemy sessions that a task leaves in a transaction.
+    """Return a hook that rolls back the SQLAlchemy transactions that a task leaves open.
 
-    Unlike `roll_back_sessions`, it also covers jobs that ran before the worker detected SQLAlchemy.
+    Unlike `roll_back_sessions`, it also rolls back what earlier jobs left open before the worker had detected that
+    SQLAlchemy is in use.
     """
     untracked: list[UntrackedSessions] = []
 

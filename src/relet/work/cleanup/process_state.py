@@ -66,10 +66,10 @@ class ProcessState:
         self._modules = 0
 
     def begin(self) -> None:
-        """Save the process state before a job.
+        """Take a snapshot of the process state before a job, so that it can be restored afterwards.
 
-        The previous snapshot is reused unless modules were imported since. In that case a new one is taken, so that
-        changes made by those imports are kept.
+        The previous snapshot is reused if no module has been imported since the last job ended. Otherwise a new one is
+        needed, because changes that the imports made must not be undone.
         """
         if self._modules != len(sys.modules):
             self._before = [_read_or_none(item.read) for item in self._items]
@@ -92,8 +92,9 @@ class ProcessState:
         return self._unrestorable == _unrestorable_state() and not self.threads() and not has_children()
 
     def threads(self) -> list[threading.Thread]:
-        """Return the non-daemon threads that the job left running, except for those of a `ThreadPoolExecutor`, which
-        only wait for work.
+        """Return the non-daemon threads that the job left running.
+
+        Threads of a `ThreadPoolExecutor` are left out, because they are only waiting for work.
         """
         new = set(threading.enumerate()) - self._threads - set(getattr(pools, "_threads_queues", ()))
         return [thread for thread in new if not thread.daemon]

@@ -1,9 +1,8 @@
-"""Roll back SQLAlchemy sessions that a run leaves in a transaction, after a failed flush, a lost connection or a
-missing commit.
+"""Roll back the SQLAlchemy transactions that a job leaves open.
 
-Most sessions belong to a thread (`scoped_session`), so the next run on that thread would continue the transaction or
-fail because of it. Transactions are tracked through SQLAlchemy's events, so it does not matter how the application
-stores its sessions.
+A job can leave one open after a failed flush, a lost connection or a missing commit. Most sessions belong to a thread
+(`scoped_session`), so the next job on that thread would continue the transaction or fail because of it. Transactions
+are tracked through SQLAlchemy's events, so it does not matter how the application stores its sessions.
 """
 
 from __future__ import annotations
@@ -109,11 +108,10 @@ def _on_flush(session: Session, _context: object) -> None:
 
 
 def _has_outer_transaction(session: Session) -> bool:
-    """Return True if the session has joined an outer transaction on a connection that it was given, as is common in
-    tests.
+    """Return True if the session runs inside an outer transaction, as is common in tests.
 
-    A rollback would undo that whole transaction. After a failed flush the outer transaction is already lost, so this
-    returns False and the session is rolled back.
+    Such a session must not be rolled back, because that would undo the whole outer transaction. After a failed flush,
+    however, the outer transaction is already lost. This function then returns False, so the session is rolled back.
     """
     mode = getattr(session, "join_transaction_mode", "")
     return isinstance(session.bind, Connection) and mode != "create_savepoint" and session.is_active

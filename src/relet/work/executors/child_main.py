@@ -125,7 +125,7 @@ class ChildJobServer:
         self._loop.close()
 
     def _after_fork(self) -> None:
-        """Detach a process that a job has forked, so that only the original child process writes to the worker."""
+        """Set up a process that a job has forked, so that it cannot send messages to the worker or finish the job."""
         redirect_to_null([self._socket.fileno()])
         self._relay.use_stderr()
         if self._run is not None:
@@ -150,7 +150,8 @@ class ChildJobServer:
                     case other:
                         self._lease_until = self._clock.steady() + other.left_us
         if self._run is not None:
-            os._exit(1)  # The worker is gone, so the store would refuse any further write of this run.
+            # The worker has died in the middle of a job. Exit at once, because the job's result can no longer be saved.
+            os._exit(1)
         self._inbox.put(None)
         self._loop.notify()
 
@@ -173,16 +174,18 @@ class ChildJobServer:
             signal.pthread_kill(self._job_thread, signal.SIGTERM)
 
     def _on_signal(self, _number: int, _frame: FrameType | None) -> None:
-        """Interrupt the job, but only if the worker has also sent a `Halt` message.
+        """Handle SIGTERM: interrupt the job, but only if the worker has also asked for that with a `Halt` message.
 
-        Heroku and systemd can send SIGTERM to all processes of a service. The job must then get its grace period.
+        The signal alone is not enough, because Heroku and systemd can send it to all processes of a service. In that
+        case the job must still get its grace period.
         """
         run = self._run
         if run is None or not run.begun:
             return
         if run.stop is None:
             self._signal_was_early = True
-            # Release the GIL now so that the worker's stop message can be read. Native code may not release it later.
+            # Sleep, so that the reader thread gets the GIL and can receive the worker's stop message. If the job is in
+            # native code, the GIL may not be released again later.
             pause(HALT_WAIT_US)
         if run.stop is None:
             return
@@ -226,7 +229,9 @@ class ChildJobServer:
             committed = ()
         self._run = None
         if outcome.ended is not Ended.SUCCESS and self._url.startswith("sqlite"):
-            gc.collect()  # A connection that the task dropped with an open transaction would block the worker's writes.
+            # The task may have discarded a SQLite connection with an open transaction, which would block the worker's
+            # writes. Collecting garbage closes that connection.
+            gc.collect()
         self._flush_progress()
         flush_output()
         self._send(Done(outcome, answer, committed, self._clean))
@@ -308,13 +313,16 @@ class ChildJobServer:
         return self._clock.now()
 
     def begin_pass(self, run: Run) -> None:  # noqa: ARG002  a child has one run
-        """Notify the worker that the next call of a continuously repeated task begins, so that it can enforce the
-        call's timeout.
+        """Notify the worker that a continuous task is about to call its function again.
+
+        The worker then starts the timeout for that call.
         """
         self._send(Pass(begins=True))
 
     def end_pass(self, run: Run) -> None:
-        """Count a successful call of a continuously repeated task, and notify the worker, which also counts it."""
+        """Count one successful call of a continuous task's function, and tell the worker so that it counts the call
+        too.
+        """
         if run.pace is not None:
             run.record_pass(run.pace)
         self._send(Pass(begins=False))

@@ -25,7 +25,7 @@ GUARD = Path(__file__).with_name("guard.py")
 class ChildBounds(NamedTuple):
     """The resource limits of a child process.
 
-    A process cannot raise a limit that it has lowered, so it is reused only for jobs with the same limits.
+    A process cannot raise a limit once it has lowered it. So a child is reused only for jobs with the same limits.
     """
 
     memory_bytes: int | None
@@ -49,19 +49,21 @@ class ChildProcess:
         self, process: subprocess.Popen[bytes] | None, child_socket: socket, guard_socket: socket, bounds: ChildBounds
     ) -> None:
         self.process = process
-        """The process that supervises this child, or None if a fork server started that process and will reap it."""
+        """The guard process, which is this child's parent and cleans up after it.
+
+        None if a fork server started the guard process, because the fork server then reaps it.
+        """
         self.child_socket = child_socket
         self.guard_socket = guard_socket
         self.bounds = bounds
         self.run: Run | None = None
         self.idle_since: int | None = None
         self.deadline: int | None = None
-        """The time at which the child process is killed if it has not started its job, or has not exited as
-        requested.
+        """The time at which the worker kills this child if it is still starting its job, or still exiting on request.
         """
         self.timed_out = False
         self.kill_reason = ""
-        """The reason why the worker killed the child, if the run itself did not cause that."""
+        """Why the worker killed this child. Empty if it was not killed, or if the job itself was the cause."""
         self.killed = False
         self.closed = False
         self.socket_closed = False

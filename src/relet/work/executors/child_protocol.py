@@ -64,7 +64,7 @@ class Begun(msgspec.Struct, tag="begun"):
 
 
 class Pass(msgspec.Struct, tag="pass"):
-    """Child to worker: one call of a continuously repeated task begins, or has succeeded."""
+    """Child to worker: a continuous task is about to call its function (`begins`), or that call has succeeded."""
 
     begins: bool
 
@@ -123,10 +123,7 @@ class Done(msgspec.Struct, tag="done"):
 
 
 class Progressed(msgspec.Struct, tag="progressed"):
-    """Child to worker: a flow has saved a new step.
-
-    This counts as progress, so its failure and crash counters are reset.
-    """
+    """Child to worker: a flow has saved a new step, so the worker resets the flow's failure and crash counters."""
 
 
 class Concluding(msgspec.Struct, tag="concluding"):

@@ -81,11 +81,11 @@ class LoopExecutor:
             self._start_each(waiting)
 
     async def _run_in_shared_task(self, waiting: deque[Run]) -> None:
-        """Run many async jobs one after another in one asyncio task, because creating a task is the main cost of a
-        short job.
+        """Run many async jobs one after another in a single asyncio task.
 
-        As soon as a job suspends, the remaining jobs get asyncio tasks of their own. The same happens after a job has
-        changed or referenced the shared task, so no job can detect that its task was used before.
+        Creating an asyncio task is the main cost of a short job, so jobs share one where that is safe. Sharing ends as
+        soon as a job suspends, modifies the asyncio task or keeps a reference to it. The remaining jobs then get
+        asyncio tasks of their own. A job therefore cannot tell that its asyncio task was used before.
         """
         task: Any = asyncio.current_task()
         name = task.get_name()
@@ -131,8 +131,9 @@ class LoopExecutor:
         run.drop_references()
 
     async def _conclude(self, run: Run, outcome: Outcome) -> None:
-        """Commit or roll back the job's `ctx.transaction()` in another thread, and ignore cancellation until that is
-        done.
+        """Commit or roll back the job's `ctx.transaction()` in another thread.
+
+        Cancellation is ignored until that has finished.
         """
         work = asyncio.wrap_future(run_in_own_thread(lambda: self._runner.conclude(run, outcome)))
         while not work.done():
@@ -154,7 +155,7 @@ class LoopExecutor:
             del result
 
     def cancel_awaited(self, run: Run) -> None:
-        """Cancel the coroutine that this run's synchronous function returned, if this loop is still awaiting it."""
+        """If the job's synchronous function returned a coroutine that is still running on this loop, cancel it."""
         if self._loop is not None and run.awaiting is not None:
             with suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(lambda: run.awaiting and run.awaiting.cancel())
@@ -166,9 +167,9 @@ class LoopExecutor:
                 self._loop.call_soon_threadsafe(_cancel, run)
 
     def give_up(self, run: Run) -> bool:
-        """Abandon a run that swallowed its cancellation or blocks the loop.
+        """Stop waiting for an async job that has ignored its cancellation or is blocking the event loop.
 
-        It keeps running, but its outcome is ignored.
+        The job keeps running, but its result is ignored. Always returns False, because nothing is killed.
         """
         if run.handle is not None:
             task: asyncio.Task[None] = run.handle
@@ -189,7 +190,7 @@ class LoopExecutor:
         self.ping_answered = sent
 
     def blocked_us(self, now: int) -> int:
-        """Return the microseconds for which a task has kept the loop from answering the last `ping`, or 0."""
+        """Return for how many microseconds the event loop has been blocked, or 0 if it has answered the last `ping`."""
         return now - self.ping_sent_at if self.ping_answered < self.ping_sent_at else 0
 
     def close(self) -> None:
@@ -272,7 +273,7 @@ class PersistentLoop:
     def notify(self) -> None:
         """Wake `next_from`, because an item was added to the queue that it waits on. Safe to call from any thread."""
         if self._used:
-            # A job may have closed the loop. The next message is still read without this wake-up.
+            # Ignore the error if a job has closed the loop. `next_from` then finds the item without being woken.
             with suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self._stop_waiting)
 
@@ -307,8 +308,8 @@ def _serve(loop: asyncio.AbstractEventLoop, closed: Event) -> None:
     asyncio.set_event_loop(loop)
     try:
         while not closed.is_set():
-            # This thread gets no signals, so SystemExit and KeyboardInterrupt come from a job's asyncio task.
-            # Ignoring SystemExit and KeyboardInterrupt is safe, because the code awaiting the task also gets them.
+            # This thread gets no signals, so SystemExit and KeyboardInterrupt can only come from an asyncio task of a
+            # job. They can be ignored here, because the code that awaits that task receives them too.
             with suppress(SystemExit, KeyboardInterrupt):
                 loop.run_forever()
         cancel_remaining_tasks(loop)

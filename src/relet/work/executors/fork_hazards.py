@@ -18,14 +18,17 @@ from relet.work.cleanup.process_state import TIMERS
 from relet.work.executors.guard import children
 
 SEEDED_LIBRARIES = ("numpy.random", "torch")
-"""Modules with random number generators that a fork does not seed again, so that every job would get the same numbers."""
+"""Libraries whose random number generators are not reseeded after a fork.
+
+If one is imported before forking, every job would get the same random numbers.
+"""
 
 
 def process_resources() -> dict[str, object]:
     """Return a snapshot of this process's threads, open files and other resources that make forking unsafe.
 
-    Compare the snapshots from before and after an import. Each key, such as "starts a thread", describes what a change
-    of its value means. This works only on Linux.
+    Take one snapshot before an import and one after it. If a value differs, its key says what the import did, for
+    example "starts a thread". This works only on Linux.
     """
     gc.collect()
     objects = gc.get_objects()

@@ -1,7 +1,8 @@
 """The main loop of a fork server: a process that imports a task's module once, and then forks a child for each job.
 
-The server runs no job and has no threads. Each request from the worker carries the two sockets of a new child. The
-server forks a guard for them, and the guard forks the child, exactly as it does in a new interpreter.
+The server runs no job and has no threads. To request a child, the worker sends it two sockets. The server forks a small
+supervising process (`guard.py`), which in turn forks the child. From there on, everything works as it does in a newly
+started interpreter.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""The worker's handles on its fork servers (`fork_server_main.py`).
+"""Start and track the worker's fork servers, which create child processes quickly (see `fork_server_main.py`).
 
-A child with a CPU time limit runs only one job, and a new interpreter for each would cost far more than a short job.
-Such children are therefore forked from a server that has imported the task's module. No job waits for a server: until
-one is ready, children start as new interpreters. If a module is not safe to fork, its children come from a server that
-has imported only Relet.
+A child process with a CPU time limit runs only one job. Starting a new interpreter each time would cost far more than a
+short job does. Such children are therefore forked from a server process that has already imported the task's module.
+
+No job waits for a server: until one is ready, children start as new interpreters. If a module is not safe to fork, its
+children come from a server that has imported only Relet.
 """
 
 from __future__ import annotations

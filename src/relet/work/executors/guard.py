@@ -1,11 +1,13 @@
-"""The guard: a small supervising process between a worker and one child process.
+"""The guard: a small supervising process that ensures that no process of a job outlives its worker.
 
-It runs as a script that imports nothing from Relet, or as a fork of a fork server. It forks the child, and waits.
-When the worker dies or requests it, the guard kills the child and all its descendants. That includes processes that
+Each child process of a worker has a guard as its parent. The guard runs as a script that imports nothing from Relet, or
+is forked from a fork server. It forks the child, and waits.
+
+When the worker dies or asks for it, the guard kills the child and all its descendants. That includes processes that
 left the child's process group, because the guard adopts orphans (as a subreaper on Linux). When the child exits, the
 guard kills any remaining descendants and reports the exit status.
 
-So no process outlives its worker. A pid is signalled only by its parent, for which it cannot have been reused.
+Only the guard signals the child. As the child's parent, it can be sure that the pid has not been reused.
 
     guard.py CHILD_FD GUARD_FD    two inherited sockets to the worker: the child's and the guard's
 """
@@ -31,7 +33,10 @@ RUN_JOBS = "relet.work.executors.child_main:serve_jobs"
 ROUNDS = 20
 POLL_MS = 50
 TRACKER_WAIT_MS = 1000
-"""How long the resource trackers of `multiprocessing` may take to remove the shared memory of killed processes."""
+"""How long to wait for the resource trackers of `multiprocessing` to clean up and exit.
+
+They remove the shared memory that killed processes have left behind.
+"""
 CAN_WAIT = hasattr(os, "pidfd_open") and hasattr(os, "waitid")
 
 
@@ -43,8 +48,8 @@ def main(child_fd: int, guard_fd: int, run_child: Callable[[int], None]) -> None
     if child == 0:
         os.close(guard_fd)
         os.setsid()
-        # Adopt orphaned processes, so that the child can detect any that a job left running.
-        # A child process is not reused if its job left other processes running.
+        # Make the child adopt its orphaned descendants, so that it can detect any process that a job left running. In
+        # that case the child is not reused for another job.
         prctl(PR_SET_CHILD_SUBREAPER, 1)
         prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
         if os.getppid() == guard:
@@ -137,10 +142,10 @@ def kill_group(child: int) -> None:
 
 
 def kill_descendants() -> None:
-    """Kill all processes that the child started. The guard has adopted them, in whatever session they run.
+    """Kill all processes that the job's child process started, including those that called `setsid`.
 
-    The resource trackers of `multiprocessing` are killed last. Once the other processes are gone, the trackers remove
-    the shared memory and semaphores that would otherwise leak, and exit.
+    The resource trackers of `multiprocessing` are killed last. Once the other processes are gone, a tracker removes the
+    shared memory and semaphores that would otherwise leak, and then exits.
     """
     kill_all(spare=is_tracker)
     for _ in range(TRACKER_WAIT_MS // POLL_MS):
@@ -152,9 +157,9 @@ def kill_descendants() -> None:
 
 
 def kill_all(spare: Callable[[int], bool] = lambda _: False) -> None:
-    """Kill all descendants except the spared ones.
+    """Kill all descendants of this process, except those for whose pid `spare` returns True.
 
-    Each is stopped first, so that none can fork faster than it is killed.
+    They all get SIGSTOP before SIGKILL, so that none can fork faster than it is killed.
     """
     for _ in range(ROUNDS):
         seen: set[int] = set()
@@ -169,7 +174,8 @@ def kill_all(spare: Callable[[int], bool] = lambda _: False) -> None:
         for pid in seen:
             signal_to(pid, signal.SIGKILL)
         for pid in seen:
-            # Only a direct child can be reaped. Others are reaped in the next iteration, once adopted.
+            # Only a direct child can be reaped. Deeper descendants become children of this process when their parents
+            # die, and are reaped in a later iteration.
             with suppress(ChildProcessError):
                 os.waitpid(pid, 0)
 

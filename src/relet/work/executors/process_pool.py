@@ -53,9 +53,9 @@ IMPORT_TIMEOUT_US = 60 * SECOND
 """How long a child may take to import the module of its task."""
 
 IDLE_US = 60 * SECOND
-"""How long an idle child process is kept.
+"""How long an idle child process is kept for reuse.
 
-An exiting child also gets this long to wait for threads that a job left running.
+It is also how long an exiting child may wait for threads that a job left running.
 """
 
 CLOSE_TIMEOUT_US = 5 * SECOND
@@ -75,9 +75,10 @@ class ProcessPool:
         self._clock = clock
         self._emit = emit
         self._processes: dict[int, ChildProcess] = {}
-        """The child processes by file descriptor.
+        """The child processes, by the file descriptors of their sockets.
 
-        Each appears twice: under its own socket, and under its guard process's socket.
+        Each child appears twice, because the worker has one socket to the child and one to the process that supervises
+        it.
         """
         self._posted: deque[Callable[[], object]] = deque()
         self._wake: Wake | None = None
@@ -89,9 +90,10 @@ class ProcessPool:
         at_fork(in_child=self._after_fork)
 
     def _after_fork(self) -> None:
-        """Close the children's sockets in a fork of the worker.
+        """After a fork of the worker's process, close the fork's copies of the sockets to the child processes.
 
-        A child is killed when the worker's end of its socket closes. A copy left open in the fork would prevent that.
+        When the worker dies, its sockets close, and that triggers the killing of its children. A copy that stayed open
+        in the fork would prevent this.
         """
         redirect_to_null([*self._processes, *self._fork_servers.descriptors()])
 
@@ -105,9 +107,9 @@ class ProcessPool:
         self._post(lambda: [self._start(run) for run in runs])
 
     def interrupt(self, run: Run) -> None:
-        """Send the run's child a stop message and SIGTERM.
+        """Interrupt a job by sending its child process a stop message and SIGTERM.
 
-        Kill the child instead if the lease is lost or the function has not started.
+        The child is killed instead if the worker has lost its lease, or if the task's function has not started yet.
         """
         self._post(lambda: self._interrupt(run))
 

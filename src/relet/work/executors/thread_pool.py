@@ -1,7 +1,7 @@
-"""The executor for plain (not async) functions. Each runs in a thread, never on the event loop.
+"""The executor for synchronous task functions. Each runs in a thread, never on the event loop.
 
-A thread cannot be killed. If a function ignores a stop request, it keeps its thread and the pool starts a replacement.
-The function's eventual result is ignored.
+A thread cannot be killed. If a function ignores a stop request, it keeps its thread, and the pool starts another thread
+to replace it. Whatever the function returns later is ignored.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ More are added only if jobs are still waiting at the watchdog thread's next peri
 
 
 class ThreadPool:
-    """A pool of threads for plain functions. Threads are started on demand, up to the worker's number of slots."""
+    """A pool of threads for synchronous task functions. Threads start on demand, up to the worker's concurrency."""
 
     def __init__(self, runner: Runner, max_threads: int) -> None:
         self._runner = runner
@@ -40,15 +40,15 @@ class ThreadPool:
         self._threads: set[Thread] = set()
         self._busy: dict[Thread, Run] = {}
         self._unfinished: set[Run] = set()
-        """The runs that need a thread, whether or not one has taken them yet."""
+        """The unfinished jobs of this pool, both those running in a thread and those waiting for one."""
         self._started_count = 0
 
     @property
     def _max_threads(self) -> int:
-        """The current thread limit: the worker's number of slots, plus one for each job that is waiting for another
-        job.
+        """The current limit on the number of threads.
 
-        A waiting job lends its slot to the other job, but keeps its own thread.
+        It is the worker's concurrency, plus one for each job that is waiting for another job. A waiting job keeps its
+        thread, so the job that it waits for needs an extra one.
         """
         return self._slots + len(self._runner.waits)
 
@@ -62,7 +62,7 @@ class ThreadPool:
             self._runner.on_timer_set(0)
 
     def grow(self) -> None:
-        """Start more threads, because runs have been waiting for a while."""
+        """Start more threads, because jobs have been waiting a while for a free one."""
         self._grow(min(len(self._threads) + GROWTH_STEP, self._max_threads))
 
     @property
@@ -105,9 +105,9 @@ class ThreadPool:
         run.drop_references()
 
     def interrupt(self, run: Run) -> None:
-        """Cancel the awaitable that the function returned, if any.
+        """If the task's function returned an awaitable, cancel that awaitable.
 
-        The thread itself cannot be interrupted, but can check `ctx.cancelled`.
+        A thread cannot be interrupted. A function that is still running has to check `ctx.cancelled` itself.
         """
         self._loop.cancel_awaited(run)
 

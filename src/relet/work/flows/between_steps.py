@@ -14,10 +14,10 @@ from relet.work.runs.run import Run
 
 
 class BetweenSteps:
-    """Handles the logs, progress and costs that a flow reports outside its steps.
+    """Keeps a resumed flow from reporting the same logs, progress and costs twice.
 
-    The code between steps runs again each time the flow resumes. Its reports are therefore buffered until the next call
-    such as `flow.step` shows whether they are new or duplicates.
+    The code between steps runs again each time the flow resumes, so whatever it reports is buffered. The next call such
+    as `flow.step` decides: if that step is new, the reports are sent, and otherwise they are dropped as duplicates.
     """
 
     def __init__(self, run: Run, journal: Journal, halt_with_error: Callable[[Exception], NoReturn]) -> None:
@@ -30,13 +30,17 @@ class BetweenSteps:
         return getattr(self._run, name)
 
     def note(self, note: JobUpdate) -> None:
-        """Report a log line, progress or a cost, or buffer it if an earlier run may have reported it already.
+        """Report a log line, progress or a cost of the flow.
 
-        Costs are always buffered, so that they are saved with the next step. The exception is a report from inside a
-        step, such as a closure that calls `flow.cost`. That belongs to the step's attempt and is never buffered.
+        The report is buffered if an earlier run of the flow may have made it already. Costs are always buffered, so
+        that they are saved with the next step.
+
+        A report from inside a step is never buffered, because it belongs to that step's attempt. An example is a
+        closure that runs as a step and calls `flow.cost`.
         """
         journal = self._journal
-        # A thread started by a step does not inherit the `RUNNING` context variable, which identifies the step.
+        # Detect a report from inside a step by checking that it does not come from the flow's own code. Looking for the
+        # step in `RUNNING` would fail, because a thread that the step starts does not inherit that context variable.
         if journal.active_tries and RUNNING.get(None) is not self._run:
             journal.report(note)
         elif isinstance(note, JobUsage):
@@ -56,7 +60,7 @@ class BetweenSteps:
         self._journal.unless_replayed(warn)
 
     def begin_effects(self) -> NoReturn:
-        """Refuse to open a database transaction outside a step, and stop the run.
+        """Stop the flow with an error, because it called `ctx.transaction()` outside a step.
 
         Such a transaction would stay open until the flow ends.
         """

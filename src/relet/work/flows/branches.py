@@ -1,7 +1,9 @@
-"""Run an async flow, track the asyncio tasks (branches) that it starts, and suspend the flow when they are all waiting.
+"""Run an async flow, and suspend it when all of its asyncio tasks (called "branches") are waiting.
 
-Suspending the flow frees its worker slot. This happens when no flow method (`flow.step`, `flow.sleep` and so on) is
-doing work, and every asyncio task without subtasks is waiting in such a method.
+A suspended flow no longer occupies the worker. A flow is suspended when both of these are true:
+
+- No call such as `flow.step` or `flow.sleep` is doing work.
+- Every asyncio task of the flow is waiting, either in such a call or for asyncio tasks that it started.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ from relet.work.runs.run import Run
 T = TypeVar("T")
 
 POLL_S = 1.0
-"""How often an async flow that is not suspended polls the store for the events and child jobs that it waits for."""
+"""How often an async flow polls the store while it waits in memory for an event or a child job."""
 
 MAX_STEP_THREADS = 32
 """The maximum number of synchronous steps that one async flow runs at once.
@@ -50,9 +52,9 @@ _FLOW: ContextVar[LoopWaiter | None] = ContextVar("relet_flow", default=None)
 
 
 def _own_flow() -> LoopWaiter | None:
-    """Return the flow whose function is running the current code, or None inside a step.
+    """Return the async flow whose own code is running now, or None.
 
-    The flow therefore does not track the asyncio tasks that a step starts.
+    Inside a step the result is None, so that asyncio tasks started by a step are not tracked as part of the flow.
     """
     return None if type(RUNNING.get(None)) is StepTry else _FLOW.get()
 
@@ -62,19 +64,20 @@ def _own_timers() -> LoopTimers | None:
 
 
 def mark_as_helper_task() -> None:
-    """Mark the current asyncio task as one that only waits for the flow's other asyncio tasks.
+    """Declare that the current asyncio task only waits for other asyncio tasks of the flow.
 
-    It then does not keep the flow from being suspended. This is meant for the helper tasks of libraries.
+    The flow can then be suspended although this task is unfinished. This is meant for the helper tasks that libraries
+    create.
     """
     if (flow := _own_flow()) is not None:
         flow.helper_tasks.add(asyncio.current_task())
 
 
 class _FlowTaskFactory:
-    """The asyncio task factory that all flows on one event loop share.
+    """An asyncio task factory that registers each new task with the flow that started it.
 
-    It wraps the previous factory, and registers each new task with the flow that started it. It also collects the
-    store's replies to saved steps, so that many replies need only one wake-up of the loop.
+    All flows on an event loop share one instance, which wraps the loop's previous factory. The instance also batches
+    the store's confirmations of saved steps, so that many of them need only one wake-up of the loop.
     """
 
     def __init__(self, previous: Callable[..., Branch] | None) -> None:
@@ -116,8 +119,8 @@ class LoopWaiter(Waiter):
     def __init__(self, run: Run, app: App, journal: Journal, *, alone: bool) -> None:
         """Prepare to run an async flow.
 
-        `alone` means that no other code runs while the flow does, as in test mode. No event can arrive then, so a flow
-        that waits for an event is suspended instead of waiting in memory.
+        `alone` is True if no other code runs at the same time as the flow, as in test mode. Nothing could then send an
+        event, so a flow that waits for one is suspended instead of waiting in memory.
         """
         super().__init__(run)
         self._app = app
@@ -130,9 +133,10 @@ class LoopWaiter(Waiter):
         self._live: set[Branch] = set()
         self._parked: dict[Branch | None, tuple[asyncio.Future[None], Sequence[StepRow]]] = {}
         self._shielded: dict[Branch, bool] = {}
-        """The step attempts that continue even if the asyncio task that awaits them is cancelled.
+        """The running step attempts that continue even if the asyncio task that awaits them is cancelled.
 
-        The value is True if the attempt also survives cancellation of the whole flow.
+        Each key is the asyncio task that runs an attempt. Its value is True if the attempt continues even when the
+        whole flow is cancelled.
         """
         self._threads: asyncio.Semaphore | None = None
         self.helper_tasks: set[Branch | None] = set()
@@ -151,7 +155,8 @@ class LoopWaiter(Waiter):
             self.notify()
 
     def notify(self) -> None:
-        # Checking whether the flow can be suspended visits every waiting task, so avoid doing it per result.
+        # Skip the check while step results are being returned and a later check is already scheduled. Checking whether
+        # the flow can be suspended visits every waiting asyncio task, which is too slow to do for each result.
         if self._order.dispatcher is None or not self._timer_is_set:
             self._check_now()
 
@@ -271,9 +276,9 @@ class LoopWaiter(Waiter):
         )
 
     def _branches_waiting_elsewhere(self) -> set[Branch]:
-        """Return the flow's asyncio tasks that await something other than a flow method such as `flow.step`.
+        """Return the flow's asyncio tasks that are awaiting something other than a call such as `flow.step`.
 
-        A task that has started other tasks, which are still running, is assumed to await those.
+        A task with unfinished subtasks is normally left out, because it is assumed to be awaiting those subtasks.
         """
         inner: set[Branch] = set()
         for task in self._live:
@@ -332,10 +337,10 @@ class LoopWaiter(Waiter):
             )
 
     async def _unwind(self) -> None:
-        """Cancel all asyncio tasks of the flow.
+        """Cancel all asyncio tasks of the flow, and wait for them to end.
 
-        If the flow's job was cancelled, running steps that have an undo task may finish first, so that they can be
-        undone.
+        There is one exception when the flow's job was cancelled. A running step that was declared with `undo=` may
+        finish first, because only a finished step can be undone.
         """
         self.finished = self.unwinding = True
         stop = self._run.stop
@@ -377,9 +382,10 @@ class LoopWaiter(Waiter):
                 order.reaction.is_recorded = True
 
     async def _refuse_cancellation(self) -> None:
-        """Stop the run because a flow call was cancelled at an unrepeatable moment, for example by a timer.
+        """Fail the flow's attempt, because a call such as `flow.step` was cancelled by a timer or a similar cause.
 
-        When the flow resumes, the cancellation might not happen again, and the code could take another path.
+        Such a cancellation is not saved. When the flow resumes, it might not happen again, and the flow's code could
+        take a different path.
         """
         self.set_engine_error(
             UsageError(
@@ -433,7 +439,8 @@ class LoopWaiter(Waiter):
             return step.awaiting.result()
 
         outcome = asyncio.wrap_future(step.call_in_thread(lambda: set_result_awaiter(await_on_loop)))
-        # Keep the step's timeout from being tracked as a timer that the flow's own code has set.
+        # Hide the current flow while the step's timeout is set. The timeout would otherwise be mistaken for a timer
+        # that the flow's own code has set.
         token = _FLOW.set(None)
         try:
             await asyncio.wait([outcome], timeout=step.timeout_s)
@@ -460,8 +467,9 @@ def _is_being_cancelled() -> bool:
 
 
 def _waits_independently(task: Branch) -> bool:
-    """Return True if the task is in `asyncio.sleep` or `asyncio.to_thread`, and so is not waiting for the flow's other
-    tasks.
+    """Return True if this asyncio task is awaiting `asyncio.sleep` or `asyncio.to_thread`.
+
+    Such a task is certainly not waiting for other asyncio tasks of the flow.
     """
     awaited: object = task.get_coro() if isinstance(task, asyncio.Task) else None
     while awaited is not None:

@@ -51,9 +51,9 @@ class FlowCheckResult(NamedTuple):
     unasked: tuple[str, ...] = ()
     """The saved steps, waits and child jobs that the current code did not reach during the dry run."""
     inserted: tuple[str, ...] = ()
-    """The new steps that the current code would run ahead of steps that have already finished.
+    """The new steps that the current code would run before it reaches steps that have already finished.
 
-    Such a step was either inserted before the finished ones, or is one of them under a new name.
+    Either the step was added at that earlier point in the code, or it is a finished step that was renamed.
     """
     unknown: tuple[str, ...] = ()
     """The tasks that the flow needs but this app does not have: the flow's own task, or an undo task."""
@@ -62,28 +62,29 @@ class FlowCheckResult(NamedTuple):
     be decoded.
     """
     stranded: tuple[str, ...] = ()
-    """The unfinished waits, sleeps and child jobs that the new code no longer uses.
+    """The waits, sleeps and child jobs that the flow is still waiting for, although the new code no longer has them.
 
     The flow would stay suspended until they end.
     """
     replaced: tuple[str, ...] = ()
     """The finished waits, sleeps and `flow.now` calls that would run again because their name or key has changed."""
     unfit: tuple[str, ...] = ()
-    """Descriptions of the saved step results that have the wrong type for the new code.
+    """A description of each saved step result whose type does not match the new code.
 
-    A result must match its task's return type, and the parameter of the task that rolls the step back.
+    A result must match the return type of the step's task. If the step has an `undo=` task, the result must also match
+    that task's parameter.
     """
     reordered: tuple[str, ...] = ()
-    """The concurrent steps whose results would arrive later than they originally did.
+    """The concurrent steps whose results the new code would receive later than the original run did.
 
-    A race between steps could then have a different winner.
+    If the flow uses whichever step finishes first, it could then choose a different one.
     """
 
     @property
     def ok(self) -> bool:
         """True if the flow would resume where it stopped under the current code.
 
-        Merely removing finished steps does not make it False.
+        It stays True if the only change is that finished steps were removed from the code.
         """
         return not any(
             (self.inserted, self.unknown, self.error, self.stranded, self.replaced, self.unfit, self.reordered)
@@ -147,7 +148,7 @@ async def _replay(app: App, driver: FlowDriver, job: JobRow, run: Run) -> FlowCh
         error = result.outcome.error
     elif isinstance(result, FlowSuspended) and result.outcome.ended is Ended.SNOOZE:
         raise StoreUnavailable(result.outcome.error)
-    # If the stored wait reason matches the dry run's, the flow has already run under the new code.
+    # If the dry run waits for the same thing as the stored job, the flow has already resumed under the new code.
     has_adapted = isinstance(result, FlowSuspended) and result.outcome.error == job.error
     return flow.findings(app, error, has_adapted=has_adapted, is_dead=job.state is State.DEAD)
 
@@ -196,12 +197,14 @@ class _DryRecorder(FlowMethods):
         unasked = [row for key, row in rows.items() if key in self.journal.unreached]
         goes_on = tuple(row.label for row in self._next)
         skips = any(row.state is not StepState.OPEN for row in unasked)
-        # Ignore cancelled waits. They are not stored, so they would look like newly added steps.
+        # Ignore the waits that the flow cancelled. A cancelled wait is deleted from the store, so it would look like a
+        # step that the new code has added.
         live = (row for key, row in rows.items() if key not in self.journal.cancelled)
         new = [row for row in live if row.seq > self.journal.last_loaded_seq]
-        # A dry run that raised stopped early, so the steps that it did not reach may still be in the code.
+        # Find the stored steps that the new code no longer has. If the dry run raised, it stopped early, so a step that
+        # it did not reach may still be in the code.
         dropped = [] if error or (has_adapted and not new and not goes_on) else unasked
-        # A failed flow cannot be stuck on an obsolete wait, because retrying the flow wakes it.
+        # An obsolete wait cannot block a failed flow, because a retry resumes the flow without waiting for it.
         stranded = [] if is_dead else [row for row in dropped if _is_waiting(row)]
         repeated = [row for row in dropped if _is_finished_wait(row) and any(row.kind is other.kind for other in new)]
         unfit = [
@@ -233,9 +236,10 @@ def _is_finished_wait(row: StepRow) -> bool:
 
 
 def _with_successors(rows: Sequence[StepRow], new: Sequence[StepRow]) -> tuple[str, ...]:
-    """Return the labels of the removed steps in `rows`, adding "(replaced by X)" where a new step took over.
+    """Return the labels of steps that were removed from the code, each with its likely replacement.
 
-    The replacement is the next step of the same kind in `new`.
+    `rows` are the removed steps, and `new` are the added ones. Each removed step is paired with the next added step of
+    the same kind, if there is one, as in "A (replaced by B)".
     """
     successors = defaultdict[StepKind, list[str]](list)
     for row in reversed(new):
@@ -257,7 +261,7 @@ def _result_problem(app: App, row: StepRow) -> str:
 
 
 class _DryRunHost:
-    """A stand-in for the worker (`RunHost`) during a dry run of a flow. It has no session and writes nothing."""
+    """A stand-in for the worker (`RunHost`) during a dry run of a flow. It has no lease and writes nothing."""
 
     worker = "check"
 

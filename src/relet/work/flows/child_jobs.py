@@ -30,16 +30,17 @@ key is taken.
 """
 
 START_PREFIX = "start:"
-"""The prefix of the step names under which `flow.start` calls are saved.
+"""The prefix of the step name under which a `flow.start` call is saved.
 
-Such a step stores a job id, and the prefix keeps it apart from a `flow.run` step, which stores the job's result.
+`flow.start` saves a job's id, whereas `flow.run` saves a job's result. The prefix keeps one from being mistaken for the
+other.
 """
 
 
 async def run_jobs(flow: Recorder, app: App, requested: Sequence[tuple[StepRow, Call[Any]]]) -> list[StepRow]:
-    """Run the child jobs of these flow steps, wait until all have finished, and return the steps' updated rows.
+    """Run a child job for each of these flow steps, and wait until all the jobs have finished.
 
-    A job is enqueued only for a step that has none yet.
+    A step whose job was enqueued by an earlier run of the flow keeps that job. Return the steps' updated rows.
     """
     new = [(row, call) for row, call in requested if row.state is StepState.OPEN and row.child_id is None]
     if new:
@@ -70,9 +71,9 @@ async def start_job(flow: Recorder, call: Call[Any], name: str | None, key: str)
 
 
 async def _until_admitted(flow: Recorder, rows: Sequence[StepRow], write: Callable[[], Awaitable[None]]) -> None:
-    """Enqueue a flow's child jobs by calling `write`, and retry with back-off while the store refuses them.
+    """Call `write` to enqueue a flow's child jobs, and retry with back-off for as long as the store refuses the jobs.
 
-    The reason for a refusal is saved with the first step in `rows`.
+    `rows` are the steps that the jobs belong to. The reason for a refusal is saved with the first of them.
     """
     first = rows[0]
     while True:
@@ -147,19 +148,20 @@ def _refuse_own_unique_key(job: NewJob, flow: Recorder) -> None:
 
 
 def _as_child(job: NewJob, batch: NewBatch, flow_id: bytes) -> NewJob:
-    """Link a child job to its flow and batch.
+    """Return the job, marked as a child of this flow and as a member of `batch`.
 
-    If another job has the same unique key, the enqueue will fail instead of reusing that job. A flow may wait only for
-    jobs that it created.
+    If an existing job has the same unique key, enqueuing the child fails instead of reusing the existing job. That is
+    because a flow may wait only for jobs that it created.
     """
     options = replace(job.options, batch=batch.id.hex(), flow=flow_id.hex())
     return replace(job, options=options, on_conflict="raise", rerun=False)
 
 
 def _without_order_key(job: NewJob, held_key: str | None) -> NewJob:
-    """Remove a child job's order key if it equals `held_key`, the key of the undo job that is enqueuing it.
+    """Remove a child job's order key if it is the same as its parent's, `held_key`.
 
-    Jobs with the same order key run one at a time, so the child would otherwise wait for its own parent.
+    The parent is the job that rolls back a flow. Jobs with the same order key run one at a time, so the child would
+    otherwise wait for its own parent.
     """
     if job.options.order != held_key:
         return job

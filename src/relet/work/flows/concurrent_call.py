@@ -1,7 +1,8 @@
 """Track a call such as `flow.step` that runs concurrently with others, for example under `asyncio.gather`.
 
-Each call does its work in a separate asyncio task, and the caller only awaits the result. This hides the timing of
-steps, writes and cancellations from the flow's code, because that timing differs when the flow resumes.
+Each call does its work in a separate asyncio task, and the flow's code only awaits the result. The flow's code
+therefore cannot observe when steps, writes and cancellations really happen. It must not depend on that timing, because
+the timing is different when the flow resumes.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ class Phase(Enum):
     STARTING = auto()
     """The call is looking up its saved state, or completing a wait that ended while the flow was suspended."""
     QUEUED = auto()
-    """The call has work to do, but must wait until the flow has received the results saved by earlier runs."""
+    """The call is ready to start new work, but the resumed flow must first receive the results of its earlier runs."""
     RUNNING_STEP = auto()
     WRITING = auto()
     PARKED = auto()
@@ -50,11 +51,11 @@ class ConcurrentCall:
     def __init__(self, scheduler: Scheduler) -> None:
         self.phase = Phase.STARTING
         self.keys: list[StepKey] = []
-        """The keys of the waits, sleeps and child jobs that the call has asked for."""
+        """The (name, key) pairs that identify the waits, sleeps and child jobs of this call."""
         self.result: Sequence[StepKey] = ()
         """The keys of the finished steps whose values this call returns."""
         self.number = 0
-        """This call's position in the order in which results are returned to the flow, or 0 if not assigned yet."""
+        """The sequence number that decides when the flow receives this call's result, or 0 if not assigned yet."""
         self.was_finished = False
         """True if the call's result was available immediately, with nothing to run or wait for."""
         self.is_new = False
@@ -65,14 +66,20 @@ class ConcurrentCall:
         self._resumed: asyncio.Future[None] | None = None
 
     async def wait_to_begin(self, phase: Phase, *, is_new: bool) -> None:
-        """Wait until the call may begin new work, and enter `phase`."""
+        """Wait until this call may start new work, and then set its phase to `phase`.
+
+        A resumed flow must receive the saved results of its earlier runs before any new work starts.
+        """
         self.is_new = is_new
         await self._pause(Phase.QUEUED)
         self.has_begun = True
         self.phase = phase
 
     async def wait_for_delivery(self, rows: Sequence[StepRow]) -> None:
-        """Wait until it is this call's turn to return its result to the flow. `rows` are its finished steps."""
+        """Wait until this call may return its result, so that concurrent calls return in the same order in every run.
+
+        `rows` are the finished steps that make up the result.
+        """
         self.result = [(row.name, row.key) for row in rows]
         self.was_finished = self.phase is Phase.STARTING
         await self._pause(Phase.FINISHED)
@@ -85,7 +92,7 @@ class ConcurrentCall:
         return self._scheduler.take_number(self)
 
     def enter(self, phase: Phase) -> None:
-        """Move the call to a waiting phase. Raises CancelledError if the calling asyncio task was cancelled."""
+        """Set the call's phase, and notify the scheduler. Raises CancelledError if the call has been cancelled."""
         if self.cancelled:
             raise asyncio.CancelledError
         self.phase = phase
@@ -97,9 +104,10 @@ class ConcurrentCall:
             self._resumed.set_result(None)
 
     def cancel(self) -> None:
-        """Cancel the call, but let a database write in progress finish first.
+        """Cancel the call. If it is writing to the database, let that write finish first.
 
-        A late write could otherwise recreate a step that the cancellation has deleted.
+        Cancelling can delete the call's stored step. A write that completed after the deletion would create the step
+        again.
         """
         self.cancelled = True
         if self.phase not in _UNINTERRUPTIBLE:

@@ -163,9 +163,10 @@ def _warn_of_abandoned_children(flow: Recorder) -> None:
 
 
 async def _finish_after_error(flow: Recorder, error: Exception) -> None:
-    """If the flow fails permanently, mark the failed steps that caused this, so that a retry runs them again.
+    """Handle an exception raised by the flow's function.
 
-    Failures that the flow caught are not marked.
+    If the flow will not be retried automatically, mark the failed steps that caused the exception. A manual retry of
+    the flow then runs those steps again. Step failures that the flow's code caught are not marked.
     """
     flow.journal.release_held_updates(new=True)
     if (
@@ -179,7 +180,10 @@ async def _finish_after_error(flow: Recorder, error: Exception) -> None:
 
 
 def _warn_of_later_steps(flow: Recorder, failed: StepRow) -> None:
-    """Warn if more steps ran after the failed step, as in a `finally` block. A retry will not run them again."""
+    """Warn if the flow ran more steps after the step `failed`, for example in a `finally` block.
+
+    Retrying the flow repeats the failed step, but not those later steps.
+    """
     journal = flow.journal
     reached = flow.reached_at_failure.get((failed.name, failed.key), journal.reached_seq)
     rows = (row for row in journal.rows.values() if reached < row.seq <= journal.reached_seq)
@@ -194,8 +198,8 @@ def _warn_of_later_steps(flow: Recorder, failed: StepRow) -> None:
 def _uncaught_failures(flow: Recorder, error: Exception) -> list[StepRow]:
     """Return the failed steps whose errors the flow's code did not catch.
 
-    These are the steps that caused `error`, plus any that later made another asyncio task of the flow fail. The later
-    ones are included because `gather` raises only the first error.
+    These are the steps that caused `error`. Steps that failed afterwards are included too if their error ended another
+    asyncio task of the flow, because `gather` raises only the first error.
     """
     cause_ids = {id(cause) for cause in causes(error)}
     branch_cause_ids = {id(cause) for ended in flow.waiter.branch_errors() for cause in causes(ended)}
@@ -204,8 +208,10 @@ def _uncaught_failures(flow: Recorder, error: Exception) -> list[StepRow]:
 
 
 def _unseen_failures(flow: Recorder) -> list[StepRow]:
-    """Return the steps that failed too late for the flow's code to see the error, and the child jobs that may still
-    fail.
+    """Return the steps whose failure the flow's code could not have seen before the flow itself failed.
+
+    These are the steps that failed too late for their error to be raised, and the child jobs that are unfinished and
+    may still fail.
     """
     if flow.run.registered.spec.flow == "undo":  # The job that rolls a flow back reports its own failed steps.
         return []
@@ -215,10 +221,10 @@ def _unseen_failures(flow: Recorder) -> list[StepRow]:
 
 
 def _suspended_outcome(flow: Recorder, rows: Sequence[StepRow]) -> Outcome:
-    """Return the outcome that reschedules a flow that has to wait.
+    """Return the result that suspends a waiting flow and schedules it to resume.
 
-    The flow resumes when its first sleep ends, wait times out or step retry is due. If its deadline comes sooner, it
-    resumes just after the deadline.
+    The flow resumes as soon as a sleep ends, an event wait times out, or a step's retry is due. If the flow's deadline
+    comes before all of those, it resumes just after the deadline.
     """
     run = flow.run
     now = flow.journal.now()

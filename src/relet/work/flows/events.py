@@ -54,7 +54,7 @@ class EventWaits:
     def __init__(self, flow: Recorder) -> None:
         self._flow = flow
         self.last_keys: dict[str, str] = {}
-        """The step key of the last event wait that returned to the flow's code, by step name."""
+        """For each event that the flow has waited for, the `key` of the most recently completed wait, by step name."""
         self.mailboxes: set[str] = set()
         """The step names of the event streams that the flow has read with `flow.each`."""
         self._times_received: Counter[tuple[str, str | None]] = Counter()
@@ -79,7 +79,8 @@ class EventWaits:
         due = _due(until, "timeout")
         flow = self._flow
         with flow.waiter:
-            # Only the oldest saved wait can be the winner. Later calls may have reused the other event names.
+            # If this `flow.first` call was decided earlier, the winning event's wait is the oldest saved one. Saved
+            # waits for the other events may come from later calls that reuse those event names.
             stored = (flow.journal.rows.get((name, key)) for name in types)
             earliest = min(filter(None, stored), key=lambda row: row.seq, default=None)
             if earliest is not None and earliest.task == FIRST_WINNER:
@@ -112,7 +113,8 @@ class EventWaits:
         name = rows[0].name
         is_mailbox = name.startswith(MAILBOX_PREFIX)
         previous_key = self.last_keys.get(name) if is_mailbox else None
-        # `flow.each` must not skip events, so it receives them again when a retry has reset its steps.
+        # After a user retries the flow from a chosen step, a repeated wait receives only events sent since that retry.
+        # That does not apply to `flow.each`, which must not skip events and so receives the older ones again.
         reset_names = (row.name for row in rows if not is_mailbox and (row.name, row.key) in flow.journal.generations)
         reset_name = next(reset_names, None)
         records = [
@@ -127,10 +129,12 @@ class EventWaits:
         await (flow.write(records[0]) if len(records) == 1 else flow.save_separately(records))
 
     async def _open_race(self, types: Mapping[str, _EventType], due: _Due, key: str) -> tuple[list[StepRow], bool]:
-        """Create or load one waiting step per event of a `flow.first` call that has no winner.
+        """Start or resume the waits of a `flow.first` call for which no event has been chosen yet.
 
-        Return the steps, and whether any is new. An event that newer code has added shares the timeout of the others.
-        It is ignored if that timeout has passed.
+        Each event gets one stored step. Return those steps, and whether any of them is new.
+
+        A newer version of the flow's code may have added an event to the call. That event gets the same timeout as the
+        others, and is ignored if the timeout has already passed.
         """
         flow = self._flow
         stored_names = [name for name in types if (name, key) in flow.journal.rows]
@@ -148,9 +152,10 @@ class EventWaits:
     async def _race(
         self, rows: list[StepRow], types: Mapping[str, _EventType]
     ) -> tuple[list[StepRow], Received | None]:
-        """Wait for the first of several events, and return its step and the event.
+        """Wait for the first of several events, given one step for each event in `rows`.
 
-        On timeout, return all steps and None.
+        Return a list with only the step of the event that came first, and that event. On timeout, return all steps and
+        None.
         """
         flow = self._flow
         while True:
@@ -177,7 +182,8 @@ class EventWaits:
             answered = [row for row in rows if row.value is not None]
             values: dict[str, Any] = {}
             for row in answered:
-                # An event that this worker cannot decrypt may be valid, so it must not be skipped.
+                # Check decryption separately from the event's type. An event of the wrong type is skipped below, but
+                # one that this worker cannot decrypt may be valid.
                 require_decrypted(row.value or "", f"The value of event {row.event!r}")
                 try:
                     values[row.name] = _decode(row, types[row.name])
@@ -192,7 +198,8 @@ class EventWaits:
     async def _refuse(self, row: StepRow, expected: _EventType, error: PayloadError) -> None:
         """Log that an event's value has the wrong type, and go back to waiting for another event."""
         flow = self._flow
-        # Do not skip this invalid event if an earlier version of the flow's code may have used it.
+        # The event may have been valid under an earlier version of the flow's code, and the flow may already have acted
+        # on it. In that case fail, instead of waiting for a different event.
         if row.args != expected.schema and flow.journal.may_have_passed(row):
             raise error
         problem = str(error).replace(STORED_UNCHANGED, "The flow waits for another event.")

@@ -21,7 +21,10 @@ _OPEN = StepState.OPEN
 _SAVE = WriteMode.SAVE
 _SHOW = WriteMode.SHOW
 _LAG_US = 60 * SECOND
-"""A margin for comparing the start and end times of steps, because start times are estimated and may be too early."""
+"""The tolerance for deciding whether one flow step started after another had ended.
+
+It is needed because start times are only estimates, and may be too early.
+"""
 
 
 class Journal:
@@ -35,27 +38,28 @@ class Journal:
         self.unreached: set[StepKey] = set()
         """The keys of the steps stored by earlier runs that the flow's code has not reached yet in this run."""
         self.held_reports: list[Callable[[], object]] = []
-        """The buffered logs, progress and costs since the last call such as `flow.step`.
+        """The logs, progress and costs that the flow has reported since its last call such as `flow.step`.
 
-        A resumed flow reruns its code, so they may be duplicates of what an earlier run reported.
+        They are buffered because a resumed flow runs its code again, so an earlier run may have reported them already.
         """
         self.holds_updates = False
-        """True while the flow runs several asyncio tasks.
+        """True if the flow's logs, progress and costs must stay buffered until all of its asyncio tasks are blocked.
 
-        Their logs, progress and costs are buffered until all of the tasks are blocked.
+        This is the case while the flow runs several asyncio tasks at once.
         """
         self.cancelled: set[StepKey] = set()
         """The keys of the waits, sleeps and child jobs that the flow abandoned by cancelling their asyncio task."""
         self.sharing_events: set[StepKey] = set()
-        """The keys of the child jobs that should also receive the events sent to this flow."""
+        """The (name, key) pairs of the steps whose child jobs should also receive the events sent to this flow."""
         self.needs_current_workers = False
         """True if the flow uses a child job feature that workers on older versions of Relet do not support."""
         self.progress: tuple[float, str] | None = None
         """The latest percentage and message that this run has reported as its progress."""
         self.generations: dict[StepKey, int] = {}
-        """A version number for each step that was reset by retrying the flow from a chosen step.
+        """A version number for each step that was reset because a user retried the flow from a chosen step.
 
-        The number is part of the step's idempotency key, so that the step takes effect again.
+        The number is part of the step's idempotency key. The repeated step therefore gets a new key, and is not treated
+        as a duplicate.
         """
         self.flow: FlowRow | None = None
         self.round = 1
@@ -65,7 +69,10 @@ class Journal:
         Steps with a higher one are new in this run.
         """
         self.last_loaded_result_no = 0
-        """The highest sequence number that earlier runs of the flow gave to the result of a concurrent step."""
+        """The highest result number saved by earlier runs of the flow.
+
+        The results of concurrent steps are numbered, so that a resumed flow receives them in the same order.
+        """
         self.active_tries = 0
         """The number of step attempts that are in progress."""
         self._run = run
@@ -88,7 +95,7 @@ class Journal:
     def load(self) -> None:
         """Load the steps that earlier runs of the flow have stored.
 
-        If the flow's steps were undone and the flow was then retried, the steps from before that retry are left out.
+        A flow that is retried after a rollback starts from scratch, so its steps from before that retry are not loaded.
         """
         with self._app.shared.use() as store:
             flow = self.flow = store.insights.flow(self._run.claim.job_id)
@@ -116,10 +123,12 @@ class Journal:
     # ── looking up rows ───────────────────────────────────────────────────────────────────────────────────────────
 
     def get_or_create(self, kind: StepKind, name: str, key: str, task: str | None = None) -> tuple[StepRow, bool]:
-        """Return the step row with this name and key, and whether it is new. A new row gets `task` as its task name.
+        """Look up the step with this name and key, or create it with `task` as its task name.
 
-        Raises UsageError if this run has already used the name and key, the stored row is of another kind (a sleep
-        instead of a step, for example), or the flow has too many steps.
+        Return the step's row, and whether it is new. Raises UsageError if:
+        - this run of the flow has already used the same name and key
+        - the stored row is of another kind, for example a sleep instead of a step
+        - the flow has too many steps
         """
         row = self.rows.get((name, key))
         if row is None:
@@ -159,15 +168,19 @@ class Journal:
         return self._seq if self._seq > self.last_loaded_seq else self._replayed_seq
 
     def release_held_updates(self, *, new: bool) -> None:
-        """Send the buffered logs, progress and costs if `new` is true. Otherwise discard them as duplicates."""
+        """Empty the buffer of the flow's logs, progress and costs.
+
+        They are sent if `new` is true. Otherwise an earlier run of the flow has already sent them, and they are
+        dropped.
+        """
         held, self.held_reports = self.held_reports, []
         for report in held if new else ():
             report()
 
     def unless_replayed(self, report: Callable[[], object]) -> None:
-        """Call `report`, unless an earlier run of the flow already passed this point in the code.
+        """Call `report`, which sends a log line or a similar update, unless an earlier run of the flow already sent it.
 
-        If that is not known yet, defer the call.
+        While a resumed flow is repeating its code, that may not be known yet. The call is then deferred until it is.
         """
         if self.unreached or self.holds_updates:
             self.held_reports.append(report)
@@ -191,7 +204,7 @@ class Journal:
     def may_have_passed(self, row: StepRow) -> bool:
         """Return True if an earlier run of the flow may already have used this finished step's result.
 
-        That is assumed if the earlier run went on to start a later step.
+        That is assumed if the earlier run started another step after this one had ended.
         """
         since = (row.ended_at or 0) - _LAG_US
         return any(self.rows[key].seq > row.seq and self.rows[key].started_at >= since for key in self.unreached)
@@ -226,12 +239,13 @@ class Journal:
     ) -> StepRecord:
         """Return the write request (`StepRecord`) that saves the state of this step.
 
-        `own` is the number of running attempts of this step. It is used to detect whether any other step is running.
+        `own` is how many of the flow's running step attempts belong to this step. If more are running, another step is
+        in progress, and the write does not reset the flow's failure counters.
         """
         claim = self._run.claim
         is_progress = row.state is not _OPEN or row.kind not in _CALLS or row.child_id is not None
-        # Saving a step resets the flow's failure counters, but not while another step is running.
-        # A step that crashes workers could otherwise have its crash count reset by the steps beside it.
+        # Saving a step normally resets the flow's failure and crash counters. Skip that while another step is running.
+        # If that other step crashes the worker every time, the resets would keep its crashes from adding up.
         resets = is_progress and self._has_failed and writing is _SAVE and self.active_tries <= own
         wants_undo = not self._has_undo and (self._needs_undo or row.undo is not None or row.child_id is not None)
         record = StepRecord(claim.epoch, row, writing, delay_us, not self._flow_stored, resets)
@@ -254,9 +268,9 @@ class Journal:
     def write(
         self, records: Sequence[StepRecord], jobs: Sequence[NewJob] = (), batches: Sequence[NewBatch] = ()
     ) -> list[Recorded]:
-        """Save these steps and enqueue these jobs in one transaction, separate from the worker's regular ones.
+        """Save these steps and enqueue these jobs in a transaction of their own, which no other job shares.
 
-        Blocks, and raises the same errors as an enqueue.
+        This call blocks. It raises the same errors as enqueuing a job.
         """
         if not self.survives_write(records[0]):
             return [Recorded()] * len(records)
@@ -264,7 +278,10 @@ class Journal:
             return store.record_steps(self._run.session_id, records, jobs, batches)
 
     def apply_answer(self, record: StepRecord, answer: Recorded) -> bool:
-        """Update a step from the store's reply to saving it. Return False if this worker no longer owns the flow."""
+        """Update the in-memory copy of a step with the store's reply to saving that step.
+
+        Return False if this worker no longer owns the flow.
+        """
         if answer.row is None:
             return False
         self.keep(answer.row)

@@ -25,9 +25,9 @@ class LoopTimers:
 
     def __init__(self, on_fire: Callable[[bool], bool]) -> None:
         self.on_fire = on_fire
-        """Called when a timer fires, and returns False to suppress the timer.
+        """A callback that is called when one of the flow's timers fires. If it returns False, the timer does nothing.
 
-        The argument is True if the timer is the timeout of `asyncio.wait` or `asyncio.as_completed`.
+        Its argument is True if the timer is the timeout of `asyncio.wait` or `asyncio.as_completed`.
         """
         self.handles: dict[_Callback, asyncio.Handle] = {}
 
@@ -51,9 +51,9 @@ class _Callback:
 
 
 def _is_called_by_a_wait(frame: FrameType | None) -> bool:
-    """Return whether a timer is being set by `asyncio.wait` or `as_completed`, judging by the frame's caller.
+    """Return whether the timer that `frame` is setting is the timeout of `asyncio.wait` or `asyncio.as_completed`.
 
-    Their timeouts need special handling, because they expire without cancelling a task.
+    Other timeouts cancel an asyncio task, which the flow can detect. These two do not, so they need special handling.
     """
     caller = frame and frame.f_back
     if caller is None or caller.f_globals.get("__name__") != asyncio.tasks.__name__:

@@ -44,9 +44,10 @@ _FAILED = StepState.FAILED
 def flow_method(
     method: Callable[Concatenate[FlowMethods, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[FlowMethods, P], CoroutineType[Any, Any, T]]:
-    """Decorate a method such as `flow.step`, so that the flow's code sees only failures that are saved in the store.
+    """Decorate a method such as `flow.step`, so that the flow's code can catch only the saved failure of a step.
 
-    Any other error stops the run.
+    Any other error stops the flow and fails its attempt. Such an error might not recur when the flow resumes, so the
+    flow's code must not react to it.
     """
 
     async def call(flow: FlowMethods, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -137,8 +138,8 @@ class FlowMethods(Recorder):
         return await self._events.next_message(event, hint, idle, key)
 
     async def again(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NoReturn:
-        # `again` has no `@flow_method`, because it returns no result and must stay in the caller's asyncio task.
-        # Only from the caller's task can `again` detect the flow's other unfinished tasks.
+        # The decorator `@flow_method` may move a call into a new asyncio task, so `again` does not use it. `again` must
+        # stay in the caller's task to detect the flow's other unfinished tasks. It also has no result to return.
         self.waiter.check_caller()
         try:
             assert_never(await start_again(self, self._events, args, kwargs))

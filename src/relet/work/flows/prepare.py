@@ -40,9 +40,9 @@ _STEP_OPTIONS = (
     "job_options",
     "searchable",
 )
-"""The options that a task may have and still run inline as a flow step. A step ignores some of them.
+"""The task options that are compatible with running the task inline, as a flow step.
 
-A task with any other option has to run as a queued job.
+A step ignores some of them. A task with any other option has to run as a queued job.
 """
 
 
@@ -56,7 +56,10 @@ class StepWork(msgspec.Struct, frozen=True):
     timeout_us: int | None = None
     call: Call[Any] | None = None
     idempotency_key: str | None = None
-    """The step's original idempotency key, if a rollback has to rerun the step to learn its result."""
+    """The idempotency key of the original step, if this is a repetition of that step during a rollback.
+
+    A rollback repeats a step whose outcome is unknown, because it needs the step's result in order to undo it.
+    """
 
 
 class StepFactory:
@@ -67,7 +70,8 @@ class StepFactory:
         self._registered: dict[Hashable, RegisteredTask] = {}
         self._events: dict[Hashable, tuple[Codec, str | None]] = {}
         self._validated: dict[AnyTask, tuple[str, RegisteredTask, Policy, int | None]] = {}
-        """A cache of the declared tasks (not copies made by `options`) that have been validated as steps."""
+        """A cache of the tasks that have been checked and can run as a step. Copies made by `options` are not cached.
+        """
 
     def step(self, what: object, name: str | None, retry: Retry | int | None) -> tuple[str, StepWork]:
         """Return a step's name and its `StepWork` (function, arguments and retry policy), given a call, a task or a
@@ -106,10 +110,10 @@ class StepFactory:
         return call
 
     def work_for_call(self, call: Call[Any]) -> StepWork:
-        """Return the `StepWork` that runs a task call as a step, wrapped in the hooks registered for this particular
-        task.
+        """Prepare a task call to run as a flow step, and return it as a `StepWork`.
 
-        Hooks for all tasks are left out, because they already wrap the whole flow.
+        The function is wrapped in the hooks that were registered for this particular task. Hooks that apply to all
+        tasks are left out, because they already wrap the whole flow.
         """
         task = call.task
         job_options = call.task.said.job_options
@@ -205,10 +209,10 @@ class StepFactory:
 
 
 def own_arguments(call: Call[Any]) -> tuple[tuple[Any, ...], Mapping[str, Any]]:
-    """Return the call's arguments for one attempt of a step, copied if they are serializable.
+    """Return a copy of the call's arguments for one attempt of a step.
 
-    Copying hides the step's mutations from the flow, which would not see them after resuming either. Arguments such as
-    a client or a connection are passed as they are.
+    The flow must not see changes that the step makes to its arguments, because a resumed flow skips the step and would
+    not see them. Arguments that cannot be serialized, such as a client or a connection, are passed without copying.
     """
     arguments = call.args, call.kwargs
     if not call.kwargs and _IMMUTABLE_TYPES.issuperset(map(type, call.args)):
@@ -235,7 +239,7 @@ def _own_name(fn: Callable[..., Any]) -> str:
 
 
 def queue_option(task: AnyTask) -> str:
-    """Return the name of an option that requires this task to run as a job of its own, or "" if it can be a step."""
+    """Return the name of an option that prevents this task from running inline as a flow step, or "" if it has none."""
     for spec, default in ((task.spec, _PLAIN_TASK), (task.said, _PLAIN_CALL)):
         for field in spec.__struct_fields__:
             value = getattr(spec, field)

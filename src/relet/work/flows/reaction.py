@@ -8,10 +8,11 @@ from typing import Any
 Branch = asyncio.Future[Any]
 
 QUIET_ITERATIONS = 8
-"""The number of event loop iterations without activity after which a flow counts as idle.
+"""How many event loop iterations must pass without activity before a flow counts as idle.
 
-Activity means that one of its asyncio tasks starts, ends or makes a call such as `flow.step`. Several iterations are
-needed, because a result takes one to pass through each future, such as that of a `gather`.
+Activity means that one of the flow's asyncio tasks starts, ends or makes a call such as `flow.step`. One quiet
+iteration is not enough. A result may pass through several futures, such as that of a `gather`, and each takes an
+iteration.
 """
 
 MAX_ITERATIONS = 1_000
@@ -26,9 +27,9 @@ class Reaction:
 
     def __init__(self) -> None:
         self.is_recorded = True
-        """True if the flow's code is running because the flow started or received a step's result.
+        """True if what last woke the flow's code will happen again, in the same way, when the flow resumes.
 
-        Unlike a timer, both triggers recur in the same way when the flow resumes.
+        That is true of the flow's start and of a step's result. It is not true of an asyncio timer.
         """
         self.is_active = False
         """True if the flow's code has done something since the flow was last idle."""

@@ -31,9 +31,9 @@ LEASE_LOST = Outcome(Ended.RELEASE, error="the worker lost its lease")
 
 
 def outage_outcome(error: BaseException) -> Outcome:
-    """Return the outcome of a flow that could not reach the store.
+    """Return the result for a flow that could not reach the store: it is rescheduled to run a second later.
 
-    The flow's code sees no exception. The flow resumes from its stored steps a second later.
+    The flow's code sees no exception, and the flow resumes from its stored steps.
     """
     return Outcome(Ended.SNOOZE, error=describe(error), delay_us=SECOND)
 
@@ -52,7 +52,8 @@ class Recorder:
         that caused it.
         """
         self.reached_at_failure: dict[StepKey, int] = {}
-        """For each failed step, how far the flow had got (as a step sequence number) when it received the error."""
+        """For each failed step, the sequence number of the last step that the flow had reached when it got the error.
+        """
 
     def may_continue(self) -> bool:
         """Return False if this run must start no more work and return no more results to the flow's code."""
@@ -75,7 +76,7 @@ class Recorder:
         return False
 
     async def halt_if_stopped(self) -> None:
-        """Return at once if the flow may continue. Otherwise stop the calling code of the flow, and never return."""
+        """Return at once if the flow may continue. If the flow has to stop, this call never returns."""
         if not self.may_continue():
             await self.waiter.halt()
 
@@ -90,16 +91,17 @@ class Recorder:
         return self.journal.get_or_create(kind, name, key)
 
     async def before_work(self, rows: Sequence[StepRow]) -> None:
-        """Stop the flow here unless the run may continue.
+        """Check that the flow may continue, just before these steps start their work. Never returns if it must stop.
 
-        Called just before these steps start their work. A dry run overrides it in order to always stop at this point.
+        The dry run of `relet flows check` overrides this method, so that it always stops here.
         """
         await self.wait_to_begin(rows[0], Phase.WRITING)
 
     async def wait_to_begin(self, row: StepRow, phase: Phase) -> None:
-        """Delay a step until the flow's other asyncio tasks have received the results saved by earlier runs.
+        """Wait until this step may start. Never returns if the flow must stop.
 
-        Never returns if the run must stop.
+        When a flow with concurrent steps resumes, its asyncio tasks must first receive the results that earlier runs
+        saved.
         """
         if (call := CURRENT_CALL.get()) is not None and self.may_continue():
             await call.wait_to_begin(phase, is_new=row.seq > self.journal.last_loaded_seq)
@@ -120,9 +122,10 @@ class Recorder:
             await self.waiter.park(waiting)
 
     async def deliver(self, rows: Sequence[StepRow]) -> None:
-        """Wait for this call's turn to return, so that concurrent steps return in the same order in every run.
+        """Wait until this call may return its result, so that concurrent steps return in the same order in every run.
 
-        Every flow method calls this inside `with waiter:`, as its last `await` before it returns or raises the result.
+        Every method such as `flow.step` must call this inside `with waiter:`. It must be the method's last `await`
+        before the method returns or raises.
         """
         if rows and (call := CURRENT_CALL.get()) is not None and self.may_continue():
             await call.wait_for_delivery(rows)
@@ -130,7 +133,10 @@ class Recorder:
             await self.waiter.halt()
 
     def take_result_no(self) -> int:
-        """Return the sequence number that orders this call's result among concurrent calls, or 0 if it runs alone."""
+        """Assign this call's result its number in the order in which the flow receives concurrent results.
+
+        Return that number, or 0 if the call is not concurrent with others.
+        """
         return 0 if (call := CURRENT_CALL.get()) is None else call.take_number()
 
     def halt_with_error(self, error: Exception) -> NoReturn:
@@ -144,10 +150,10 @@ class Recorder:
         return await self.write(self.journal.record(row, delay_us, writing))
 
     async def write(self, record: StepRecord) -> StepRow:
-        """Save a step in the worker's next transaction, and return the stored row.
+        """Save a step in the worker's next transaction, which other jobs share, and return the stored row.
 
-        Other jobs share that transaction. If the store refuses it, the step is retried alone, so that an invalid step
-        fails only its own flow.
+        If the store rejects that transaction, the step is saved again in a transaction of its own. An invalid step
+        therefore fails only its own flow.
         """
         answer = await self.waiter.send(record)
         return await self.save_separately([record]) if answer is None else self.apply_answer(record, answer)
@@ -169,10 +175,10 @@ class Recorder:
         return self.apply_answer(records[0], first)
 
     async def write_fenced(self, row: StepRow, write: Callable[[Store, bytes, StepRecord], Recorded]) -> StepRow:
-        """Perform a store write that succeeds only if this worker still owns the flow, and return the stored step.
+        """Call `write` to make a change that succeeds only if this worker still owns the flow. Return the stored step.
 
-        `write` receives the store, the worker's session id, and a write request for `row` with the proof of ownership.
-        Never returns if the run must stop.
+        `write` is called with the store, the worker's session id and a `StepRecord` for `row`. The store uses the last
+        two to check ownership. This method never returns if the flow must stop.
         """
         record = replace(self.journal.record(row, None, WriteMode.FENCE), undo_id=None, needs_current_workers=True)
 
@@ -193,8 +199,8 @@ class Recorder:
     async def mark_fatal(self, rows: Sequence[StepRow]) -> None:
         """Mark these steps as the cause of the flow's failure, so that retrying the flow runs them again.
 
-        This uses a separate transaction, because the worker's batched transaction would lock rows in the wrong order.
-        That transaction writes steps first, and only then locks the step rows of finishing child jobs.
+        The marks get a transaction of their own. The worker's shared transaction writes steps before it locks the step
+        rows of finishing child jobs. Writing the marks there would lock rows in the wrong order.
         """
         await self.save_separately([self.journal.record(row, None, WriteMode.BLAME) for row in rows])
 
@@ -214,9 +220,10 @@ class Recorder:
         self.waiter.halted = self.waiter.halted or outcome
 
     def fail(self, rows: Sequence[StepRow]) -> NoReturn:
-        """Raise the error of the first of these failed steps.
+        """Raise the error of one of these failed steps in the flow's code, normally that of the first.
 
-        A step that failed because of a bug takes precedence, because a bug must prevent the flow's automatic rollback.
+        If one of the steps failed because of a bug, its error is raised instead. A flow that fails because of a bug
+        must not be rolled back automatically.
         """
         raise self.hand_over_error(rows)
 

@@ -1,7 +1,8 @@
 """Make the concurrent steps of an async flow return in the same order every time that the flow resumes.
 
-Each result is saved with a sequence number. Whenever all of the flow's asyncio tasks are blocked, the awaited result
-with the lowest number is returned. Every run therefore takes the same path through `gather`, `wait` and `TaskGroup`.
+Each result is saved with a sequence number. Results are handed to the flow one at a time, whenever all of its asyncio
+tasks are blocked. Of the results that the flow is awaiting, the one with the lowest number goes first. Every run
+therefore takes the same path through `gather`, `wait` and `TaskGroup`.
 """
 
 from __future__ import annotations
@@ -45,7 +46,10 @@ class ResultOrder:
         self._queued: dict[ConcurrentCall, None] = {}
         self._unnumbered: list[ConcurrentCall] = []
         self._numbered: list[tuple[int, int, ConcurrentCall]] = []
-        """A heap of the calls, in the order in which they will return. Their results may not be saved yet."""
+        """A heap of the concurrent calls (such as `flow.step`), in the order in which they will return to the flow.
+
+        A call may be in the heap before its result has been saved.
+        """
         self._tie_breakers = count()
         self._cancelled: set[Branch] = set()
         self._abandoned: list[StepRow] = []
@@ -55,7 +59,10 @@ class ResultOrder:
     # ── running a call ────────────────────────────────────────────────────────────────────────────────────────────
 
     async def run(self, work: Coroutine[Any, Any, T], context: Context) -> T:
-        """Run a call such as `flow.step` in its own asyncio task, and return its result when its turn comes."""
+        """Run a call such as `flow.step` in its own asyncio task, and return its result.
+
+        The result is held back until the concurrent calls that come before it in the saved order have returned.
+        """
         loop = asyncio.get_running_loop()
         branch = asyncio.current_task(loop)
         call = self.callers[branch] = ConcurrentCall(self)
@@ -108,10 +115,10 @@ class ResultOrder:
         self._wake()
 
     async def end_concurrency(self) -> None:
-        """Return to sequential execution, once the flow has only one asyncio task left.
+        """Switch back to running steps one by one, because the flow has only one asyncio task left.
 
-        This waits until cancelled calls have ended and their waits and child jobs are cleaned up. The flow's next step
-        then shows whether its buffered logs are new.
+        This first waits until cancelled calls have ended and their waits and child jobs are cleaned up. Buffered logs
+        stay buffered until the flow's next step shows whether an earlier run already sent them.
         """
         self._journal.holds_updates = self._is_replaying = False
         while busy := self.tasks or (self.dispatcher and {self.dispatcher}):
@@ -120,16 +127,18 @@ class ResultOrder:
     # ── events ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def on_activity(self) -> None:
-        """Mark the flow's code as running, so that it gets no further step result until all its tasks are blocked."""
+        """Record that the flow's code is running. It gets no further step result until all its asyncio tasks are
+        blocked.
+        """
         self.reaction.is_active = True
         if self.tasks:
             self._wake()
 
     def on_timer(self, ends_wait: bool) -> bool:
-        """Handle the firing of an asyncio timer that the flow has set, and return whether its callback may run.
+        """Handle an asyncio timer of the flow that has fired, and return whether the timer's callback may run.
 
-        If `asyncio.wait` or `as_completed` times out while steps are pending, stop the run, because a later run could
-        not reproduce that timeout.
+        `ends_wait` is True for the timeout of `asyncio.wait` or `asyncio.as_completed`. If such a timeout fires while
+        steps are pending, the flow's attempt fails, because a resumed flow could not reproduce the timeout.
         """
         is_refused = ends_wait and bool(self.callers)
         if is_refused:
@@ -159,9 +168,10 @@ class ResultOrder:
         return call.number
 
     def _line_up(self, call: ConcurrentCall) -> None:
-        """Queue a finished call to return its result, ordered by the highest result number among its steps.
+        """Add a finished call, such as `flow.step`, to the queue of calls that wait to return their results.
 
-        If a step has no number yet, set the call aside for numbering.
+        The queue is sorted by result number. A call with several steps uses the highest of their numbers. If a step has
+        no number yet, the call is set aside until `_number_results` assigns one.
         """
         numbers = [self._journal.rows[key].result_no for key in call.result]
         if all(numbers):
@@ -202,7 +212,8 @@ class ResultOrder:
             self._resume_all()
             return False
         first = self._first_in_line()
-        # Return saved results before starting steps, or a step that lost a race would restart in every run.
+        # Return saved results before starting any step. The flow may cancel a step once it has another step's result,
+        # and the cancelled step would otherwise start again each time the flow resumes.
         if first is None or not first.was_finished:
             if self._starting:
                 return False
@@ -227,7 +238,7 @@ class ResultOrder:
         call.resume()
 
     def _begin_queued(self) -> None:
-        # Start no step until cancelled steps have ended, because they may still hold resources that it needs.
+        # Start no new step while cancelled steps are still running. They may hold resources that the new step needs.
         if not self._cancelled:
             for call in self._queued:
                 call.resume()
@@ -239,7 +250,10 @@ class ResultOrder:
             call.resume()
 
     def _release_held_updates(self) -> None:
-        """Send the logs, progress and costs buffered since the flow was last idle, unless an earlier run sent them."""
+        """Send the buffered logs, progress and costs, now that all asyncio tasks of the flow are blocked.
+
+        They are dropped instead if an earlier run of the flow already sent them.
+        """
         journal = self._journal
         if journal.holds_updates and not self._flow.waiter.finished:
             first = self._first_in_line()
@@ -254,8 +268,8 @@ class ResultOrder:
         calls, self._unnumbered = [call for call in self._unnumbered if not call.cancelled], []
         if not calls:
             return
-        # Also number the steps that this run has not reached yet, because older Relet versions numbered none.
-        # A chain of quick steps must still return before a slow step that finished after them.
+        # Older Relet versions saved results without numbers, so also number the saved steps that this run has not
+        # reached yet. Otherwise a slow step could return before a chain of quick steps that originally finished first.
         keys = journal.unreached.union(*(call.result for call in calls))
         rows = [row for key in keys if (row := journal.rows[key]).state is not StepState.OPEN and not row.result_no]
         numbered = [replace(row, result_no=journal.next_result_no()) for row in sorted(rows, key=_time_of_result)]
@@ -265,7 +279,10 @@ class ResultOrder:
             self._line_up(call)
 
     async def _withdraw_abandoned(self) -> None:
-        """Delete the waits and sleeps of cancelled calls, and cancel their child jobs unless these have started."""
+        """Clean up after calls that the flow has cancelled.
+
+        Their stored waits and sleeps are deleted. Their child jobs are cancelled, unless the jobs have already started.
+        """
         rows, self._abandoned = self._abandoned, []
         await self._flow.save_separately([self._journal.record(row, None, WriteMode.ABANDON) for row in rows])
 

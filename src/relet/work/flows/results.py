@@ -43,11 +43,12 @@ def _warn_if_undo_fails(flow: Recorder, row: StepRow) -> None:
 
 
 async def wait_for_newer_code(flow: Recorder, unknown: str) -> None:
-    """Suspend the flow, so that a worker with newer code can continue it.
+    """Suspend the flow, because a saved value has a field that this worker's code does not know.
 
-    `unknown` describes the stored field that this worker's code lacks. If no newer worker has come in time, assume that
-    the field was removed on purpose, and return. Failing instead would strand the flow, because an operator cannot edit
-    a saved result.
+    `unknown` describes that field. A worker with newer code can then continue the flow.
+
+    If no such worker has taken the flow in time, this function returns instead, assuming that the field was removed on
+    purpose. Failing would leave the flow stuck for good, because an operator cannot edit a saved result.
     """
     if outcome := leave_to_newer_code(flow.run.claim.counters, unknown, started=True):
         with flow.waiter:

@@ -1,7 +1,8 @@
-"""Let child jobs use the worker slot of their parent flow, if that flow waits but cannot be suspended.
+"""Let a waiting flow's child jobs run in the flow's place, even if the worker is at its concurrency limit.
 
-Without the loan, a worker whose slots are all held by such flows would never start their child jobs. See
-`relet.work.claiming.slot_lending` for how the worker uses a lent slot.
+A flow that waits but cannot be suspended still occupies one of the worker's slots. If such flows occupied all slots,
+their child jobs would never start. So each flow lends its slot to its children. See `relet.work.claiming.slot_lending`
+for how the worker uses a lent slot.
 """
 
 from __future__ import annotations
@@ -20,7 +21,11 @@ class SlotLoan:
         self._borrowers: set[bytes] = set()
 
     def lend_to(self, rows: Iterable[StepRow]) -> None:
-        """Let only the child jobs of these steps use the flow's worker slot. With no steps, take the slot back."""
+        """Tell the worker which child jobs the flow is waiting for, so that it can run them in the flow's place.
+
+        `rows` are the steps of those jobs, and replace the ones from the previous call. Pass no steps when the wait is
+        over.
+        """
         borrowers = {row.batch_id or row.child_id for row in rows if row.child_id is not None}
         for job_id in borrowers - self._borrowers:
             self._run.wait_for(job_id)

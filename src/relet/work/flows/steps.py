@@ -75,8 +75,8 @@ async def _refresh_open_row(flow: Recorder, row: StepRow, task: str | None, undo
 async def _try_shielded(flow: Recorder, row: StepRow, work: StepWork) -> StepRow:
     """Run one attempt of a step, and let it finish even if the asyncio task that awaits it is cancelled.
 
-    This is used for steps that have an undo task or run in a thread. An interrupted attempt would not be saved, and the
-    step would run again each time the flow resumes.
+    This is used for steps that were declared with `undo=` or that run in a thread. If such an attempt were interrupted,
+    its result would not be saved, and the step would run again each time the flow resumes.
     """
 
     def may_begin() -> bool:

@@ -1,6 +1,7 @@
-"""One attempt (try) of a flow step, which runs like a small job inside the flow's own run.
+"""One attempt (try) of a flow step.
 
-It has a context, a transaction, an outcome and a retry policy, as a job does.
+A step runs inside its flow's job, but behaves like a small job itself. It has its own context, transaction, result and
+retry policy.
 """
 
 from __future__ import annotations
@@ -44,10 +45,10 @@ _USE_START = "To enqueue a job without waiting for it, write flow.start(task.cal
 
 
 def idempotency_key(row: StepRow, generations: Mapping[StepKey, int]) -> str:
-    """Return an idempotency key that is unique to a flow step and is the same in all its attempts.
+    """Return the idempotency key of a flow step. It is unique to that step, and the same in all its attempts.
 
-    The key changes when the step must take effect again: after the flow restarts from the top, or a retry resets the
-    successful step.
+    The key changes when the step is meant to take effect a second time. That happens when the flow restarts from the
+    top, or when a user retries the flow in a way that resets this step.
     """
     generation = generations.get((row.name, row.key))
     parts = [row.round, row.name, row.key, *([generation] if generation else [])]
@@ -65,11 +66,12 @@ class StepTry(Run):
     error_kind = ""
     has_returned = False
     recorded: tuple[StepRecord, Recorded] | None = None
-    """The request that saved this step and the store's reply, if the step was saved in its own `ctx.transaction()`."""
+    """The write request and the store's reply, if this step was already saved inside its own `ctx.transaction()`."""
     _decided: Lock | None = None
-    """A lock that decides the race between a step finishing in its own thread and the flow abandoning that step.
+    """A lock that ensures that a step in its own thread either finishes or is abandoned, but never both.
 
-    The first to acquire the lock wins, and never releases it. None if the step has no thread of its own.
+    The step's thread acquires the lock to finish, and the flow acquires it to abandon the step. The lock is never
+    released. None if the step has no thread of its own.
     """
 
     def __init__(self, flow: Run, journal: Journal, work: StepWork, row: StepRow, rng: Rng) -> None:  # pyright: ignore[reportMissingSuperCall]  a step try is not registered with a runner
@@ -84,9 +86,9 @@ class StepTry(Run):
 
     @property
     def claim(self) -> Claim:  # pyright: ignore[reportIncompatibleVariableOverride]  the claim of a try is never assigned
-        """The flow's job data, adapted to this step by substituting the step's task name and attempt count.
+        """A copy of the flow's job data, with the step's task name and attempt count in place of the flow's.
 
-        `options` is a non-empty placeholder, which makes `Run.settle` use the step's retry policy instead of the
+        Its `options` is set to "{}" only to be non-empty. `Run.settle` then uses the step's retry policy instead of the
         task's.
         """
         return replace(self._flow.claim, task=self.task.name, counters=Counters(self.row.tries), options="{}")
@@ -99,7 +101,7 @@ class StepTry(Run):
     # ── running it ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def call(self) -> Outcome:
-        """Run a plain step function in this thread, and commit or roll back its transaction."""
+        """Run a synchronous step function in this thread, and commit or roll back its `ctx.transaction()`."""
         token = RUNNING.set(self)
         try:
             with step_session_cleanup(), self._step_hooks():
@@ -115,9 +117,9 @@ class StepTry(Run):
         return self._end(outcome)
 
     def call_in_thread(self, before: Callable[[], None] | None = None) -> Future[Outcome]:
-        """Run a plain step function in a new thread, so that it can be abandoned.
+        """Run a synchronous step function in a new thread, so that the flow can stop waiting for it, as on a timeout.
 
-        `before` is called in that thread first.
+        `before` is called in the new thread first.
         """
         outcome: Future[Outcome] = Future()
         outcome.set_running_or_notify_cancel()
@@ -165,9 +167,10 @@ class StepTry(Run):
             raise
 
     def abandon(self, stop: RunStop) -> Outcome | None:
-        """Abandon this attempt of the step and return its outcome.
+        """Stop waiting for this attempt of the step, and return the outcome that `stop` gives it.
 
-        Its thread keeps running but commits nothing. Return None if the attempt is already finishing.
+        The step's thread keeps running, but can no longer commit anything. Return None if it is too late, because the
+        attempt is already finishing.
         """
         if not self._try_decide():
             return None
@@ -262,7 +265,8 @@ class StepTry(Run):
     def stop_reason(self) -> str | None:
         """Return the reason why this step should stop, or None.
 
-        A step with an undo task ignores cancellation of its flow, because a half-finished step could not be undone.
+        A step that was declared with `undo=` keeps running when its flow is cancelled, because a half-finished step
+        could not be undone.
         """
         stop = self.stop or self._flow.stop
         return None if stop is None or (stop.ended is Ended.CANCEL and self.row.undo) else stop.reason

@@ -71,7 +71,9 @@ class Undo:
         """Roll back the flow.
 
         First cancel its unfinished child jobs and roll back its failed child flows. Then undo its steps, newest first.
-        A step that cannot be undone does not block the others. At the end, raise Reject with a list of such steps.
+
+        If a step cannot be undone, the remaining steps are still undone. Reject is then raised at the end, with a list
+        of the steps that could not be undone.
         """
         not_undone: list[str] = []
         for row in reversed(await self._call_store(self._read_and_cancel)):
@@ -88,9 +90,10 @@ class Undo:
             raise error
 
     async def _keep_keys_for_descendants(self) -> None:
-        """Keep the flow's unique key and order key reserved until its child jobs and their rollbacks have ended.
+        """Keep this rollback job unfinished until the flow's child jobs, and their own rollbacks, have ended.
 
-        This polls, because a stored dependency could deadlock with a later job that has the same order key.
+        As long as this job is unfinished, the flow's unique key and order key stay reserved. The job polls instead of
+        depending on the child jobs. A dependency could deadlock with a later job that has the same order key.
         """
         run = self._flow.run
         if run.options.unique is None and run.options.order is None:
@@ -133,7 +136,10 @@ class Undo:
         return [row for row in rows if row.undo is not None]
 
     def _log_final_children(self, rows: Sequence[StepRow]) -> None:
-        """Warn of each child flow that has reversible steps but is not rolled back, because it already succeeded."""
+        """Log a warning for each child flow whose steps are not undone although they were declared with `undo=`.
+
+        A child flow that has already succeeded is not rolled back with its parent.
+        """
         for row in rows:
             if row.child_id is not None and self._is_final_flow(row) and self._had_undos(row.child_id):
                 self._flow.run.warn(
@@ -168,7 +174,8 @@ class Undo:
     def _cancel(self, rows: Sequence[StepRow], reason: str) -> None:
         """Cancel the child jobs of these steps.
 
-        A started job that has an undo task may finish, because a half-finished job could not be undone.
+        A job that has already started and was declared with `undo=` is left to finish, because a half-finished job
+        could not be undone.
         """
         jobs = [row.child_id for row in rows if row.child_id and not (row.undo and self._has_begun(row.child_id))]
         for at in range(0, len(jobs), CANCEL_BATCH_SIZE):
@@ -181,9 +188,9 @@ class Undo:
                 )
 
     def _has_begun(self, job_id: bytes) -> bool:
-        """Return True if this child job has started and is not itself a flow.
+        """Return True if this child job has started and should be left to finish before it is undone.
 
-        Flows are excluded because they undo their own steps, and so can be cancelled at any point.
+        A child that is itself a flow gives False. It undoes its own steps, so it can be cancelled at any point.
         """
         with self._app.shared.use() as store:
             job = store.insights.job(job_id)
@@ -213,10 +220,10 @@ class Undo:
         return self._flow.journal.rows[name, key]
 
     async def _result(self, row: StepRow) -> str | None:
-        """Return the JSON result that is needed to undo a step or child job, or None if it had no side effects.
+        """Return the JSON result of a step or child job, which its `undo=` task needs as an argument.
 
-        If it is unknown whether the step took effect, for example after a timeout, run the step again to obtain a
-        result.
+        Return None if the step had no side effects. After a timeout, for example, it is unknown whether the step took
+        effect. The step is then run again to obtain a result.
         """
         ended = await self._await_child(row) if row.child_id is not None else row
         if ended.has_succeeded:
@@ -224,8 +231,8 @@ class Undo:
         may_have_acted = ended.doubt or ended.under_way or ended.error.startswith(UNSERIALISABLE_PREFIX)
         if not may_have_acted or (task := self._task(row.task)).spec.flow:
             return None
-        # This task cannot be run again here, because it is implemented only by a remote worker.
-        # Mark the step as failed, so that retrying the rollback also retries the remote job.
+        # The step would have to run again, but only a remote (HTTP) worker implements its task. Mark the step as failed
+        # instead. Retrying the rollback then also retries the remote job.
         if task.spec.executor == "remote":
             self._failed.append(replace(ended, error=f"its remote job may have had its effect: {ended.error}"))
             return None
@@ -243,9 +250,9 @@ class Undo:
         return repeated.value
 
     async def _await_child(self, row: StepRow) -> StepRow:
-        """Wait for a child job to finish and return its current step row.
+        """Wait for a step's child job to finish, and return a row with the job's final result.
 
-        The stored row may be outdated, because a dead job may have been retried in the meantime.
+        The flow's own row for that step may be outdated, because a user may have retried the job after it failed.
         """
         if row.has_succeeded and ("await", row.label) not in self._flow.journal.rows:
             return row

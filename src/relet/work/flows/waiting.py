@@ -35,9 +35,9 @@ class UnwindFlow(BaseException):
 
 
 class Waiter(ABC):
-    """Runs a flow's function until it finishes or has to wait.
+    """Runs a flow's function until it finishes or has to wait, and decides when the flow is suspended.
 
-    Each flow method (`step`, `sleep` and so on) runs inside `with waiter:`.
+    The implementation of each call such as `flow.step` or `flow.sleep` must run inside `with waiter:`.
     """
 
     unwinds_with: type[BaseException] = UnwindFlow
@@ -45,9 +45,9 @@ class Waiter(ABC):
 
     def __init__(self, run: Run) -> None:
         self.halted: Outcome | None = None
-        """The outcome that the run gets because it was stopped early, or None.
+        """How this run of the flow ends, if it was stopped early. Otherwise None.
 
-        Once it is set, no new work starts, and the result of the flow's function is ignored.
+        Once this is set, no new step starts, and the return value of the flow's function is ignored.
         """
         self.engine_error: Exception | None = None
         """The error that halted the run, if any. The attempt fails with it, and the flow's code cannot catch it."""
@@ -64,9 +64,9 @@ class Waiter(ABC):
         self._active_calls = 0
         """The number of calls such as `flow.step` or `flow.sleep` that are in progress, whether waiting or working."""
         self._stuck = False
-        """True if the flow seems stuck on something other than a flow method such as `flow.step`.
+        """True if the flow seems stuck awaiting something other than a call such as `flow.step`.
 
-        It awaited something else at the last poll, and has called no flow method since.
+        That is assumed if it was awaiting something else at the last poll, and has made no such call since.
         """
         self._sent: dict[StepKey, Any] = {}
         """For each step that was sent to be saved, the future or queue that receives the store's reply."""
@@ -112,9 +112,9 @@ class Waiter(ABC):
         return None if run.stop is None else self._stop_waiting()
 
     def _stop_waiting(self) -> None:
-        """If the run must stop, stop waiting for the store to confirm saved steps.
+        """If the flow has been asked to stop, wake the code that is waiting for the store to confirm saved steps.
 
-        Those steps are still written before the run's outcome.
+        No step is lost, because the worker still writes those steps before it writes the flow's result.
         """
         for key in tuple(self._sent) if self._run.stop is not None else ():
             self._answered(key, Recorded())
@@ -140,9 +140,10 @@ class Waiter(ABC):
         """
 
     async def has_other_branches(self) -> bool:
-        """Return whether the flow has unfinished asyncio tasks besides the calling one and those that started it.
+        """Return whether the flow has other unfinished asyncio tasks.
 
-        Tasks that the flow has cancelled get time to finish first.
+        The calling task and its ancestors do not count. Tasks that the flow has cancelled are given time to finish
+        first.
         """
         return False
 
@@ -151,10 +152,11 @@ class Waiter(ABC):
         return []
 
     def halt_with_error(self, error: Exception) -> NoReturn:
-        """Stop the run and fail the attempt with this error, without letting the flow's code catch it.
+        """Stop the flow and fail its attempt with this error, without letting the flow's code catch the error.
 
-        The error is not saved with a step, so handling it could lead the flow down a path that the next run does not
-        take. The flow's code sees only a BaseException, and so does every later call such as `flow.step`.
+        The error is not saved with a step, so it might not recur when the flow resumes. If the flow's code could handle
+        it, the next run might take a different path. The code gets a BaseException instead, from this call and from
+        every later call such as `flow.step`.
         """
         self.set_engine_error(error)
         raise self.unwinds_with from error
@@ -175,7 +177,7 @@ class Waiter(ABC):
 
     @abstractmethod
     def _is_outermost(self, frame: FrameType) -> bool:
-        """Return whether the callers of this frame belong to the worker and not to the flow."""
+        """Return whether this stack frame is the flow's outermost one, so that all its callers are worker code."""
 
     async def halt(self, outcome: Outcome | None = None) -> NoReturn:
         """Stop executing the flow at this point, and keep its other asyncio tasks from starting new work."""

@@ -38,12 +38,12 @@ _EARLIER_BLOCKS_ROLLED_BACK = (
 
 
 class RunStop(NamedTuple):
-    """A request to stop a run: the reason, and the outcome that the run gets when it stops."""
+    """A request to stop a running job. `reason` says why, and `ended` is how the attempt is recorded once it stops."""
 
     ended: Ended
     reason: str
     lost: bool = False
-    """True if another worker may have claimed the job, in which case the store refuses this run's writes."""
+    """True if this worker has lost its lease, so that another worker may have the job. The store refuses its writes."""
 
 
 class RunHost(Protocol):
@@ -60,7 +60,7 @@ class RunHost(Protocol):
         ...
 
     def lease_left_us(self, session_id: bytes) -> int:
-        """Return the microseconds for which the lease of this session is still valid."""
+        """Return for how many more microseconds the worker's lease with this session id is valid."""
         ...
 
     def set_awaited_jobs(self, key: ClaimKey, job_ids: tuple[bytes, ...]) -> None:
@@ -90,25 +90,26 @@ class RunContextBackend(ABC):
     args: tuple[Any, ...]
     stop: RunStop | None
     _entered_again = False
-    """True if this run's open database transaction spans more than one `ctx.transaction()` block."""
+    """True if the task has entered `ctx.transaction()` more than once. All those blocks share one transaction."""
     graceful_stop_reason: str | None = None
     """The reason for a graceful stop, if one was requested. The run may finish its current work first."""
     on_graceful_stop: Callable[[], object] | None
     on_wake: Callable[[], object] | None = None
     on_recorded: Callable[[StepKey, Recorded | None], object] | None
-    """A callback that a flow sets to receive the store's reply for each saved step.
+    """A callback through which a running flow learns that one of its steps was saved.
 
-    The reply is None if the store refused the whole transaction.
+    It receives the step's (name, key) and the store's reply. The reply is None if the store rejected the whole
+    transaction.
     """
     record_hook: Callable[[StepRow, bool], bool] | None = None
     """A test hook, called before and after each flow step is saved. It returns False to simulate a worker crash."""
     between_steps: ReplayedCode | None = None
-    """For a running flow, the object that deduplicates the logs, progress and costs reported outside its steps."""
+    """If the job is a flow, the object that keeps it from repeating its logs, progress and costs when it resumes."""
     on_progress: Callable[[], object] | None = None
     pace: Pace | None
-    """The call counter and sleep timer of a continuous run, which calls its function repeatedly until it is stopped.
+    """For a continuous task, the object that counts the calls of its function and times the sleeps between them.
 
-    None for any other run.
+    A continuous task calls its function in a loop until it is stopped. None for any other task.
     """
     handle: Any
     """The executor's handle on this run: an asyncio task, a thread or a child process."""
@@ -118,9 +119,10 @@ class RunContextBackend(ABC):
     """
     effects: EffectsTransaction | None
     transaction: SharedConnection | None = None
-    """The connection of the open `ctx.transaction()`.
+    """The database connection of the task's open `ctx.transaction()`, or None.
 
-    Store calls made by the task use it too (see `relet.store.connections.current.Running`).
+    While it is open, Relet's own calls inside the task, such as an enqueue, use this connection too (see
+    `relet.store.connections.current.Running`).
     """
     _context: Context | None = None
     _info: RunInfo | None
@@ -199,7 +201,7 @@ class RunContextBackend(ABC):
         self.host.note(note)
 
     def forget_written(self, line: Line) -> None:
-        """Stop tracking a log line or cost entry as unsaved, because the store has replied to its write."""
+        """Remove a log line or cost entry from this job's unsaved entries, because the store has handled its write."""
         if self._unwritten is not None:
             self._unwritten.pop(key_of(line), None)
 
@@ -217,8 +219,9 @@ class RunContextBackend(ABC):
             self.on_graceful_stop()
 
     def wake(self) -> None:
-        """Wake the run if it is sleeping between repeated calls of a continuous task, or waiting for a flow step to be
-        saved.
+        """Wake the job if it is blocked in one of Relet's own waits.
+
+        A continuous task sleeps between calls of its function, and a flow waits for its steps to be saved.
         """
         if self.on_wake is not None:
             self.on_wake()
@@ -277,8 +280,8 @@ class RunContextBackend(ABC):
         if self._lost_with(error):
             self._outage_error = error
         self.roll_back()
-        # The rollback also undid earlier `ctx.transaction()` blocks of this run.
-        # Warn, because the task may catch the error and succeed although its earlier writes are lost.
+        # All `ctx.transaction()` blocks of a job share one transaction, so the rollback also undid the earlier blocks.
+        # Warn about that, because the task may catch the error and succeed although those writes are lost.
         if self._entered_again:
             self._entered_again = False
             self.context.log(_EARLIER_BLOCKS_ROLLED_BACK, level="warning")
@@ -312,7 +315,10 @@ class RunContextBackend(ABC):
             effects.roll_back()
 
     def detach_effects(self) -> EffectsTransaction | None:
-        """Detach and return the run's open transaction, so that no further call joins it. The caller must end it."""
+        """Remove the open `ctx.transaction()` from this job and return it, so that no further store call can use it.
+
+        The caller must commit it or roll it back.
+        """
         effects = self.effects
         connection = self.transaction
         self.effects = self.transaction = None

@@ -1,7 +1,8 @@
-"""Run a continuous task: call its function repeatedly until the run is stopped or a call fails.
+"""Run a continuous task: call its function in a loop until the job is stopped or a call fails.
 
-Each call is a "pass". All passes belong to one claimed job, so only one worker runs the task at a time. After a
-graceful stop the job is requeued and another worker continues. A failed pass ends the run as a failed attempt.
+Each call is a "pass". All passes belong to the same job, so only one worker runs the task at a time. After a graceful
+stop, the job is requeued and another worker continues it. If a call fails, the loop ends and counts as a failed
+attempt.
 """
 
 from __future__ import annotations
@@ -65,9 +66,10 @@ def _begin_pass(run: Run, observer: PassObserver) -> Outcome | None:
 
 
 def _end_pass(run: Run, value: Any, observer: PassObserver) -> Outcome | None:
-    """Return the run's outcome if it must end after this call of the task's function, or None to call it again.
+    """Decide whether a continuous task goes on after one call of its function has returned `value`.
 
-    The function's return value ends the run only if it is a `Verdict`, such as `Snooze` or `Reject`.
+    Return None to call the function again, or the job's outcome to end the loop. The loop ends if the job was asked to
+    stop, or if `value` is a `Verdict` such as `Snooze` or `Reject`.
     """
     if run.stop is not None:
         return run.outcome_if_stopped()

@@ -14,7 +14,10 @@ from relet.store.port.values import JobUpdates
 
 T = TypeVar("T")
 MAX_IDLE = 16
-"""The maximum number of idle connections that are kept open. It covers a worker's default of 10 slots."""
+"""The maximum number of idle connections that are kept open.
+
+It is enough for a worker that runs the default of 10 jobs at once.
+"""
 
 
 class EffectConnections:
@@ -24,7 +27,7 @@ class EffectConnections:
         self._open_store = open_store
         self._idle: deque[Store] = deque()
         self._unused = 0
-        """The lowest number of idle connections since the last call of `close_unused`."""
+        """How many connections have stayed idle the whole time since the last call of `close_unused`."""
 
     def begin(self, session_id: bytes) -> EffectsTransaction:
         """Open a transaction on a dedicated connection. Raises StoreError."""

@@ -17,7 +17,7 @@ _EVENTS = {State.DEAD: "job.dead", State.CANCELLED: "job.cancelled", State.READY
 
 
 def report_unsuccessful_runs(taken: TurnSummary, emit: Emitter) -> None:
-    """Emit an event for each run whose outcome the store refused, or that ended without success."""
+    """Emit an event for each job that did not succeed, and for each job whose result the store refused to save."""
     for settle, _ in taken.refused:
         job = str(UUID(bytes=settle.job_id))
         emit("job.fenced", job=job, task=settle.task, epoch=settle.epoch, ended=settle.ended.value)
@@ -73,5 +73,9 @@ def _failure_fields(settle: Settle) -> dict[str, object]:
 
 
 def _traceback_in(stack: str) -> str:
-    """Return `stack`, or "" if it holds the job's result instead of a traceback, because results must not be logged."""
+    """Return a job's `stack` field if it is a traceback, and otherwise "".
+
+    If a job's return value could not be serialized, the field holds that value instead. Return values must not be
+    logged.
+    """
     return "" if stack.startswith(RESULT_PREFIX) else stack

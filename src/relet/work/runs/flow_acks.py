@@ -1,6 +1,7 @@
-"""Pass the results of a worker's store transaction on to flows.
+"""Notify flows after the worker has written job results and flow steps to the store.
 
-Running flows learn that their steps were saved, and the worker learns whether a suspended flow may be able to resume.
+Running flows are told whether their steps were saved. The worker is told whether a suspended flow may now be able to
+resume.
 """
 
 from __future__ import annotations
@@ -19,9 +20,10 @@ _SHOW = WriteMode.SHOW
 
 
 def acknowledge(runs: Mapping[ClaimKey, Run], records: Sequence[StepRecord], answers: Sequence[Recorded] = ()) -> None:
-    """Notify each running flow of whether its steps were saved.
+    """Tell each running flow whether its steps in `records` were saved.
 
-    Empty `answers` mean that the store refused the whole transaction because of its content.
+    `answers` holds the store's reply for each record. It is empty if the store rejected the data of the whole
+    transaction.
     """
     for index, record in enumerate(records):
         row = record.row
@@ -31,9 +33,10 @@ def acknowledge(runs: Mapping[ClaimKey, Run], records: Sequence[StepRecord], ans
 
 
 def may_wake_flows(settles: Iterable[Settle]) -> bool:
-    """Return True if one of these ended runs may allow a waiting flow to resume.
+    """Return True if saving these job results may allow a suspended flow to resume.
 
-    There are two cases. A flow that has just suspended may be waiting for an event that has already arrived. A finished
-    job that belongs to a batch may be the child job of a flow.
+    There are two cases:
+    - The job is a flow that has just been suspended. The event that it waits for may have arrived already.
+    - The job belongs to a batch, so it may be a child job that a flow is waiting for.
     """
     return bool([settle for settle in settles if settle.ended is _WAIT or settle.flags & _BATCH])

@@ -1,7 +1,7 @@
-"""Handle tasks that call `fork()`: a run belongs only to the process that started it.
+"""Handle tasks that call `fork()`, so that only the original process finishes the job.
 
-If the forked process returns from the task's function, usually by mistake, it exits like a finished program. It does
-not write the job's outcome or run another job.
+The forked process may also return from the task's function, usually by mistake. It then exits like a finished program.
+It does not save the job's result or run another job.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from relet.work.system.fork_safety import DieWithParent, at_fork, flush_output
 OUTCOME_METHODS = ("returned", "raised", "outcome_if_stopped", "record_pass", "conclude", "settle")
 """The methods of `Run` that are called after the task's function has finished.
 
-In a forked process they exit instead.
+If a task forks, these methods are replaced in the forked process by a function that exits.
 """
 
 
 class ForkHandlers:
     """The handlers that run when a worker's process forks.
 
-    They keep the forked process from writing job outcomes or updates. If a task made the fork, they also make it die
-    with the worker.
+    They keep the forked process from saving job results, logs or progress. If a task called `fork()`, they also make
+    the forked process die when the worker does.
     """
 
     def __init__(self, runs: Callable[[], Iterable[Run]]) -> None:
@@ -55,7 +55,7 @@ def _in_a_task() -> bool:
 
 
 def disown(run: Run) -> None:
-    """Detach a run in a forked process, so that its outcome and its job updates never reach the store from there."""
+    """In a forked process, disable this job's access to the store, so that the fork cannot save its result or logs."""
     for name in OUTCOME_METHODS:
         setattr(run, name, _exit_fork)
     run.note = _discard_update

@@ -18,7 +18,10 @@ UNSERIALISABLE_PREFIX = "result not serialisable"
 Other code recognizes such failures in stored errors by this prefix.
 """
 RESULT_PREFIX = "It returned:\n"
-"""The prefix that marks a stored traceback field (`stack`) as holding the job's result instead of a traceback."""
+"""The prefix of a job's stored traceback (`stack`) if that field holds the job's return value instead.
+
+The field is used that way when the return value could not be serialized.
+"""
 
 
 def failure(error: BaseException, *, retryable: bool, spares: tuple[str, ...] = (), defect: bool = False) -> Outcome:
@@ -56,9 +59,9 @@ def flow_failure(error: BaseException) -> Outcome:
 
 
 def unserialisable_result(error: PayloadError) -> Outcome:
-    """Return the outcome of a run whose result cannot be serialised.
+    """Return the failure of a job whose return value cannot be serialized.
 
-    Any JSON that could be produced is stored in place of the traceback.
+    If some JSON form of the value could be produced, it is stored in place of the traceback.
     """
     problem = describe(error).removesuffix(NOTHING_WRITTEN).rstrip()
     fate = "its result is lost" if error.stored is None else "what it returned is kept here as JSON"
@@ -82,8 +85,8 @@ def verdict(task_verdict: Verdict) -> Outcome:
 def is_retryable(retry: Retry, error: BaseException) -> bool:
     """Return True if the retry policy retries this error.
 
-    If the policy retries every `Exception`, it also retries other errors, such as SystemExit or a cancellation from
-    inside the task.
+    A policy that retries every `Exception` also covers errors that are only a `BaseException`, such as SystemExit or a
+    CancelledError raised inside the task.
     """
     if isinstance(error, Exception) or Exception not in retry.on:
         return retry.retries(error)

@@ -1,4 +1,4 @@
-"""Count the calls (passes) of a continuously repeated task, and sleep interruptibly between them."""
+"""Count the calls of a continuous task, which runs its function in a loop, and sleep between those calls."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from relet.runtime.events import ignore
 
 
 class Pace:
-    """Counts the calls (passes) of a continuously repeated task in one run, and sleeps between them.
+    """Counts the calls of a continuous task's function within one job, and sleeps between the calls.
 
-    `wake` may be called from any thread. The sleeping methods are for the thread that calls the task.
+    Only the thread that runs the task may sleep. Any thread may call `wake` to end the sleep.
     """
 
     def __init__(self, idle_us: int) -> None:

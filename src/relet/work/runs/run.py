@@ -1,7 +1,7 @@
-"""One run of one job, as a pipeline: claim, decode the arguments, call the function, build the outcome, save it.
+"""One attempt of one job: decode its arguments, call its function, and build the result to save.
 
-Each stage passes a finished value to the next. Anything that a task returns or raises leaves the pipeline as an
-`Outcome`. No stage calls the store, except to read a chain's result, and for a transaction that the task opened itself.
+Whatever the task returns or raises is converted to an `Outcome`. This module calls the store in only two cases: to load
+the previous job's result in a chain, and for a `ctx.transaction()` that the task opened.
 """
 
 from __future__ import annotations
@@ -51,9 +51,9 @@ class Executor(Protocol):
         ...
 
     def give_up(self, run: Run) -> bool:
-        """Abandon or kill a run that ignored a stop request.
+        """Abandon or kill a job that ignored a stop request.
 
-        Return True if it was just killed and its end will be reported shortly.
+        Return True if its process was just killed. The executor then reports the job's end shortly.
         """
         ...
 
@@ -91,10 +91,12 @@ class Run(RunContextBackend):
 
     # ── the pipeline ──────────────────────────────────────────────────────────────────────────────────────────────
     def admit(self) -> Outcome | None:
-        """Return None if the run may start, or else its outcome.
+        """Check whether the job may start. Return None if it may, and otherwise the outcome to save without running it.
 
-        A job does not start if it is cancelled, expired or past its deadline, if its options are unreadable, or if its
-        customer is paused or throttled.
+        A job does not start if:
+        - it is cancelled, expired or past its deadline
+        - its stored options cannot be decoded
+        - an operator has paused or throttled its customer
         """
         claim = self.claim
         if claim.cancel is None and claim.options is None and not self.registered.has_time_limit:
@@ -128,10 +130,7 @@ class Run(RunContextBackend):
 
     @property
     def deadline_us(self) -> int | None:
-        """The time after the job's enqueue, in microseconds, beyond which no attempt may run.
-
-        None means no deadline.
-        """
+        """The job's deadline, in microseconds after it was enqueued, or None. No attempt may run past it."""
         return self.options.bound(self.options.deadline_us, self.registered.spec.deadline_us)
 
     @property
@@ -143,9 +142,9 @@ class Run(RunContextBackend):
         return self.options.timeout_us if self.options.timeout_us is not None else self.registered.spec.timeout_us
 
     def time_left(self) -> tuple[int, Ended] | None:
-        """Return the run's time limit and its source (timeout or deadline), or None if there is no limit.
+        """Return how long this attempt may run, and whether that limit is the timeout or the job's deadline.
 
-        The limit is in microseconds, counted from when the job was claimed.
+        The time is in microseconds, counted from when the job was claimed. Return None if there is no limit.
         """
         timeout = self.timeout_us
         deadline = self.deadline_us
@@ -161,9 +160,10 @@ class Run(RunContextBackend):
         return self._completed_args or self.claim.args
 
     def load_input(self) -> Outcome | None:
-        """Load the previous job's result from the store, if this job is in a chain and still needs it as an argument.
+        """If this job is part of a chain, load the previous job's result and add it to this job's arguments.
 
-        Return an outcome if the job cannot start.
+        Nothing is loaded if the arguments are already complete. Return None on success. If the result cannot be loaded,
+        return the outcome with which this attempt ends.
         """
         if self._completed_args is not None or not may_have_input(self.claim.options):
             return None
@@ -178,15 +178,16 @@ class Run(RunContextBackend):
         except IndexError:
             missing = PayloadError("The previous result of this job's chain is no longer stored. Enqueue a new chain.")
             return failure(missing, retryable=False, spares=self._breaker_names)
-        except Refused as error:  # This worker lacks the key of an encrypted result, which another worker may have.
+        # The previous job's result is encrypted, and this worker lacks the key. Another worker may have it.
+        except Refused as error:
             return failure(error, retryable=True, spares=self._breaker_names)
         return None
 
     def decode(self) -> Outcome | None:
-        """Decode the job's arguments into `args` and `kwargs`, and return None on success.
+        """Decode the job's arguments into `args` and `kwargs`. Return None on success.
 
-        If an argument or field is unknown, return an outcome that requeues the job for a worker with newer code. For
-        any other mismatch, return a failure.
+        An unknown argument or field may come from newer code. In that case, return an outcome that requeues the job for
+        a newer worker. If the arguments are invalid in any other way, return a failure.
         """
         known = self.registered
         args = self.claim.args
@@ -247,15 +248,17 @@ class Run(RunContextBackend):
         # The two retry policies differ if a flow step overrides its task's policy with `retry=`.
         retries = (self.registered.spec.retry, self._policy().retry)
         retryable = all(is_retryable(retry, error) for retry in retries)
-        # An unexpected error in a flow's own code counts as a bug, so neither it nor its parent is rolled back.
+        # An unexpected error in a flow's own code counts as a bug. A bug does not roll back the flow or its parent
+        # flow.
         defect = bool(self.registered.spec.flow) or all(is_defect(error, retry.give_up_on) for retry in retries)
         return failure(error, retryable=retryable, spares=spares, defect=defect)
 
     @property
     def _breaker_names(self) -> tuple[str, ...]:
-        """The names of the task's and the queue's circuit breakers.
+        """The names of the circuit breakers of the job's task and queue.
 
-        Undecodable arguments do not count against them, because the guarded service is not at fault.
+        They are used to exempt a failure from both breakers. Undecodable arguments are an example, because the service
+        that a breaker protects is not at fault.
         """
         return task_breaker(self.claim.task), queue_breaker(self.claim.queue)
 
@@ -268,10 +271,10 @@ class Run(RunContextBackend):
         return self._outage_error is not None and chain_contains(error, self._outage_error)
 
     def outcome_if_stopped(self) -> Outcome | None:
-        """Check for a stop request, graceful or not. Return the outcome with which the run must end, or None to
-        continue.
+        """If the job has been asked to stop, return the outcome with which it must end. Otherwise return None.
 
-        Call this at a point where the run can stop safely, such as between two flow steps.
+        A request for a graceful stop counts too. So call this only at a point where the job can stop safely, such as
+        between two flow steps.
         """
         if self.stop is not None:
             return self._stop_outcome(self.stop)
@@ -325,14 +328,14 @@ class Run(RunContextBackend):
         return is_dead(self.claim, self.raised(error), self._policy())
 
     def conclude(self, outcome: Outcome, rng: Rng) -> tuple[Outcome, SettleAnswer | None]:
-        """Commit the task's `ctx.transaction()` if the run succeeded, and otherwise roll it back. There may be no
-        transaction.
+        """End the task's `ctx.transaction()`, if it opened one: commit it if the job succeeded, and otherwise roll it
+        back.
 
-        A commit also marks the job as succeeded. Return the final outcome and the store's reply. If the reply is None,
-        the caller still has to write the job's outcome.
+        The commit also marks the job as succeeded. Return the job's final outcome and the store's reply to the commit.
+        If the reply is None, the caller still has to save the outcome.
 
-        If the reply to the commit was lost, the outcome requeues the job. If the commit did succeed, the store refuses
-        that requeue, so nothing is done twice.
+        If the store's reply is lost, it is unknown whether the commit succeeded, and the returned outcome requeues the
+        job. That is safe: the store refuses to requeue a job that has already succeeded.
         """
         effects = self.detach_effects()
         if effects is None:
@@ -374,16 +377,16 @@ class RunTimer(NamedTuple):
     at: int
     run: Run
     ended: Ended | None
-    """The outcome that the run gets when the timer fires.
+    """How the attempt is recorded when this timer fires, for example as a timeout.
 
-    None means that its grace period is over and it is abandoned.
+    None if the timer marks the end of the grace period after a stop request. The job is then abandoned.
     """
     after: int = 0
-    """If this timer limits one call of a continuously repeated task, the number of calls completed before that one."""
+    """For the timeout of one call of a continuous task, the number of calls that finished before that call."""
 
     @property
     def is_obsolete(self) -> bool:
-        """True if this timer limits one call of a continuously repeated task, and that call has already finished."""
+        """True if this timer is the timeout of one call of a continuous task, and that call has already finished."""
         pace = self.run.pace
         return pace is not None and self.ended is not None and pace.completed > self.after
 

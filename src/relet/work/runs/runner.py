@@ -1,7 +1,7 @@
 """Track a worker's running jobs, and start, stop, time out, abandon and finish them. Safe to use from any thread.
 
-A run is finished by removing it from `Runner.runs`, so it can be finished only once. If an abandoned run returns later,
-its outcome is ignored.
+Only the thread that removes a job from `Runner.runs` may finish it, so no job is finished twice. If the function of an
+abandoned job returns later, its result is ignored.
 """
 
 from __future__ import annotations
@@ -59,8 +59,9 @@ class SettledElsewhere(NamedTuple):
 
 
 class Runner:
-    """Starts claimed jobs on the right executor, enforces their time limits, and queues their outcomes for the consumer
-    thread.
+    """Starts claimed jobs on the right executor, and enforces their time limits.
+
+    The results of finished jobs are queued for `ConsumerThread`, which saves them.
     """
 
     def __init__(
@@ -75,19 +76,22 @@ class Runner:
         self.notes: deque[JobUpdate] = deque()
         """Job updates (logs, progress, costs, flow steps), queued for the consumer thread to save."""
         self.breaker_results: deque[GuardedOutcome] = deque()
-        """The results of runs that circuit breakers guard, queued for the consumer thread."""
+        """The successes and failures of jobs that have a circuit breaker, queued for `ConsumerThread` to count."""
         self.breakers = WorkerBreakers()
         """The circuit breaker state, which the consumer thread owns."""
         self.stats = WorkerRunStats()
         self.usage_totals = UsageTotals(emit)
         self.timers: dict[ClaimKey, RunTimer] = {}
         self.continuous: dict[ClaimKey, Run] = {}
-        """The runs of continuously repeated tasks.
+        """The jobs of continuous tasks, which call their function in a loop.
 
-        Each is kept until the store has counted all its successful calls.
+        A job stays here after it has ended, until all its successful calls have been reported to the store.
         """
         self.waits: dict[ClaimKey, tuple[bytes, ...]] = {}
-        """For each run that is waiting for other jobs, the ids of those jobs. They may use the waiting run's slot."""
+        """For each running job that is waiting for other jobs, the ids of those other jobs.
+
+        The worker may run them in the waiting job's place, even if it is at its concurrency limit.
+        """
         self.abandoned = 0
         """The number of runs that ignored a stop request and were abandoned. Their functions may still be running."""
         self.executors: Executors
@@ -96,29 +100,32 @@ class Runner:
         self.on_record: Callable[[], None] = ignore
         self.on_wait: Callable[[], None] = ignore
         self.on_timer_set: Callable[[int], None] = ignore
-        """Called when a run's timer is set, with the time by which `sweep` must next check the timers."""
+        """Called when a job gets a new timer, such as its timeout. The argument is when `sweep` must next be called."""
         self.lease_deadline: Callable[[], int] = lambda: FAR_FUTURE
         self.open_effects: Callable[[bytes], EffectsTransaction] = _no_effects
         self._clock = clock
         self._rng = rng
         self._emit = emit
         self.session: bytes | None = None
-        """The id of the worker session whose claimed jobs may start, or None if the worker has no valid lease."""
+        """The session id under which the worker holds its current lease, or None if it has no valid lease.
+
+        Only jobs that were claimed under this id may start.
+        """
         self._session_lock = Lock()
         self._cancel_grace_us = cancel_grace_us
         self._graceful_stop_reason: str | None = None
 
     # ── sessions ──────────────────────────────────────────────────────────────────────────────────────────────────
     def open(self, session_id: bytes) -> None:
-        """Allow the jobs that this worker session claims to start."""
+        """Record that the worker has a new lease with this session id. Jobs claimed under that id may now start."""
         with self._session_lock:
             self.session = session_id
 
     def fence(self, session_id: bytes, reason: str) -> bool:
-        """Stop all jobs of a worker session whose lease is lost or about to expire, and start no more of them.
+        """Stop all jobs that were claimed under this session id, because its lease is lost or about to expire.
 
-        Return True on the first call for the session. The call may come late, so a session that was opened in the
-        meantime is not affected.
+        No more jobs start under that id. Return True on the first call for the id. The call may come late, after the
+        worker has got a new lease. Jobs claimed under the new lease are not affected.
         """
         with self._session_lock:
             first = self.session == session_id
@@ -131,7 +138,7 @@ class Runner:
 
     # ── starting ──────────────────────────────────────────────────────────────────────────────────────────────────
     def start(self, session_id: bytes, claims: Sequence[Claim]) -> None:
-        """Start these claimed jobs, or requeue them if the session's lease has already expired."""
+        """Start these claimed jobs. They are requeued instead if the worker's lease has expired meanwhile."""
         if session_id != self.session or self._clock.steady() >= self.lease_deadline():
             self._requeue(session_id, claims)
             return
@@ -152,10 +159,10 @@ class Runner:
             executor.start(runs)
 
     def _executor_for(self, known: RegisteredTask, counters: Counters) -> Executor:
-        """Choose the executor for a job. A child process is used if the task requires one or the job is suspected of
-        crashing workers.
+        """Choose whether a job runs on the event loop, in a thread or in a child process.
 
-        A suspected job whose function cannot be imported in a child process uses its normal executor.
+        A child process is used if the task requires one. It is also used for a job that is suspected of crashing
+        workers, provided that a child process can import the task's function.
         """
         if known.runs_in_process or (
             counters.suspicions >= SOLO_SUSPICIONS and import_location(known.task) is not None
@@ -170,10 +177,10 @@ class Runner:
             self.end(run, _LEASE_EXPIRED)
 
     def prepare(self, run: Run) -> Outcome | None:
-        """Check that the run may start, decode its arguments and start its timer. Return an outcome if it must not
-        start.
+        """Get a job ready to run: check that it may start, decode its arguments and start its timeout.
 
-        Call this in the thread or asyncio task that will run the function.
+        Return None if the job can run now, and otherwise the outcome to save without running it. Call this in the
+        thread or asyncio task that will run the function.
         """
         if self.breakers.any_open and self.breakers.blocks(run.claim):
             return BLOCKED_BY_BREAKER
@@ -198,14 +205,15 @@ class Runner:
         self.continuous[run.key] = run
         if run.timeout_us is not None and run.stop is None:
             self._set_timer(RunTimer(self._clock.steady() + run.timeout_us, run, Ended.TIMEOUT, run.pace.completed))
-            # If a stop was requested meanwhile, restore its grace period timer, which was just overwritten.
+            # Another thread may have just requested a stop and set the grace period timer. The line above would have
+            # overwritten that timer, so set it again.
             if run.stop is not None:
                 self._set_timer(RunTimer(self._clock.steady() + self._cancel_grace_us, run, None))
 
     def end_pass(self, run: Run) -> None:
-        """Record a successful call of a continuously repeated task.
+        """Record one successful call of a continuous task's function.
 
-        Its circuit breaker may need that success in order to close.
+        The success is also reported to the task's circuit breakers, which may be waiting for one in order to close.
         """
         self._close_accounts(run)
         if run.pace is not None:
@@ -217,9 +225,9 @@ class Runner:
 
     # ── stopping ──────────────────────────────────────────────────────────────────────────────────────────────────
     def stop(self, run: Run, stop: RunStop, grace_us: int) -> None:
-        """Request that a run stop, and abandon it if it is still running after `grace_us`.
+        """Ask a running job to stop, and abandon it if it is still running after `grace_us`.
 
-        Only a lost lease overrides an earlier stop request.
+        If the job was already asked to stop, the new request is ignored, unless it is the first to report a lost lease.
         """
         if run.stop is not None and (run.stop.lost or not stop.lost):
             return
@@ -267,9 +275,7 @@ class Runner:
         return [run for run in tuple(self.runs.values()) if not flags or run.claim.flags & flags]
 
     def unreported_passes(self) -> list[Passes]:
-        """Return, for each continuously repeated task, the successful calls that have not been counted in the store
-        yet.
-        """
+        """For each job of a continuous task, return how many successful calls are not yet reported to the store."""
         unreported: list[Passes] = []
         for key, run in tuple(self.continuous.items()):
             pace = run.pace
@@ -320,9 +326,9 @@ class Runner:
         self.stop(run, RunStop(ended, reason), self._cancel_grace_us)
 
     def _give_up(self, run: Run) -> None:
-        """Kill or abandon a run that did not stop within its grace period.
+        """Kill or abandon a job that did not stop within its grace period.
 
-        The run gets the outcome that the stop request specified.
+        The attempt is still recorded as the stop request specified, for example as timed out or cancelled.
         """
         if run.executor.give_up(run):
             self._set_timer(RunTimer(self._clock.steady() + KILL_WAIT_US, run, None))
@@ -378,9 +384,9 @@ class Runner:
             self.usage_totals.close(run.claim)
 
     def _record_for_breakers(self, run: Run, outcome: Outcome) -> None:
-        """Queue the run's result for its circuit breakers.
+        """Queue the job's success or failure, so that its circuit breakers can count it.
 
-        This must happen before the consumer thread receives the outcome.
+        Call this before queuing the job's result for saving.
         """
         passed = outcome.ended is Ended.SUCCESS
         claim = run.claim
@@ -413,7 +419,7 @@ class Runner:
         (self.on_record if isinstance(note, StepRecord) and note.writing is not _SHOW else self.on_note)()
 
     def forget_written(self, lines: Iterable[Line]) -> None:
-        """Stop tracking these log lines and cost entries as unsaved, because the store has replied to their write."""
+        """Remove these log lines and cost entries from their jobs' unsaved entries, after the store's reply."""
         for line in lines:
             if (run := self.runs.get((line.job_id, line.epoch))) is not None:
                 run.forget_written(line)

@@ -42,16 +42,18 @@ DELAYED = "limit.delayed"
 """
 
 MAX_SINGLE_LOOKUPS = 8
-"""Up to this many durations are added to a histogram one by one. For more, it is faster to loop over the buckets."""
+"""The most durations that are added to a histogram by finding the bucket of each.
+
+For more durations, it is faster to go through the buckets and count the durations in each.
+"""
 
 
 class WorkerRunStats:
-    """A worker's run statistics by queue and task, including the increments that have not been written to the store
-    yet.
+    """A worker's job statistics by queue and task, and which part of them still has to be written to the store.
 
-    Only the consumer thread counts runs, and only after the store has accepted their outcome. Sometimes the store
-    counts outcomes itself as it saves them (`relet.store.metrics.run_stats`). Pass those to `settled` with
-    `written=True`, so that they are not sent again.
+    Only `ConsumerThread` counts jobs, and only after the store has saved their results. Sometimes the store updates its
+    statistics itself while it saves the results (`relet.store.metrics.run_stats`). In that case, call `settled` with
+    `written=True`, so that those jobs are not counted twice.
     """
 
     def __init__(self) -> None:
@@ -83,9 +85,9 @@ class WorkerRunStats:
                 self._count(kind, waited, took, written)
 
     def settled_elsewhere(self, ran: RunTiming, ended: Ended, answer: SettleAnswer) -> None:
-        """Count a run whose outcome was committed in the task's own `ctx.transaction()`.
+        """Count a job whose result was saved in the task's own `ctx.transaction()`.
 
-        The store has already counted it.
+        Only the in-memory statistics change, because that transaction has already updated the store's.
         """
         if ended is Ended.SUCCESS and (answer is _ACCEPTED or answer is _REPLAYED):
             with self._lock:
@@ -135,7 +137,7 @@ class WorkerRunStats:
                     before + more for before, more in zip(self._saved[key], increments, strict=True)
                 ]
                 row = self._rows[key]
-                # Reset the maximum wait and run times, which cover only runs not yet written to the store.
+                # The maximum wait and run times describe only the jobs since the last write, so reset them.
                 for column in (WAIT_MAX, RUN_MAX):
                     saved[column] = 0
                     if row[column] == increments[column]:
@@ -163,9 +165,10 @@ class WorkerRunStats:
 
 
 def _add_durations(row: list[int], total: int, first: int, longest: int, times: list[int]) -> None:
-    """Add sorted durations to the sum, maximum and histogram of one queue and task, skipping unknown (negative) ones.
+    """Add durations to the sum, maximum and histogram in `row`, the statistics of one queue and task.
 
-    For many durations, each bucket bound is looked up once, in order.
+    `total`, `longest` and `first` are the indexes of the sum, the maximum and the first bucket. `times` must be sorted.
+    Negative values mean that the duration is unknown, and are skipped.
     """
     del times[: bisect_right(times, -1)]
     row[total] += sum(times)

@@ -22,9 +22,9 @@ from relet.work.system.wakeup import Wake
 
 REPORT_US = SECOND
 FORCE_EXIT_DELAY_US = SECOND
-"""The extra time, after the grace period, that a process whose supervisor has died gets to requeue its jobs.
+"""How long after its grace period a process is forced to exit, if its supervisor has died.
 
-The process then exits forcibly.
+The process uses this time to requeue its unfinished jobs.
 """
 
 
@@ -67,8 +67,9 @@ class SupervisorClient:
         at_fork(in_child=self._in_forked_child)
 
     def _in_forked_child(self) -> None:
-        """Drop the socket in a forked child, because the supervisor detects this process's exit by the
-        socket closing.
+        """In a forked child, let go of the socket to the supervisor.
+
+        The supervisor detects this process's exit when the socket closes. A copy in the child would keep it open.
         """
         redirect_to_null([self._socket.fileno()])
 

@@ -18,9 +18,9 @@ class Phase(StrEnum):
 
     STARTING = "starting"
     READY = "ready"
-    """A worker has opened its session and claims jobs, or a server is listening."""
+    """The worker is registered in the store and is claiming jobs, or the server is listening."""
     STANDBY = "standby"
-    """The worker is ready, but claims no jobs until it becomes the active worker of its standby group."""
+    """The worker is ready, but is the passive member of an active/standby group, and so claims no jobs."""
     DRAINING = "draining"
 
 
@@ -39,9 +39,9 @@ class Report(msgspec.Struct, tag="report", frozen=True):
     ailments: tuple[str, ...] = ()
     """The reasons why the worker makes no progress, as in `WorkerStatus.ailments`."""
     asked: str = ""
-    """The command that an operator sent through the store: "drain" or "stop".
+    """The command that an operator sent to this worker through the store: "drain", "stop", or empty if none.
 
-    Such a process should not be restarted.
+    The supervisor should not restart a process that exits because of such a command.
     """
     queues: tuple[str, ...] = ()
     """The queues that the worker serves. Empty means all queues."""
@@ -67,18 +67,16 @@ class StopWorker(msgspec.Struct, tag="stop", frozen=True):
 
 
 class Died(msgspec.Struct, tag="died", frozen=True):
-    """A notice to a worker that another worker process has exited, so that the dead worker's jobs can be
-    recovered now.
-    """
+    """A message that tells a worker that another worker has died, so that it can recover that worker's jobs at once."""
 
     session: bytes
     cause: str
 
 
 class Weigh(msgspec.Struct, tag="weigh", frozen=True):
-    """An autoscaling request to a worker, to estimate how many workers of its kind are needed.
+    """A request from the autoscaler that a worker estimate how many workers like it are needed.
 
-    The goal is that no job waits longer than `within_us`. `workers` is the current number of such workers.
+    There should be enough that no job waits longer than `within_us`. `workers` is how many there are now.
     """
 
     number: int

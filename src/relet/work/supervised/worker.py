@@ -24,10 +24,10 @@ STATUS_EVENTS = frozenset(
 
 
 class SupervisedWorker:
-    """Reports a worker's status to the supervisor and applies its orders.
+    """Reports a worker's status to the supervisor and applies the supervisor's orders.
 
-    This object is created before the worker. Until the worker exists no job can be lost, so an order to shut down ends
-    the process immediately.
+    This object is created before the worker. If an order to shut down arrives before the worker exists, the process
+    exits immediately, because it has no jobs to lose.
     """
 
     def __init__(self) -> None:
@@ -66,8 +66,8 @@ class SupervisedWorker:
     def report(self) -> Report:
         """Return the worker's status for the supervisor.
 
-        A worker that loses its lease is still reported as ready. The lost lease appears in its health problems
-        (`ailments`).
+        Once a worker has been ready, losing its lease does not change its phase. The loss is reported in the list of
+        health problems (`ailments`) instead.
         """
         if self._worker is None:
             return Report(Phase.STARTING)

@@ -57,9 +57,9 @@ def _set_up_django() -> bool:
 
 
 def _settings_module_exists() -> bool:
-    """Return whether the Django settings module that the environment names exists.
+    """Return whether the module named by DJANGO_SETTINGS_MODULE exists.
 
-    If the environment names none, the variable is first set from `manage.py`, so that child processes inherit it too.
+    If that variable is not set, it is first set to the value found in `manage.py`. Child processes then inherit it too.
     """
     if not os.environ.get(SETTINGS_VARIABLE):
         with suppress(OSError):

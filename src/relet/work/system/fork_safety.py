@@ -39,9 +39,9 @@ def _weakly(method: Hook | None) -> Hook:
 
 
 def redirect_to_null(fds: Iterable[int]) -> None:
-    """Redirect these descriptors to /dev/null in a forked child.
+    """Make these file descriptors refer to /dev/null. This is meant for use in a forked child.
 
-    They are not closed, because other code may still write to their numbers.
+    Closing them instead would be unsafe, because other code may still write to those descriptor numbers.
     """
     null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     for fd in fds:
@@ -93,7 +93,8 @@ def _die_when_closed(reading: int) -> None:
         fcntl.fcntl(fd, fcntl.F_SETOWN, os.getpid())
         fcntl.fcntl(fd, F_SETSIG, signal.SIGKILL)
         fcntl.fcntl(fd, fcntl.F_SETFL, os.O_ASYNC | os.O_NONBLOCK)
-        # The parent has already exited, so no signal will come. If it is alive, the read raises BlockingIOError.
+        # If the parent exited before the signal was set up, the read returns end-of-file, so exit now. If the parent is
+        # alive, the read raises BlockingIOError, which is ignored.
         if not os.read(fd, 1):
             os._exit(1)
 

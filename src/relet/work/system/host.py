@@ -20,9 +20,7 @@ def cpu_us() -> int:
 
 
 class StallDetector:
-    """Determines why a thread did not run for a long time: the process was suspended, or another thread
-    held the GIL.
-    """
+    """Detects long stalls of a thread, and tells whether the process was suspended or another thread held the GIL."""
 
     def __init__(self, clock: Clock, long_us: int) -> None:
         self._clock = clock
@@ -30,7 +28,10 @@ class StallDetector:
         self._at = clock.steady()
         self._used = cpu_us()
         self.gil_was_held = False
-        """True if, before the last `beat`, this thread was stalled while the process kept using the CPU."""
+        """True if the last `beat` came after a long stall in which the process kept using the CPU.
+
+        That means that another thread was holding the GIL.
+        """
 
     def beat(self) -> int:
         """Record that the thread is running, and return the current monotonic time."""

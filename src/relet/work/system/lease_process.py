@@ -1,8 +1,9 @@
 """A helper process that renews a worker's lease while native code holds the GIL and no worker thread can run.
 
-The worker and the helper share a page of memory with the session id and the time of the last renewal by each. A worker
-that resumes can therefore see that its lease is still valid. The helper exits when its standard input closes, which
-means that the worker is gone.
+The worker and the helper share a page of memory. It holds the worker's session id, and the time at which each of the
+two last renewed the lease. When a stalled worker runs again, it can see there that its lease is still valid.
+
+The helper exits when its standard input closes, which means that the worker is gone.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ class SharedPage:
         return self._bytes[_SESSION_OFFSET:_SIZE]
 
     def record_worker_renewal(self, session_id: bytes, at: int) -> None:
-        """Record that the worker renewed this session at the time `at`."""
+        """Tell the helper process that the worker itself renewed the lease with this session id at the time `at`."""
         self._bytes[_SESSION_OFFSET:_SIZE] = session_id
         self._times[_WORKER_OFFSET // 8] = at
 
@@ -71,9 +72,7 @@ class LeaseProcessConfig(NamedTuple):
     lease_us: int
     heartbeat_us: int
     hold_us: int
-    """How long the helper process keeps renewing the lease of a stalled worker, counted from the worker's own last
-    renewal.
-    """
+    """How long the helper process keeps a stalled worker's lease alive, after the worker's own last renewal."""
 
     def due_at(self, worker_renewed_at: int, helper_renewed_at: int) -> int | None:
         """Return the time at which the helper should renew, or None if the worker has been stalled for too long."""
@@ -105,7 +104,9 @@ class LeaseProcess:
         return self._page.helper_renewed_at
 
     def begin(self) -> None:
-        """Start the helper if necessary and block until it is ready. Call this before opening a session."""
+        """Start the helper process if necessary, and block until it is ready. Call this before the worker takes a
+        lease.
+        """
         process = self._start() if self._process is None else self._process
         if process.stdout is not None:
             process.stdout.read()

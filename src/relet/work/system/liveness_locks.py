@@ -1,9 +1,11 @@
-"""Detect dead workers on this host with file locks, which the kernel releases when their process exits.
+"""Detect dead workers on this host with file locks, which the kernel releases when a process exits.
 
-Each session holds a lock on its own file in a local directory. The session's row in the store records the host's
-boot id and the directory's device and inode. Only a process that sees the same directory may declare the session dead.
-A missing file proves nothing, because it may have been cleaned up, so the lease decides in that case. Process ids prove
-nothing either, because they are reused.
+Each worker locks a file, named after its session id, in a local directory. If the file exists but is not locked, the
+worker is dead. The store records the host's boot id and the directory's device and inode for each worker. Only a
+process that sees that same directory may declare the worker dead.
+
+A missing file proves nothing, because it may have been cleaned up. The worker then counts as dead only when its lease
+expires. Process ids are not used, because they get reused.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ _NAME = re.compile("[0-9a-f]{32}[.]lock")
 
 
 class LivenessLocks:
-    """The session lock files in one directory."""
+    """The lock files in one directory that show which workers on this host are still alive."""
 
     def __init__(self, directory: str, boot: str) -> None:
         """Use `directory`, or the user's default directory if it is empty.
@@ -38,21 +40,24 @@ class LivenessLocks:
         self._held: dict[bytes, int] = {}
         info = self._path.stat()
         self.directory_id = f"{info.st_dev}:{info.st_ino}" if locks.AVAILABLE else ""
-        """The directory's `device:inode`, which is the same for every process that sees it.
+        """The lock directory's `device:inode`, which lets two processes check that they see the same directory.
 
-        Empty if this system has no file locks, so that dead workers are detected only by their leases.
+        Empty if this system has no file locks. A dead worker is then detected only when its lease expires.
         """
         at_fork(in_child=self._in_forked_child)
 
     def _in_forked_child(self) -> None:
-        """Drop the lock descriptors in a forked child, which would otherwise keep a dead worker's locks held."""
+        """In a forked child, let go of the worker's lock files, or they would stay locked after the worker dies."""
         redirect_to_null(self._held.values())
 
     def _file(self, session_id: bytes) -> Path:
         return self._path / f"{session_id.hex()}.lock"
 
     def hold(self, session_id: bytes) -> None:
-        """Create and lock the file of a new session. The lock lasts until it is released or this process exits."""
+        """Create and lock the file that shows that the worker with this session id is alive.
+
+        The lock lasts until `release` is called or this process exits.
+        """
         if not locks.AVAILABLE:
             return
         fd = locks.open_lock_file(self._file(session_id), create=True)
@@ -62,9 +67,9 @@ class LivenessLocks:
         self._held[session_id] = fd
 
     def release(self, session_id: bytes) -> None:
-        """Remove and unlock the lock file of an ended session.
+        """Delete and unlock the worker's lock file, because the worker no longer uses this session id.
 
-        Only an existing, unlocked file marks a worker as dead.
+        The file must be deleted, because an existing but unlocked file would mark the worker as dead.
         """
         fd = self._held.pop(session_id, None)
         if fd is not None:
@@ -76,14 +81,16 @@ class LivenessLocks:
             self.release(session_id)
 
     def free(self) -> list[bytes]:
-        """Return the ids of the sessions whose file exists but is not locked. This does not query the store."""
+        """Return the session ids of the workers whose lock file exists but is not locked. This does not query the
+        store.
+        """
         if not self.directory_id:
             return []
         session_ids = [bytes.fromhex(file.stem) for file in self._path.iterdir() if _NAME.fullmatch(file.name)]
         return [session_id for session_id in session_ids if session_id not in self._held and self._is_free(session_id)]
 
     def dead(self, sessions: Iterable[SessionRow]) -> list[SessionRow]:
-        """Return the sessions among `sessions` whose process has certainly exited."""
+        """Return the workers in `sessions` whose lock files prove that their process has exited."""
         return [row for row in sessions if self._is_checkable(row) and self._is_free(row.id)]
 
     def _is_checkable(self, row: SessionRow) -> bool:
@@ -104,7 +111,7 @@ class LivenessLocks:
             locks.unlock_and_close(fd)
 
     def forget(self, session_id: bytes) -> None:
-        """Delete the lock file of a session that has ended or was reclaimed."""
+        """Delete the lock file of a worker that has ended, or whose jobs were recovered after it died."""
         with suppress(OSError):
             self._file(session_id).unlink()
 

@@ -9,8 +9,9 @@ from relet.errors import StoreUnavailable
 from relet.runtime.platform.sockets import allow_restart
 
 UNREAD_TIMEOUT_MS = 30_000
-"""A client that reads nothing for this long is disconnected, so that it frees one of the limited
-live-update streams.
+"""How long a client may leave data unread before it is disconnected.
+
+The server allows only a limited number of live-update streams, and a stalled client would keep one occupied.
 """
 BACKLOG = 2048
 VARIABLE = "RELET_LISTENING"

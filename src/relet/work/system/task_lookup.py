@@ -32,7 +32,10 @@ def refuse_while_importing() -> None:
 
 
 class MainModule(NamedTuple):
-    """The worker's main module, by name (`python -m`) or by file. If both are empty, a child cannot run it again."""
+    """Identifies the worker's `__main__` module, by its name (for `python -m`) or by its file.
+
+    If both fields are empty, a child process cannot load that module.
+    """
 
     module: str
     file: str
@@ -99,9 +102,9 @@ def find_task(main: MainModule, module: str, qualname: str, name: str) -> AnyTas
 
 
 def _task_in(value: Any, name: str) -> AnyTask | None:
-    """Return `value` if it is the named task.
+    """Find the task called `name`, starting from an object in an imported module. Return None if there is none.
 
-    Otherwise look the task up in `value`, or in the app that `value` belongs to.
+    `value` may be that task itself, an app that has the task, or another task of such an app.
     """
     if getattr(value, "name", None) == name and hasattr(value, "codec") and hasattr(value, "fn"):
         return cast("AnyTask", value)

@@ -1,5 +1,6 @@
-"""The webhook sender: a second worker in the same process, so that slow receivers do not occupy the main worker's
-slots.
+"""Run a second, internal worker in the same process that only sends webhooks.
+
+Slow webhook receivers therefore cannot take capacity away from the application's jobs.
 """
 
 from __future__ import annotations
