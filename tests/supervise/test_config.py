@@ -155,7 +155,7 @@ def test_odd_config_value_is_either_accepted_or_raises_a_settings_error_but_neve
         ("[up.a]\nmax_restarts = -1", "negative"),
         ("[up.a]\nhang_timeout = '1s'", "too short"),
         ("[up.a]\ncommand = 'x'\nlisten = 'here'", "is not an address"),
-        ("[up.a]\nlisten = '127.0.0.1:80'", "applies only to other programs"),
+        ("[up.a]\nlisten = '127.0.0.1:80'", "listen cannot be used with"),
         ("up = 3", "is not a table"),
     ],
 )

@@ -68,14 +68,15 @@ def _hang_timeout(value: object, name: str) -> int:
     time_us = _duration(value, name)
     if 0 < time_us < 3 * REPORT_US:
         raise UsageError(
-            f"{name}: {shown(value)} is too short, because processes report once a second. Write 3s or more."
+            f"{name}: {shown(value)} is too short. Processes send their status only once a second, so a healthy one "
+            "could count as hung. Write 3s or more."
         )
     return time_us
 
 
 def _boolean(value: object, name: str) -> bool:
     if not isinstance(value, bool):
-        raise UsageError(f"{name}: {shown(value)} is neither true nor false.")
+        raise UsageError(f"{name}: {shown(value)} is neither true nor false. Write true or false, without quotes.")
     return value
 
 
@@ -91,7 +92,7 @@ def _signal(value: object, name: str) -> signal.Signals:
 def _count(value: object, name: str) -> int:
     number: int = kinds.COUNT.read(value, name)
     if number < 0:
-        raise UsageError(f"{name}: {number} is negative. Give zero or more.")
+        raise UsageError(f"{name}: {number} is negative. Write 0 or a higher number.")
     return number
 
 
@@ -219,7 +220,10 @@ def check_program_names(names: Collection[str]) -> None:
     for name in names:
         program, _, number = name.rpartition("-")
         if program in names and number.isdecimal():
-            raise UsageError(f"{name}: this name is reserved for process {number} of {program}. Choose another name.")
+            raise UsageError(
+                f"{name}: this program name is reserved for process {number} of the program {program}. "
+                "Choose another name."
+            )
         if "/" in name or not name.isprintable() or not name.strip(". "):
             raise UsageError(f"{shown(name)} cannot be a program name, because it is also used as a log file name.")
 
@@ -263,15 +267,15 @@ class _ProgramBuilder:
             kind is not ProgramKind.WORKER or program.scaling.max_instances < program.instances
         ):
             problem = (
-                "is below instances"
+                "must not be lower than instances, which is the minimum number of workers"
                 if kind is ProgramKind.WORKER
                 else "applies only to workers, because the load of other programs is unknown"
             )
             raise UsageError(f"{self._name}.max_instances {problem}.")
         if program.listens and kind is not ProgramKind.OTHER:
             raise UsageError(
-                f"{self._name}.listen applies only to other programs, not to `relet worker` or `relet web`. For "
-                "`relet web`, use --host and --port."
+                f"{self._name}.listen cannot be used with `relet worker` or `relet web`. Remove it. To set the "
+                "address of `relet web`, use --host and --port."
             )
         return program if kind is ProgramKind.OTHER else _with_relet_defaults(program)
 
@@ -317,7 +321,7 @@ class _ProgramBuilder:
             else f"The valid keys are: {', '.join(KEYS)}"
             + (", and the settings of a worker." if kind is ProgramKind.WORKER else ".")
         )
-        raise UsageError(f"{self._name}.{key} is not a key of a program. {advice}")
+        raise UsageError(f"{self._name}.{key} is not a key that this program accepts. {advice}")
 
 
 def _env_value(value: object) -> str:

@@ -172,7 +172,10 @@ def _checked(programs: list[Imported], noun: str) -> list[Imported]:
         if names.count(name) > 1:
             raise UsageError(f"two {noun}s are called {name!r}. Nothing was imported. Give each {noun} a unique name.")
         if name in KEYS:
-            raise UsageError(f"{name!r} is a key of [{TABLE}]. Nothing was imported. Give the {noun} another name.")
+            raise UsageError(
+                f"{name!r} is a key of the [{TABLE}] table in relet.toml, so it cannot name a program. "
+                f"Nothing was imported. Give the {noun} another name."
+            )
     try:
         check_program_names(names)
     except UsageError as error:
@@ -199,7 +202,7 @@ def _parse_json_or_js(text: str) -> Any:
 
 def _parse_yaml(text: str) -> Any:
     if find_spec("yaml") is None:
-        raise UsageError("this file is YAML. Nothing was imported. To read it: pip install pyyaml")
+        raise UsageError("reading YAML needs PyYAML. Nothing was imported. Install it with: pip install pyyaml")
     from relet.supervise import pm2_yaml
 
     try:
@@ -217,7 +220,10 @@ def _as_json(value: object) -> Any:
         return [_as_json(item) for item in cast("list[object]", value)]
     if isinstance(value, str):
         if _UNUSABLE_CHARACTER.search(value):
-            raise UsageError("a text in the file has a NUL character or invalid Unicode. Nothing was imported.")
+            raise UsageError(
+                "a string in the file has a NUL character or invalid Unicode. Nothing was imported. "
+                "Remove that character."
+            )
         return value
     if value is None or isinstance(value, bool):
         return value
@@ -225,7 +231,10 @@ def _as_json(value: object) -> Any:
         if not abs(value) < _MAX_NUMBER:
             raise UsageError("a number in the file is too large. Nothing was imported. Put the number in quotes.")
         return int(value) if value == int(value) else value
-    raise UsageError(f"the file has a value of type {type(value).__name__}. Nothing was imported. Write it as text.")
+    raise UsageError(
+        f"the file has a value of the unsupported type {type(value).__name__}. Nothing was imported. "
+        "Write that value as a string."
+    )
 
 
 def _apps(data: Any) -> Iterator[Mapping[str, Any]]:

@@ -45,4 +45,4 @@ def read(text: str) -> Any:
     except yaml.YAMLError as error:
         raise ValueError(error) from None
     except (LookupError, AttributeError, TypeError):  # PyYAML does not check values such as `!!bool maybe`.
-        raise ValueError("a value does not fit the type that its YAML tag (such as !!int) names") from None
+        raise ValueError("a value does not match its YAML type tag, as in `!!bool maybe`") from None

@@ -79,7 +79,7 @@ class LegacyApi:
         worker_name = request.query_params.get("worker")
         chosen = [worker for worker in workers if worker_name is None or worker["worker_id"] == worker_name]
         if worker_name is not None and not chosen:
-            raise NotFound(f"There is no worker {worker_name!r}.")
+            raise NotFound(f"There is no worker named {worker_name!r}. Omit ?worker= to list all workers.")
         return JSONResponse({**(chosen[0] if chosen else {"worker_id": None}), "workers": workers})
 
     async def distributed_stats(self, request: Request) -> Response:

@@ -41,7 +41,8 @@ class ProxySignOn:
         name = names[0]
         if len(names) > 1 or len(name) > MAX_NAME_CHARS or not name.isprintable():
             raise forbidden(
-                f"The header {self.user_header} must name one user. Make the proxy replace the client's value."
+                f"The header {self.user_header} must contain exactly one valid user name. Configure the single "
+                "sign-on proxy to overwrite this header instead of adding to what the client sent."
             )
         groups = {group.strip() for value in _header_values(request, self.groups_header) for group in value.split(",")}
         role = max((self.roles[group] for group in {EVERYONE, *groups} if group in self.roles), default=None)
@@ -88,5 +89,7 @@ def parse_sign_on(
 def _parse_role(text: str) -> tuple[str, Role]:
     group, _, role = text.rpartition("=")
     if not group.strip() or "," in group:
-        raise UsageError(f"--sso-role {shown(text)} must name one group, without commas, and its role: ops=operator")
+        raise UsageError(
+            f"--sso-role {shown(text)} is not GROUP=ROLE. Name one group, without commas, as in: ops=operator"
+        )
     return group.strip(), Role.read(role.strip())

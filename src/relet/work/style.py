@@ -247,7 +247,7 @@ def _task_of(app: App, worker: ProcessingWorker) -> Task[..., Any]:
 
 
 def _placeholder(ctx: Context, data: dict[str, Any]) -> Any:  # noqa: ARG001  only the signature is used
-    raise UsageError("This task can only be run by an instance of its ProcessingWorker class.")
+    raise UsageError("This task belongs to a ProcessingWorker class. To run it, start an instance of that class.")
 
 
 _PROCESS_ONLY_OPTIONS = ("executor", "memory", "cpu")

@@ -111,8 +111,8 @@ class Worker(WorkerContextManager):
         self.settings = settings.with_arguments(given) if given else settings
         if burst is not None and (self.settings.seat or self.settings.tier):
             raise UsageError(
-                "A standby worker leaves jobs to other workers, so it cannot run a burst (run all ready jobs, then "
-                "exit). Nothing was run. Remove the settings seat and tier, which make it a standby worker."
+                "Burst mode (run all ready jobs, then exit) does not work on a standby worker, which leaves jobs to "
+                "other workers. Nothing was run. Remove the settings seat and tier, which make this a standby worker."
             )
         self._burst = burst
         self._app = app

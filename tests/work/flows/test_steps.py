@@ -266,7 +266,7 @@ def test_flow_api_misuse_fails_with_helpful_message(app: App, t: Harness):
         "has the option delay": lambda flow: flow.step(plain.options(delay="1m").call(1)),
         "it is a flow": lambda flow: flow.step(wrong.call("")),
         "name='…'": lambda flow: flow.step(lambda: 1),
-        "not flow.step(task(…))": lambda flow: flow.step(plain(1)),
+        "would run the task first": lambda flow: flow.step(plain(1)),
         "both the step and its undo must be tasks": lambda flow: flow.step(partial(pair, 1), undo=plain),
         "NUL": lambda flow: flow.now(key="a\0"),
         "1,000 bytes": lambda flow: flow.wait_for("é" * 501),

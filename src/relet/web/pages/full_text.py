@@ -45,7 +45,7 @@ def stack(request: PageRequest) -> str:
     for attempt in request.call.store.insights.attempts(job.id):
         if str(attempt.epoch) == request.path_params["claim"]:
             return redact(f"{attempt.error}\n\n{attempt.stack}")
-    raise NotFound(f"This job has no finished attempt number {request.path_params['claim']}.")
+    raise NotFound(f"Attempt {request.path_params['claim']} of this job does not exist or has not finished.")
 
 
 TEXTS: tuple[tuple[str, tuple[str, TextLoader]], ...] = (

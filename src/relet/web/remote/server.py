@@ -61,9 +61,8 @@ class RemoteServer:
         if name not in self._tasks:
             if name not in self.app.tasks:
                 raise StoreUnavailable(
-                    f"The remote worker holds a job of the task {name!r}, which the app of this server does not "
-                    "declare. "
-                    "Nothing was done. During a deploy, send the request again."
+                    f"The remote worker is running a job of the task {name!r}, but this server's app has no such task. "
+                    "Nothing was done. If a deploy is in progress, send the request again."
                 )
             self._tasks[name] = RemoteTask(self.app.tasks[name])
         return self._tasks[name]

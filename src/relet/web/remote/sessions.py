@@ -160,4 +160,7 @@ def _may_serve(visitor: Visitor, queue: str) -> bool:
 def _check_queues(visitor: Visitor, queues: Iterable[str]) -> None:
     for queue in queues:
         if not _may_serve(visitor, queue):
-            raise Forbidden(f"Serving queue {queue!r} requires the scope turns.queue.{queue}. Nothing was done.")
+            raise Forbidden(
+                f"To run jobs from the queue {queue!r}, the worker's API token needs the scope turns.queue.{queue}. "
+                "Nothing was done."
+            )

@@ -142,8 +142,8 @@ def _refuse_own_unique_key(job: NewJob, flow: Recorder) -> None:
     key = job.options.unique
     if key is not None and (job.task, key) == (flow.run.claim.task, flow.run.options.unique):
         raise UsageError(
-            f"flow.start cannot start {job.task} with the unique key {key!r}, because this flow holds that key. "
-            "Nothing was enqueued. To continue with other arguments, call flow.again(…)."
+            f"flow.start cannot start {job.task} with the unique key {key!r}, because the running flow has the "
+            "same task and key. Nothing was enqueued. To restart this flow with other arguments, call flow.again(…)."
         )
 
 

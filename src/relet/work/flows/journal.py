@@ -154,8 +154,8 @@ class Journal:
             )
         if row.kind is not kind and not (kind in _CALLS and row.kind in _CALLS):
             raise UsageError(
-                f"{row.label!r} is recorded as a {row.kind}, but is now used as a {kind} by the flow's code. Give it "
-                "another name or key."
+                f"{row.label!r} is recorded as a {row.kind}, but is now used as a {kind} by the flow's code. The code "
+                f"may have changed since the flow started. Give the {kind} another name or key."
             )
         self.unreached.remove((name, key))
         self._replayed_seq = max(self._replayed_seq, row.seq)

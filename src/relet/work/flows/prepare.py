@@ -92,7 +92,8 @@ class StepFactory:
             work = self._from_function(what, name)
         else:
             raise UsageError(
-                f"A step is a call or a function, not {shown(what)}: write flow.step(task.call(…)), not flow.step(task(…))."
+                f"A step is a call or a function, but flow.step got {shown(what)}. Write flow.step(task.call(…)). "
+                "flow.step(task(…)) would run the task first and pass its result."
             )
         if retry is None:
             return name, work

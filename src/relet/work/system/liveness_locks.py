@@ -133,7 +133,8 @@ def _ensure_directory(path: Path) -> Path:
         ) from None
     if not stat.S_ISDIR(info.st_mode) or not locks.has_trusted_owner(info):
         raise SettingsError(
-            f"lock_dir: {path} is not a directory of this user.\nIts owner could make live workers look dead.\n"
+            f"lock_dir: {path} is not a directory of this user.\n"
+            "Workers detect each other's death by lock files there, so its owner could make live workers look dead.\n"
             "Choose another directory, for example: RELET_LOCK_DIR=/run/relet"
         )
     return path
