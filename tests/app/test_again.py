@@ -43,7 +43,7 @@ def test_job_enqueued_again_inside_a_transaction_is_discarded_on_rollback(app: A
     assert [job.id for job in app.jobs.list()] == [old.id]
 
 
-def test_job_enqueued_again_in_inline_mode_can_enqueue_another_job_and_get_its_result() -> None:
+def test_job_that_is_rerun_in_inline_mode_can_enqueue_a_subtask_and_wait_for_its_result() -> None:
     app = App("sqlite:///:memory:")
     child = app.task(name="child")(lambda: 7)
     parent = app.task(name="parent")(lambda: child.enqueue().result(0))

@@ -24,7 +24,7 @@ def rows(app: App) -> int:
         return db.execute(ROWS).fetchone()[0]
 
 
-def test_rows_and_jobs_are_committed_together(app: App, ship: Task[[int], int]) -> None:
+def test_application_rows_and_jobs_are_committed_in_one_transaction(app: App, ship: Task[[int], int]) -> None:
     with app.transaction() as db:
         db.execute("insert into purchase values (7)")
         job = ship.enqueue(7)
@@ -52,7 +52,7 @@ def test_commit_wakes_idle_worker(app: App, ship: Task[[int], int]) -> None:
         assert job.result("45s") == 2
 
 
-def test_task_enqueues_follow_up_job_in_its_own_transaction(app: App, ship: Task[[int], int]) -> None:
+def test_task_can_enqueue_a_follow_up_job_inside_ctx_transaction(app: App, ship: Task[[int], int]) -> None:
     @app.task(name="order")
     def order(ctx: Context, number: int) -> None:
         with ctx.transaction() as db:

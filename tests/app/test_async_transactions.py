@@ -84,7 +84,7 @@ def test_transaction_cancelled_during_an_enqueue_writes_nothing_and_later_enqueu
 
 @pytest.mark.quick_sample(2)
 @pytest.mark.parametrize("plain", [False, True])
-def test_async_tasks_awaiting_inside_transaction_succeed_on_first_attempt(
+def test_concurrent_async_tasks_that_await_inside_a_transaction_all_succeed_without_a_retry(
     app: App, ship: Task[[int], None], plain: bool
 ) -> None:
     @app.task(name="pay", retry=1, queue="pay")
@@ -121,7 +121,9 @@ def test_async_function_decorated_with_transaction_rolls_back_its_jobs_when_it_r
     assert [job.args["number"] for job in app.jobs.list()] == [1]
 
 
-def test_one_rejected_enqueue_does_not_undo_concurrent_enqueues_on_the_same_sqlalchemy_session(shared_url: str) -> None:
+def test_unique_key_conflict_does_not_roll_back_concurrent_enqueues_on_the_same_sqlalchemy_session(
+    shared_url: str,
+) -> None:
     engine = create_async_engine(
         shared_url.replace("sqlite:", "sqlite+aiosqlite:").replace("postgresql:", "postgresql+psycopg:")
     )
@@ -144,7 +146,9 @@ def test_one_rejected_enqueue_does_not_undo_concurrent_enqueues_on_the_same_sqla
 
 
 @pytest.mark.slow
-def test_rejected_enqueue_on_shared_connection_does_not_undo_enqueues_of_other_threads(kept_pg_url: str) -> None:
+def test_unique_key_conflict_does_not_roll_back_enqueues_of_other_threads_on_the_same_connection(
+    kept_pg_url: str,
+) -> None:
     with App(kept_pg_url) as app:
 
         @app.task(name="ship", unique="{number}", on_conflict="raise")

@@ -230,7 +230,7 @@ def test_giving_a_queue_a_breaker_does_not_also_give_it_a_concurrency_or_rate_li
     assert app.queue_limits_of_code == {}
 
 
-def test_declaring_a_queue_again_with_only_a_breaker_keeps_its_limits_and_tenant_weights(app: App):
+def test_giving_an_existing_queue_a_circuit_breaker_keeps_its_limits_and_tenant_weights(app: App):
     app.queue("lead", concurrency=5, shares={"gold": 3})
     app.queue("lead", breaker=RULE)
     app.queue("lead", shares={"gold": 4})
@@ -243,7 +243,7 @@ def test_declaring_a_queue_again_with_only_a_breaker_keeps_its_limits_and_tenant
     assert app.weights_of_code["lead"]
 
 
-def test_job_rejected_by_open_breaker_is_postponed_in_test_harness(app: App):
+def test_test_harness_postpones_a_job_whose_call_is_blocked_by_an_open_circuit_breaker(app: App):
     down = [True]
 
     @app.task(name="call", retry=1)  # type: ignore[arg-type]  # a number of attempts

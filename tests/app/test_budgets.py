@@ -43,7 +43,7 @@ def test_queue_is_paused_when_its_spending_budget_is_used_up(app: App) -> None:
     assert budget.status().lifted
 
 
-def test_used_up_budget_in_reject_mode_refuses_new_jobs_until_an_operator_increases_it(app: App) -> None:
+def test_exhausted_budget_in_reject_mode_refuses_new_jobs_until_an_operator_raises_the_budget(app: App) -> None:
     app.budget("ai", "1 USD/day", queue="ai", on_exceeded="reject")
 
     @app.task(name="ask", queue="ai")

@@ -85,7 +85,7 @@ def t() -> Iterator[Any]:
         ),
     ],
 )
-def test_partial_call_gets_the_result_of_the_previous_step(t, build, expected):
+def test_partial_call_in_a_chain_receives_the_result_of_the_previous_step_as_an_argument(t, build, expected):
     jobs = build().enqueue()
     t.run_until_idle()
 
@@ -103,7 +103,7 @@ def test_step_after_an_empty_group_still_waits_for_the_step_before_it(t, empty):
     assert last.state is State.SUCCEEDED
 
 
-def test_result_of_an_existing_unique_job_keeps_its_place_in_the_group(t):
+def test_group_results_stay_in_order_when_one_member_is_deduplicated_to_an_existing_job(t):
     add.options(unique="a").enqueue(10, 10)
     jobs = chain(group(add.call(1, 1), add.options(unique="a").call(2, 2), add.call(3, 3)), echo.partial()).enqueue()
     t.run_until_idle()
@@ -111,7 +111,7 @@ def test_result_of_an_existing_unique_job_keeps_its_place_in_the_group(t):
     assert jobs[-1].result() == [2, 20, 6]
 
 
-def test_dead_job_gets_the_result_again_when_retried_but_cannot_be_copied(t):
+def test_retried_dead_job_of_a_chain_receives_the_result_of_the_previous_step_again(t):
     _, job = chain(add.call(1, 1), fails_once.partial()).enqueue()
     t.run_until_idle()
     assert job.state is State.DEAD
@@ -124,7 +124,7 @@ def test_dead_job_gets_the_result_again_when_retried_but_cannot_be_copied(t):
     assert job.result() == 2
 
 
-def test_result_of_the_wrong_type_makes_a_dead_letter(t):
+def test_chained_job_is_dead_lettered_if_the_previous_result_has_the_wrong_type(t):
     _, job = chain(echo.call("text"), add.partial(1)).enqueue()
     t.run_until_idle()
 
@@ -132,7 +132,7 @@ def test_result_of_the_wrong_type_makes_a_dead_letter(t):
     assert "expected int, got str" in job.info().error
 
 
-def test_only_a_chained_job_that_takes_a_result_requires_an_upgraded_worker(t):
+def test_chained_job_requires_an_upgraded_worker_only_if_it_takes_the_previous_result(t):
     jobs = chain(add.partial(1, 1), add.partial(1), add.call(1, 1)).enqueue()
 
     with app.shared.use() as store:
@@ -154,7 +154,7 @@ def test_only_a_chained_job_that_takes_a_result_requires_an_upgraded_worker(t):
         (lambda: [add], "takes calls of tasks"),
     ],
 )
-def test_chain_that_cannot_work_is_refused_at_the_enqueue(build, message):
+def test_invalid_chain_raises_a_usage_error_and_enqueues_nothing(build, message):
     with relet_test(app):
         with pytest.raises(UsageError, match=message):
             chain(add.call(1, 1), *build()).enqueue()
@@ -162,7 +162,7 @@ def test_chain_that_cannot_work_is_refused_at_the_enqueue(build, message):
         assert list(app.jobs.list()) == []
 
 
-def test_argument_that_an_operator_has_set_replaces_the_previous_result(t):
+def test_argument_patched_on_retry_overrides_the_result_passed_along_the_chain(t):
     _, job = chain(echo.call("text"), add.partial(1)).enqueue()
     t.run_until_idle()
 

@@ -160,7 +160,7 @@ def test_worker_shutdown_does_not_wait_for_the_pause_between_iterations_to_end(
         assert only.wait(10)
 
 
-def test_stopping_worker_requeues_an_always_running_task_after_its_grace_period_but_lets_a_normal_job_finish(
+def test_shutdown_requeues_an_always_running_task_after_a_short_grace_period_but_waits_for_normal_jobs(
     lite: App, tmp_path: Path
 ) -> None:
     began: list[str] = []
@@ -236,7 +236,7 @@ def test_pause_between_iterations_does_not_count_toward_the_timeout(lite: App, t
     assert epochs == [1, 1, 1]
 
 
-def test_worker_counts_as_a_standby_for_an_always_running_task_only_if_it_serves_its_queue(
+def test_idle_worker_is_counted_as_a_backup_for_an_always_running_task_only_if_it_serves_the_queue(
     app: App, tmp_path: Path
 ) -> None:
     @app.routine(continuous=True, standby=1)
@@ -280,7 +280,7 @@ def test_invalid_options_for_an_always_running_task_are_rejected(given: dict[str
         App("sqlite://").routine(**options)(does_nothing)
 
 
-def test_always_running_task_cannot_open_a_transaction_through_its_context() -> None:
+def test_ctx_transaction_is_not_available_in_an_always_running_task() -> None:
     app = App("sqlite://")
 
     @app.routine(continuous=True)
@@ -432,7 +432,7 @@ class InitWithArgument(Routine):
     def run(self, ctx: Context) -> None: ...
 
 
-def test_routine_base_class_has_an_attribute_for_every_option_of_the_routine_decorator() -> None:
+def test_class_based_scheduled_tasks_support_every_option_of_the_routine_decorator() -> None:
     assert set(RoutineOptions.__annotations__) <= set(Routine.__annotations__)
 
 

@@ -106,7 +106,7 @@ def test_paused_queue_runs_no_jobs_until_resumed(app: App, add: Task[[int], int]
     assert work_off(app) == 1
 
 
-def test_drained_queue_runs_existing_jobs_and_rejects_new_jobs(app: App, add: Task[[int], int]) -> None:
+def test_draining_a_queue_rejects_new_jobs_but_still_runs_the_existing_ones(app: App, add: Task[[int], int]) -> None:
     add.enqueue(1)
     app.queues["sums"].drain("moving")
     with pytest.raises(Refused):
@@ -292,7 +292,7 @@ def test_queue_limits_can_be_set_and_removed(app: App, add: Task[[int], int]) ->
 
 
 @pytest.mark.slow
-def test_operator_queue_limit_overrides_limit_declared_in_code(app: App, add: Task[[int], int]) -> None:
+def test_queue_limit_set_by_an_operator_overrides_the_limit_declared_in_code(app: App, add: Task[[int], int]) -> None:
     queue = app.queue("sums", concurrency=3, rate="10/s")
     assert queue.status().concurrency is None, "a worker writes it when it starts"
     for _ in range(2):

@@ -113,7 +113,7 @@ def test_llm_without_a_configured_price_is_priced_by_the_genai_prices_library() 
     assert relet.context.prices.Prices().price("claude-3-haiku-20240307", "nobody", Tokens(1, 1), 0) is None
 
 
-def test_prices_from_settings_apply_unless_set_in_code() -> None:
+def test_llm_prices_from_the_settings_apply_unless_the_code_sets_its_own() -> None:
     app = App(settings=Settings.load(code={"prices": "haiku*=1/1,opus=15/75"}, env={}))
     generate = task_of(app)
 

@@ -22,7 +22,7 @@ def plain(a: int, b: int = 1) -> int:
     return a + b
 
 
-def test_task_is_named_by_import_path(app: App) -> None:
+def test_default_task_name_is_the_import_path_of_its_function(app: App) -> None:
     task = app.task(plain)
     assert task.name == f"{__name__}.plain"
     assert app.tasks == {task.name: task}
@@ -204,7 +204,7 @@ def test_options_set_for_one_enqueue_are_stored_on_the_job(app: App) -> None:
     assert (options.max_attempts, options.tags, job.needs, options.unique) == (9, {"x": "y"}, ("gpu=true",), "k:3:1")
 
 
-def test_run_now_validates_arguments_and_records_progress_logs_and_costs(app: App) -> None:
+def test_running_a_task_directly_with_run_now_records_its_progress_logs_and_costs(app: App) -> None:
     @app.task
     async def charge(ctx: Context, cents: int) -> tuple[str, int]:
         ctx.progress(50, "half")

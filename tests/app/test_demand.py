@@ -46,7 +46,7 @@ def test_number_of_workers_needed_is_calculated_for_each_queue(store: Store) -> 
     assert list(snapshot.hints()) == [snapshot.hint("ai"), snapshot.hint("mail")]
 
 
-def test_group_of_workers_is_sized_for_only_its_share_of_a_queue_that_other_workers_also_serve(store: Store) -> None:
+def test_autoscaling_asks_for_fewer_workers_when_workers_outside_the_group_serve_the_same_queue(store: Store) -> None:
     """The workers outside the group may run on other hosts."""
     for number, queues in enumerate([("mail",), ("mail", "*"), (), ("ai",)]):
         store.open_session(SessionInfo(bytes([number]) * 16, f"w-{number}", "here", 1, queues, ()), 3600 * SECOND)

@@ -45,7 +45,7 @@ def _clear_calls():
     calls.clear()
 
 
-def test_child_runs_after_parents_and_sees_their_results():
+def test_child_job_runs_after_its_parent_jobs_and_can_read_their_results():
     with relet_test(app) as t:
         a, b = number.enqueue(2), number.enqueue(3)
         total = plus.options(after=[a, b]).enqueue(10)
@@ -87,7 +87,7 @@ def test_job_sees_its_parent_jobs_in_the_order_in_which_they_were_specified():
         assert job.result() == [number.name, hear.name]
 
 
-def test_failure_cancels_rest_of_chain():
+def test_failed_job_cancels_the_remaining_jobs_of_its_chain():
     with relet_test(app) as t:
         bad, skipped, later = chain(broken.call(), number.call(1), number.call(2)).enqueue()
         t.run_until_idle(skip_ahead=True)
@@ -146,7 +146,7 @@ def test_invalid_dependencies_are_rejected():
             number.options(after=job).enqueue(2)
 
 
-def test_batch_reports_progress_and_runs_callbacks_once():
+def test_successful_batch_reports_its_progress_and_runs_each_matching_callback_once():
     with relet_test(app) as t:
         callbacks = {name: hear.call(name) for name in ("on_complete", "on_success", "on_failure")}
         with app.batch("numbers", **callbacks) as batch:
@@ -219,7 +219,7 @@ def test_batches_and_chains_work_in_async_code():
 
 
 @pytest.mark.slow
-def test_chains_and_batches_join_callers_transaction(tmp_path: Path):
+def test_chains_and_batches_can_be_enqueued_in_the_callers_transaction(tmp_path: Path):
     mine = App(f"sqlite+stdlib:///{tmp_path}/jobs.db")
 
     @mine.task(name="one")
@@ -262,7 +262,7 @@ def test_parent_job_lists_its_child_and_the_child_lists_its_parent():
         )
 
 
-def test_success_callback_with_hold_runs_after_the_dead_job_of_its_batch_was_retried():
+def test_batch_success_callback_can_be_set_to_wait_until_a_dead_job_is_retried_successfully():
     with relet_test(app) as t:
         with app.batch(on_success=number.options(on_dep_failure="hold").call(7)) as batch:
             batch.add(fails_once.call())
@@ -282,7 +282,7 @@ def fails_once(ctx: Context) -> None:
         raise ValueError("first run")
 
 
-def test_callback_option_that_contradicts_its_trigger_is_refused():
+def test_batch_is_refused_if_the_dependency_failure_option_of_a_callback_contradicts_its_purpose():
     held, running = number.options(on_dep_failure="hold").call(1), number.options(on_dep_failure="run").call(1)
     with relet_test(app):
         for batch in (app.batch(on_complete=held), app.batch(on_failure=held), app.batch(on_success=running)):

@@ -135,7 +135,7 @@ def test_django_connection_can_be_passed_explicitly_as_the_transaction_of_an_enq
 
 
 @pytest.mark.slow
-def test_job_stored_in_a_different_database_is_not_rolled_back_with_the_atomic_block(app: App, tmp_path: Path) -> None:
+def test_atomic_block_does_not_roll_back_a_job_that_is_stored_in_a_different_database(app: App, tmp_path: Path) -> None:
     with App(f"sqlite:///{tmp_path}/elsewhere.db") as elsewhere:
 
         @elsewhere.task(name="noop")
@@ -149,7 +149,7 @@ def test_job_stored_in_a_different_database_is_not_rolled_back_with_the_atomic_b
         assert work_off(elsewhere) == 2
 
 
-def test_async_enqueue_warns_if_it_cannot_join_the_transaction_but_enqueue_on_commit_does_not(
+def test_enqueue_to_another_database_warns_inside_an_atomic_block_but_not_from_on_commit(
     app: App, tmp_path: Path, recwarn: pytest.WarningsRecorder
 ) -> None:
     with App(f"sqlite:///{tmp_path}/elsewhere.db") as elsewhere:
@@ -183,7 +183,7 @@ class TracingProxy:
         setattr(self.__wrapped__, name, value)
 
 
-def test_enqueue_joins_the_transaction_of_a_traced_connection(
+def test_enqueue_joins_the_django_transaction_when_a_tracing_proxy_wraps_the_connection(
     app: App, add: Task[[int], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     connect = sqlite3.connect
@@ -353,7 +353,7 @@ def test_enqueue_before_any_query_is_part_of_the_django_transaction_when_autocom
     assert (work_off(app), orders()) == (kept, kept)
 
 
-def test_enqueue_on_relets_own_connection_commits_even_when_django_autocommit_is_off(
+def test_enqueue_through_a_separate_relet_connection_commits_even_if_django_autocommit_is_off(
     app: App, add: Task[[int], int]
 ) -> None:
     without_autocommit()
@@ -471,7 +471,7 @@ def test_async_enqueue_during_a_slow_orm_query_is_still_rolled_back_with_the_ato
 
 
 @pytest.mark.slow
-def test_enqueue_joins_atomic_block_of_the_same_database_whatever_its_address(
+def test_enqueue_joins_the_atomic_block_even_if_django_spells_the_database_address_differently(
     migrated_pg_url: str, new_migrated_pg_url: str
 ) -> None:
     params = conninfo_to_dict(migrated_pg_url)
@@ -492,7 +492,7 @@ def test_enqueue_joins_atomic_block_of_the_same_database_whatever_its_address(
             assert len(app.jobs.list()) == jobs_left
 
 
-def test_aenqueue_asks_the_orm_thread_only_while_a_transaction_may_be_open(
+def test_async_enqueue_uses_the_django_orm_thread_only_when_a_transaction_may_be_open(
     app: App, add: Task[[int], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def enqueue_and_roll_back() -> None:

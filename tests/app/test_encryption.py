@@ -147,7 +147,7 @@ def test_repeated_refreshes_of_a_page_with_decrypted_values_add_one_audit_entry_
 
 
 @both_engines
-def test_unique_key_built_from_a_hashed_argument_hides_it_and_still_matches_after_encryption_key_rotation(
+def test_hashed_argument_in_a_unique_key_is_never_stored_in_plain_text_and_survives_key_rotation(
     url: str, tmp_path: Path
 ):
     ran: list[int] = []
@@ -269,7 +269,7 @@ def test_encrypted_arguments_stay_hidden_from_viewers_and_database_dumps_after_b
 
 
 @one_engine
-def test_values_stay_encrypted_for_the_viewer_role_after_a_remote_worker_has_requested_jobs(app: App):
+def test_viewer_still_cannot_read_encrypted_arguments_after_a_remote_worker_has_polled_for_jobs(app: App):
     @app.task(name="draw", executor="remote")
     def draw(name: str) -> None: ...
 
@@ -305,7 +305,7 @@ def test_decrypted_response_cached_for_an_operator_is_not_served_to_a_viewer(app
     assert (hidden.status_code, PLAINTEXT in hidden.text) == (200, False)
 
 
-def test_openssl_without_the_cipher_is_reported_with_the_remedy(monkeypatch: pytest.MonkeyPatch):
+def test_error_says_how_to_fix_an_openssl_that_lacks_the_required_cipher(monkeypatch: pytest.MonkeyPatch):
     def unsupported(key: bytes) -> None:
         raise UnsupportedAlgorithm("AES-GCM-SIV is not supported by this version of OpenSSL")
 

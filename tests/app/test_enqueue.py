@@ -57,7 +57,7 @@ def test_delayed_job_does_not_run_before_due_time(app: App) -> None:
     assert work_off(app) == 0
 
 
-def test_call_options_override_task_options(app: App) -> None:
+def test_options_given_at_enqueue_time_override_the_options_of_the_task(app: App) -> None:
     _, charge = declare(app)
     info = charge.options(queue="other", priority=-3, tags={"tenant": "x"}).enqueue(7).info()
     assert (info.queue, info.priority, info.tags) == ("other", -3, {"tenant": "x"})
@@ -88,7 +88,7 @@ def test_duplicate_unique_key_in_replace_mode_cancels_the_existing_job_and_creat
     assert (first.state, second.state) == (State.CANCELLED, State.READY)
 
 
-def test_debounce_postpones_existing_job(app: App) -> None:
+def test_debounced_enqueue_postpones_the_existing_job_with_the_same_unique_key(app: App) -> None:
     _, charge = declare(app)
     debounced = charge.options(debounce="1h")
     first = debounced.enqueue(7)
@@ -99,7 +99,7 @@ def test_debounce_postpones_existing_job(app: App) -> None:
     assert (second.info().run_at or due) > due
 
 
-def test_enqueue_many_preserves_order(app: App) -> None:
+def test_bulk_enqueue_returns_jobs_in_the_order_of_the_calls(app: App) -> None:
     add, _ = declare(app)
     jobs = app.enqueue_many(add.call(n) for n in range(50))
     assert [job.info().args["a"] for job in jobs] == list(range(50))
@@ -140,7 +140,7 @@ def test_async_bulk_enqueue_creates_a_job_for_every_call(app: App) -> None:
     assert len(asyncio.run(app.aenqueue_many(add.call(n) for n in range(5)))) == 5
 
 
-def test_concurrent_enqueues_each_get_their_own_result(app: App) -> None:
+def test_concurrent_async_enqueues_each_get_their_own_job_or_error(app: App) -> None:
     add, charge = declare(app)
     strict = charge.options(on_conflict="raise")
 

@@ -55,7 +55,7 @@ def tenant_of(n: int = 0) -> str:
     return f"{TENANT.get()} {n}"
 
 
-def test_headers_reach_a_worker_by_every_way_to_enqueue(app: App) -> None:
+def test_headers_set_by_an_enqueue_hook_reach_the_worker_however_the_job_is_enqueued(app: App) -> None:
     carry_tenant(app)
     task = app.task(tenant_of)
 
@@ -75,7 +75,9 @@ def test_headers_reach_a_worker_by_every_way_to_enqueue(app: App) -> None:
         assert [job.result("45s") for job in jobs.values()] == [f"{name} 0" for name in ways]
 
 
-def test_headers_survive_a_retry_and_a_copy_by_another_tenant(app: App, t: Harness) -> None:
+def test_job_keeps_its_original_headers_when_it_is_retried_or_enqueued_again_by_someone_else(
+    app: App, t: Harness
+) -> None:
     carry_tenant(app)
     seen: list[str] = []
 
@@ -93,7 +95,7 @@ def test_headers_survive_a_retry_and_a_copy_by_another_tenant(app: App, t: Harne
 
 
 @pytest.mark.parametrize(("options", "expected"), [({}, "first 1"), ({"debounce": "5s"}, "second 2")])
-def test_deduplicated_job_takes_its_headers_and_arguments_from_the_same_call(
+def test_deduplicated_job_keeps_the_headers_of_the_enqueue_call_whose_arguments_it_uses(
     app: App, t: Harness, options: dict[str, Any], expected: str
 ) -> None:
     carry_tenant(app)
@@ -104,7 +106,7 @@ def test_deduplicated_job_takes_its_headers_and_arguments_from_the_same_call(
     assert job.result() == expected
 
 
-def test_headers_reach_the_children_and_the_undo_of_a_flow(app: App, t: Harness) -> None:
+def test_headers_of_a_workflow_reach_its_steps_child_jobs_and_undo_tasks(app: App, t: Harness) -> None:
     carry_tenant(app)
     seen: dict[str, str] = {}
 
@@ -125,7 +127,7 @@ def test_headers_reach_the_children_and_the_undo_of_a_flow(app: App, t: Harness)
     assert seen == dict.fromkeys(["step", "child", "started", "undo"], "acme")
 
 
-def test_hook_learns_which_jobs_were_created(app: App, t: Harness) -> None:
+def test_enqueue_hook_can_tell_newly_created_jobs_from_duplicates(app: App, t: Harness) -> None:
     calls: list[list[bool]] = []
     task = app.task(unique="{n}")(tenant_of)
 
@@ -147,7 +149,7 @@ def test_hook_learns_which_jobs_were_created(app: App, t: Harness) -> None:
     assert calls == [[True], [False, True], [], [False], [True], [True]]
 
 
-def test_error_before_the_yield_enqueues_nothing(app: App) -> None:
+def test_nothing_is_enqueued_when_an_enqueue_hook_raises_before_its_yield(app: App) -> None:
     @app.around_enqueue
     def require_tenant() -> Iterator[None]:
         raise LookupError("no tenant")
@@ -159,7 +161,9 @@ def test_error_before_the_yield_enqueues_nothing(app: App) -> None:
 
 
 @pytest.mark.parametrize("error", [ValueError("late"), Snooze(1)])
-def test_error_after_the_yield_is_only_logged(app: App, error: Exception, caplog: pytest.LogCaptureFixture) -> None:
+def test_job_is_still_enqueued_when_an_enqueue_hook_raises_after_its_yield(
+    app: App, error: Exception, caplog: pytest.LogCaptureFixture
+) -> None:
     @app.around_enqueue
     def late() -> Iterator[None]:
         yield
@@ -170,7 +174,7 @@ def test_error_after_the_yield_is_only_logged(app: App, error: Exception, caplog
     assert "failed after its `yield`" in caplog.text
 
 
-def test_hook_cannot_hide_a_refused_enqueue(app: App) -> None:
+def test_caller_still_gets_the_enqueue_error_when_a_hook_catches_it(app: App) -> None:
     seen: list[Exception] = []
 
     @app.around_enqueue
@@ -189,7 +193,7 @@ def test_hook_cannot_hide_a_refused_enqueue(app: App) -> None:
 @pytest.mark.parametrize(
     ("value", "message"), [(7, "found int"), (None, "found NoneType"), ("a\0", "NUL"), ("x" * 9000, "limit is 8,192")]
 )
-def test_invalid_header_is_refused(app: App, value: Any, message: str) -> None:
+def test_enqueue_is_refused_if_a_hook_sets_an_invalid_header(app: App, value: Any, message: str) -> None:
     @app.around_enqueue
     def send(enqueue: Enqueue) -> Iterator[None]:
         enqueue.headers["tenant"] = value
@@ -200,7 +204,7 @@ def test_invalid_header_is_refused(app: App, value: Any, message: str) -> None:
     assert not list(app.jobs.list())
 
 
-def test_async_hook_is_refused() -> None:
+def test_async_function_is_refused_as_an_enqueue_hook() -> None:
     async def send() -> AsyncIterator[None]:
         yield
 
@@ -208,7 +212,7 @@ def test_async_hook_is_refused() -> None:
         App().around_enqueue(send)
 
 
-def test_own_tracer_in_app_tracing_wraps_enqueues_and_runs_until_it_is_removed(app: App):
+def test_custom_tracer_wraps_enqueues_and_job_runs_until_it_is_removed(app: App):
     class Tracer:
         @contextmanager
         def sending(self, jobs):

@@ -74,16 +74,22 @@ def traffic_by_kind(proxy: PostgresProxy, kinds: dict[str, Enqueue]) -> dict[str
     return {kind: traffic_of(proxy, enqueue) for kind, enqueue in kinds.items()}
 
 
-def test_enqueue_on_own_connection(proxy: PostgresProxy, kinds: dict[str, Enqueue]) -> None:
+def test_enqueue_outside_a_transaction_takes_one_database_round_trip(
+    proxy: PostgresProxy, kinds: dict[str, Enqueue]
+) -> None:
     assert traffic_by_kind(proxy, kinds) == dict.fromkeys(kinds, ONE)
 
 
-def test_enqueue_in_psycopg_transaction(app: App, proxy: PostgresProxy, kinds: dict[str, Enqueue]) -> None:
+def test_ordinary_enqueue_in_a_psycopg_transaction_takes_one_round_trip(
+    app: App, proxy: PostgresProxy, kinds: dict[str, Enqueue]
+) -> None:
     with psycopg.connect(proxy.url, prepare_threshold=None) as connection, app.bind(connection):
         assert traffic_by_kind(proxy, kinds) == dict.fromkeys(EVERYDAY, ONE) | {"fair share": (3, 3), "many": (3, 3)}
 
 
-def test_enqueue_in_sqlalchemy_session(app: App, proxy: PostgresProxy, kinds: dict[str, Enqueue]) -> None:
+def test_ordinary_enqueue_in_a_sqlalchemy_session_takes_one_round_trip(
+    app: App, proxy: PostgresProxy, kinds: dict[str, Enqueue]
+) -> None:
     url = driver_url(proxy.url, "psycopg")
     engine = create_engine(url, poolclass=NullPool, connect_args={"prepare_threshold": None})
     with Session(engine) as session, app.bind(session):
@@ -91,7 +97,7 @@ def test_enqueue_in_sqlalchemy_session(app: App, proxy: PostgresProxy, kinds: di
 
 
 @pytest.mark.usefixtures("kinds")
-def test_enqueue_in_asyncpg_transaction(app: App, proxy: PostgresProxy) -> None:
+def test_enqueue_in_an_asyncpg_transaction_takes_one_round_trip(app: App, proxy: PostgresProxy) -> None:
     with asyncio.Runner() as runner:
         connection = runner.run(asyncpg.connect(proxy.url))
         runner.run(connection.execute("begin"))
@@ -101,12 +107,16 @@ def test_enqueue_in_asyncpg_transaction(app: App, proxy: PostgresProxy) -> None:
         runner.run(connection.close())
 
 
-def test_enqueue_in_app_transaction(app: App, proxy: PostgresProxy, kinds: dict[str, Enqueue]) -> None:
+def test_ordinary_enqueue_inside_app_transaction_takes_one_round_trip(
+    app: App, proxy: PostgresProxy, kinds: dict[str, Enqueue]
+) -> None:
     with app.transaction():
         assert {kind: traffic_of(proxy, kinds[kind]) for kind in EVERYDAY} == dict.fromkeys(EVERYDAY, ONE)
 
 
-def test_whole_app_transaction(app: App, proxy: PostgresProxy, kinds: dict[str, Enqueue]) -> None:
+def test_app_transaction_with_one_enqueue_takes_five_round_trips_in_total(
+    app: App, proxy: PostgresProxy, kinds: dict[str, Enqueue]
+) -> None:
     round_trips, _ = traffic_of(proxy, app.transaction()(kinds["plain"]))
 
     assert round_trips == 5, "begin, the job, Relet's timeouts, commit, and the reset of the session"

@@ -53,7 +53,7 @@ def test_chain_group_or_event_is_stored_only_if_the_callers_transaction_commits(
             assert db.execute(count_rows).fetchone() == (expected,)
 
 
-def test_interrupted_enqueue_writes_complete_job_or_nothing(tmp_path: Path) -> None:
+def test_enqueue_interrupted_by_ctrl_c_writes_either_a_complete_job_or_nothing(tmp_path: Path) -> None:
     class Interrupted(sqlite3.Connection):
         left = 0
 
@@ -72,7 +72,9 @@ def test_interrupted_enqueue_writes_complete_job_or_nothing(tmp_path: Path) -> N
         assert work_off(app) == 1
 
 
-def test_cancelled_enqueue_writes_complete_job_or_nothing(kept_pg_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cancelled_async_enqueue_writes_either_a_complete_job_or_nothing(
+    kept_pg_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     write, left = psycopg.AsyncCursor.executemany, 0
 
     async def cancelled(*args: Any) -> None:
@@ -198,7 +200,7 @@ def test_cancelled_single_enqueue_leaves_transaction_usable(kept_pg_url: str) ->
         assert work_off(app) == 1
 
 
-def test_statement_cancelled_on_the_server_is_reported_and_not_repeated(migrated_pg_url: str) -> None:
+def test_enqueue_raises_instead_of_retrying_when_postgres_cancels_its_statement(migrated_pg_url: str) -> None:
     with app_with_task(migrated_pg_url) as (_, ship), closing(psycopg.connect(migrated_pg_url)) as db:
         db.execute("""
             create sequence relet.inserts;

@@ -49,7 +49,7 @@ def test_time_series_of_statistics_rejects_an_unsupported_interval(app: App, ste
         app.figures.series(step=step)
 
 
-def test_worker_that_ran_no_jobs_still_saves_the_counts_of_its_lifecycle_events(
+def test_worker_saves_its_event_counters_at_shutdown_even_if_it_ran_no_jobs(
     app: App, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Allow the final flush to finish even on a busy machine.

@@ -101,7 +101,7 @@ def test_missing_job_raises_not_found(app: App) -> None:
             method()
 
 
-def test_handle_shows_progress_logs_usage_and_attempts(app: App) -> None:
+def test_job_handle_exposes_the_logs_usage_and_attempts_of_its_job(app: App) -> None:
     @app.task(name="works", retry=2)
     def works(ctx: Context) -> None:
         ctx.log("started", attempt=ctx.attempt)

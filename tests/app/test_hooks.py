@@ -167,7 +167,7 @@ def test_hook_that_returns_without_yielding_fails_the_attempt_with_an_explanatio
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_run_fails_even_if_hook_suppresses_exception(app: App, t: Harness, is_async: bool) -> None:
+def test_job_still_fails_if_a_hook_suppresses_the_exception_of_the_task(app: App, t: Harness, is_async: bool) -> None:
     if is_async:
 
         @app.around_run
@@ -390,7 +390,7 @@ def test_worker_hooks_set_up_before_the_first_job_and_clean_up_when_the_worker_s
     assert events == ["outer begins", "work", "closed", "outer ends"]
 
 
-def test_worker_does_not_start_if_hook_fails(app: App, events: Events) -> None:
+def test_worker_does_not_start_if_a_startup_hook_raises(app: App, events: Events) -> None:
     app.around_worker(recording_hook(events, "first"))
 
     @app.around_worker

@@ -67,7 +67,7 @@ def by_log(note: Task[[str], None]) -> None:
 
 
 @pytest.mark.parametrize("interrupt", [by_signal, by_log, EnqueueOnDelete], ids=["signal", "log", "del"])
-def test_signal_handler_log_handler_or_finalizer_can_enqueue_while_the_database_connection_is_in_use(
+def test_signal_handlers_log_handlers_and_finalizers_can_enqueue_while_the_connection_is_in_use(
     app: App, note: Task[[str], None], interrupt: Callable[[Task[[str], None]], object]
 ) -> None:
     with app.shared.use() as store:  # Hold the shared connection, as any app method does.
@@ -140,7 +140,9 @@ def test_async_enqueue_saves_its_job_exactly_once_even_if_python_cannot_start_a_
     assert notes(app) == ["after it", "at the limit"]
 
 
-def test_async_enqueue_cancelled_before_write_is_never_written(app: App, note: Task[[str], None]) -> None:
+def test_async_enqueue_that_is_cancelled_before_its_write_starts_creates_no_job(
+    app: App, note: Task[[str], None]
+) -> None:
     async def main() -> None:
         waiting = asyncio.create_task(note.aenqueue("cancelled"))
         while not app.shared._process_connection().commit_queue:  # noqa: ASYNC110  no event to await
@@ -256,7 +258,7 @@ def test_forked_process_does_not_enqueue_into_the_open_transaction_of_its_parent
         assert notes(app) == ["child"]
 
 
-def test_sync_context_manager_entered_by_a_thread_pool_cannot_leave_a_transaction_open_across_its_yield(
+def test_sync_context_manager_cannot_hold_a_transaction_open_if_a_thread_pool_enters_it(
     app: App,
 ) -> None:
     @contextmanager

@@ -38,7 +38,9 @@ def make_app(folder: Path, mock: str) -> App:
 
 
 @pytest.mark.parametrize(("mock", "answers"), [("0", "real"), ("", "real"), ("1", "mock"), ("always", "mock")])
-def test_mocks_are_used_only_when_enabled(tmp_path: Path, mock: str, answers: str) -> None:
+def test_mock_functions_replace_the_real_ones_only_when_the_mock_setting_is_on(
+    tmp_path: Path, mock: str, answers: str
+) -> None:
     app = make_app(tmp_path, mock)
     assert app.mocked == ["ask", "fetch"]
     assert app.tasks["write"]("a page").startswith(answers)
@@ -55,7 +57,7 @@ def test_harness_enables_mocks_unless_settings_disable_them(tmp_path: Path) -> N
         assert app.tasks["write"]("a page") == "real a page"
 
 
-def test_mocks_are_refused_with_a_database_on_another_host_unless_the_mock_setting_is_always(tmp_path: Path) -> None:
+def test_mock_tasks_are_refused_with_a_remote_database_unless_the_mock_setting_is_always(tmp_path: Path) -> None:
     def load(url: str, mock: str) -> Settings:
         return Settings.load({"url": url}, env={"RELET_MOCK": mock}, cwd=tmp_path)
 

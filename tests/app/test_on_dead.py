@@ -30,7 +30,7 @@ def charge(app: App) -> Task[[int], str]:
     return charge
 
 
-def test_hook_receives_dead_letter_in_separate_thread(app: App, charge: Task[[int], str]) -> None:
+def test_dead_letter_hook_is_called_in_a_separate_thread_with_the_dead_job(app: App, charge: Task[[int], str]) -> None:
     heard: SimpleQueue[tuple[DeadJob, int, object]] = SimpleQueue()
 
     @app.on_dead(charge)
@@ -134,7 +134,7 @@ with app.worker():
 
 
 @pytest.mark.slow
-def test_process_waits_at_exit_for_running_hook(tmp_path):
+def test_process_does_not_exit_until_a_running_dead_letter_hook_has_finished(tmp_path):
     output = subprocess.check_output([sys.executable, "-c", SLOW_HOOK], cwd=tmp_path, text=True, timeout=60)
 
     assert output == "reported rejects\n"

@@ -61,7 +61,7 @@ def test_unique_ordering_or_tenant_key_of_a_task_can_be_replaced_or_turned_off_a
 
 
 @pytest.mark.parametrize(("task", "call"), [("hold", "continue"), ("continue", "hold")])
-def test_enqueue_option_overrides_the_task_default_for_whether_a_dead_job_blocks_later_ordered_jobs(app, task, call):
+def test_enqueue_can_override_whether_a_dead_job_blocks_later_jobs_with_its_ordering_key(app, task, call):
     options = {"order": "{n}", "order_on_dead": task}
     assert job_with(app, options).options.order_continues is (task == "continue")
     assert job_with(app, options, {"order_on_dead": call}).options.order_continues is (call == "continue")
@@ -85,14 +85,14 @@ def test_overriding_the_debounce_delay_resets_the_maximum_wait_that_was_set_for_
     assert job_with(app, DEBOUNCED | task, *calls).max_wait_us == seconds * SECOND
 
 
-def test_debounce_turns_on_the_rerun_option_by_default(app):
+def test_debounce_option_turns_on_the_rerun_option_unless_that_is_explicitly_disabled(app):
     assert job_with(app, DEBOUNCED).rerun
     assert not job_with(app, DEBOUNCED | {"rerun": False}).rerun
     assert not job_with(app, DEBOUNCED, {"rerun": False}).rerun
     assert not job_with(app, DEBOUNCED, {"on_conflict": "existing"}).rerun
 
 
-def test_later_delay_or_start_time_replaces_the_earlier_one(app):
+def test_last_delay_or_start_time_that_is_set_wins(app):
     delayed = job_with(app, {}, {"at": NOON}, {"delay": "5s"})
     assert (delayed.delay_us, delayed.run_at) == (5 * SECOND, None)
     timed = job_with(app, {}, {"delay": "5s"}, {"at": NOON})

@@ -64,7 +64,7 @@ def test_connection_errors_get_more_attempts_than_other_errors(
     assert (t.clock.now() - began > 4 * 60_000_000) is (runs == 10)
 
 
-def test_job_explanation_stops_showing_the_attempt_limit_once_connection_errors_are_retried_beyond_it(
+def test_why_output_omits_the_attempt_limit_once_connection_errors_are_retried_beyond_it(
     t: Harness,
 ) -> None:
     @t.app.task()

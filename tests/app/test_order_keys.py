@@ -60,7 +60,7 @@ def test_explanation_of_why_an_ordered_job_is_waiting_names_the_dead_job_ahead_o
 
 
 @pytest.mark.parametrize(("interface", "act"), [("python", "retry"), ("command", "skip"), ("request", "release")])
-def test_ordered_jobs_continue_after_the_dead_job_ahead_of_them_is_retried_skipped_or_released(
+def test_retrying_skipping_or_releasing_a_dead_job_unblocks_later_jobs_with_its_ordering_key(
     app: App, ran: list[int], interface: str, act: str
 ):
     if interface == "python":

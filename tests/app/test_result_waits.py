@@ -46,7 +46,9 @@ def test_waiting_for_a_result_raises_inside_the_transaction_that_triggered_or_re
                 job.result(1)
 
 
-def test_waiting_callers_are_woken_without_polling_their_own_jobs(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_callers_waiting_for_a_result_are_woken_by_a_shared_watcher_instead_of_each_polling(
+    app: App, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("relet.app.handles.REREAD_INTERVAL_US", HOUR)
 
     @app.task

@@ -59,7 +59,9 @@ def explanation(app: App, job: Job[Any]) -> str:
 
 
 @pytest.mark.parametrize("old", [old_send, old_async_send, old_flow])
-def test_job_with_unknown_field_waits_for_newer_code(harness: Harness, old: Callable[..., Any]) -> None:
+def test_job_with_an_argument_field_unknown_to_the_worker_waits_for_a_worker_with_newer_code(
+    harness: Harness, old: Callable[..., Any]
+) -> None:
     app = harness.app
     job = deploy(app, new_send).enqueue(NewMail("hello", dry_run=True))
     deploy(app, old)
@@ -72,7 +74,9 @@ def test_job_with_unknown_field_waits_for_newer_code(harness: Harness, old: Call
     assert job.info().result == "dry_run=True account=0"
 
 
-def test_job_is_dead_an_hour_after_its_first_claim_if_no_newer_worker_comes(harness: Harness) -> None:
+def test_job_with_an_unknown_argument_is_dead_lettered_if_no_newer_worker_appears_within_an_hour(
+    harness: Harness,
+) -> None:
     def with_account(mail: OldMail, account: int) -> None: ...
 
     app = harness.app
@@ -87,14 +91,16 @@ def test_job_is_dead_an_hour_after_its_first_claim_if_no_newer_worker_comes(harn
     assert job.info().args == {"mail": {"text": "hello"}, "account": 7}
 
 
-def test_job_expires_while_it_waits_for_newer_code(harness: Harness) -> None:
+def test_job_can_expire_while_it_waits_for_a_worker_with_newer_code(harness: Harness) -> None:
     job = deploy(harness.app, new_send).options(expires="10s").enqueue(NewMail("hello"))
     deploy(harness.app, old_send)
     harness.play("1m")
     assert job.state == "cancelled"
 
 
-def test_argument_of_the_wrong_type_is_dead_at_once(harness: Harness) -> None:
+def test_job_with_an_argument_of_the_wrong_type_is_dead_lettered_without_waiting_for_newer_code(
+    harness: Harness,
+) -> None:
     job = harness.app.enqueue_by_name("send", {"mail": {"text": 7}})
     deploy(harness.app, old_send)
     harness.run_until_idle()
@@ -124,7 +130,7 @@ def planning_flow(cls: Any, *, is_async: bool) -> Callable[..., Any]:
 
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("newer_worker_comes", [True, False])
-def test_flow_waits_for_code_that_knows_a_recorded_field(
+def test_workflow_waits_for_a_newer_worker_if_a_saved_step_result_has_an_unknown_field(
     harness: Harness, is_async: bool, newer_worker_comes: bool
 ) -> None:
     app = harness.app
@@ -146,7 +152,7 @@ process_send = OLD_APP.task(name="send", executor="process")(old_send)
 
 
 @pytest.mark.slow
-def test_process_task_with_unknown_field_waits_for_newer_code(tmp_path: Path) -> None:
+def test_job_in_a_child_process_also_waits_for_a_newer_worker_if_an_argument_field_is_unknown(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path / 'jobs.db'}"
     with App(url) as old, App(url) as new:
         old.task(name="send", executor="process")(old_send)

@@ -48,7 +48,7 @@ def play_until_disabled(t: Harness, partner: Partner, step: str) -> None:
         t.play(step)
 
 
-def test_trial_runs_of_a_failing_routine_back_off_to_an_hour_until_one_succeeds(app: App) -> None:
+def test_failing_scheduled_task_is_retried_at_growing_intervals_of_up_to_an_hour_until_it_succeeds(app: App) -> None:
     partner = Partner(app, cron="* * * * *")
     with relet_test(app) as t:
         t.play("200m")
@@ -64,7 +64,7 @@ def test_trial_runs_of_a_failing_routine_back_off_to_an_hour_until_one_succeeds(
     assert set(partner.gaps()[13:]) == {1}
 
 
-def test_failing_daily_routine_is_tried_hourly_and_then_returns_to_its_schedule(app: App) -> None:
+def test_daily_task_disabled_by_failures_is_retried_hourly_and_resumes_its_schedule_after_a_success(app: App) -> None:
     partner = Partner(app, cron="0 3 * * *")
     with relet_test(app) as t:
         play_until_disabled(t, partner, "50m")
@@ -75,7 +75,9 @@ def test_failing_daily_routine_is_tried_hourly_and_then_returns_to_its_schedule(
 
 
 @pytest.mark.parametrize("limit", [2, 5])
-def test_explicit_failure_limit_disables_the_routine_until_an_operator_enables_it(app: App, limit: int) -> None:
+def test_scheduled_task_with_an_explicit_failure_limit_is_not_retried_automatically_once_disabled(
+    app: App, limit: int
+) -> None:
     partner = Partner(app, every="1m", max_consecutive_failures=limit)
     with relet_test(app) as t:
         t.play("10m")
@@ -88,7 +90,7 @@ def test_explicit_failure_limit_disables_the_routine_until_an_operator_enables_i
 
 
 @pytest.mark.parametrize("by", ["ada", "relet"])
-def test_operator_who_disables_the_routine_ends_its_trials(app: App, by: str) -> None:
+def test_failing_scheduled_task_is_no_longer_retried_after_an_operator_disables_it(app: App, by: str) -> None:
     partner = Partner(app, every="1m")
     with relet_test(app) as t:
         play_until_disabled(t, partner, "30s")
@@ -97,7 +99,7 @@ def test_operator_who_disables_the_routine_ends_its_trials(app: App, by: str) ->
     assert len(partner.calls) == 5
 
 
-def test_pausing_a_failing_routine_suspends_its_trial_runs(app: App) -> None:
+def test_failing_scheduled_task_is_not_retried_while_it_is_paused(app: App) -> None:
     partner = Partner(app, cron="0 3 * * *")
     with relet_test(app) as t:
         play_until_disabled(t, partner, "50m")
@@ -109,7 +111,7 @@ def test_pausing_a_failing_routine_suspends_its_trial_runs(app: App) -> None:
     assert len(partner.calls) == 6
 
 
-def test_trial_run_of_a_failing_routine_waits_while_its_queue_is_closed(app: App) -> None:
+def test_failing_scheduled_task_is_not_retried_while_its_queue_is_closed(app: App) -> None:
     partner = Partner(app, every="1m", queue="partners")
     with relet_test(app) as t:
         play_until_disabled(t, partner, "30s")
@@ -121,7 +123,7 @@ def test_trial_run_of_a_failing_routine_waits_while_its_queue_is_closed(app: App
     assert len(partner.calls) == 6
 
 
-def test_routine_without_a_schedule_accepts_a_trigger_again_after_the_wait(app: App) -> None:
+def test_trigger_only_task_that_was_disabled_by_failures_can_be_triggered_again_after_a_cooldown(app: App) -> None:
     partner = Partner(app)
     with relet_test(app) as t:
         for _ in range(5):
@@ -137,7 +139,7 @@ def test_routine_without_a_schedule_accepts_a_trigger_again_after_the_wait(app: 
         assert partner.routine.status().enabled
 
 
-def test_continuous_routine_resumes_with_all_its_replicas(app: App) -> None:
+def test_always_running_task_disabled_by_failures_restarts_all_its_replicas_once_it_succeeds(app: App) -> None:
     partner = Partner(app, continuous=True, replicas=2, idle="10s")
     with relet_test(app) as t:
         play_until_disabled(t, partner, "1s")
@@ -150,7 +152,7 @@ def test_continuous_routine_resumes_with_all_its_replicas(app: App) -> None:
     assert partner.calls[-1] - partner.calls[-2] == timedelta(microseconds=1)  # Both replicas were started together.
 
 
-def test_no_further_trial_run_is_created_while_one_is_unfinished(app: App) -> None:
+def test_failing_scheduled_task_gets_no_new_trial_run_while_the_previous_one_is_unfinished(app: App) -> None:
     partner = Partner(app, every="1m", queue="partners")
     with relet_test(app) as t:
         play_until_disabled(t, partner, "30s")

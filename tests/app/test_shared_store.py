@@ -87,14 +87,16 @@ def stored(faulty: FaultyStore) -> int:
     return sum(faulty.insights.counts().values())  # type: ignore[attr-defined]
 
 
-def test_concurrent_enqueues_share_one_commit(shared: SharedStore, faulty: FaultyStore) -> None:
+def test_concurrent_enqueues_are_batched_into_one_commit(shared: SharedStore, faulty: FaultyStore) -> None:
     batches = [[job()], [job(), job()], [job()]]
     answers = together(shared, batches)
     assert answers == [[Enqueued(j.id, True) for j in batch] for batch in batches]
     assert faulty.sizes == [4]
 
 
-def test_rejected_enqueue_does_not_affect_others_in_same_commit(shared: SharedStore, faulty: FaultyStore) -> None:
+def test_rejected_enqueue_does_not_affect_other_enqueues_in_the_same_commit(
+    shared: SharedStore, faulty: FaultyStore
+) -> None:
     shared.enqueue([job("taken")])
     good, other = job(), job("free")
     answers = together(shared, [[good], [job("taken")], [other]])
@@ -103,7 +105,9 @@ def test_rejected_enqueue_does_not_affect_others_in_same_commit(shared: SharedSt
     assert stored(faulty) == 3
 
 
-def test_unavailable_store_raises_separate_error_for_each_caller(shared: SharedStore, faulty: FaultyStore) -> None:
+def test_each_concurrent_enqueue_gets_its_own_error_when_the_database_is_unavailable(
+    shared: SharedStore, faulty: FaultyStore
+) -> None:
     faulty.away = 1
     answers = together(shared, [[job()], [job()]])
     assert [type(answer) for answer in answers] == [StoreUnavailable, StoreUnavailable]
@@ -113,7 +117,7 @@ def test_unavailable_store_raises_separate_error_for_each_caller(shared: SharedS
     assert stored(faulty) == 1
 
 
-def test_enqueue_is_retried_without_creating_a_duplicate_when_the_database_reply_is_lost(
+def test_enqueue_retried_after_a_lost_database_reply_creates_no_duplicate_job(
     shared: SharedStore, faulty: FaultyStore
 ) -> None:
     faulty.lost_answers = 2
@@ -144,7 +148,7 @@ def test_enqueue_raises_outcome_unknown_when_the_database_reply_is_lost_and_the_
     assert stored(faulty) == 1
 
 
-def test_enqueue_raises_outcome_unknown_when_the_database_reply_is_lost_and_the_retry_finds_the_queue_closed(
+def test_enqueue_raises_outcome_unknown_if_its_reply_is_lost_and_the_queue_closes_before_the_retry(
     shared: SharedStore, faulty: FaultyStore
 ) -> None:
     faulty.lost_answers, faulty.then = 1, [Refused("closed. Nothing was enqueued.")]
@@ -154,7 +158,7 @@ def test_enqueue_raises_outcome_unknown_when_the_database_reply_is_lost_and_the_
     assert stored(faulty) == 1
 
 
-def test_enqueue_succeeds_when_the_database_reply_is_lost_and_the_first_retry_hits_lock_contention(
+def test_enqueue_retried_after_a_lost_reply_succeeds_despite_lock_contention(
     shared: SharedStore, faulty: FaultyStore
 ) -> None:
     faulty.lost_answers, faulty.then = 1, [Contended("these jobs are being enqueued by another call")]
@@ -163,7 +167,7 @@ def test_enqueue_succeeds_when_the_database_reply_is_lost_and_the_first_retry_hi
     assert stored(faulty) == 1
 
 
-def test_retried_enqueue_raises_unconfirmed_when_the_standby_database_does_not_confirm_the_commit(
+def test_retried_enqueue_raises_an_error_when_the_database_replica_does_not_confirm_the_commit(
     shared: SharedStore, faulty: FaultyStore
 ) -> None:
     faulty.lost_answers, faulty.then = 1, [Unconfirmed("not confirmed")]
@@ -186,7 +190,7 @@ def interrupted(jobs: Sequence[NewJob]) -> list[Enqueued]:
     raise KeyboardInterrupt
 
 
-def test_large_concurrent_enqueues_are_committed_separately_without_splitting_any_callers_jobs(
+def test_large_concurrent_enqueues_each_get_a_single_commit_of_their_own(
     shared: SharedStore, faulty: FaultyStore
 ) -> None:
     batches = [[job() for _ in range(1_500)], [job() for _ in range(900)], [job() for _ in range(5_000)]]
@@ -228,7 +232,7 @@ def test_garbage_collected_app_closes_its_store(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_program_exit_does_not_wait_for_thread_holding_connection(tmp_path: Path) -> None:
+def test_program_can_exit_while_a_daemon_thread_holds_the_database_connection(tmp_path: Path) -> None:
     program = """
 import threading
 from relet import App

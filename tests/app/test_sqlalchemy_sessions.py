@@ -66,7 +66,7 @@ def outcome_of(job: Job[Any]) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["scoped", "global"])
-def test_failed_flush_does_not_affect_next_job(app: App, engine: Engine, kind: str) -> None:
+def test_failed_sqlalchemy_flush_does_not_affect_the_next_job(app: App, engine: Engine, kind: str) -> None:
     factory = sessionmaker(engine)
     session: Any = scoped_session(factory) if kind == "scoped" else factory()
 
@@ -118,7 +118,7 @@ def test_warning_is_logged_when_a_task_leaves_uncommitted_changes_in_its_session
     assert "Call session.commit()" in caplog.text
 
 
-def test_connection_returns_to_pool_after_job(app: App, tmp_path: Path) -> None:
+def test_sqlalchemy_connection_returns_to_its_pool_after_each_job(app: App, tmp_path: Path) -> None:
     engine = sqlalchemy.create_engine(f"sqlite:///{tmp_path}/users.db", pool_size=1, max_overflow=0, pool_timeout=1)
     Base.metadata.create_all(engine)
     session = scoped_session(sessionmaker(engine))
@@ -133,7 +133,7 @@ def test_connection_returns_to_pool_after_job(app: App, tmp_path: Path) -> None:
     engine.dispose()
 
 
-def test_sessions_are_cleaned_up_after_async_runs(app: App, engine: Engine, tmp_path: Path) -> None:
+def test_sqlalchemy_sessions_are_cleaned_up_after_async_jobs(app: App, engine: Engine, tmp_path: Path) -> None:
     aengine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/users.db")
     asession = AsyncSession(aengine)
     in_threads = scoped_session(sessionmaker(engine))
@@ -213,7 +213,7 @@ def test_job_run_by_the_test_harness_does_not_roll_back_the_transaction_around_t
     assert names(engine) == []
 
 
-def test_session_used_before_relet_began_tracking_sessions_is_rolled_back_only_the_first_time(
+def test_sqlalchemy_session_opened_before_relet_started_tracking_sessions_is_rolled_back_only_once(
     engine: Engine, session: scoped_session[Session]
 ) -> None:
     session.add_all([User(name="red"), User(name="red")])

@@ -53,7 +53,7 @@ def with_unknown_class(user: int, mailer: SMTP | None = None, language: str = "e
 
 
 @pytest.mark.parametrize("function", [with_default, with_marker, with_unknown_class])
-def test_injected_parameter_is_not_stored_and_cannot_be_passed(function: Callable[..., Any]) -> None:
+def test_caller_cannot_pass_a_parameter_that_a_decorator_injects_into_the_task(function: Callable[..., Any]) -> None:
     with App() as app, relet_test(app) as harness:
         task = app.task(inject(function))
         job = task.enqueue(7, language="no")
@@ -65,7 +65,7 @@ def test_injected_parameter_is_not_stored_and_cannot_be_passed(function: Callabl
             task.enqueue(7, Mailer(), "no")
 
 
-def test_relet_classes_may_be_imported_for_type_checking_only() -> None:
+def test_task_type_hints_can_use_relet_classes_imported_only_under_type_checking() -> None:
     with App() as app, relet_test(app) as harness:
 
         @app.task
@@ -97,7 +97,7 @@ def halve(n: int) -> int:
 halve_task = APP.task(halve)
 
 
-def test_task_is_pickled_by_name() -> None:
+def test_unpickling_a_task_returns_the_same_task_object() -> None:
     for task in (double, halve_task):
         assert pickle.loads(pickle.dumps(task)) is task
     with pytest.raises(pickle.PicklingError, match="instead of a copy from options"):
@@ -109,7 +109,7 @@ class Patch(pydantic.BaseModel):
     email: str | None = None
 
 
-def test_copied_job_keeps_time_zones_and_which_model_fields_were_set() -> None:
+def test_job_enqueued_again_keeps_its_time_zones_and_the_set_fields_of_its_pydantic_models() -> None:
     with App() as app, relet_test(app) as harness:
 
         @app.task
@@ -126,7 +126,7 @@ def test_copied_job_keeps_time_zones_and_which_model_fields_were_set() -> None:
 
 
 @pytest.mark.parametrize("audited", [False, True])
-def test_flow_that_waits_for_text_refuses_bytes_and_takes_the_next_event(audited: bool) -> None:
+def test_workflow_waiting_for_a_string_event_skips_an_event_that_carries_bytes(audited: bool) -> None:
     with App() as app, relet_test(app) as harness:
 
         @app.task

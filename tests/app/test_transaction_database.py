@@ -38,7 +38,7 @@ def ship_task(app: App) -> Task[[], None]:
     return app.task(name="ship")(ship)
 
 
-def test_transaction_of_another_store_is_refused(app: App, new_migrated_pg_url: str) -> None:
+def test_enqueue_is_refused_in_a_transaction_on_a_different_database(app: App, new_migrated_pg_url: str) -> None:
     ship = ship_task(app)
     refused = "different database than the store"
 
@@ -63,7 +63,7 @@ def test_transaction_of_another_store_is_refused(app: App, new_migrated_pg_url: 
         assert connection.execute("select count(*) from relet.job").fetchone() == (0,)
 
 
-def test_other_address_of_the_store_is_accepted_and_checked_once(
+def test_connection_with_a_different_url_to_the_same_database_is_accepted_after_one_identity_check(
     app: App, kept_pg_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ship = ship_task(app)
@@ -84,7 +84,7 @@ def test_other_address_of_the_store_is_accepted_and_checked_once(
 
 
 @pytest.mark.parametrize("engine_name", ["sqlite", "postgres"])
-def test_session_with_binds_uses_its_bind_to_the_store(
+def test_sqlalchemy_session_with_several_engines_enqueues_through_the_one_for_the_job_database(
     engine_name: str, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
     if engine_name == "sqlite":

@@ -30,7 +30,7 @@ def server_pid(app: App) -> int:
         return db.info.backend_pid
 
 
-def test_next_transaction_reuses_the_database_session_with_its_state_reset(app: App) -> None:
+def test_pooled_connection_is_reset_before_the_next_transaction_reuses_it(app: App) -> None:
     with app.transaction() as db:
         before = db.execute(STATE).fetchone()
         db.execute("create temp table scratch (); declare kept cursor with hold for select 1; listen news")
@@ -41,7 +41,7 @@ def test_next_transaction_reuses_the_database_session_with_its_state_reset(app: 
         assert db.execute(STATE).fetchone() == before
 
 
-def test_connection_object_of_an_ended_block_cannot_write_into_the_next_block(app: App) -> None:
+def test_connection_from_a_finished_transaction_block_cannot_be_used_in_the_next_block(app: App) -> None:
     with app.transaction() as old:
         cursor = old.cursor()
 
@@ -62,7 +62,9 @@ def test_connection_is_reused_after_a_rollback(app: App) -> None:
 
 
 @pytest.mark.parametrize("sql", ["prepare mine as select 1", "deallocate all"])
-def test_block_may_change_the_prepared_statements(app: App, sql: str) -> None:
+def test_transaction_block_can_prepare_or_deallocate_statements_without_breaking_later_enqueues(
+    app: App, sql: str
+) -> None:
     for _ in range(2):
         with app.transaction() as db:
             app.enqueue_by_name("ship", {})
@@ -79,7 +81,7 @@ def test_connection_that_died_while_idle_is_replaced(app: App) -> None:
     assert server_pid(app) != pid
 
 
-def test_few_connections_stay_open_until_the_app_is_closed(app: App) -> None:
+def test_transaction_pool_keeps_a_limited_number_of_idle_connections_and_closes_them_with_the_app(app: App) -> None:
     together = Barrier(MAX_IDLE + 2)
 
     def use(_: int) -> Any:

@@ -170,7 +170,9 @@ def test_jobs_enqueued_in_bulk_or_on_a_bound_connection_commit_and_roll_back_wit
     assert sorted(job.args["n"] for job in app.jobs.list()) == [2, 3, 9]
 
 
-def test_enqueue_many_rejects_calls_with_different_transactions(app: App, add: Task[[int], int], path: Path) -> None:
+def test_bulk_enqueue_rejects_calls_that_name_different_transactions(
+    app: App, add: Task[[int], int], path: Path
+) -> None:
     with closing(sqlite3.connect(path)) as conn, pytest.raises(UsageError, match="different tx"):
         app.enqueue_many([add.options(tx=conn).call(1), add.call(2)])
 
@@ -301,7 +303,7 @@ def test_job_enqueued_in_the_transaction_of_a_running_task_exists_only_if_that_t
 
 @pytest.mark.slow
 @pytest.mark.parametrize("together", [False, True])
-def test_small_tenants_jobs_enqueued_in_a_transaction_do_not_wait_behind_a_big_tenants_backlog(
+def test_jobs_enqueued_in_a_transaction_do_not_wait_behind_the_backlog_of_another_tenant(
     path: Path, app: App, together: bool
 ) -> None:
     done: list[str] = []

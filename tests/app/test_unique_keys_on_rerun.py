@@ -47,7 +47,7 @@ def test_only_the_newest_is_queued_when_cancelled_jobs_with_the_same_unique_key_
     assert [job.args["text"] for job in app.jobs.list(state="ready")] == ["last"]
 
 
-def test_newest_job_with_a_unique_key_is_the_one_enqueued_again_even_if_only_an_older_one_succeeded(app: App) -> None:
+def test_bulk_rerun_picks_the_newest_job_with_a_unique_key_even_if_only_an_older_one_succeeded(app: App) -> None:
     save = saving(app, rerun=True)
     save.enqueue(7, "first")
     work_off(app)
@@ -150,7 +150,7 @@ def test_undoing_a_bulk_cancel_restores_a_job_that_was_waiting_for_its_unique_ke
     assert [job.args["text"] for job in app.jobs.list(state="ready")] == ["next"]
 
 
-def test_bulk_rerun_skips_a_job_that_depends_on_a_job_with_a_different_unique_key(app: App) -> None:
+def test_bulk_rerun_skips_a_job_that_depends_on_another_job(app: App) -> None:
     save = saving(app)
     save.options(after=[save.enqueue(7, "parent")], on_dep_failure="run").enqueue(8, "child").cancel()
 

@@ -97,7 +97,7 @@ def in_async_session(shop: Shop, jobs: int) -> None:
 
 @pytest.mark.parametrize("jobs", [1, pytest.param(20, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("enqueue", [Shop.enqueue, in_app_transaction, in_django, in_session, in_async_session])
-def test_concurrent_enqueue_notifies_after_its_commit(
+def test_enqueue_sends_its_notify_after_the_commit_when_other_producers_are_active(
     shop: Shop, enqueue: Callable[[Shop, int], None], jobs: int
 ) -> None:
     with shop.other_producer():
@@ -112,7 +112,7 @@ def test_concurrent_enqueue_notifies_after_its_commit(
         assert shop.sleeper.is_woken()
 
 
-def test_concurrent_worker_transaction_sends_notify_after_its_commit(shop: Shop) -> None:
+def test_worker_sends_its_notify_after_the_commit_when_other_producers_are_active(shop: Shop) -> None:
     shop.enqueue(2)
     assert shop.sleeper.is_woken()
     with closing(open_postgres(shop.proxy.url)) as store, shop.other_producer():
@@ -126,7 +126,7 @@ def test_concurrent_worker_transaction_sends_notify_after_its_commit(shop: Shop)
         assert shop.sleeper.is_woken()
 
 
-def test_lone_enqueue_wakes_worker_without_another_round_trip(shop: Shop) -> None:
+def test_enqueue_with_no_other_producer_active_wakes_the_worker_without_an_extra_round_trip(shop: Shop) -> None:
     assert traffic_of(shop.proxy, shop.task.enqueue) == (1, 1)
     assert shop.sleeper.is_woken()
 
@@ -134,7 +134,7 @@ def test_lone_enqueue_wakes_worker_without_another_round_trip(shop: Shop) -> Non
     assert shop.sleeper.is_woken()
 
 
-def test_client_that_cannot_notify_afterwards_notifies_in_its_commit(shop: Shop) -> None:
+def test_notify_is_sent_with_the_commit_when_relet_cannot_hook_into_the_callers_commit(shop: Shop) -> None:
     engine = create_engine(driver_url(shop.url, "psycopg"), poolclass=NullPool)
     with shop.other_producer():
         with psycopg.connect(shop.url) as connection:
@@ -151,7 +151,7 @@ def test_client_that_cannot_notify_afterwards_notifies_in_its_commit(shop: Shop)
         assert shop.sleeper.is_woken()
 
 
-def test_producer_defers_notify_until_after_commit_for_a_second_after_contention(shop: Shop) -> None:
+def test_producer_stops_sending_notify_separately_one_second_after_the_last_concurrent_enqueue(shop: Shop) -> None:
     with psycopg.connect(shop.url, autocommit=True) as admin:
         ((start,),) = admin.execute("select relet.now_us()")
 

@@ -72,7 +72,7 @@ def snapshot(app: App) -> object:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("operation", OPERATIONS)
-def test_operation_commits_and_rolls_back_with_enclosing_transaction(
+def test_each_api_operation_commits_or_rolls_back_with_the_enclosing_transaction(
     app: App, ship: Task[[int], int], operation: str
 ) -> None:
     ship.enqueue(0)
@@ -164,14 +164,14 @@ def test_job_enqueued_by_a_second_app_on_the_same_database_rolls_back_with_the_f
         assert app.jobs.list() == []
 
 
-def test_waiting_for_uncommitted_job_fails_immediately(app: App, ship: Task[[int], int]) -> None:
+def test_waiting_for_the_result_of_an_uncommitted_job_raises_immediately(app: App, ship: Task[[int], int]) -> None:
     with app.transaction():
         job = ship.enqueue(1)
         with pytest.raises(UsageError, match="after the transaction block"):
             job.result()
 
 
-def test_enqueue_after_manual_rollback_in_transaction_raises(app: App, ship: Task[[int], int]) -> None:
+def test_enqueue_raises_if_the_enclosing_transaction_was_rolled_back_by_hand(app: App, ship: Task[[int], int]) -> None:
     def go_on(db: object) -> None:
         db.execute("rollback")  # type: ignore[attr-defined]
         ship.enqueue(1)
@@ -274,7 +274,7 @@ def test_rolling_back_a_nested_transaction_keeps_the_job_that_another_coroutine_
 
 
 @pytest.mark.parametrize("earlier", [False, True])
-def test_job_log_warns_when_a_failed_transaction_block_also_rolls_back_the_tasks_earlier_blocks(
+def test_job_log_warns_when_an_error_in_one_ctx_transaction_block_also_rolls_back_earlier_blocks(
     app: App, ship: Task[[int], int], earlier: bool
 ) -> None:
     @app.task(name="pay")

@@ -6,11 +6,11 @@ from relet import App
 from relet.errors import SettingsError
 
 
-def test_concurrency_suggests_slots() -> None:
+def test_error_for_a_worker_argument_named_concurrency_suggests_slots_instead() -> None:
     with App() as app, pytest.raises(SettingsError, match=r"(?s)'concurrency' in the program.*Did you mean slots"):
         app.worker(concurrency=4)
 
 
-def test_invalid_value_is_corrected_as_an_argument() -> None:
+def test_error_for_an_invalid_worker_argument_shows_the_fix_in_python_syntax() -> None:
     with App() as app, pytest.raises(SettingsError, match=r"(?s)set by argument lease.*lease='"):
         app.worker(lease="soon")

@@ -61,7 +61,7 @@ def test_importing_the_app_class_does_not_import_the_worker_or_asyncio(tmp_path:
     ],
     ids=["status", "jobs", "enqueue"],
 )
-def test_command_imports_only_the_packages_it_needs(command: list[str], may: set[str], tmp_path: Path):
+def test_cli_command_imports_only_the_packages_it_needs(command: list[str], may: set[str], tmp_path: Path):
     put_database(tmp_path / "jobs.db")
     (tmp_path / "program.py").write_text(PROGRAM)
 

@@ -34,7 +34,7 @@ def test_bulk_action_can_be_previewed_run_with_progress_and_undone(
     assert len(cli("jobs", "ls", "--customer", "globex", "--state", "ready", "--json").json["jobs"]) == 2
 
 
-def test_a_customer_is_paused_throttled_and_resumed(cli: Cli, shop: SampleStore) -> None:
+def test_cli_can_pause_throttle_and_resume_the_jobs_of_one_customer(cli: Cli, shop: SampleStore) -> None:
     flood(shop)
     cli("customers", "pause", "acme")
     assert cli("customers", "ls").out.splitlines()[1].split() == ["acme", "1", "0", "0", "paused"]
@@ -43,7 +43,7 @@ def test_a_customer_is_paused_throttled_and_resumed(cli: Cli, shop: SampleStore)
     assert cli("customers", "resume", "acme", "--json").json["holds"] == []
 
 
-def test_tasks_are_listed_slowest_first(cli: Cli, shop: SampleStore) -> None:
+def test_tasks_command_lists_the_slowest_task_first(cli: Cli, shop: SampleStore) -> None:
     for task, us in (("quick", SECOND), ("slow", 540 * SECOND)):
         row = {"succeeded": 1, "run_us": us, f"run_{bucket(us)}": 1, "run_max_us": us}
         shop.store.add_run_stats(PendingStats({("q", task): [row.get(name, 0) for name in COLUMNS]}, {}))

@@ -45,7 +45,7 @@ def test_backup_contains_all_jobs(
 
 
 @pytest.mark.slow
-def test_documented_worker_role_can_back_up_and_a_missing_grant_is_named(
+def test_backup_works_with_the_documented_worker_role_and_names_any_missing_grant(
     cli: Cli, migrated_pg_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", f"{find_binaries()}{os.pathsep}{os.environ['PATH']}")

@@ -46,7 +46,7 @@ def count(shop: SampleStore, queue: str = "default", **came: int) -> None:
 
 
 @pytest.mark.parametrize("name", CHECKLISTS)
-def test_checklist_runs_every_check_and_suggests_next_steps(cli: Cli, shop: SampleStore, name: str) -> None:
+def test_each_doctor_checklist_runs_all_its_checks_and_suggests_fixes(cli: Cli, shop: SampleStore, name: str) -> None:
     ran = cli("doctor", "--checklist", name, "--json")
     assert ran.status in (0, 6)
     assert len({finding["check"] for finding in ran.json["findings"]}) == len(CHECKLISTS[name])

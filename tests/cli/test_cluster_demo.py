@@ -9,7 +9,7 @@ from tests.cli.conftest import Cli
 
 @pytest.mark.system
 @pytest.mark.usefixtures("etcd")
-def test_demo_loses_no_job_when_leader_is_killed(cli: Cli):
+def test_cluster_demo_loses_no_job_when_the_leader_is_killed(cli: Cli):
     ran = cli("cluster", "demo", "--json")
 
     assert ran.status == 0, ran.err
@@ -18,7 +18,9 @@ def test_demo_loses_no_job_when_leader_is_killed(cli: Cli):
     assert [line[:6] for line in ran.err.splitlines() if line.endswith("may fail")] == ["3 of 3", "2 of 3", "3 of 3"]
 
 
-def test_missing_etcd_prints_install_instructions(cli: Cli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
+def test_cluster_demo_prints_install_instructions_if_etcd_is_missing(
+    cli: Cli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+):
     monkeypatch.setenv("RELET_ETCD", str(tmp_path / "missing"))
 
     ran = cli("cluster", "demo")

@@ -185,7 +185,7 @@ def test_job_enqueued_while_the_confirmation_prompt_is_waiting_is_not_cancelled(
         assert [shop.state(job) for job in counted + late] == ["cancelled", "ready"]
 
 
-def test_user_must_type_the_action_name_to_confirm_when_counting_the_jobs_timed_out(
+def test_confirmation_requires_typing_the_action_name_if_counting_the_affected_jobs_timed_out(
     typed: RunWithAnswer, shop: SampleStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("relet.operations.bulk_actions.PREVIEW_TIME_LIMIT_US", -1)

@@ -106,7 +106,7 @@ def test_retry_by_filter_shows_count_and_requires_confirmation(cli: Cli, shop: S
     assert shop.state(other) is State.DEAD
 
 
-def test_retry_is_refused_while_another_job_holds_unique_key(cli: Cli, shop: SampleStore) -> None:
+def test_dead_job_cannot_be_retried_while_another_job_has_its_unique_key(cli: Cli, shop: SampleStore) -> None:
     from relet.job.job import Options
 
     key = Options(unique="order:7")
@@ -128,7 +128,7 @@ def test_resolving_a_dead_letter_records_the_user_and_notes_and_can_be_undone(cl
     assert cli("dead", "show", text(job_id), "--json").json["resolved"] is False
 
 
-def test_rm_removes_dead_letter_and_job(cli: Cli, shop: SampleStore) -> None:
+def test_dead_rm_command_deletes_the_dead_letter_and_its_job(cli: Cli, shop: SampleStore) -> None:
     kept, gone = shop.die(), shop.die(queue="b")
     shop.store.resolve_dead(gone, True, "ann", "")
     assert cli("dead", "rm", "--all", "--resolved", "--yes").status == 0

@@ -142,7 +142,7 @@ def test_flags_set_delay_run_time_priority_and_queue(cli: Cli, shop: SampleStore
     assert late["run_at"] == "2999-01-01T00:00:00Z"
 
 
-def test_job_to_wait_for_can_be_given_to_the_after_flag_as_an_id_prefix(cli: Cli, shop: SampleStore) -> None:
+def test_after_flag_accepts_a_prefix_of_the_parent_job_id(cli: Cli, shop: SampleStore) -> None:
     first = cli("enqueue", "greet", "x", "--tag", "customer=ada").out.strip()
     cli("enqueue", "greet", "y", "--after", first[:18])
     second, parent = cli("jobs", "ls", "--json").json["jobs"]

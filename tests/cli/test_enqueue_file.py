@@ -75,13 +75,15 @@ def project(cli: Cli, shared_url: str, monkeypatch: pytest.MonkeyPatch) -> Itera
         ),
     ],
 )
-def test_each_row_becomes_a_job_in_the_queue_of_its_task(project: Project, content: str | bytes) -> None:
+def test_each_row_of_an_argument_file_becomes_a_job_in_the_queue_of_its_task(
+    project: Project, content: str | bytes
+) -> None:
     assert project.enqueue(content, "--json").json == {"task": "billing.bill", "rows": 2, "created": 2}
     assert project.arguments() == EXPECTED
     assert {job.queue for job in project.app.jobs.list()} == {"billing"}
 
 
-def test_invalid_file_names_the_cause_and_enqueues_nothing(project: Project) -> None:
+def test_invalid_argument_file_is_rejected_with_the_reason_and_nothing_is_enqueued(project: Project) -> None:
     for content, message in (
         (PLAIN + '3,"a\nb",,\nfour,,,\n', "line 6: order_id is not a plain number"),
         (PLAIN + "3,,,maybe\n", "line 4: the arguments of task 'billing.bill', at paid"),
@@ -107,14 +109,14 @@ def test_invalid_file_names_the_cause_and_enqueues_nothing(project: Project) -> 
     assert project.arguments() == []
 
 
-def test_arguments_and_options_of_the_command_apply_to_every_row(project: Project) -> None:
+def test_command_line_arguments_and_options_apply_to_every_row_of_the_file(project: Project) -> None:
     flags = ("postcode=N1", "--ignore", "note", "--unique", "order:{order_id}", "--json")
     assert project.enqueue("order_id,Note\n1,a\n1,b\n2,c\n", *flags).json["created"] == 2
     assert project.arguments() == [{"order_id": 1, "postcode": "N1"}, {"order_id": 2, "postcode": "N1"}]
     assert [(entry.act, entry.outcome) for entry in project.app.audit()] == [("jobs.enqueue", "done")]
 
 
-def test_interrupted_command_names_the_line_that_continues_it_without_duplicates(project: Project) -> None:
+def test_interrupted_file_enqueue_prints_the_flags_that_resume_it_without_duplicates(project: Project) -> None:
     stopped = project.enqueue(FIVE_ROWS, "--queue", "interrupted")
     assert stopped.status == 130
     assert "after enqueueing 2 rows" in stopped.err
@@ -122,19 +124,23 @@ def test_interrupted_command_names_the_line_that_continues_it_without_duplicates
     assert [arguments["order_id"] for arguments in project.arguments()] == [0, 1, 2, 3, 4]
 
 
-def test_refused_write_reports_the_rows_that_were_enqueued_before_it(project: Project) -> None:
+def test_file_enqueue_that_fails_midway_reports_how_many_rows_were_already_enqueued(project: Project) -> None:
     refused = project.enqueue(FIVE_ROWS + "0,\n", "--unique", "{order_id}", "--on-conflict", "raise")
     assert refused.status == 4
     assert "stopped before line 6, after enqueueing 4 rows" in refused.err
     assert len(project.arguments()) == 4
 
 
-def test_progress_is_printed_while_checking_and_writing(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_enqueue_prints_progress_while_it_checks_and_writes_rows(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(enqueue_file, "PROGRESS_INTERVAL_US", 0)
     assert "checked 4 rows\nenqueued 2 of 5 rows\n" in project.enqueue(FIVE_ROWS).err
 
 
-def test_rows_from_stdin_are_enqueued_without_the_code(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_csv_rows_from_stdin_can_be_enqueued_by_task_name_without_importing_the_app(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"sep=;\nid;code\n7;007\n")))
     assert project.cli("enqueue", "--by-name", "other", "--file", "-", "--url", project.app.url).status == 0
     assert project.arguments() == [{"id": 7, "code": "007"}]

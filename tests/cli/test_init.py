@@ -13,7 +13,7 @@ def test_init_writes_task_module_and_settings(cli: Cli, tmp_path: Path) -> None:
     assert "import" in (tmp_path / "shop" / "tasks.py").read_text()
 
 
-def test_init_overwrites_nothing(cli: Cli, tmp_path: Path) -> None:
+def test_init_does_not_overwrite_existing_files(cli: Cli, tmp_path: Path) -> None:
     (tmp_path / "tasks.py").write_text("mine = 1\n")
     assert cli("init", "--json").json == {"written": ["relet.toml"], "kept": ["tasks.py"]}
     assert (tmp_path / "tasks.py").read_text() == "mine = 1\n"

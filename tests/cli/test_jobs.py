@@ -181,7 +181,7 @@ def test_retry_requeues_only_dead_jobs(cli: Cli, shop: SampleStore) -> None:
     assert shop.state(done) is State.SUCCEEDED
 
 
-def test_rm_refuses_pending_and_dead_jobs(cli: Cli, shop: SampleStore) -> None:
+def test_jobs_rm_command_refuses_to_delete_pending_and_dead_jobs(cli: Cli, shop: SampleStore) -> None:
     done, live, dead = shop.succeed(queue="a"), shop.add(queue="b")[0], shop.die(queue="c")
     ran = cli("jobs", "rm", text(done), text(live), text(dead), "--json")
     assert [one["done"] for one in ran.json["changes"]] == [True, False, False]
@@ -205,7 +205,7 @@ def test_secrets_in_arguments_results_and_errors_are_hidden(cli: Cli, shop: Samp
 
 
 @pytest.mark.slow
-def test_control_characters_of_jobs_never_reach_the_terminal(cli: Cli, shop: SampleStore) -> None:
+def test_control_characters_in_job_data_never_reach_the_terminal(cli: Cli, shop: SampleStore) -> None:
     evil = "boom\x1b[2J\x07\u202e\x9b1m"
     dead = shop.die(error=evil, stack=evil, args=json.dumps({"a": evil}))
     shop.report_progress(shop.run()[0], 5, evil)

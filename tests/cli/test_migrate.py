@@ -9,7 +9,7 @@ import pytest
 from tests.cli.conftest import Cli
 
 
-def test_plan_shows_the_missing_steps_and_changes_nothing(cli: Cli, tmp_path: Path) -> None:
+def test_migrate_plan_lists_the_pending_migrations_without_applying_them(cli: Cli, tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/new.db"
     found = cli("migrate", "plan", "--url", url, "--json").json
     assert [step["name"] for step in found["steps"]][:1] == ["foundation"]

@@ -136,6 +136,6 @@ def test_worker_help_is_short_and_points_to_the_help_all_flag(cli: Cli) -> None:
 
 
 @pytest.mark.parametrize("noun", ["jobs", "dead", "queues", "workers", "routines", "tokens"])
-def test_list_is_alias_for_ls(cli: Cli, noun: str) -> None:
+def test_list_subcommand_is_an_alias_for_ls(cli: Cli, noun: str) -> None:
     listed = cli(noun, "list", "--help")
     assert (listed.status, listed.out) == (0, cli(noun, "ls", "--help").out)

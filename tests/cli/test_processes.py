@@ -132,7 +132,7 @@ def test_project_created_by_init_can_start_a_worker_and_run_an_enqueued_job(tmp_
 
 
 @pytest.mark.slow
-def test_worker_and_enqueue_run_on_postgres_by_changing_only_url(project: Project, pg_url: str) -> None:
+def test_same_project_runs_on_postgres_by_changing_only_the_database_url(project: Project, pg_url: str) -> None:
     assert project.run("enqueue", "greet", "Ann", RELET_URL=pg_url).returncode == 4  # not migrated yet
     assert project.run("migrate", RELET_URL=pg_url).returncode == 0
     worker = project.start("worker", RELET_URL=pg_url)
@@ -256,7 +256,7 @@ def test_enqueue_with_the_wait_flag_exits_with_status_1_when_the_job_fails(proje
 
 
 @pytest.mark.slow
-def test_run_once_runs_ready_jobs_and_exits(project: Project) -> None:
+def test_run_command_with_the_once_flag_runs_the_ready_jobs_and_exits(project: Project) -> None:
     project.run("migrate")
     for n in range(3):
         project.run("enqueue", "greet", str(n))
@@ -268,7 +268,7 @@ def test_run_once_runs_ready_jobs_and_exits(project: Project) -> None:
     assert project.run("run", "--once").returncode == 1
 
 
-def test_burst_prints_a_summary_and_exits_with_1_after_a_permanent_failure(project: Project) -> None:
+def test_burst_worker_prints_a_summary_and_exits_with_status_1_if_a_job_failed_permanently(project: Project) -> None:
     project.run("migrate")
     project.run("enqueue", "greet", "Ada")
     project.run("enqueue", "greet", "Bob", "--delay", "1h")
@@ -281,7 +281,7 @@ def test_burst_prints_a_summary_and_exits_with_1_after_a_permanent_failure(proje
     assert "0 jobs succeeded, 1 failed permanently\njobs left: 1 due later\nnext due: " in done.stdout
 
 
-def test_burst_that_a_signal_interrupts_exits_with_75(project: Project) -> None:
+def test_burst_worker_exits_with_status_75_when_a_signal_interrupts_it(project: Project) -> None:
     project.run("migrate")
     project.run("enqueue", "slow", "60")
     worker = project.start("worker", "--burst", "--grace", "100ms")

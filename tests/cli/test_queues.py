@@ -70,7 +70,7 @@ def test_drain_closes_the_queue_for_new_jobs(cli: Cli, shop: SampleStore) -> Non
     assert cli("queues", "drain", "email", "--json").json["queues"][0]["state"] == "closed"
 
 
-def test_purge_cancels_pending_jobs_and_shows_count(cli: Cli, shop: SampleStore) -> None:
+def test_purge_cancels_the_pending_jobs_of_a_queue_and_reports_how_many(cli: Cli, shop: SampleStore) -> None:
     running = shop.run(queue="email")[0].job_id
     ids = [*shop.add(3, queue="email"), *shop.add(1, queue="email", delay_us=60 * SECOND)]
     refused = cli("queues", "purge", "email")

@@ -98,7 +98,7 @@ def test_operator_can_pause_or_disable_a_scheduled_task_and_give_a_reason(cli: C
 
 @pytest.mark.usefixtures("shop", "fresh_modules")
 @pytest.mark.parametrize("command", ["why", "routines show", "routines trigger", "routines pause"])
-def test_routine_that_is_only_in_the_code_asks_for_a_worker(cli: Cli, command: str) -> None:
+def test_commands_explain_that_a_scheduled_task_is_not_registered_until_a_worker_starts(cli: Cli, command: str) -> None:
     Path("reports.py").write_text("from relet import App\napp = App()\n@app.routine(every='1d')\ndef nightly(): ...\n")
     declared = cli(*command.split(), "nightly", "-A", "reports")
     assert declared.status == 3

@@ -54,7 +54,7 @@ def test_upsert_rejects_an_invalid_schedule_and_explains_what_is_wrong(cli: Cli,
     assert cli("schedules", "ls", "--json").json["schedules"] == []
 
 
-def test_schedules_ls_omits_the_scheduled_tasks_that_the_routines_command_lists(cli: Cli, shop: SampleStore) -> None:
+def test_schedules_ls_does_not_list_scheduled_tasks_that_are_declared_in_code(cli: Cli, shop: SampleStore) -> None:
     assert "no schedules yet" in cli("schedules", "ls").err
     declare(shop)
     put(cli)

@@ -41,7 +41,7 @@ def test_only_scheduled_tasks_without_a_timeout_are_listed_as_lacking_one() -> N
     assert routines_without_timeout(app) == ["endless"]
 
 
-def test_only_triggered_routines_are_listed_as_lacking_a_schedule() -> None:
+def test_only_trigger_only_tasks_are_listed_as_having_no_schedule() -> None:
     app = App("sqlite:///:memory:")
 
     @app.routine(every="1h")

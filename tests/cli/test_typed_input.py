@@ -11,7 +11,7 @@ from relet.cli import top
 from tests.cli.conftest import Cli, SampleStore, text
 
 
-def test_commands_accept_the_last_digits_of_an_id(cli: Cli, shop: SampleStore) -> None:
+def test_commands_accept_the_last_digits_of_a_job_id(cli: Cli, shop: SampleStore) -> None:
     dead = text(shop.die())
     shop.add(3)
     for command in (("why",), ("jobs", "show"), ("dead", "show")):
@@ -19,7 +19,7 @@ def test_commands_accept_the_last_digits_of_an_id(cli: Cli, shop: SampleStore) -
             assert dead in cli(*command, typed).out
 
 
-def test_snooze_prints_the_chosen_time_and_refuses_a_past_time(cli: Cli, shop: SampleStore) -> None:
+def test_snooze_command_prints_the_new_run_time_and_refuses_a_time_in_the_past(cli: Cli, shop: SampleStore) -> None:
     job = text(shop.add()[0])
     assert "(in 2h)" in cli("jobs", "snooze", job, "--due", "in 2 hours").err
     refused = cli("jobs", "snooze", job, "--due", "2020-01-01 10:00:00 UTC")
@@ -27,13 +27,13 @@ def test_snooze_prints_the_chosen_time_and_refuses_a_past_time(cli: Cli, shop: S
     assert cli("jobs", "ls").rows[0][1] == "scheduled"
 
 
-def test_enqueue_and_filters_accept_a_past_time(cli: Cli, shop: SampleStore) -> None:
+def test_past_time_is_accepted_as_the_run_time_of_an_enqueue_and_in_job_filters(cli: Cli, shop: SampleStore) -> None:
     assert cli("enqueue", "mail.send", "--by-name", "--at", "2020-01-01T10:00:00Z").status == 0
     assert [row[1] for row in cli("jobs", "ls").rows] == ["ready"]
     assert "no job matches" in cli("jobs", "snooze", "--until", "2020-01-01", "--due", "1h", "--dry-run").err
 
 
-def test_why_explains_a_queue_and_a_task(cli: Cli, shop: SampleStore) -> None:
+def test_why_command_accepts_a_queue_name_or_a_task_name(cli: Cli, shop: SampleStore) -> None:
     shop.add(queue="slow")
     cli("queues", "pause", "slow")
     for name in ("slow", cli("jobs", "ls", "--json").json["jobs"][0]["task"]):
@@ -41,7 +41,7 @@ def test_why_explains_a_queue_and_a_task(cli: Cli, shop: SampleStore) -> None:
     assert "Did you mean 'slow'?" in cli("why", "slwo").err
 
 
-def test_state_name_of_another_system_gets_a_suggestion(cli: Cli) -> None:
+def test_filtering_jobs_by_the_state_failed_suggests_the_state_dead(cli: Cli) -> None:
     assert "Did you mean 'dead'?" in cli("jobs", "ls", "--state", "failed").err
 
 
@@ -61,7 +61,9 @@ class ScriptedTerminal:
         return next(self._keys)
 
 
-def test_top_shows_the_result_of_an_action(cli: Cli, shop: SampleStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_top_command_shows_a_confirmation_after_a_job_is_cancelled_from_it(
+    cli: Cli, shop: SampleStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     job = text(shop.add()[0])
     terminal = ScriptedTerminal("gjcyq")
 

@@ -51,6 +51,6 @@ def test_asking_for_the_logs_of_an_unknown_program_fails_and_lists_the_available
     assert "mail, mail-2, web" in ran.err
 
 
-def test_flush_empties_only_the_logs_of_the_given_program(cli: Cli, logs: Path) -> None:
+def test_flush_command_empties_only_the_logs_of_the_given_program(cli: Cli, logs: Path) -> None:
     assert cli("up", "flush", "mail").status == 0
     assert [line["text"] for line in cli("up", "logs", "--json").json["lines"]] == ["three"]

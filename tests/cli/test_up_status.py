@@ -22,7 +22,7 @@ def test_status_shows_that_a_replaced_process_is_still_finishing_its_jobs() -> N
     assert "1 older process draining" in stdout.getvalue()
 
 
-def test_invalid_settings_file_exits_with_78(cli: Cli) -> None:
+def test_supervisor_exits_with_status_78_if_the_settings_file_is_invalid(cli: Cli) -> None:
     """systemd does not restart a service that exits with this status."""
     for text in ("up = 3\n", "[up\n", "slotz = 1\n[up.mail]\n"):
         Path("relet.toml").write_text(text)

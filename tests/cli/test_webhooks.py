@@ -60,7 +60,9 @@ def test_webhook_can_be_disabled_enabled_again_and_removed(cli: Cli, shop: Sampl
     assert cli("webhooks", "show", "example.com").status == 3
 
 
-def test_redeliver_resends_failed_message_and_refuses_pending_message(cli: Cli, shop: SampleStore) -> None:
+def test_redeliver_command_resends_a_failed_webhook_delivery_but_refuses_a_pending_one(
+    cli: Cli, shop: SampleStore
+) -> None:
     add(cli)
     (sent,) = cli("webhooks", "test", "example.com", "--json").json["deliveries"]
     assert cli("webhooks", "redeliver", sent["id"]).status == 4

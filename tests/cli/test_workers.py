@@ -93,7 +93,7 @@ def test_status_lists_problems_with_commands_to_fix_them(cli: Cli, shop: SampleS
     assert told["the lease of worker gone has lapsed, which held 1 job"] == "relet recover"
 
 
-def test_status_lists_a_paused_queue_only_as_information_if_the_pause_has_an_end_time(
+def test_status_reports_a_paused_queue_as_critical_unless_the_pause_has_an_end_time(
     cli: Cli, shop: SampleStore
 ) -> None:
     shop.add(1, queue="reports")

@@ -4,7 +4,7 @@ from tests.combinations.calls import call
 from tests.combinations.sequences import Stage
 
 
-def test_tenant_job_takes_the_slot_freed_by_merging_a_duplicate(stage: Stage):
+def test_limited_job_still_runs_after_a_duplicate_with_a_tenant_is_merged_into_it(stage: Stage):
     with stage.players() as (play,):
         play.enqueue(call("first", task="limited", unique="key1"))
         play.enqueue(call("second", task="limited", unique="key1", rerun=True, fair_by="{customer}"))
@@ -13,7 +13,7 @@ def test_tenant_job_takes_the_slot_freed_by_merging_a_duplicate(stage: Stage):
         assert [job.info.result for job in play.model.known_jobs()] == ["second"]
 
 
-def test_harness_continues_ordered_jobs_after_the_first_is_replaced(stage: Stage):
+def test_test_harness_runs_later_ordered_jobs_after_the_first_is_replaced_by_a_duplicate(stage: Stage):
     with stage.players() as (play,):
         play.enqueue(call("head", unique="key1", order="line1"), call("next", order="line1"))
         play.enqueue(call("replacement", unique="key1", on_conflict="replace"))
@@ -22,7 +22,7 @@ def test_harness_continues_ordered_jobs_after_the_first_is_replaced(stage: Stage
         assert play.model.unfinished() == []
 
 
-def test_harness_resolves_dependencies_of_the_next_ordered_job(stage: Stage):
+def test_ordered_job_with_a_cancelled_parent_does_not_stay_unfinished_in_the_test_harness(stage: Stage):
     with stage.players() as (play,):
         play.enqueue(call("parent"))
         play.cancel("parent")
@@ -32,7 +32,7 @@ def test_harness_resolves_dependencies_of_the_next_ordered_job(stage: Stage):
         assert play.model.unfinished() == []
 
 
-def test_job_keeps_its_new_slot_when_a_merge_changes_its_limit_key(stage: Stage):
+def test_job_takes_a_slot_under_its_new_limit_key_after_a_duplicate_changes_its_arguments(stage: Stage):
     with stage.players() as (play,):
         play.enqueue(call("first", task="limited", unique="key1"))
         play.enqueue(call("merged", task="limited", customer="bob", unique="key1", rerun=True))
@@ -41,7 +41,7 @@ def test_job_keeps_its_new_slot_when_a_merge_changes_its_limit_key(stage: Stage)
         assert [job.info.state for job in play.model.known_jobs()] == ["ready", "waiting"]
 
 
-def test_flows_that_need_each_others_unique_key_do_not_wait_forever(stage: Stage):
+def test_one_of_two_workflows_fails_when_each_waits_for_the_unique_key_of_the_other(stage: Stage):
     with stage.players() as (play,):
         play.enqueue(
             call("first", task="flow", unique="key1", children=[call("child1", task="flow", unique="key2")]),

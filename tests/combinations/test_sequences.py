@@ -22,18 +22,18 @@ LEFT_OUT = {
 }
 
 
-def test_generated_sequences_cover_every_option():
+def test_sequence_generator_covers_every_task_and_enqueue_option():
     """If this fails for a new option, add it to `calls.OPTIONS`, and add its promise to the model."""
     assert CallOptions.__annotations__.keys() == {*OPTIONS, "tx"}
     assert TaskOptions.__annotations__.keys() - OPTIONS.keys() == {*DECLARED_BY_TASKS, *LEFT_OUT}
 
 
-def test_every_step_and_bulk_action_can_be_drawn():
+def test_sequence_generator_can_produce_every_kind_of_step_and_bulk_action():
     assert {*ALWAYS, *SOMETIMES} == set(STEPS)
     assert set(get_args(BulkKindName)) == BULK_VERBS.keys()
 
 
-def test_generated_sequences_keep_invariants_on_sqlite(sqlite_stage: Stage):
+def test_random_operation_sequences_break_no_invariant_on_sqlite(sqlite_stage: Stage):
     for seed in range(20):
         sqlite_stage.run(seed)
 
@@ -41,19 +41,19 @@ def test_generated_sequences_keep_invariants_on_sqlite(sqlite_stage: Stage):
     assert {f"{task} succeeded" for task in TASKS} - sqlite_stage.effects.keys() == set()
 
 
-def test_generated_sequences_keep_invariants_on_postgres(postgres_stage: Stage):
+def test_random_operation_sequences_break_no_invariant_on_postgres(postgres_stage: Stage):
     for seed in range(3):
         postgres_stage.run(seed)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(100, 100 + 20 * SCALE, 10))
-def test_more_generated_sequences_keep_invariants(stage: Stage, first: int):
+def test_random_operation_sequences_break_no_invariant_with_additional_seeds(stage: Stage, first: int):
     for seed in range(first, first + 10):
         stage.run(seed)
 
 
 @pytest.mark.slow
-def test_generated_sequences_keep_invariants_across_threads(postgres_stage: Stage):
+def test_random_operation_sequences_break_no_invariant_when_run_in_threads(postgres_stage: Stage):
     for seed in range(3 * SCALE):
         postgres_stage.run_in_threads(seed)

@@ -38,7 +38,7 @@ TASKS = "from celery import shared_task\n@shared_task(bind=True)\ndef report(sel
 
 
 @pytest.mark.slow
-def test_celery_schedules_are_imported_as_runnable_code(tmp_path: Path):
+def test_celery_import_command_converts_schedules_to_runnable_relet_code(tmp_path: Path):
     (tmp_path / "proj").mkdir()
     for name, text in (("__init__", ""), ("celery", PROJECT), ("tasks", TASKS)):
         (tmp_path / "proj" / f"{name}.py").write_text(text)
@@ -107,6 +107,6 @@ def test_using_a_celery_method_or_option_raises_an_error_that_names_the_relet_eq
 
 
 @pytest.mark.parametrize("option", ["retry_jitter", "retry_backoff_max", "retry_kwargs", "base", "track_started"])
-def test_common_option_of_a_celery_task_names_its_replacement(option: str) -> None:
+def test_error_for_a_celery_task_option_names_the_relet_equivalent(option: str) -> None:
     with pytest.raises(TypeError, match="in Relet, write"):
         App().task(**{option: True})

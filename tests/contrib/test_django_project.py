@@ -231,7 +231,7 @@ class Migration(migrations.Migration):
 """
 
 
-def test_data_migration_enqueues_in_an_empty_database(project: Project) -> None:
+def test_django_data_migration_can_enqueue_a_job_in_a_new_database(project: Project) -> None:
     project.add("shop/migrations/0002_backfill.py", DATA_MIGRATION)
     project.manage("migrate")
     project.manage("test", "shop.tests.WithCommits")
@@ -259,7 +259,7 @@ print([routine.rule.tz for routine in app.schedules_of_code.values()], app.sched
 
 
 @pytest.mark.parametrize("project", ["sqlite"], indirect=True)
-def test_cron_rule_without_zone_is_reported_until_the_project_chooses_a_zone(project: Project) -> None:
+def test_django_warns_about_a_cron_schedule_without_a_time_zone_until_the_project_sets_one(project: Project) -> None:
     project.add("shop/tasks.py", ROUTINES)
     project.add("mysite/settings.py", 'TIME_ZONE = "America/New_York"')
     output = project.shell(PRINT_ZONES)
@@ -290,7 +290,7 @@ app.worker(slots=11)
 
 
 @pytest.mark.parametrize("project", ["postgres"], indirect=True)
-def test_pool_smaller_than_the_slots_is_reported_by_a_check_or_at_worker_start(project: Project) -> None:
+def test_django_warns_when_the_connection_pool_is_smaller_than_the_worker_concurrency(project: Project) -> None:
     output = project.shell(CHECK_POOLS)
     assert "['relet.W004']\n['relet.W004']\n[]" in output
     assert re.findall(r"\(relet.W004\) A worker runs up to (\d+) jobs", output) == ["11"]

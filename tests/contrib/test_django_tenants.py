@@ -37,6 +37,8 @@ with app, app.worker(slots=1):
 
 
 @pytest.mark.slow
-def test_job_does_not_start_in_the_schema_of_the_previous_job(tmp_path: Path, migrated_pg_url: str) -> None:
+def test_job_does_not_inherit_the_django_tenants_schema_of_the_previous_job(
+    tmp_path: Path, migrated_pg_url: str
+) -> None:
     output = Folder(tmp_path).python("-c", PROGRAM, migrated_pg_url)
     assert "['public -> a, public', 'public -> b, public']" in output

@@ -62,13 +62,13 @@ def python(folder: Path, *args: str, status: int = 0) -> str:
     return result.stdout + result.stderr
 
 
-def test_worker_refuses_a_process_that_its_tasks_module_patches(tmp_path: Path) -> None:
+def test_worker_refuses_to_start_if_the_tasks_module_applies_gevent_monkey_patching(tmp_path: Path) -> None:
     output = python(tmp_path, "-m", "relet", "worker", "-A", "tasks", status=2)
     assert "python -m gevent.monkey --module relet worker" in output
 
 
 @pytest.mark.slow
-def test_worker_that_is_patched_first_runs_plain_and_async_tasks(tmp_path: Path) -> None:
+def test_worker_started_through_gevent_monkey_runs_sync_and_async_tasks(tmp_path: Path) -> None:
     python(tmp_path, "-c", "from tasks import *; awaiting.enqueue(); plain.enqueue()")
     output = python(tmp_path, "-m", "gevent.monkey", "--module", "relet", "worker", "-A", "tasks", "--burst")
     assert "tasks.plain succeeded" in output
@@ -76,10 +76,10 @@ def test_worker_that_is_patched_first_runs_plain_and_async_tasks(tmp_path: Path)
 
 
 @pytest.mark.slow
-def test_patched_django_worker_refuses_async_tasks(tmp_path: Path) -> None:
+def test_django_worker_under_gevent_refuses_async_tasks(tmp_path: Path) -> None:
     assert "Run the worker without gevent" in python(tmp_path, "-c", DJANGO_WORKER, status=1)
 
 
 @pytest.mark.slow
-def test_greenlet_that_waits_for_sqlite_lets_the_holder_of_the_lock_finish(tmp_path: Path) -> None:
+def test_greenlet_waiting_for_the_sqlite_lock_does_not_block_the_greenlet_that_holds_it(tmp_path: Path) -> None:
     assert python(tmp_path, "-c", CONTENDING_GREENLETS).startswith("2\n")

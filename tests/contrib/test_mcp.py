@@ -45,7 +45,7 @@ def use(target: Any, *calls: tuple[str, dict[str, Any]], **options: Any) -> list
     return asyncio.run(talk())
 
 
-def test_viewer_has_read_only_tools_and_sees_no_secrets(app: App):
+def test_mcp_viewer_gets_only_read_only_tools_and_sees_no_secrets(app: App):
     job = app.enqueue_by_name("other", {"password": "hunter2"})
     named = {"id": str(job.id)}
     tools, shown, unfit = use(server(app), ("jobs_show", named), ("jobs_list", {"x": 1}))
@@ -56,7 +56,7 @@ def test_viewer_has_read_only_tools_and_sees_no_secrets(app: App):
     assert "Accepted fields" in unfit
 
 
-def test_tool_that_is_not_offered_is_a_protocol_error_and_changes_nothing(app: App):
+def test_calling_an_mcp_tool_that_the_role_does_not_allow_is_an_error_and_changes_nothing(app: App):
     from mcp import Client
     from mcp.shared.exceptions import MCPError
 
@@ -104,7 +104,7 @@ def test_every_admin_operation_is_offered_as_an_mcp_tool_with_a_valid_name_and_s
 
 
 @pytest.mark.slow
-def test_client_finds_explains_and_retries_dead_job_over_stdio(app: App, tmp_path: Path):
+def test_mcp_client_can_find_explain_and_retry_a_dead_job_over_stdio(app: App, tmp_path: Path):
     from mcp import StdioServerParameters
 
     job = app.enqueue_by_name("mail.send", {"to": "bad"})
@@ -120,7 +120,7 @@ def test_client_finds_explains_and_retries_dead_job_over_stdio(app: App, tmp_pat
     assert job.state == "ready"
 
 
-def test_only_operators_see_encrypted_values_and_reads_are_audited(app: App):
+def test_only_mcp_operators_see_decrypted_values_and_their_reads_are_audited(app: App):
     with App(settings=app.settings.override({"keys": "k" * 43})) as keyed:
         _, job = (keyed.enqueue_by_name("other", {"name": "Rumpelstiltskin"}, order="account:7") for _ in range(2))
         calls = ("jobs_show", {"id": str(job.id)}), ("jobs_list", {}), ("jobs_why", {"id": str(job.id)})

@@ -222,7 +222,9 @@ def test_span_of_a_failed_enqueue_does_not_reveal_a_password_in_the_error_messag
 
 
 @pytest.mark.parametrize("delay", [0, 0.02])
-def test_every_run_receives_the_baggage_of_its_own_caller(traced: Traced, delay: float) -> None:
+def test_each_attempt_receives_the_opentelemetry_baggage_of_the_code_that_enqueued_the_job(
+    traced: Traced, delay: float
+) -> None:
     seen: list[object] = []
 
     @traced.app.task(retry=Retry(2, backoff="fixed", first=0.01))
@@ -252,7 +254,7 @@ def test_span_of_a_rejected_job_has_an_error_type(traced: Traced) -> None:
     assert (span.status.status_code, span.attributes["error.type"]) == (StatusCode.ERROR, "Reject")
 
 
-def test_duplicates_are_not_counted_as_sent_and_durations_have_buckets_in_seconds(traced: Traced) -> None:
+def test_sent_messages_metric_does_not_count_deduplicated_enqueues(traced: Traced) -> None:
     jobs = [traced.plain.options(unique="one").enqueue() for _ in range(3)]
     with traced.app.worker(poll="20ms"):
         jobs[0].result("45s")
@@ -261,7 +263,7 @@ def test_duplicates_are_not_counted_as_sent_and_durations_have_buckets_in_second
     assert tuple(took.explicit_bounds[:3]) == (0.005, 0.01, 0.025)
 
 
-def test_steps_have_spans_inside_the_run_of_their_flow(traced: Traced) -> None:
+def test_span_of_each_workflow_step_is_a_child_of_the_span_of_the_workflow_run(traced: Traced) -> None:
     @traced.app.task(queue="flows")
     async def order(flow: AsyncFlow) -> None:
         await flow.step(partial(traced.plain.fn, 1), name="plain")

@@ -277,7 +277,9 @@ def errors_in_two_runs(app: App, t: Harness, model) -> list[Exception]:
     ],
     ids=["category", "http", "connection", "timeout"],
 )
-def test_provider_error_keeps_its_class_and_attributes_in_every_run(app: App, t: Harness, error: Exception):
+def test_llm_provider_error_keeps_its_class_and_attributes_when_the_workflow_is_replayed(
+    app: App, t: Harness, error: Exception
+):
     attributes = dict(vars(error))
     for caught in errors_in_two_runs(app, t, failing_model(error)):
         assert (type(caught), str(caught)) == (type(error), str(error))
@@ -285,7 +287,7 @@ def test_provider_error_keeps_its_class_and_attributes_in_every_run(app: App, t:
 
 
 @one_engine
-def test_errors_of_all_fallback_models_are_kept_without_cookies_or_a_huge_body(app: App, t: Harness):
+def test_errors_of_all_fallback_models_are_saved_without_cookies_or_oversized_bodies(app: App, t: Harness):
     huge = ModelHTTPError(500, "a", "é" * 100_000, headers={"Set-Cookie": "id=1", "X-Request-Id": "7"})
     model = FallbackModel(failing_model(huge), failing_model(ModelHTTPError(503, "b")))
     for caught in errors_in_two_runs(app, t, model):
@@ -294,7 +296,7 @@ def test_errors_of_all_fallback_models_are_kept_without_cookies_or_a_huge_body(a
         assert (first.status_code, first.headers, second.status_code) == (500, {"x-request-id": "7"}, 503)
 
 
-def test_request_is_repeated_only_after_the_providers_retry_after(app: App, t: Harness):
+def test_rate_limited_llm_request_is_not_retried_before_its_retry_after_time(app: App, t: Harness):
     seen = Counter[str]()
 
     async def model(messages, info) -> ModelResponse:
@@ -314,7 +316,7 @@ def test_request_is_repeated_only_after_the_providers_retry_after(app: App, t: H
 
 @one_engine
 @pytest.mark.parametrize("changes", [False, True])
-def test_log_warns_if_a_tool_changes_the_dependencies(app: App, t: Harness, changes: bool):
+def test_job_log_warns_if_an_agent_tool_modifies_the_deps_object(app: App, t: Harness, changes: bool):
     agent = Agent(TestModel(), name="shop", deps_type=list[str], capabilities=[ReletDurability()])
 
     @agent.tool

@@ -80,7 +80,7 @@ def events_in(folder: Path) -> dict[str, list[Any]]:
 
 
 @pytest.mark.slow
-def test_each_kind_of_permanent_failure_is_reported_once(tmp_path: Path) -> None:
+def test_each_kind_of_permanent_failure_is_reported_to_sentry_once(tmp_path: Path) -> None:
     kinds = ("raises", "child_raises", "thread_hangs", "child_hangs", "times_out", "child_killed", "rejects")
     deaths = {kind: {} for kind in kinds} | {"misfit": {"password": 1}}
     found = events_of(tmp_path, "dead", **deaths, no_error={}, child_logs={})

@@ -76,7 +76,7 @@ def exception_of(event: Any) -> tuple[str, str]:
 
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize(("when", "count"), [("dead", 1), ("failed", 2)])
-def test_dead_flow_reports_the_exception_of_its_step(
+def test_failed_workflow_sends_the_original_exception_of_its_step_to_sentry(
     app: App, sentry: Received, is_async: bool, when: Any, count: int
 ) -> None:
     instrument(app, when=when)
@@ -93,7 +93,7 @@ def test_dead_flow_reports_the_exception_of_its_step(
     assert sentry.events[-1]["exception"]["values"][-1]["mechanism"]["handled"] is (when == "failed")
 
 
-def test_step_error_that_the_flow_handles_is_not_reported(app: App, sentry: Received) -> None:
+def test_step_error_that_the_workflow_catches_is_not_reported_to_sentry(app: App, sentry: Received) -> None:
     @app.task
     def order(flow: Flow) -> None:
         with suppress(StepFailed):
@@ -103,7 +103,9 @@ def test_step_error_that_the_flow_handles_is_not_reported(app: App, sentry: Rece
     assert sentry.events == []
 
 
-def test_step_that_failed_in_an_earlier_run_is_reported_with_its_stored_traceback(app: App, sentry: Received) -> None:
+def test_step_that_failed_before_the_workflow_resumed_is_sent_to_sentry_with_its_saved_traceback(
+    app: App, sentry: Received
+) -> None:
     @app.task
     def order(flow: Flow) -> None:
         try:
@@ -118,7 +120,7 @@ def test_step_that_failed_in_an_earlier_run_is_reported_with_its_stored_tracebac
     assert "in charge" in event["contexts"]["relet_step"]["stack"]
 
 
-def test_runs_continue_the_trace_of_their_caller_and_a_snooze_is_no_error(app: App, sentry: Received) -> None:
+def test_every_run_of_a_job_continues_the_sentry_trace_of_the_code_that_enqueued_it(app: App, sentry: Received) -> None:
     runs: list[str] = []
 
     @app.task(name="pay", retry=Retry(1))
@@ -139,7 +141,7 @@ def test_runs_continue_the_trace_of_their_caller_and_a_snooze_is_no_error(app: A
     assert ["error" in span.get("status", "ok") for span in run_spans] == [False, True]
 
 
-def test_each_run_of_a_routine_starts_a_new_trace(app: App, sentry: Received) -> None:
+def test_each_run_of_a_scheduled_task_starts_a_new_sentry_trace(app: App, sentry: Received) -> None:
     app.routine(every="1m")(charge)
     with relet_test(app) as t:
         t.play("150s")

@@ -33,7 +33,7 @@ OPERATIONS = [
 @pytest.mark.parametrize("pooler", ["0", "1"])
 @pytest.mark.parametrize("kind", [b"C", b"Z", b"D"])
 @pytest.mark.parametrize("name", OPERATIONS)
-def test_caller_never_gets_a_wrong_outcome_when_postgres_ends_the_connection_with_a_fatal_error(
+def test_caller_is_never_told_a_wrong_outcome_when_postgres_ends_the_connection_with_a_fatal_error(
     proxied: ProxiedStore, name: str, kind: bytes, pooler: str
 ) -> None:
     proxied.url += f"&pooler={pooler}"

@@ -215,7 +215,7 @@ def assert_valid_job_still_runs(harness: Harness) -> None:
     assert not harness.events_named("worker.defect")
 
 
-def test_worker_never_calls_os_system_when_a_task_name_is_changed_to_it_in_the_database(
+def test_task_name_edited_in_the_database_cannot_make_a_worker_call_an_arbitrary_function(
     harness: Harness, tmp_path: Path
 ) -> None:
     file = tmp_path / "owned"

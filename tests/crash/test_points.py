@@ -64,7 +64,7 @@ def _others_are_busy(harness: Harness) -> bool:
 # ── the task function ──
 @pytest.mark.slow
 @pytest.mark.parametrize("where", ["before", "behind"])
-def test_job_reruns_with_same_idempotency_key_after_crash(harness: Harness, where: str) -> None:
+def test_job_that_runs_again_after_a_worker_crash_has_the_same_idempotency_key(harness: Harness, where: str) -> None:
     job = tasks.aim.enqueue(harness.marks_path, where)
     assert harness.process().ended() == -signal.SIGKILL
     harness.worker()

@@ -25,7 +25,7 @@ def freeze_all(harness: Harness, processes: list[Process]) -> None:
 
 # ── time ──────────────────────────────────────────────────────────────────────────────────────────────────────────────
 @pytest.mark.slow
-def test_workers_frozen_longer_than_lease_all_recover(harness: Harness) -> None:
+def test_all_workers_recover_after_being_frozen_for_longer_than_their_lease(harness: Harness) -> None:
     """This simulates a suspended host. No worker is declared dead twice, and each job is settled once."""
     group = [harness.process(lease="1s", slots="6").ready() for _ in range(3)]
     made = [tasks.rest.enqueue(harness.marks_path, 0.4) for _ in range(12)]
@@ -79,7 +79,7 @@ def test_wrong_clock_on_a_worker_does_not_expire_leases_or_change_when_jobs_are_
 
 # ── jobs that take the process down ───────────────────────────────────────────────────────────────────────────────────
 @pytest.mark.slow
-def test_job_that_keeps_exiting_the_worker_process_is_dead_lettered_while_other_jobs_succeed(harness: Harness) -> None:
+def test_job_that_keeps_killing_its_worker_process_is_dead_lettered_while_other_jobs_succeed(harness: Harness) -> None:
     poison = tasks.leave_by_exit.enqueue(harness.marks_path)
     bystanders = [tasks.rest.enqueue(harness.marks_path, 0.2) for _ in range(6)]
     process, deaths = harness.process(), 0

@@ -42,7 +42,7 @@ def aggregated_by(expression: str, place: int) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("expression", list(expressions()))
-def test_alert_rules_do_not_add_up_a_metric_that_every_server_reports_for_the_same_database(expression: str) -> None:
+def test_alert_rules_never_sum_metrics_that_several_web_servers_report_for_the_same_database(expression: str) -> None:
     asked = list(re.finditer(r"\brelet_\w+", expression))
     assert asked
     assert {aggregated_by(expression, one.start()) for one in asked} <= {"max", "min", "absent"}
@@ -72,7 +72,7 @@ GONE = 'relet_reclaims_total{instance="%s"}'
 
 
 @pytest.mark.system
-def test_dying_workers_alert_does_not_fire_when_two_servers_report_the_same_deaths_or_the_counter_drops(
+def test_worker_death_alert_does_not_fire_for_deaths_counted_twice_or_a_counter_that_drops(
     tmp_path: Path,
 ) -> None:
     two = {GONE % "a": "500x5 502x20", GONE % "b": "500x5 502x20"}
@@ -81,7 +81,7 @@ def test_dying_workers_alert_does_not_fire_when_two_servers_report_the_same_deat
 
 
 @pytest.mark.system
-def test_dying_workers_trigger_alert(tmp_path: Path) -> None:
+def test_worker_death_alert_fires_when_several_workers_die(tmp_path: Path) -> None:
     assert alerts(tmp_path, {GONE % "a": "500x5 504x20"}, "ReletWorkersDie", "12m")
     assert alerts(tmp_path, {GONE % "a": "500x5 400x2 404x20"}, "ReletWorkersDie", "12m"), "also after a fall"
 
@@ -99,6 +99,6 @@ def test_dying_workers_trigger_alert(tmp_path: Path) -> None:
         ("ReletCriticalProblem", 'relet_problem{kind="key_missing",severity="critical"}', "_x5 1x9"),
     ],
 )
-def test_rule_fires_only_after_work_gets_stuck(tmp_path: Path, name: str, series: str, values: str) -> None:
+def test_alert_rule_fires_only_after_work_gets_stuck(tmp_path: Path, name: str, series: str, values: str) -> None:
     assert not alerts(tmp_path, {series: values}, name, "4m")
     assert alerts(tmp_path, {series: values}, name, "12m")

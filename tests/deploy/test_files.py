@@ -99,7 +99,7 @@ def test_every_relet_environment_variable_in_the_deployment_files_is_a_real_sett
     assert named <= SETTINGS
 
 
-def test_sample_app_runs_workers_dashboard_and_backups() -> None:
+def test_sample_deployment_defines_two_workers_a_web_server_and_a_backup_program() -> None:
     assert [program.name for program in programs(APP)] == ["primary", "backup", "web", "copies"]
     web = next(program for program in programs(APP) if program.name == "web")
     assert web.listens == ("0.0.0.0", PORT)
@@ -112,7 +112,7 @@ def test_containers_get_more_time_to_stop_than_the_worker_needs_for_a_graceful_s
     assert pods()["relet-worker"]["terminationGracePeriodSeconds"] * SECOND > needed_us
 
 
-def test_health_probes_use_existing_routes() -> None:
+def test_container_health_probes_use_routes_that_the_web_server_serves() -> None:
     from relet.web.probes import Probes
 
     answered = {route.path for route in Probes(None).routes()}  # pyright: ignore[reportArgumentType]  nobody is asked
@@ -134,7 +134,7 @@ def test_containers_run_as_non_root_with_read_only_file_system() -> None:
     assert all(service["read_only"] for _, service in services())
 
 
-def test_disruption_budget_keeps_some_workers_running() -> None:
+def test_pod_disruption_budget_keeps_some_workers_running() -> None:
     [budget] = [one for one in resources() if one["kind"] == "PodDisruptionBudget"]
     [workers] = [
         one for one in resources() if one["metadata"]["name"] == "relet-worker" and one["kind"] == "Deployment"
@@ -202,7 +202,7 @@ def test_docs_link_to_tested_patroni_configuration() -> None:
 
 
 @pytest.mark.system
-def test_documented_ingress_and_service_monitor_lead_to_the_web_server(tmp_path: Path) -> None:
+def test_documented_helm_values_route_the_ingress_and_service_monitor_to_the_web_server(tmp_path: Path) -> None:
     (values,) = [one for one in blocks_of(ROOT / "docs/how-to/deploy.md") if "serviceMonitor:" in one.text]
     (tmp_path / "values.yaml").write_text(values.text, "utf-8")
     made = {

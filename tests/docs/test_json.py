@@ -94,5 +94,5 @@ def test_command_prints_documented_json_shape(name: str, shop: str, capsys: pyte
 
 
 @pytest.mark.slow
-def test_documentation_of_every_json_output_names_at_least_one_key() -> None:
+def test_every_documented_json_output_lists_at_least_one_key() -> None:
     assert all(keys_of(form) for _, form in COMMAND_OUTPUTS)

@@ -34,7 +34,7 @@ def links(page: Path) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page", pages(), ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_of_a_page_resolve(page: Path) -> None:
+def test_all_links_on_each_documentation_page_resolve(page: Path) -> None:
     for link in links(page):
         file, _, anchor = link.partition("#")
         target = (page.parent / file).resolve() if file else page

@@ -55,20 +55,20 @@ def test_reference_lists_every_exported_name_and_option() -> None:
     assert not [name for name in names if f"`{name}" not in text]
 
 
-def test_every_option_in_the_api_reference_has_a_meaning() -> None:
+def test_every_option_in_the_api_reference_has_a_description() -> None:
     rows = [line for line in API.read_text("utf-8").splitlines() if line.startswith("| `")]
     assert len(rows) > 100
     assert not [row for row in rows if re.search(r"\| +\|", row)]
 
 
-def test_api_reference_links_to_the_options_that_a_signature_hides() -> None:
+def test_api_reference_links_to_the_options_of_methods_that_take_untyped_keyword_arguments() -> None:
     sections = API.read_text("utf-8").split("\n### ")
     untyped = [section for section in sections if re.search(r"\*(given|wanted|options): Any", section)]
     assert untyped
     assert not [section.split()[0] for section in untyped if "](" not in section]
 
 
-def test_api_reference_has_no_internal_method_that_takes_a_raw_id() -> None:
+def test_api_reference_exposes_no_internal_method_that_takes_an_id_as_bytes() -> None:
     assert not re.findall(r"\w*id: bytes", API.read_text("utf-8"))
 
 

@@ -284,7 +284,7 @@ def test_repeated_requests_draw_chart_once(t: Harness, web: TestClient) -> None:
     assert web.get(f"/charts/{third}").status_code == 200
 
 
-def test_repeated_chart_request_with_a_callback_url_gets_its_own_job_that_waits_for_the_first(
+def test_duplicate_chart_request_with_a_callback_url_gets_a_second_job_that_waits_for_the_first(
     t: Harness, web: TestClient
 ) -> None:
     first = web.post("/render", json=BAR).json()["id"]
@@ -344,7 +344,9 @@ def test_opening_the_gallery_page_enqueues_a_job_for_every_chart_not_yet_drawn(t
 
 # ── in a process with limits ──────────────────────────────────────────────────────────────────────────────────────────
 @pytest.mark.slow
-def test_endless_render_is_killed_and_next_chart_is_drawn(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_chart_render_that_never_ends_is_killed_and_the_next_chart_is_still_drawn(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("CHARTS_FOLDER", str(tmp_path))
     monkeypatch.setattr(tasks, "storage", ChartStorage(tmp_path / "shelf"))
     tasks.app.settings = Settings.load(code={"url": f"sqlite:///{tmp_path}/jobs.db"})

@@ -67,7 +67,7 @@ def test_summarize_workflow_includes_every_document_in_its_summary(tmp_path, cou
 
 
 @pytest.mark.slow
-def test_agent_gives_same_answer_after_crash_at_any_step():
+def test_example_agent_gives_the_same_answer_after_a_crash_at_any_step():
     with relet_test(agent.app) as t:
         t.crash_everywhere(agent.answer, QUESTION)
 

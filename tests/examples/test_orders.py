@@ -44,7 +44,7 @@ def test_order_is_not_duplicated_when_a_frozen_worker_resumes_after_losing_its_l
     assert tally(placed).is_correct
 
 
-def test_supplier_refuses_an_order_from_an_outdated_run_of_the_job(tmp_path: Path) -> None:
+def test_example_supplier_refuses_an_order_with_an_outdated_fencing_token(tmp_path: Path) -> None:
     supplier = Supplier(tmp_path / "supplier.db")
     supplier.reserve("key", 1)
     supplier.reserve("key", 2)

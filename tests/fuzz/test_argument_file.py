@@ -17,7 +17,7 @@ SAMPLES = (
 def task(number: int, text: str | None, total: Decimal, items: list[int]) -> None: ...
 
 
-def test_any_text_gives_a_usage_error_or_rows_in_the_order_of_their_lines() -> None:
+def test_any_argument_file_either_parses_into_rows_in_line_order_or_raises_a_usage_error() -> None:
     for rows in fuzz(lambda text: list(read_rows(text, signature(task), (), ignore)), SAMPLES):
         lines = [row.line for row in rows]
         assert lines == sorted(set(lines))

@@ -44,7 +44,7 @@ def read_as_file(text: str) -> str:
     return decode_text_file(text.encode(errors="surrogateescape"), "file")
 
 
-def test_env_file_round_trips() -> None:
+def test_env_file_variables_are_unchanged_after_being_written_and_parsed_again() -> None:
     def parse(text: str) -> dict[str, str]:
         return parse_env_file(read_as_file(text), Path(".env"), {"HOME": "/home/ann"})
 
@@ -65,7 +65,7 @@ def test_env_file_round_trips() -> None:
         pytest.param(partial(from_ecosystem, yaml=True), YAML_FILES, id="YAML"),
     ],
 )
-def test_imported_programs_round_trip_through_toml(
+def test_programs_imported_from_a_procfile_or_pm2_config_survive_a_round_trip_through_toml(
     convert: Callable[[str], list[Imported]], samples: tuple[str, ...], tmp_path: Path
 ) -> None:
     for imported in fuzz(lambda text: convert(read_as_file(text)), samples, 500):
@@ -77,7 +77,7 @@ def test_imported_programs_round_trip_through_toml(
             assert [program.name for program in programs(tmp_path)] == [*sections], text
 
 
-def test_accepted_up_table_describes_processes_that_can_be_started(tmp_path: Path) -> None:
+def test_accepted_supervisor_config_has_no_nul_characters_or_invalid_ports(tmp_path: Path) -> None:
     def parse(text: str):
         (tmp_path / "relet.toml").write_bytes(text.encode(errors="surrogateescape"))
         return programs(tmp_path)

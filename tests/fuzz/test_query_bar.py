@@ -16,13 +16,13 @@ QUERIES = (
 )
 
 
-def test_query_round_trips() -> None:
+def test_search_query_is_unchanged_after_being_formatted_and_parsed() -> None:
     for line in mutations(QUERIES, 1_000):
         query = PageQuery.parse(line)
         assert PageQuery.parse(str(query)) == query, line
 
 
-def test_hint_never_suggests_the_same_query() -> None:
+def test_suggested_correction_of_a_search_query_always_differs_from_the_query() -> None:
     for line in mutations(QUERIES, 300):
         for _message, corrected in hints(line, {"queue": ["email"], "task": ["mail.send"]}):
             assert corrected != line

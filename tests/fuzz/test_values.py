@@ -36,23 +36,23 @@ SETTINGS = {
 
 
 @pytest.mark.parametrize(("kind", "samples"), SETTINGS.values(), ids=SETTINGS)
-def test_setting_round_trips(kind: kinds.Kind, samples: tuple[str, ...]) -> None:
+def test_setting_is_unchanged_after_being_formatted_and_parsed(kind: kinds.Kind, samples: tuple[str, ...]) -> None:
     for value in fuzz(lambda text: kind.read(text, "setting"), samples):
         assert kind.read(kind.format_exact(value), "setting") == value
 
 
-def test_displayed_duration_is_displayed_the_same_after_parsing() -> None:
+def test_formatted_duration_gives_the_same_text_when_parsed_and_formatted_again() -> None:
     for us in fuzz(partial(to_us, name="delay"), DURATIONS):
         assert 0 <= us <= MAX_US
         assert format_us(to_us(format_us(us), name="delay")) == format_us(us)
 
 
-def test_rates_round_trip() -> None:
+def test_rate_limits_are_unchanged_after_being_formatted_and_parsed() -> None:
     for rates in fuzz(parse_rates, ("50/min", "10/s;1000/day", "5 / 1h30m, 2/250ms")):
         assert parse_rates(format_rates(rates)) == rates
 
 
-def test_budget_round_trips() -> None:
+def test_budget_is_unchanged_after_being_formatted_and_parsed() -> None:
     for amount, unit, window in fuzz(parse_amount, ("20 USD/day", "5_000_000 tokens / month", "0.5EUR/hour")):
         assert parse_amount(f"{amount} {unit}/{window}") == (amount, unit, window)
 
@@ -66,18 +66,18 @@ def test_cron_expression_round_trips_and_can_be_described() -> None:
 
 
 @pytest.mark.parametrize("parse", [parse_due_time, parse_past_time, ends_at])
-def test_time_round_trips(parse) -> None:
+def test_time_is_unchanged_after_being_formatted_and_parsed(parse) -> None:
     for at in fuzz(lambda text: parse(text, NOW, name="time"), (*ISO_TIMES, "2h")):
         if at >= 0:  # A filter such as "36500d" reaches back before 1970, and only later times can be printed.
             assert parse(time_text(at), NOW, name="time") == at
 
 
-def test_retry_after_from_a_task_is_a_delay_or_a_time() -> None:
+def test_retry_after_value_from_a_task_parses_to_a_delay_or_a_time_that_round_trips() -> None:
     for delay_us, at in fuzz(partial(span_or_at, name="delay"), ("120", *HTTP_DATES)):
         assert span_or_at(f"{delay_us}us" if at is None else time_text(at), name="delay") == (delay_us, at)
 
 
-def test_retry_after_from_a_webhook_receiver_is_ignored_or_within_bounds() -> None:
+def test_retry_after_header_from_a_webhook_receiver_is_either_ignored_or_clamped() -> None:
     def parse(header: str) -> int | None:
         return PostResult(0, 429, retry_after=header).retry_after_us(NOW)
 

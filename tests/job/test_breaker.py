@@ -124,7 +124,7 @@ def test_success_resets_the_count_of_consecutive_failures_even_when_a_time_windo
     assert after_outcomes(BreakerRule(failures=3, within_us=MINUTE), [(-2, 0), (1, 0), (-2, 0)])[0].opened_at is None
 
 
-def test_breaker_keeps_its_failures_when_the_clock_goes_back_slightly_but_drops_them_after_a_big_jump():
+def test_breaker_keeps_its_failure_count_after_a_small_backward_clock_jump_but_not_a_large_one():
     rule = BreakerRule(failures=None, rate=1, minimum=2)
     before = record_outcomes(rule, BreakerFacts(), (-1,), NOW)
     assert record_outcomes(rule, before, (-1,), NOW - 2 * SECOND).opened_at is not None
@@ -134,7 +134,7 @@ def test_breaker_keeps_its_failures_when_the_clock_goes_back_slightly_but_drops_
 
 
 @given(RULES, RUNS)
-def test_open_breaker_ignores_the_results_of_ordinary_jobs(rule: BreakerRule, runs: list[tuple[int, int]]):
+def test_open_breaker_is_not_changed_by_late_job_results(rule: BreakerRule, runs: list[tuple[int, int]]):
     before = opened(rule)
     assert after_outcomes(rule, runs, before)[0] == before
     assert record_probe(rule, before, passed=True, now=NOW) == before

@@ -162,7 +162,7 @@ def taking(hint: Any) -> Callable[[Any], Any]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("hint", "value"), DATA, ids=[str(hint) for hint, _ in DATA])
-def test_argument_round_trips_with_same_type(hint: Any, value: Any) -> None:
+def test_argument_keeps_its_value_and_type_after_encoding_and_decoding(hint: Any, value: Any) -> None:
     codec = Codec.for_function(taking(hint))
     text = codec.encode_args((value,), {})
     (received,), kwargs = codec.decode_args(text)

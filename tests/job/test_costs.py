@@ -53,7 +53,7 @@ def test_model_name_is_empty_when_the_usage_details_contain_no_valid_one(details
     assert model_of(details) == ""
 
 
-def test_cost_is_attributed_to_the_fair_scheduling_key_of_the_job_or_else_to_its_tenant_tag():
+def test_cost_is_attributed_to_the_tenant_of_the_job_or_else_to_its_tenant_tag():
     assert tenant_of(Options(fair="acme", tags={"tenant": "other"})) == "acme"
     assert tenant_of(Options(tags={"tenant": "other"})) == "other"
     assert tenant_of(Options()) == ""

@@ -96,7 +96,7 @@ def test_connection_errors_timeouts_and_http_503_count_as_a_service_outage(error
     ],
     ids=repr,
 )
-def test_programming_and_unknown_errors_are_not_an_outage(error: Exception) -> None:
+def test_programming_errors_and_unknown_errors_do_not_count_as_a_service_outage(error: Exception) -> None:
     assert not is_outage(error)
 
 

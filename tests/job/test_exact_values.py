@@ -91,11 +91,11 @@ class Booking(pydantic.BaseModel, frozen=True):
         (list[Booking], [Booking(when=MORNING)]),
     ],
 )
-def test_datetime_keeps_its_named_zone(hint: Any, value: Any) -> None:
+def test_datetime_argument_keeps_its_named_time_zone(hint: Any, value: Any) -> None:
     assert set(map(repr, arrivals(hint, value))) == {repr(value)}
 
 
-def test_stored_text_is_the_same_json_as_without_the_details() -> None:
+def test_time_zone_name_is_stored_as_trailing_whitespace_that_leaves_the_json_unchanged() -> None:
     text = taking(datetime).encode_args((MORNING,), {})
     assert text.rstrip(" \t") == '{"value":"2030-03-30T09:00:00+01:00"}'
     assert json.loads(text) == {"value": "2030-03-30T09:00:00+01:00"}
@@ -103,11 +103,11 @@ def test_stored_text_is_the_same_json_as_without_the_details() -> None:
 
 
 @pytest.mark.parametrize("whitespace", ["", "\t", " \t", "\t" * 17, " " * 16 + "\t", "\n"])
-def test_other_trailing_whitespace_is_ignored(whitespace: str) -> None:
+def test_trailing_whitespace_that_encodes_no_metadata_is_ignored_when_decoding_arguments(whitespace: str) -> None:
     assert taking(int).decode_args('{"value":7}' + whitespace) == ((7,), {})
 
 
-def test_zone_that_the_host_does_not_know_is_an_error() -> None:
+def test_decoding_a_datetime_fails_if_this_host_does_not_know_its_time_zone() -> None:
     text = trailer.attach('"2030-03-30T09:00:00+01:00"', {"zone": "Europe/Atlantis"})
     with pytest.raises(PayloadError, match="does not know the time zone 'Europe/Atlantis'"):
         taking(datetime).decode_result(text)
@@ -125,14 +125,14 @@ class Patch(pydantic.BaseModel):
     addresses: list[Address] = []
 
 
-def test_model_keeps_its_set_fields_and_the_values_of_the_others() -> None:
+def test_pydantic_model_keeps_its_field_values_and_remembers_which_fields_were_set() -> None:
     patch = Patch(email=None, addresses=[Address(city="Oslo")])
     for (arrived,) in arrivals(list[Patch], [patch]):
         assert arrived.model_dump(exclude_unset=True) == {"email": None, "addresses": [{"city": "Oslo"}]}
         assert arrived.id == patch.id
 
 
-def test_model_given_as_plain_json_keeps_its_set_fields() -> None:
+def test_pydantic_model_passed_as_plain_json_remembers_which_fields_were_set() -> None:
     codec = taking(Patch)
     (arrived,), _ = codec.decode_args(codec.encode_named({"value": {"name": "Ann"}}))
     assert arrived.model_fields_set == {"name"}
@@ -163,7 +163,9 @@ class Interval(timedelta): ...
         (dict[date, timedelta], {Day(2030, 1, 2): Interval(1, 2, 3)}, {date(2030, 1, 2): timedelta(1, 2, 3)}),
     ],
 )
-def test_subclass_of_a_time_class_arrives_as_the_class_in_the_hint(hint: Any, value: Any, expected: Any) -> None:
+def test_subclass_of_a_date_or_time_class_is_decoded_as_the_class_in_the_type_hint(
+    hint: Any, value: Any, expected: Any
+) -> None:
     assert set(map(repr, arrivals(hint, value))) == {repr(expected)}
 
 
@@ -223,7 +225,7 @@ class High(IntEnum):
         (datetime, Stamp(2030, 1, 1), "has no time zone"),
     ],
 )
-def test_value_that_would_change_is_refused_as_argument_and_as_result(hint: Any, value: Any, problem: str) -> None:
+def test_argument_or_result_is_refused_if_serialization_would_change_it(hint: Any, value: Any, problem: str) -> None:
     with pytest.raises(PayloadError, match=problem):
         taking(hint).encode_args((value,), {})
     with pytest.raises(PayloadError, match=problem):
@@ -234,7 +236,7 @@ class Page(pydantic.BaseModel, Generic[T]):
     items: list[T]
 
 
-def test_result_may_be_an_exact_integer_for_a_float_or_a_generic_model_without_its_argument() -> None:
+def test_exactly_representable_integer_and_unparametrized_generic_model_are_accepted_as_results() -> None:
     assert arrivals(float, 2**60) == [2.0**60] * 6
     assert taking(Page[int]).encode_result(Page(items=[1])) == '{"items":[1]}'
 
@@ -255,7 +257,7 @@ class Note:
         (Address, {"city": b"Oslo"}),
     ],
 )
-def test_bytes_sent_without_the_hint_never_arrive_as_base64_text(hint: Any, value: Any) -> None:
+def test_bytes_are_refused_instead_of_arriving_as_base64_text_when_the_hint_expects_text(hint: Any, value: Any) -> None:
     codec = taking(hint)
     with pytest.raises(PayloadError, match="Base64"):
         codec.decode_result(encode_event("answer", value, max_bytes=1_000))
@@ -264,7 +266,7 @@ def test_bytes_sent_without_the_hint_never_arrive_as_base64_text(hint: Any, valu
 
 
 @pytest.mark.parametrize("hint", [Any, dict[str, Any], dict[str, bytes]])
-def test_bytes_in_an_event_arrive_as_bytes_where_the_hint_allows_them(hint: Any) -> None:
+def test_bytes_in_an_event_are_decoded_as_bytes_if_the_type_hint_allows_them(hint: Any) -> None:
     assert taking(hint).decode_result(encode_event("answer", {"a": b"\xff"}, max_bytes=1_000)) == {"a": b"\xff"}
 
 
@@ -294,7 +296,7 @@ def reordered() -> OrderedDict[str, int]:
         {7: 1, 1.5: 2, None: 3, False: 4},
     ],
 )
-def test_untyped_parameter_takes_what_json_dumps_takes(value: Any) -> None:
+def test_parameter_without_a_type_hint_accepts_the_values_that_json_dumps_accepts(value: Any) -> None:
     def task(one, *rest, **named): ...  # pyright: ignore  # noqa: PGH003  the missing hints are the test
 
     codec = Codec.for_function(task)  # pyright: ignore[reportUnknownArgumentType]
@@ -304,7 +306,7 @@ def test_untyped_parameter_takes_what_json_dumps_takes(value: Any) -> None:
     assert codec.decode_result(codec.encode_result(value)) == expected
 
 
-def test_whole_number_with_a_decimal_point_is_an_integer_in_json() -> None:
+def test_whole_float_in_json_is_accepted_for_an_int_parameter() -> None:
     def task(count: int | None, rows: list[Approved], paid: Paid, other: Any, either: int | float) -> None: ...  # noqa: PYI041  the union is the test
 
     codec = Codec.for_function(task)
@@ -325,7 +327,7 @@ def test_whole_number_with_a_decimal_point_is_an_integer_in_json() -> None:
         (timedelta, "90", "PT90S"),
     ],
 )
-def test_error_for_an_invalid_time_shows_a_valid_one(hint: Any, given: Any, example: str) -> None:
+def test_error_for_an_invalid_date_or_time_argument_shows_a_valid_example(hint: Any, given: Any, example: str) -> None:
     with pytest.raises(PayloadError, match=f'write it like "{example}"'):
         taking(hint).encode_named({"value": given})
     assert taking(hint).encode_named({"value": example}) == f'{{"value":"{example}"}}'
@@ -345,5 +347,7 @@ def test_error_for_an_invalid_time_shows_a_valid_one(hint: Any, given: Any, exam
         (Any, "12345", 12345),
     ],
 )
-def test_typed_word_stays_text_if_the_parameter_takes_only_text(hint: Any, word: str, expected: Any) -> None:
+def test_command_line_argument_stays_a_string_if_the_parameter_accepts_only_strings(
+    hint: Any, word: str, expected: Any
+) -> None:
     assert parse_argument_text(word, "value", taking(hint).signature) == expected

@@ -40,7 +40,7 @@ def test_schedule_catches_up_after_downtime_even_if_one_earlier_run_is_still_unf
 
 
 @given(seconds, catchups, overlaps, st.integers(0, ON_TIME_US), st.integers(1, 40))
-def test_due_run_is_queued_behind_an_unfinished_one_only_if_overlap_is_queue_and_none_waits_yet(
+def test_run_that_is_due_during_an_unfinished_run_is_queued_only_in_overlap_queue_mode_and_only_once(
     every: int, catchup: Any, overlap: Any, late_us: int, live: int
 ) -> None:
     plan = plan_late_check(every, catchup, overlap, late_us, live)

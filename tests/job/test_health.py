@@ -71,7 +71,7 @@ def test_unhealthy_queue_or_worker_recovers_when_errors_become_rare_or_no_jobs_r
     assert bool(found.because) is not healthy
 
 
-def test_error_rate_of_four_percent_is_too_low_to_become_unhealthy_and_too_high_to_recover():
+def test_error_rate_of_four_percent_leaves_the_health_status_unchanged():
     """Four errors in a hundred are too few to become unhealthy, and too many to recover."""
     tally = HealthTally(96, 4)
     assert evaluate_health(RULES, HEALTHY, tally).healthy

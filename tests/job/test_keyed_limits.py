@@ -55,7 +55,7 @@ ASKED = st.lists(st.tuples(st.sampled_from("abc"), st.just(""), st.integers(1, 4
     st.lists(st.tuples(ASKED, st.integers(-2, 2)), max_size=20),
     st.dictionaries(st.sampled_from("abc"), st.tuples(st.integers(1, 5), st.integers(1, 8), st.integers(0, 5))),
 )
-def test_limits_are_never_exceeded_and_the_first_waiting_job_waits_only_if_it_does_not_fit(
+def test_shared_limits_are_never_exceeded_and_no_job_waits_without_a_reason(
     wanted: list[tuple[list[tuple[str, str, int]], int]], rules: dict[str, tuple[int, int, int]]
 ) -> None:
     comers = [comer(n, *asked, rank=rank) for n, (asked, rank) in enumerate(wanted)]

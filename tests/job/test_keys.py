@@ -174,7 +174,7 @@ def test_separator_of_a_key_template_is_escaped_inside_a_value_so_that_keys_do_n
 
 @pytest.mark.slow
 @given(st.sampled_from(["{a}:{b}", "x-{a}, {b}y", "{a}/a/{b}", "{a}🙂{b}", "{a}1.{b}", "a{a}%{b}"]), st.data())
-def test_keys_are_equal_only_for_equal_values(text: str, data: st.DataObject) -> None:
+def test_key_template_gives_different_keys_for_different_arguments(text: str, data: st.DataObject) -> None:
     values = st.text(st.sampled_from("ab1x:/,-. \\%3\n🙂"), min_size=1, max_size=6)
     one, other = (data.draw(st.fixed_dictionaries({"a": values, "b": values})) for _ in range(2))
     pair = template(text, two)
@@ -187,7 +187,7 @@ def test_any_non_empty_string_argument_produces_a_valid_deduplication_key(value:
     assert unique_key(template("{note}").render({"note": value}))
 
 
-def test_long_key_is_shortened_to_prefix_and_digest() -> None:
+def test_overlong_key_is_shortened_to_a_prefix_plus_a_hash() -> None:
     url = "https://example.org/" + "é" * 5_000
     one, other = (template("fetch:{note}").render({"note": f"{url}{n}"}) for n in (1, 2))
     assert one != other

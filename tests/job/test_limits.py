@@ -82,7 +82,7 @@ def test_invalid_concurrency_is_refused(count: int):
         ("10/s;20/min", QueueRule(None, None, (Rate(10, SECOND), Rate(20, MINUTE)))),
     ],
 )
-def test_limit_rule_round_trips_through_text(text: str, rule: QueueRule):
+def test_queue_limit_is_unchanged_after_being_formatted_and_parsed(text: str, rule: QueueRule):
     assert parse_rule(text) == rule
     assert parse_rule(format_rule(rule)) == rule
 

@@ -24,6 +24,6 @@ from relet.job.outcome import BreakerOpen, Reject, RetryLater, Snooze
         ResultTimeout("late"),
     ],
 )
-def test_error_survives_pickling(error: Exception) -> None:
+def test_relet_exceptions_survive_pickling(error: Exception) -> None:
     back = pickle.loads(pickle.dumps(error))
     assert (type(back), str(back), vars(back)) == (type(error), str(error), vars(error))

@@ -21,7 +21,7 @@ def held(*suspicions: int, claimed_at: int = 0) -> list[HeldJob]:
     return [HeldJob(bytes([n]), 0, count, claimed_at) for n, count in enumerate(suspicions)]
 
 
-def test_only_job_suspected_of_crashing_a_worker_is_neither_delayed_nor_excused() -> None:
+def test_job_that_ran_alone_when_its_worker_crashed_is_blamed_but_not_delayed() -> None:
     assert assign_blame(held(LAST), 5) == Judgement([], {})
     assert assign_blame(held(LAST, 0, STAGGER_SUSPICIONS - 2), 5) == Judgement([], {})
 
@@ -36,7 +36,7 @@ def test_jobs_that_were_in_several_worker_crashes_together_are_restarted_at_diff
     assert later == {b"\x01": MIN_GAP_US, b"\x00": 2 * MIN_GAP_US}
 
 
-def test_most_recently_started_job_is_rerun_first_among_jobs_suspected_of_crashing_a_worker() -> None:
+def test_newest_of_several_jobs_suspected_of_a_worker_crash_is_rerun_without_delay() -> None:
     old, young = held(STAGGER_SUSPICIONS, claimed_at=1), [HeldJob(b"young", 0, STAGGER_SUSPICIONS - 1, 9)]
     assert assign_blame(old + young, 10).later.keys() == {b"\x00"}
 

@@ -19,7 +19,7 @@ def test_input_and_output_tokens_are_priced_per_million():
     assert priced.prices == {"input": "0.25", "output": "1.25", "by": "own table"}
 
 
-def test_cached_tokens_count_as_part_of_input():
+def test_cached_tokens_are_a_subset_of_the_input_tokens_when_pricing():
     cached = Price("0.25", "1.25", cache_read="0.03", cache_write="0.30")
 
     assert cached.of(Tokens(1_000_000, 0, 400_000, 100_000)).amount == Decimal("0.167")
@@ -35,7 +35,7 @@ def test_pricing_two_token_counts_together_costs_the_same_as_pricing_them_separa
 
 
 @pytest.mark.parametrize("text", ["0.25/1.25", "0.25/1.25/0.03/0.30", "0.25/1.25 EUR", "0/0"])
-def test_price_round_trips_through_text(text: str):
+def test_price_is_unchanged_after_being_parsed_and_formatted(text: str):
     assert str(parse_price(text)) == text
 
 

@@ -146,7 +146,7 @@ RULES = st.builds(
 
 
 @given(RULES)
-def test_rule_round_trips_through_text(rule: Recurrence) -> None:
+def test_recurrence_rule_is_unchanged_after_being_formatted_and_parsed(rule: Recurrence) -> None:
     assert Recurrence.from_text(rule.to_text()) == rule
 
 
@@ -284,5 +284,5 @@ def test_without_tzdata_utc_still_works_and_other_time_zones_raise_an_error_with
         ({"cron": "30 2 * * *"}, "at 02:30 every day, UTC"),
     ],
 )
-def test_rule_is_described_in_plain_english(given_: dict[str, Any], words: str) -> None:
+def test_recurrence_rule_is_described_in_plain_english(given_: dict[str, Any], words: str) -> None:
     assert Recurrence.of(**given_).describe() == words

@@ -124,14 +124,14 @@ def test_counting_the_due_times_of_a_cron_expression_agrees_with_listing_them_on
     ("0 */2 * * *", False, False),
     ("0 2 * * *", False, False),
 ])  # fmt: skip
-def test_cron_expression_fires_again_in_a_repeated_dst_hour_only_if_hourly_or_its_minute_is_a_wildcard(
+def test_cron_fires_twice_in_a_repeated_dst_hour_only_if_it_is_hourly_or_has_a_wildcard_minute(
     text: str, hourly: bool, repeats: bool
 ) -> None:
     cron = parse(text)
     assert (cron.hourly, cron.repeats) == (hourly, repeats)
 
 
-def test_cron_combines_day_of_month_and_weekday_with_or_unless_one_of_them_starts_with_an_asterisk() -> None:
+def test_cron_matches_either_day_of_month_or_weekday_unless_one_of_them_starts_with_an_asterisk() -> None:
     first = 0
     assert parse("0 0 1 * mon").count(first, 28 * DAY) == 5  # 1 January 1970 was a Thursday
     assert parse("0 0 */2 * mon").count(first, 28 * DAY) == 2

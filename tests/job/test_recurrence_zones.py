@@ -316,7 +316,7 @@ def test_cron_fires_at_the_right_local_time_in_a_zone_whose_utc_offset_includes_
         ("0 0 31 12 *", 9798, "9798-12-31T00:00"),
     ],
 )
-def test_the_next_due_time_may_be_years_away(cron: str, asked: int, due: str) -> None:
+def test_cron_finds_a_next_due_time_that_is_years_away(cron: str, asked: int, due: str) -> None:
     start = at(datetime(asked, 1, 1, tzinfo=UTC)) + 60 * DAY * (asked == 2096)
     assert times_of(cron, OSLO).next_after(start) == local(due, OSLO)
 

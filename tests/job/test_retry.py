@@ -110,7 +110,7 @@ def waits(retry: Retry, count: int = 5, rng: Any = None) -> list[float]:
         (Retry(backoff=lambda failed: failed * 100), [100, 200, 300, 400, 500]),
     ],
 )
-def test_delays_follow_backoff_policy(retry: Retry, seconds: list[float]) -> None:
+def test_retry_delays_follow_the_backoff_policy(retry: Retry, seconds: list[float]) -> None:
     assert waits(retry) == seconds
 
 
@@ -142,7 +142,7 @@ def test_explicit_list_of_delays_gets_no_jitter() -> None:
         assert retry.wait_us(1, Edge(highest=True)) == SECOND
 
 
-def test_delay_may_be_less_than_a_second() -> None:
+def test_retry_delay_may_be_shorter_than_a_second() -> None:
     assert Retry(first="10ms", jitter=False).wait_us(2, Rng(0)) == 20 * MS
 
 
@@ -175,7 +175,7 @@ def test_circuit_breaker_counts_only_the_errors_that_it_is_configured_to_count(
     assert breaker.counts(error) is counted
 
 
-def test_in_an_exception_group_reject_takes_precedence_over_cancel_then_retry_later_then_snooze() -> None:
+def test_exception_group_priority_is_reject_then_cancel_then_retry_later_then_snooze() -> None:
     soon, late, once, stop, never = Snooze(1), Snooze(60), RetryLater(5), Cancel("no"), Reject("bad")
     for heard, others in (
         (soon, [ValueError()]),

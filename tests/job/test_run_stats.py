@@ -42,7 +42,9 @@ def times(*took_us: int) -> DurationHistogram:
         (Ended.RELEASE, State.READY, RunResult.RELEASED),
     ],
 )
-def test_run_is_classified_by_outcome_and_next_job_state(ended: Ended, to: State, came: RunResult) -> None:
+def test_run_is_classified_for_statistics_by_how_it_ended_and_the_resulting_job_state(
+    ended: Ended, to: State, came: RunResult
+) -> None:
     assert classify_run(ended, to) is came
 
 

@@ -61,7 +61,7 @@ def test_formatting_text_as_a_single_line_escapes_control_characters_and_keeps_e
     assert one_line("a\r\nb\x1b[31m\u202e\u2028 'ü' \\n") == "a\\r\\nb\\x1b[31m\\u202e\\u2028 'ü' \\n"
 
 
-def test_displayed_value_is_always_short_printable_ascii() -> None:
+def test_value_quoted_in_an_error_message_is_always_short_printable_ascii() -> None:
     class Odd:
         def __repr__(self) -> str:
             raise RuntimeError
@@ -105,7 +105,7 @@ def test_huge_error_message_is_shortened_but_keeps_its_beginning_and_end() -> No
     assert stack_of(error, 1_000).startswith("Traceback")
 
 
-def test_exception_group_description_names_first_members() -> None:
+def test_description_of_an_exception_group_names_its_first_few_exceptions() -> None:
     text = describe(
         ExceptionGroup("two sides", [ValueError("a"), MuteError(), KeyError("b"), OSError("c"), OSError("d")])
     )

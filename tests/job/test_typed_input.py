@@ -22,7 +22,7 @@ NOW = to_epoch_us("2030-01-02T12:00:00Z")
 """A Wednesday, at 13:00 in Oslo."""
 
 
-def test_durations_are_accepted_in_words():
+def test_durations_can_be_written_in_words():
     expected = {
         "2 hours": 2 * HOUR,
         "90 Days": 90 * DAY,
@@ -37,7 +37,7 @@ def test_durations_are_accepted_in_words():
 
 
 @pytest.mark.parametrize("text", ["2 months", "1,5h", "0,500s", "2h ago", "hours", "in", "1h and"])
-def test_unclear_duration_is_refused(text: str):
+def test_ambiguous_or_malformed_duration_is_refused(text: str):
     with pytest.raises(UsageError, match="is not a duration"):
         to_us(text, name="delay")
 
@@ -59,7 +59,7 @@ def test_unclear_duration_is_refused(text: str):
         ("2030-07-01 09:00 Asia/Tokyo", "07-01T00:00", "07-01T00:00"),
     ],
 )
-def test_typed_time_is_read_in_the_zone_of_the_reader(text: str, past: str, future: str):
+def test_time_entered_by_a_user_is_interpreted_in_the_users_time_zone(text: str, past: str, future: str):
     typed = with_time_zone(with_time_zone(text, "Europe/Oslo"), "Europe/Oslo")
     assert parse_time(typed, NOW, future=False) == to_epoch_us(f"2030-{past}Z")
     assert parse_time(typed, NOW, future=True) == to_epoch_us(f"2030-{future}Z")
@@ -72,14 +72,14 @@ def test_impossible_time_is_refused(text: str):
 
 @pytest.mark.parametrize("zone", ["UTC", "Europe/Oslo", "America/Sao_Paulo", "Asia/Kathmandu", "Europe/Moscow"])
 @pytest.mark.parametrize("text", ["2030-01-02T11:00:00Z", "2030-10-27T00:30:00Z", "2030-10-27T01:30:00Z"])
-def test_every_printed_time_is_read_back_even_in_the_hour_that_occurs_twice(zone: str, text: str):
+def test_every_displayed_time_can_be_parsed_back_even_in_a_repeated_dst_hour(zone: str, text: str):
     at = to_epoch_us(text)
     for printed in (filters.absolute(text, ZoneInfo(zone)), clock(text), format_time(at), time_text(at)):
         assert parse_time(with_time_zone(printed, zone), NOW, future=False) == at, printed
     assert parse_time(short_time(time_text(NOW - HOUR), NOW), NOW, future=False) == NOW - HOUR
 
 
-def test_rates_are_accepted_in_words():
+def test_rate_limits_can_be_written_in_words():
     expected = {
         "300 per minute": "300/min",
         "10 jobs a second": "10/s",
@@ -91,13 +91,13 @@ def test_rates_are_accepted_in_words():
 
 
 @pytest.mark.parametrize("amount", ["$1,000/day", "20 € per Week", "12.5 CHF a month", "5,000,000 tokens/hour"])
-def test_printed_budget_is_read_back(amount: str):
+def test_displayed_budget_can_be_parsed_back(amount: str):
     rule = budget.rule_of("models", amount, limit="api", per="tenant")
     again = budget.rule_of("models", str(rule), limit="api")
     assert (again.total, again.unit, again.window, again.per) == (rule.total, rule.unit, rule.window, "tenant")
 
 
-def test_search_is_normalized():
+def test_search_query_is_rewritten_to_its_canonical_form():
     expected = {
         "acme AND NOT timeout": "acme -timeout",
         "queue:a x1 queue=b": "queue:a queue:b x1",

@@ -120,7 +120,9 @@ class Migrating(pydantic.BaseModel):
         (Migrating, {"title": "a", "new": 1}, ".new"),
     ],
 )
-def test_unknown_field_is_found_and_never_dropped(hint: Any, stored: Any, path: str) -> None:
+def test_stored_argument_with_an_unknown_field_raises_instead_of_losing_the_field(
+    hint: Any, stored: Any, path: str
+) -> None:
     codec = taking(hint)
     text = json.dumps({"value": stored})
     assert codec.unknown_argument(text) == f"value{path}"
@@ -142,18 +144,18 @@ def test_unknown_field_is_found_and_never_dropped(hint: Any, stored: Any, path: 
         (Migrating, {"title": "a"}),
     ],
 )
-def test_key_that_the_class_handles_is_not_unknown(hint: Any, stored: Any) -> None:
+def test_stored_key_is_not_reported_as_unknown_if_the_target_class_can_handle_it(hint: Any, stored: Any) -> None:
     codec = taking(hint)
     assert codec.unknown_argument(json.dumps({"value": stored})) == ""
     assert codec.decode_args(codec.encode_named({"value": stored}))
 
 
-def test_unknown_parameter_is_found_behind_an_invalid_argument() -> None:
+def test_unknown_parameter_is_detected_even_when_another_argument_is_invalid() -> None:
     assert taking(int).unknown_argument('{"value": "x", "new": 1}') == "new"
     assert taking(int).unknown_argument('{"value": "x"}') == ""
 
 
-def test_result_key_is_unknown_only_if_the_code_that_returned_it_had_that_field() -> None:
+def test_extra_key_in_a_result_is_reported_only_if_newer_code_stored_it_as_a_field() -> None:
     codec = taking(Cat)
     assert codec.unknown_result_field('{"kind":"cat","new":1}') == "new"
     assert codec.unknown_result_field(codec.encode_result({"kind": "cat", "new": 1})) == ""

@@ -36,7 +36,7 @@ def test_overlapping_outages_of_several_queues_count_once() -> None:
     assert uptime_of(outages, 0, NOW, DAY).down_us == 3 * HOUR
 
 
-def test_paused_time_is_not_downtime() -> None:
+def test_time_during_which_a_queue_is_paused_does_not_count_as_downtime() -> None:
     paused, idle = Outage(NOW - HOUR, None, f"{PAUSED}ann"), Outage(NOW - HOUR, None, IDLE)
     found = uptime_of([paused, idle], 0, NOW, DAY)
     assert (found.part, found.down_us, found.paused_us) == (1.0, 0, HOUR)

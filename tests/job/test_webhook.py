@@ -34,7 +34,7 @@ raws = st.binary(min_size=24, max_size=64)
 
 
 @given(raw=raws, body=st.text(max_size=200))
-def test_independent_library_verifies_our_signature(raw: bytes, body: str) -> None:
+def test_independent_library_can_verify_our_webhook_signature(raw: bytes, body: str) -> None:
     now = int(datetime.now(UTC).timestamp() * 1e6)
     text = json.dumps({"type": body})
     sent = headers((Secret(secret_of(raw)),), bytes(16), now, text.encode(), "standard")
@@ -170,7 +170,9 @@ def test_private_address_embedded_in_ipv6_is_blocked(inner: IPv4Address) -> None
 
 
 @given(st.ip_addresses())
-def test_allowed_addresses_are_public_according_to_ipaddress_module(address: IPv4Address | IPv6Address) -> None:
+def test_webhook_addresses_that_relet_allows_are_public_according_to_the_ipaddress_module(
+    address: IPv4Address | IPv6Address,
+) -> None:
     if is_allowed_address(str(address)):
         flaws = (address.is_private, address.is_loopback, address.is_link_local, address.is_multicast)
         assert not any(flaws)
@@ -187,7 +189,7 @@ def test_private_network_can_be_allowed_explicitly() -> None:
         parse_networks(["10.1.2.3/16"])
 
 
-def test_event_names_are_validated_and_asterisk_selects_all() -> None:
+def test_webhook_event_names_are_validated_and_an_asterisk_selects_all_events() -> None:
     assert checked_events(["job.dead", "job.dead", "*"]) == ("*",)
     assert checked_events("job.dead") == ("job.dead",)
     for wrong in ([], ["job.deed"], ["webhook.test"]):

@@ -294,7 +294,7 @@ def test_explanation_names_the_worker_that_should_take_the_job_when_nothing_bloc
     )
 
 
-def test_long_worker_lists_are_truncated() -> None:
+def test_explanation_truncates_a_long_list_of_workers() -> None:
     workers = tuple(replace(FREE, name=f"w{n}", queues=frozenset({"web"})) for n in range(1, 8))
     assert "(alive: w1, w2, w3, w4, w5 and 2 more)" in only(replace(READY, workers=workers))
 

@@ -144,7 +144,7 @@ def test_explanation_lists_the_earlier_runs_of_the_schedule_that_have_not_finish
     assert "and 2 more" in explain_schedule(many)[0]
 
 
-def test_active_run_of_an_always_running_task_is_explained_as_normal_and_not_as_unfinished() -> None:
+def test_explanation_treats_a_running_job_of_an_always_running_task_as_normal() -> None:
     runs = replace(of(mode=Mode.CONTINUOUS, rule=None), live=((ID.bytes, "running"),))
     assert explain_schedule(runs) == [
         f"Routine fetch runs continuously; currently: {ID} (running). See its progress: relet why {ID}"

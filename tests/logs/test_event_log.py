@@ -182,7 +182,7 @@ def test_existing_log_handlers_of_application_are_kept(logger: logging.Logger) -
     assert logger.handlers == [own]
 
 
-def test_every_emitted_event_has_message_template() -> None:
+def test_every_emitted_event_has_a_log_message_template() -> None:
     import re
     from pathlib import Path
 
@@ -288,7 +288,7 @@ def test_number_of_log_lines_is_limited_even_when_hundreds_of_different_errors_o
     assert len(stacks_of(logger, *(("job.failed", failure_at(line)) for line in range(500)))) == 2 * BURST
 
 
-def test_error_text_cannot_forge_log_line(logger: logging.Logger) -> None:
+def test_error_text_cannot_forge_an_extra_log_line(logger: logging.Logger) -> None:
     forged = "ValueError: x\n12:00:00.000 INFO     all is well\x1b[2J"
     first, *others = written(logger, "pretty", ("job.failed", failure_at(3, forged)))
     assert len(others) == 5
@@ -317,7 +317,7 @@ def test_log_message_distinguishes_exhausted_retries_permanent_errors_missed_dea
     assert expected in line
 
 
-def test_broken_handler_does_not_raise_into_the_worker(logger: logging.Logger, capsys) -> None:
+def test_error_in_a_log_handler_does_not_propagate_into_the_worker(logger: logging.Logger, capsys) -> None:
     handler = logging.Handler()  # Its `emit` raises.
     logger.addHandler(handler)
     EventLogger(ManualClock(), logger)("job.dead", **FAILURE)

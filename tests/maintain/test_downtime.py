@@ -75,7 +75,7 @@ def test_downtime_stays_pending_until_it_is_marked_as_written_to_the_database(pr
     assert process.unrecorded() == []
 
 
-def test_process_suspended_during_a_database_call_blames_the_downtime_on_the_suspension(process: Process) -> None:
+def test_downtime_during_a_database_call_is_blamed_on_suspension_if_the_process_was_suspended(process: Process) -> None:
     process.live(MINUTE)
     began = process.clock.steady()
     process.clock.advance(10 * MINUTE)
@@ -83,7 +83,7 @@ def test_process_suspended_during_a_database_call_blames_the_downtime_on_the_sus
     assert found == Downtime(10 * MINUTE, 0, "w-1 did not run: its process or its host was suspended")
 
 
-def test_host_sleep_is_detected_although_monotonic_clock_stops(process: Process) -> None:
+def test_host_sleep_is_detected_even_though_the_monotonic_clock_stops_during_it(process: Process) -> None:
     process.live(MINUTE)
     process.slept_us += 10 * MINUTE
     process.clock.advance(100 * MS)

@@ -31,7 +31,7 @@ WITHOUT_ITEMS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("task_class", "scenario"), SCENARIOS, ids=[function.__name__ for _, function in SCENARIOS])
-def test_maintenance_reports_a_failing_item_once_processes_the_rest_and_finishes_it_after_repair(
+def test_maintenance_skips_a_failing_item_reports_it_once_and_processes_it_after_it_is_repaired(
     rig: Rig, task_class: type, scenario: Scenario
 ):
     task, items, left = scenario(rig)

@@ -72,7 +72,7 @@ def test_worker_that_is_notified_of_new_jobs_polls_once_soon_after_going_idle_an
     assert timer.due_at() == MS
 
 
-def test_spare_idle_worker_polls_rarely_until_it_is_needed():
+def test_surplus_idle_worker_polls_for_maintenance_rarely_unless_work_is_due_or_a_peer_leaves():
     clock = ManualClock()
     store = open_store("sqlite:///:memory:", clock)
     worker = Worker(store)

@@ -96,7 +96,7 @@ def test_database_error_caused_by_one_job_is_raised_to_callers_outside_backgroun
 
 @pytest.mark.parametrize("rig", ["postgres"], indirect=True)
 @pytest.mark.parametrize("code", ["55P03", "40P01", "57014", "53300"])
-def test_postgresql_lock_timeout_or_outage_does_not_put_any_job_into_quarantine(rig: Rig, code: str):
+def test_lock_timeout_or_database_outage_during_maintenance_is_not_blamed_on_any_job(rig: Rig, code: str):
     job_ids = put(rig.store, *news(3, delay_us=1))
     rig.refuse("insert", "ready", "job_id", job_ids[1], code)
     rig.advance(SECOND)
@@ -182,19 +182,19 @@ class Backlog:
         return taken
 
 
-def test_batch_without_failing_items_is_processed_in_a_single_attempt():
+def test_maintenance_batch_without_failing_items_is_processed_in_one_attempt():
     backlog = Backlog([1, 2, 3], {})
     backlog.run()
     assert (backlog.attempts, backlog.quarantine.more_work) == ([[1, 2, 3]], False)
 
 
-def test_remaining_items_of_a_batch_are_processed_in_order_when_some_items_fail():
+def test_maintenance_processes_the_rest_of_a_batch_in_order_when_some_items_fail():
     backlog = Backlog(list(range(BATCH)), {2: KeyError(), 5: KeyError()})
     backlog.run()
     assert (backlog.done, backlog.reported) == ([0, 1, 3, 4, 6, 7], ["row 2", "row 5"])
 
 
-def test_failing_item_is_retried_with_capped_backoff_and_reported_once_an_hour():
+def test_failing_maintenance_item_is_retried_with_capped_backoff_and_reported_once_an_hour():
     backlog = Backlog([1], {1: KeyError()})
     tried_at: list[int] = []
     for second in range(HOUR // SECOND + 120):
@@ -208,7 +208,7 @@ def test_failing_item_is_retried_with_capped_backoff_and_reported_once_an_hour()
     assert backlog.reported == ["row 1", "row 1"]
 
 
-def test_failing_item_whose_rows_fill_several_batches_does_not_block_the_next_item():
+def test_failing_maintenance_item_with_many_rows_does_not_block_the_next_item():
     backlog = Backlog([1] * MANY + [2], {1: KeyError()})
     backlog.run()
     for _ in repeat_while(lambda: backlog.quarantine.more_work):
@@ -216,7 +216,7 @@ def test_failing_item_whose_rows_fill_several_batches_does_not_block_the_next_it
     assert backlog.done == [2]
 
 
-def test_slow_search_for_the_failing_items_of_a_batch_pauses_and_continues_in_the_next_run():
+def test_slow_search_for_the_bad_items_in_a_failed_batch_continues_in_the_next_maintenance_run():
     backlog = Backlog(list(range(BATCH)), {row: KeyError() for row in range(3)}, attempt_us=SEARCH_US)
     backlog.run()
     assert (backlog.reported, backlog.quarantine.more_work) == (["row 0"], True)
@@ -226,7 +226,7 @@ def test_slow_search_for_the_failing_items_of_a_batch_pauses_and_continues_in_th
 
 
 @pytest.mark.parametrize("kind", [StoreUnavailable, Contended, OutcomeUnknown, StoreFull, SchemaMismatch])
-def test_item_is_not_quarantined_when_it_fails_because_the_database_is_unavailable(kind: type[StoreError]):
+def test_maintenance_does_not_blame_an_item_for_a_database_outage(kind: type[StoreError]):
     backlog = Backlog([1, 2, 3, 4], {2: KeyError(), 3: kind("away")})
 
     with pytest.raises(kind):
@@ -239,7 +239,7 @@ def fail_as_a_whole():
     raise KeyError("only as a whole")
 
 
-def test_failing_batch_statement_falls_back_to_single_items_and_is_reported_once_an_hour():
+def test_maintenance_falls_back_to_one_item_at_a_time_when_a_batch_statement_fails():
     events = []
     clock = ManualClock()
     quarantine = Quarantine("test", clock, lambda event, **fields: events.append((event, fields["error"])))
@@ -302,7 +302,7 @@ def test_making_due_jobs_ready_one_by_one_writes_the_same_rows_as_doing_it_in_on
     assert [len(rows) for rows in written[0][1]] == [4, 1]
 
 
-def test_newest_item_is_processed_without_waiting_for_many_older_failing_items_to_be_tried():
+def test_maintenance_reaches_the_newest_item_without_first_trying_all_older_failing_items():
     failing = 10 * BATCH
     backlog = Backlog(list(range(failing + 1)), {row: KeyError() for row in range(failing) if row != 5}, SEARCH_US)
     for _ in range(11):

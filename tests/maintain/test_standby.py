@@ -51,7 +51,7 @@ def test_first_worker_becomes_active_once_and_the_second_worker_stays_on_standby
     assert (first.events, second.events) == (["seat.taken"], ["seat.standby"])
 
 
-def test_stopping_worker_gives_up_active_role_immediately(store: Store) -> None:
+def test_stopping_worker_hands_the_active_role_to_a_standby_immediately(store: Store) -> None:
     first, second = Candidate(store, "a"), Candidate(store, "b")
     first.poll()
     first.leaving = True
@@ -89,7 +89,7 @@ def test_primary_worker_with_failback_enabled_takes_over_from_the_active_backup_
     assert backup.poll() == [True, False]
 
 
-def test_backup_worker_takes_over_from_a_stopped_worker_only_if_no_preferred_worker_responds(store: Store) -> None:
+def test_backup_worker_takes_over_only_if_no_higher_ranked_standby_worker_responds(store: Store) -> None:
     first, backup = Candidate(store, "a"), Candidate(store, "backup", 1)
     first.poll()
     relief = Candidate(store, "relief")

@@ -76,7 +76,7 @@ def test_job_of_a_worker_whose_lease_expired_is_put_back_in_the_queue(store: Sto
     assert store.insights.job(JOB).suspicions == 1  # type: ignore[union-attr]
 
 
-def test_worker_whose_own_lease_was_stale_waits_one_heartbeat_before_requeuing_jobs_of_other_workers(
+def test_worker_whose_own_lease_was_late_waits_one_heartbeat_before_declaring_other_workers_dead(
     store: Store, clock: ManualClock
 ) -> None:
     claim(store)
@@ -230,7 +230,7 @@ def test_full_queue_refuses_new_jobs_until_its_backlog_is_more_than_ten_percent_
     assert [event for event, _ in recorder.events] == ["queue.full", "queue.open"]
 
 
-def test_backlog_of_each_queue_includes_its_waiting_jobs_whatever_other_queues_hold(store: Store) -> None:
+def test_backlog_limit_counts_blocked_jobs_and_closes_only_the_queue_that_exceeds_it(store: Store) -> None:
     ids = Ids()
     for queue, count in (("a", 19), ("b", 19), ("c", 19), ("full", 21)):
         store.enqueue([NewJob(ids.job(), "t", queue, options=Options(order=queue)) for _ in range(count)])

@@ -82,7 +82,7 @@ def move_with_kills(cli: Cli, producer: Producer, source: str, target: str, prod
     assert moved.status == Exit.OK, moved.err
 
 
-def test_killed_and_resumed_moves_between_all_engines_do_not_change_how_jobs_run(
+def test_jobs_run_unchanged_after_interrupted_moves_between_sqlite_postgres_and_a_cluster(
     cli: Cli, office: Office, new_store: NewStore, pg_url: str, tmp_path_factory: pytest.TempPathFactory
 ):
     first, last = new_store("sqlite"), f"sqlite:///{Path.cwd()}/last.db"
@@ -115,7 +115,9 @@ def test_killed_and_resumed_moves_between_all_engines_do_not_change_how_jobs_run
     assert office.runs["sell"] == list(range(len(producer.accepted_by)))
 
 
-def test_init_from_a_store_closes_it_and_can_be_repeated_after_a_kill(cli: Cli, new_store: NewStore):
+def test_cluster_init_from_a_database_closes_that_database_and_can_be_repeated_after_a_kill(
+    cli: Cli, new_store: NewStore
+):
     source = with_jobs(new_store("sqlite"))
     assert warm.run([sys.executable, "-c", KILLED_INIT, *free_addresses()]).returncode == -signal.SIGKILL
     assert cli("cluster", "init", "--from", "store0.db", *free_addresses()).status == Exit.OK
@@ -126,7 +128,9 @@ def test_init_from_a_store_closes_it_and_can_be_repeated_after_a_kill(cli: Cli, 
     assert "out of date" in cli("cluster", "init", "--yes", "--from", "store0.db", *free_addresses()).err
 
 
-def test_init_leaves_a_backup_unchanged_and_reopens_a_store_after_an_error(cli: Cli, new_store: NewStore):
+def test_cluster_init_never_modifies_a_backup_and_reopens_the_source_database_after_an_error(
+    cli: Cli, new_store: NewStore
+):
     source = with_jobs(new_store("sqlite"))
     backup = Path(cli("backup", "backups", "--url", source, "--json").json["file"])
     content = backup.read_bytes()

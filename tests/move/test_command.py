@@ -24,7 +24,7 @@ def source(new_store: NewStore) -> str:
     return url
 
 
-def test_dry_run_shows_the_plan_and_changes_nothing(cli: Cli, source: str):
+def test_dry_run_of_a_move_shows_the_plan_and_changes_nothing(cli: Cli, source: str):
     plan = cli("move", source, NEW, "--dry-run", "--json").json
     assert (plan["jobs"]["ready"], plan["jobs"]["finished"], plan["application_tables"]) == (1, 1, ["orders"])
     assert "requires confirmation" in cli("move", source, NEW, "--no-input").err
@@ -32,7 +32,7 @@ def test_dry_run_shows_the_plan_and_changes_nothing(cli: Cli, source: str):
     with_jobs(source)
 
 
-def test_move_creates_the_target_and_leaves_the_applications_tables_alone(cli: Cli, source: str):
+def test_move_copies_relet_tables_to_a_new_database_and_leaves_application_tables_in_the_old_one(cli: Cli, source: str):
     target = "sqlite:///ann's relet.db"
     moved = cli("move", source, target, "--yes")
     assert (moved.status, "orders" in moved.out, "the new store is open" in moved.err) == (Exit.OK, True, True)
@@ -43,7 +43,7 @@ def test_move_creates_the_target_and_leaves_the_applications_tables_alone(cli: C
     assert "ann's relet.db replaces it" in cli("status", "--url", source).err
 
 
-def test_alert_channels_are_shown_in_the_plan_and_replace_those_of_the_target(
+def test_move_replaces_the_alert_channels_of_the_target_database_and_says_so_in_its_plan(
     cli: Cli, source: str, new_store: NewStore, monkeypatch: pytest.MonkeyPatch
 ):
     target = new_store("sqlite")
@@ -56,7 +56,7 @@ def test_alert_channels_are_shown_in_the_plan_and_replace_those_of_the_target(
     assert run_sql(target, "select name from relet.alert_channel") == [("kept",)]
 
 
-def test_rollback_reopens_the_source_unless_it_is_a_dry_run(cli: Cli, source: str):
+def test_rolling_back_a_move_reopens_the_source_database_except_in_a_dry_run(cli: Cli, source: str):
     move_until("copying", source, NEW)
     assert cli("move", source, NEW, "--rollback", "--dry-run").status == Exit.OK
     assert cli("jobs", "ls", "--url", source).status == Exit.UNREACHABLE
@@ -64,7 +64,9 @@ def test_rollback_reopens_the_source_unless_it_is_a_dry_run(cli: Cli, source: st
     assert cli("jobs", "ls", "--url", source).status == Exit.OK
 
 
-def test_wrong_stores_are_refused_before_anything_is_closed(cli: Cli, source: str, new_store: NewStore):
+def test_move_with_an_invalid_source_or_target_is_refused_and_leaves_both_databases_open(
+    cli: Cli, source: str, new_store: NewStore
+):
     used, newer, older = with_jobs(new_store("sqlite")), new_store("sqlite"), new_store("sqlite")
     run_sql(newer, "insert into relet.schema_version values (9999, 9, 0)")
     run_sql(older, "delete from relet.schema_version where version > 21")
@@ -86,7 +88,7 @@ def test_wrong_stores_are_refused_before_anything_is_closed(cli: Cli, source: st
 
 
 @pytest.mark.slow
-def test_secrets_of_the_url_are_neither_printed_nor_stored(cli: Cli, source: str, new_store: NewStore):
+def test_move_neither_prints_nor_stores_the_secrets_in_a_database_url(cli: Cli, source: str, new_store: NewStore):
     url = new_store("postgres")
     moved = cli("move", source, f"{url}{'&' if '?' in url else '?'}sslpassword=hunter2", "--yes")
     stored = run_sql(source, "select sql from sqlite_master union all select record from relet.store_move")
@@ -95,14 +97,14 @@ def test_secrets_of_the_url_are_neither_printed_nor_stored(cli: Cli, source: str
 
 
 @pytest.mark.slow
-def test_dry_run_reports_a_role_that_does_not_own_the_tables(cli: Cli, new_store: NewStore):
+def test_dry_run_of_a_move_fails_if_the_database_role_does_not_own_the_tables(cli: Cli, new_store: NewStore):
     url = new_store("postgres")
     refused = cli("move", f"{url}{'&' if '?' in url else '?'}options=-crole%3Dpg_read_all_data", NEW, "--dry-run")
     assert (refused.status, "does not own" in refused.err) == (Exit.REFUSED, True), refused.err
 
 
 @pytest.mark.parametrize("content", ["", "[relet-cluster]"])
-def test_creating_a_local_store_beside_a_cluster_file_warns(tmp_path: Path, content: str):
+def test_creating_a_sqlite_database_next_to_a_cluster_config_file_gives_a_warning(tmp_path: Path, content: str):
     (tmp_path / "cluster.toml").write_text(content)
     with closing(App(f"sqlite:///{tmp_path}/jobs.db")) as app, pytest.warns(ReletWarning, match="sets up a cluster"):
         enqueue(app)
@@ -118,7 +120,9 @@ def problems(cli: Cli, url: str, kind: str) -> list[tuple[str, datetime]]:
 
 
 @pytest.mark.parametrize("engine", ["sqlite", POSTGRES])
-def test_old_store_is_reported_until_its_move_has_finished(cli: Cli, source: str, new_store: NewStore, engine: str):
+def test_old_database_with_unfinished_jobs_is_reported_as_a_problem_until_it_is_moved(
+    cli: Cli, source: str, new_store: NewStore, engine: str
+):
     target = new_store(engine)
     assert cli("backup", ".", "--url", source).status == Exit.OK
     Path("notes.db").write_text("This is not a database.")

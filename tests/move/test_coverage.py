@@ -18,13 +18,15 @@ COMPATIBLE_TYPES = {
 }
 
 
-def test_every_table_is_listed_once_in_store_move_tables():
+def test_every_table_is_listed_as_either_copied_or_not_copied_by_a_move():
     default_partitions = {"job_other", "finished_other"}
     ours = (table_names("sqlite") | table_names("postgres")) - default_partitions
     assert sorted([*COPIED, *NOT_COPIED]) == sorted(ours)
 
 
-def test_every_column_has_a_counterpart_and_every_table_a_key(new_store: NewStore, migrated_pg_url: str):
+def test_every_copied_table_has_a_key_and_matching_columns_in_sqlite_and_postgres(
+    new_store: NewStore, migrated_pg_url: str
+):
     with (
         closing(open_database(new_store("sqlite"))) as file,
         closing(open_database(migrated_pg_url)) as server,
@@ -39,13 +41,15 @@ def test_every_column_has_a_counterpart_and_every_table_a_key(new_store: NewStor
             assert sqlite.key[0] == OWNER_COLUMNS.get(table, sqlite.key[0])
 
 
-def test_every_sequence_and_counter_is_set(new_store: NewStore, migrated_pg_url: str):
+def test_move_knows_every_sequence_and_counter_in_the_schema(new_store: NewStore, migrated_pg_url: str):
     sequences = run_sql(migrated_pg_url, "select sequencename from pg_sequences where schemaname = 'relet'")
     assert {name for (name,) in sequences} == {*DERIVED_SEQUENCES, *(f"{name}_seq" for name in COUNTERS)}
     assert {name for (name,) in run_sql(new_store("sqlite"), "select name from relet.counter")} == set(COUNTERS)
 
 
-def test_every_insert_trigger_is_suspended_or_leaves_copied_rows_alone(new_store: NewStore, migrated_pg_url: str):
+def test_every_insert_trigger_is_either_disabled_during_a_move_or_known_to_be_harmless(
+    new_store: NewStore, migrated_pg_url: str
+):
     harmless = {"ready_ring", "limit_changed", "tell", "tell_new", "order_arrived"}
     triggers = run_sql(migrated_pg_url, "select tgname from pg_trigger where tgtype & 4 <> 0")
     assert {name for (name,) in triggers} - harmless == set(SUSPENDED_TRIGGERS.values())

@@ -28,14 +28,16 @@ def add_finished_job(url: str, job_id: bytes, args: str = "{}") -> None:
     run_sql(url, finished, id=job_id)
 
 
-def test_expected_runs_are_those_without_a_move(office: Office, new_store: NewStore):
+def test_sample_workload_gives_the_expected_runs_when_the_database_is_not_moved(office: Office, new_store: NewStore):
     url = new_store("sqlite")
     office.begin(url)
     office.finish(url)
 
 
 @pytest.mark.parametrize("engines", [("sqlite", "postgres"), ("postgres", "sqlite")], ids="-".join)
-def test_unfinished_work_runs_before_the_history_arrives(office: Office, new_store: NewStore, engines: tuple[str, str]):
+def test_unfinished_jobs_can_run_in_the_new_database_before_finished_jobs_are_copied(
+    office: Office, new_store: NewStore, engines: tuple[str, str]
+):
     source, target = map(new_store, engines)
     office.begin(source)
     move_until("opened", source, target)
@@ -48,7 +50,7 @@ def test_unfinished_work_runs_before_the_history_arrives(office: Office, new_sto
     assert dump(target)["outbox"] == [], "the history must not cause webhook events"
 
 
-def test_ready_jobs_with_equal_positions_keep_their_order_in_sqlite(new_store: NewStore):
+def test_ready_jobs_with_the_same_queue_position_keep_their_order_when_moved_to_sqlite(new_store: NewStore):
     source, target = new_store("postgres"), new_store("sqlite")
     with closing(App(source)) as app:
         ids = [enqueue(app).id.bytes for _ in range(4)]
@@ -60,7 +62,7 @@ def test_ready_jobs_with_equal_positions_keep_their_order_in_sqlite(new_store: N
     )
 
 
-def test_inbox_rows_with_blobs_and_invalid_text_reach_postgres(new_store: NewStore):
+def test_inbox_rows_with_binary_data_or_invalid_text_can_be_moved_to_postgres(new_store: NewStore):
     source, target = new_store("sqlite"), new_store("postgres")
     for args in (b'{"a": 1}', b'"\xff\0"', 7):
         run_sql(source, "insert into relet.inbox (task, args) values ('mail', :args)", args=args)
@@ -70,7 +72,9 @@ def test_inbox_rows_with_blobs_and_invalid_text_reach_postgres(new_store: NewSto
     assert stored == ['{"a": 1}', r'"\xff\x00"', "7", "new"]
 
 
-def test_recent_history_gets_partitions_in_a_named_schema(new_store: NewStore, pg_url: str):
+def test_recently_finished_jobs_get_daily_partitions_when_moved_into_a_custom_postgres_schema(
+    new_store: NewStore, pg_url: str
+):
     source = new_store("sqlite")
     target = f"{pg_url}{'&' if '?' in pg_url else '?'}schema=shop"
     recent, ancient = (((SystemClock().now() - days * DAY) // MS).to_bytes(6) + bytes(10) for days in (5, 400))
@@ -81,7 +85,7 @@ def test_recent_history_gets_partitions_in_a_named_schema(new_store: NewStore, p
     assert run_sql(target, "select id from relet.job_other") == [(ancient,)]
 
 
-def test_history_is_paged_by_bytes_and_resumes_behind_the_last_page(new_store: NewStore):
+def test_finished_jobs_are_copied_in_size_limited_pages_and_the_copy_resumes_after_the_last_page(new_store: NewStore):
     source, target = new_store("sqlite"), new_store("sqlite")
     for number in range(1, 6):
         add_finished_job(source, number.to_bytes(16), "x" * (PAGE_BYTES * 2 // 5))
@@ -94,7 +98,7 @@ def test_history_is_paged_by_bytes_and_resumes_behind_the_last_page(new_store: N
     assert dump(target) == dump(source)
 
 
-def test_job_of_a_dead_worker_is_recovered_in_the_target(new_store: NewStore, cli: Cli):
+def test_job_of_a_dead_worker_can_be_requeued_in_the_new_database_after_a_move(new_store: NewStore, cli: Cli):
     source, target = new_store("sqlite"), new_store("postgres")
     with closing(App(source)) as app:
         job_id = enqueue(app).id
@@ -115,7 +119,7 @@ def test_job_of_a_dead_worker_is_recovered_in_the_target(new_store: NewStore, cl
         assert app.job(job_id).state == "ready"
 
 
-def test_maintenance_in_the_target_keeps_the_steps_of_a_half_copied_flow(new_store: NewStore):
+def test_cleanup_in_the_new_database_keeps_the_steps_of_a_partly_copied_workflow(new_store: NewStore):
     source, target = new_store("sqlite"), new_store("sqlite")
     with closing(App(source)) as app:
 
@@ -134,7 +138,7 @@ def test_maintenance_in_the_target_keeps_the_steps_of_a_half_copied_flow(new_sto
     assert dump(target)["step"] == dump(source)["step"] != []
 
 
-def test_finished_descendants_of_a_flow_are_copied_before_the_target_opens(new_store: NewStore):
+def test_finished_child_jobs_of_a_running_workflow_are_copied_before_the_new_database_opens(new_store: NewStore):
     source, target = new_store("sqlite"), new_store("sqlite")
     with closing(App(source)) as app:
 
@@ -152,7 +156,7 @@ def test_finished_descendants_of_a_flow_are_copied_before_the_target_opens(new_s
     assert dump(target) == dump(source)
 
 
-def test_dead_child_of_a_cancelled_flow_cannot_be_retried_before_the_history_arrives(new_store: NewStore):
+def test_dead_child_of_a_cancelled_workflow_cannot_be_retried_even_midway_through_a_move(new_store: NewStore):
     source, target = new_store("sqlite"), new_store("sqlite")
     with closing(App(source)) as app:
 
@@ -177,7 +181,7 @@ def test_dead_child_of_a_cancelled_flow_cannot_be_retried_before_the_history_arr
         app.dead.retry(child.id)
 
 
-def test_history_continues_past_a_job_that_is_larger_than_a_page(new_store: NewStore):
+def test_move_copies_a_finished_job_that_is_larger_than_the_page_size(new_store: NewStore):
     source, target = new_store("sqlite"), new_store("sqlite")
     for number, size in enumerate((1, PAGE_BYTES + 1, 1), 1):
         add_finished_job(source, number.to_bytes(16), "x" * size)

@@ -52,7 +52,7 @@ def target(new_store: NewStore) -> str:
 
 
 @pytest.mark.parametrize("engine", ["sqlite", POSTGRES])
-def test_move_continues_after_an_interruption_at_each_stage(new_store: NewStore, engine: str):
+def test_move_can_be_resumed_after_an_interruption_at_any_stage(new_store: NewStore, engine: str):
     source, target = with_jobs(new_store(engine)), new_store(engine)
     before = dump(source)
     for stage in (*BEFORE_SWITCH, *AFTER_SWITCH):
@@ -67,7 +67,7 @@ def test_move_continues_after_an_interruption_at_each_stage(new_store: NewStore,
 
 
 @pytest.mark.parametrize("engine", ["sqlite", POSTGRES])
-def test_rollback_reopens_the_source_at_each_stage_before_the_switch(new_store: NewStore, engine: str):
+def test_move_can_be_rolled_back_at_any_stage_before_the_switch_to_the_new_database(new_store: NewStore, engine: str):
     source, target = with_jobs(new_store(engine)), new_store(engine)
     for stage in ("reserved", "copying", "verified"):
         move_until(stage, source, target)
@@ -79,7 +79,9 @@ def test_rollback_reopens_the_source_at_each_stage_before_the_switch(new_store: 
     assert dump(target) == before
 
 
-def test_rollback_needs_no_target_and_its_outdated_copy_is_never_opened(source: str, target: str, tmp_path: Path):
+def test_move_can_be_rolled_back_without_its_target_and_a_later_move_copies_fresh_data(
+    source: str, target: str, tmp_path: Path
+):
     move_until("verified", source, target)
     assert roll_back(source, f"postgresql:///gone?host={tmp_path}")
     before = dump(with_jobs(source))
@@ -87,7 +89,7 @@ def test_rollback_needs_no_target_and_its_outdated_copy_is_never_opened(source: 
     assert dump(target) == before
 
 
-def test_waiting_for_history_keeps_the_target_closed_and_the_rollback_possible(source: str, target: str):
+def test_move_set_to_copy_finished_jobs_first_can_be_rolled_back_while_it_copies_them(source: str, target: str):
     move_until("history", source, target, wait_for_history=True)
     assert not is_open(target)
     roll_back(source, target)
@@ -97,7 +99,7 @@ def test_waiting_for_history_keeps_the_target_closed_and_the_rollback_possible(s
 
 @pytest.mark.parametrize("stage", ["copying", "verified"])
 @pytest.mark.parametrize("other", [move, roll_back])
-def test_move_stops_when_another_command_overtakes_it(
+def test_move_stops_if_a_second_command_finishes_it_or_rolls_it_back(
     source: str, target: str, stage: str, other: Callable[..., object]
 ):
     before = dump(source)
@@ -112,7 +114,7 @@ def test_move_stops_when_another_command_overtakes_it(
     assert dump(target if other is move else source) == before
 
 
-def test_store_cannot_move_to_two_targets(source: str, target: str, new_store: NewStore):
+def test_database_cannot_be_moved_to_two_different_targets(source: str, target: str, new_store: NewStore):
     second = new_store("sqlite")
     for stage in ("closed", "switched", "left"):
         move_until(stage, source, target)
@@ -120,7 +122,9 @@ def test_store_cannot_move_to_two_targets(source: str, target: str, new_store: N
             move(source, second)
 
 
-def test_target_of_an_unfinished_move_joins_no_other_move(source: str, target: str, new_store: NewStore):
+def test_databases_in_an_unfinished_move_cannot_take_part_in_another_move(
+    source: str, target: str, new_store: NewStore
+):
     other = new_store("sqlite")
     for stage in ("switched", "opened"):
         move_until(stage, source, target)
@@ -129,7 +133,7 @@ def test_target_of_an_unfinished_move_joins_no_other_move(source: str, target: s
                 move(*pair)
 
 
-def test_moving_back_replaces_the_outdated_jobs(source: str, target: str):
+def test_moving_back_to_the_old_database_replaces_its_outdated_jobs(source: str, target: str):
     move(source, target)
     with closing(App(target)) as app:
         app.job(next(iter(app.jobs.list(state="ready"))).id).cancel()
@@ -139,7 +143,9 @@ def test_moving_back_replaces_the_outdated_jobs(source: str, target: str):
 
 
 @pytest.mark.parametrize(("table", "is_switched"), [("ready", False), ("finished", True)])
-def test_copy_that_differs_is_detected(source: str, target: str, table: str, is_switched: bool):
+def test_move_fails_if_a_copied_table_differs_from_the_original(
+    source: str, target: str, table: str, is_switched: bool
+):
     run_sql(target, f"create trigger spoil after insert on relet.{table} begin update relet.{table} set epoch = 9; end")
     with pytest.raises(StoreError, match=f"table {table} differs"):
         move(source, target)
@@ -157,7 +163,7 @@ TARGET_USES: dict[str, Callable[[App, Store], object]] = {
 
 
 @pytest.mark.parametrize("reason", TARGET_USES)
-def test_target_that_is_in_use_is_refused_even_if_it_has_no_jobs(source: str, target: str, reason: str):
+def test_move_refuses_a_target_database_that_is_in_use_even_if_it_has_no_jobs(source: str, target: str, reason: str):
     with closing(App(target)) as app, closing(open_store(target)) as store:
         TARGET_USES[reason](app, store)
         with pytest.raises(Refused, match=reason):
@@ -166,7 +172,7 @@ def test_target_that_is_in_use_is_refused_even_if_it_has_no_jobs(source: str, ta
     assert is_open(target)
 
 
-def test_worker_that_starts_after_the_checks_stops_the_move(source: str, target: str):
+def test_move_is_refused_if_a_worker_starts_after_the_initial_checks(source: str, target: str):
     with closing(App(source)) as app, ExitStack() as workers, open_move(source, target) as opened:
         app.task(name="other")(lambda: None)
 
@@ -180,7 +186,9 @@ def test_worker_that_starts_after_the_checks_stops_the_move(source: str, target:
 
 
 @pytest.mark.parametrize("engine", ["sqlite", POSTGRES])
-def test_connected_producer_is_refused_with_the_new_url(new_store: NewStore, target: str, engine: str):
+def test_app_still_connected_to_a_moved_database_gets_an_error_with_the_new_url(
+    new_store: NewStore, target: str, engine: str
+):
     source = new_store(engine)
     own = sqlite3.connect(store_location(source)) if engine == "sqlite" else psycopg.connect(source)
     with closing(own), closing(App(source)) as app:
@@ -201,7 +209,7 @@ def test_connected_producer_is_refused_with_the_new_url(new_store: NewStore, tar
 
 
 @pytest.mark.slow
-def test_move_waits_for_a_producers_open_transaction(new_store: NewStore, target: str):
+def test_move_waits_for_an_open_transaction_that_has_enqueued_a_job(new_store: NewStore, target: str):
     source = new_store("postgres")
     waiting = (
         "select 1 from pg_locks join pg_database on oid = database where not granted and datname = current_database()"
@@ -217,7 +225,7 @@ def test_move_waits_for_a_producers_open_transaction(new_store: NewStore, target
 
 
 @pytest.mark.slow
-def test_two_urls_of_one_store_are_refused(new_store: NewStore):
+def test_move_is_refused_if_the_source_and_target_urls_name_the_same_database(new_store: NewStore):
     url = new_store("postgres")
     with pytest.raises(UsageError, match="same store"):
         move(url, f"{url}{'&' if '?' in url else '?'}application_name=other")

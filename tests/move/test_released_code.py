@@ -42,7 +42,9 @@ def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 
 @pytest.mark.parametrize("engine", ["sqlite", "postgres"])
-def test_released_code_is_refused_with_the_new_url(release: Path, engine: str, new_store: NewStore, tmp_path: Path):
+def test_older_relet_release_gets_an_error_with_the_new_url_when_it_uses_a_moved_database(
+    release: Path, engine: str, new_store: NewStore, tmp_path: Path
+):
     source, target = new_store(engine), new_store("sqlite")
     (tmp_path / "shop.py").write_text(PROGRAM)
     env = {**os.environ, "PYTHONPATH": str(release), "RELET_URL": source, "RELET_LOCK_DIR": str(tmp_path / "locks")}

@@ -95,7 +95,7 @@ def test_filter_on_finish_time_includes_its_lower_bound_and_excludes_its_upper_b
 
 
 @pytest.mark.parametrize("verb", ["delete", "resolve", "retry"])
-def test_bulk_action_skips_a_dead_lettered_job_that_was_retried_and_failed_again_after_being_selected(
+def test_bulk_action_skips_a_selected_dead_job_that_has_since_been_retried_and_failed_again(
     app: App, t: Harness, verb: str
 ):
     charges(app, "acme", 2, "declined")
@@ -208,7 +208,7 @@ def test_undoing_a_bulk_retry_does_not_change_a_job_that_was_cancelled_in_the_me
     assert (app.bulk.undo(action.id).kept, states(app, "acme")) == (1, ["cancelled"])
 
 
-def test_undoing_a_bulk_reopen_of_dead_letters_does_not_mark_a_newer_failure_as_resolved(app: App, t: Harness):
+def test_undoing_a_bulk_reopen_does_not_resolve_a_job_that_has_failed_again_since(app: App, t: Harness):
     charges(app, "acme", 1, "declined")
     t.run_until_idle()
     app.bulk.start("resolve", customer="acme")

@@ -80,7 +80,9 @@ ACTIONS: dict[str, tuple[str, Callable[[App, str], int], int]] = {
 
 @pytest.mark.quick_sample(5)
 @pytest.mark.parametrize("name", ACTIONS)
-def test_number_of_statements_does_not_grow_with_the_jobs_in_a_batch(app: App, statements: list[str], name: str):
+def test_bulk_action_runs_the_same_number_of_sql_statements_for_few_and_for_many_jobs(
+    app: App, statements: list[str], name: str
+):
     state, action, most = ACTIONS[name]
     recorded: list[list[str]] = []
     for count in (2, JOBS):
@@ -98,7 +100,9 @@ def test_number_of_statements_does_not_grow_with_the_jobs_in_a_batch(app: App, s
 @pytest.mark.parametrize(
     "options", [{}, {"limits": [Limit("api", concurrency=2)]}, {"fair_by": "{tenant}"}], ids=["plain", "limit", "fair"]
 )
-def test_jobs_run_once_and_in_order_after_an_action_and_its_undo(app: App, verb: str, options: dict[str, Any]):
+def test_jobs_run_once_and_in_their_original_order_after_a_bulk_action_is_undone(
+    app: App, verb: str, options: dict[str, Any]
+):
     ran: list[int] = []
 
     @app.task(name="record", **options)
@@ -113,7 +117,7 @@ def test_jobs_run_once_and_in_order_after_an_action_and_its_undo(app: App, verb:
     assert ran == list(range(6))
 
 
-def test_closed_queue_does_not_keep_the_other_jobs_of_a_batch_from_running_again(app: App):
+def test_bulk_rerun_skips_the_jobs_of_a_closed_queue_and_reruns_the_others(app: App):
     for queue in ("first", "closed", "last"):
         prepare(app, "succeeded", 2, queue)
     app.queues["closed"].close()
@@ -123,7 +127,7 @@ def test_closed_queue_does_not_keep_the_other_jobs_of_a_batch_from_running_again
     assert len(app.jobs.list(state="ready")) == 8
 
 
-def test_backups_that_exceed_one_transaction_are_spread_over_several(
+def test_large_undo_data_of_a_bulk_delete_is_saved_in_several_transactions(
     app: App, statements: list[str], monkeypatch: pytest.MonkeyPatch
 ):
     prepare(app, "succeeded", 6)
@@ -137,7 +141,7 @@ def test_backups_that_exceed_one_transaction_are_spread_over_several(
     assert app.jobs.list() == before
 
 
-def test_undoing_a_resolve_leaves_a_later_failure_resolved(app: App):
+def test_undoing_a_bulk_resolve_does_not_reopen_a_later_failure_that_was_resolved_separately(app: App):
     prepare(app, "dead", 2)
     action = app.bulk.start("resolve", queue="default")
     job_id = app.jobs.list()[0].id

@@ -77,7 +77,7 @@ def three_for(app: App, verb: str) -> dict[str, Any]:
 
 @pytest.mark.quick_sample(3)
 @pytest.mark.parametrize("verb", VERBS)
-def test_stalled_worker_that_resumes_a_bulk_action_after_it_was_undone_changes_no_jobs(
+def test_stalled_worker_changes_no_jobs_if_its_bulk_action_was_undone_meanwhile(
     app: App, verb: Any, monkeypatch: pytest.MonkeyPatch
 ):
     given, before = three_for(app, verb), snapshot(app)

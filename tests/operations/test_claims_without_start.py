@@ -13,7 +13,7 @@ def app() -> App:
 
 
 @pytest.mark.parametrize("rate", [None, "1/h"], ids=["pause", "throttle"])
-def test_job_expires_while_its_customer_is_held_back(app: App, t: Harness, rate: str | None):
+def test_job_can_expire_while_its_customer_is_paused_or_throttled(app: App, t: Harness, rate: str | None):
     @app.task(name="send", expires="1m")
     def send(customer: str) -> None: ...
 
@@ -28,7 +28,7 @@ def test_job_expires_while_its_customer_is_held_back(app: App, t: Harness, rate:
     assert (job.state, job.info().error) == ("cancelled", "it was not started before it expired")
 
 
-def test_unique_call_replaces_a_held_job_that_has_expired(app: App, t: Harness):
+def test_expired_job_of_a_paused_customer_is_replaced_by_a_new_job_with_its_unique_key(app: App, t: Harness):
     @app.task(name="send", expires="1m", unique="send")
     def send(customer: str) -> None: ...
 
@@ -41,7 +41,7 @@ def test_unique_call_replaces_a_held_job_that_has_expired(app: App, t: Harness):
     assert old.state == "cancelled"
 
 
-def test_job_that_started_after_a_hold_is_retried_after_its_expiry(app: App, t: Harness):
+def test_job_that_started_once_its_customer_was_resumed_is_still_retried_after_its_expiry_time(app: App, t: Harness):
     runs: list[str] = []
 
     @app.task(name="send", expires="1m", retry=Retry(2, backoff="fixed", first="1h"))
@@ -57,7 +57,7 @@ def test_job_that_started_after_a_hold_is_retried_after_its_expiry(app: App, t: 
 
 
 @pytest.mark.parametrize("paused", ["queue", "customer"])
-def test_harness_runs_a_job_when_its_pause_ends(app: App, t: Harness, paused: str):
+def test_test_harness_runs_a_job_as_soon_as_the_pause_of_its_queue_or_customer_ends(app: App, t: Harness, paused: str):
     times: list[int] = []
 
     @app.task(name="send")
@@ -72,7 +72,7 @@ def test_harness_runs_a_job_when_its_pause_ends(app: App, t: Harness, paused: st
     assert times == [began + HOUR]
 
 
-def test_harness_does_not_skip_ahead_through_a_pause_without_an_end(app: App, t: Harness):
+def test_test_harness_does_not_advance_the_clock_for_a_customer_who_is_paused_indefinitely(app: App, t: Harness):
     @app.task(name="send")
     def send(customer: str) -> None: ...
 

@@ -21,7 +21,9 @@ def app() -> App:
     return App("sqlite:///:memory:")
 
 
-def test_retry_that_was_scheduled_while_the_clock_was_ahead_waits_only_for_its_delay(app: App, t: Harness, bed: Bed):
+def test_retry_scheduled_while_the_clock_was_wrongly_ahead_still_runs_after_its_normal_delay(
+    app: App, t: Harness, bed: Bed
+):
     @app.task(name="send", retry=Retry(2, backoff="fixed", first="10m"))
     def send() -> None:
         raise OSError("down")
@@ -51,7 +53,7 @@ def at(day_and_time: str) -> int:
     ],
     ids=["same rules", "earlier", "earlier and overdue", "later", "later, before the moved time has passed"],
 )
-def test_new_zone_rules_move_the_next_due_time_without_repeating_the_last(
+def test_change_of_time_zone_rules_moves_the_next_scheduled_run_without_repeating_the_last_one(
     hour: int, now: str, settled: str, next_at: str
 ):
     # The stored progress is that of 09:00 UTC. Another hour in the rule has the effect of another offset of the zone.
@@ -63,7 +65,9 @@ def test_new_zone_rules_move_the_next_due_time_without_repeating_the_last(
     assert progress == ScheduleProgress(at(settled), at(next_at))
 
 
-def test_tracking_of_causes_reads_only_new_dead_letters_and_finds_a_late_commit(app: App, t: Harness, bed: Bed):
+def test_failure_grouping_reads_only_recent_dead_letters_but_includes_those_committed_late(
+    app: App, t: Harness, bed: Bed
+):
     @app.task(name="send")
     def send(error: str) -> None:
         raise Reject(error)
@@ -85,7 +89,7 @@ def test_tracking_of_causes_reads_only_new_dead_letters_and_finds_a_late_commit(
     assert causes_after("new", 0) == 3
 
 
-def test_due_times_are_corrected_on_every_page_of_schedules(app: App, bed: Bed):
+def test_correcting_next_run_times_covers_all_schedules_across_several_pages(app: App, bed: Bed):
     for name in "abc":
 
         def nothing() -> None: ...

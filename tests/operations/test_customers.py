@@ -91,7 +91,7 @@ def test_pausing_a_customer_by_an_invalid_field_name_is_refused_and_changes_noth
     assert (app.customers.holds(), app.bulk.list()) == ([], [])
 
 
-def test_job_cancelled_while_its_customer_was_paused_is_ready_when_restored_after_the_pause_ends(app: App):
+def test_undoing_a_cancel_makes_the_job_ready_if_its_customer_has_been_resumed_meanwhile(app: App):
     charges(app, "globex")
     app.customers.hold("globex")
     action = app.bulk.start("cancel", customer="globex")

@@ -34,7 +34,7 @@ def may_start(store: Store) -> list[bool]:
 
 
 @pytest.mark.parametrize("rate", [None, "1/d"], ids=["pause", "slower throttle"])
-def test_a_new_customer_pause_or_throttle_blocks_a_job_that_the_previous_throttle_let_through(
+def test_pausing_or_further_throttling_a_customer_blocks_a_job_that_the_old_throttle_had_released(
     app: App, t: Harness, store: Store, rate: str | None
 ):
     charges(app, "acme")
@@ -45,7 +45,7 @@ def test_a_new_customer_pause_or_throttle_blocks_a_job_that_the_previous_throttl
     assert may_start(store) == [False]
 
 
-def test_a_customer_throttle_blocks_a_new_job_but_not_one_that_it_already_let_through(
+def test_customer_throttle_blocks_a_new_job_but_not_a_job_that_it_has_already_released(
     app: App, t: Harness, store: Store
 ):
     charges(app, "acme")
@@ -58,7 +58,7 @@ def test_a_customer_throttle_blocks_a_new_job_but_not_one_that_it_already_let_th
     assert may_start(store) == [True, False, True]
 
 
-def test_a_job_let_through_by_a_throttle_is_still_blocked_by_a_pause_that_also_matches_it(app: App, store: Store):
+def test_job_released_by_a_customer_throttle_is_still_blocked_by_a_separate_pause(app: App, store: Store):
     charges(app, "acme")
     app.customers.hold("acme", rate="1/h")
     assert store.wake_held(100) == 1
@@ -120,7 +120,7 @@ def test_two_racing_workers_start_only_one_job_when_a_customer_throttle_allows_o
     assert (store.wake_held(100), woken) == (0, [1])
 
 
-def test_pause_ends_exactly_at_its_end_time(app: App, t: Harness, store: Store):
+def test_customer_pause_ends_exactly_at_its_end_time(app: App, t: Harness, store: Store):
     charges(app, "acme")
     app.customers.hold("acme", until="1h")
     t.clock.advance(HOUR - 1)
@@ -185,7 +185,7 @@ def test_cleanup_keeps_a_finished_bulk_action_for_the_retention_period_but_at_le
         assert len(app.bulk.list()) == remaining
 
 
-def test_pausing_a_customer_takes_its_jobs_out_of_the_line_for_a_shared_rate_limit(app: App, t: Harness):
+def test_jobs_of_a_paused_customer_do_not_hold_up_other_jobs_waiting_for_a_shared_rate_limit(app: App, t: Harness):
     @app.task(limits=[Limit("api", rate="1/h")])
     def call_api(customer: str) -> None: ...
 

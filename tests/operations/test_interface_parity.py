@@ -334,7 +334,7 @@ def audits(app: App) -> list[AuditRow]:
 
 @pytest.mark.quick_sample(81)
 @pytest.mark.parametrize("act", CASES, ids=lambda act: act.name)
-def test_all_interfaces_write_same_audit_entry(act: OperationCase, shared_url: str) -> None:
+def test_python_api_cli_and_http_api_write_the_same_audit_entry(act: OperationCase, shared_url: str) -> None:
     seen: dict[str, tuple[object, ...]] = {}
     for interface in INTERFACES:
         with App(shared_url) as app:
@@ -378,7 +378,9 @@ def test_python_cli_and_http_enqueue_the_same_job_but_only_cli_and_http_write_an
 
 
 @pytest.mark.slow
-def test_all_interfaces_rotate_encryption_keys_identically(shared_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_python_api_cli_and_http_api_rotate_encryption_keys_identically(
+    shared_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     keys = "k" * 43
     monkeypatch.setenv("RELET_KEYS", keys)
     with App(shared_url) as app:
@@ -400,7 +402,7 @@ def test_retrying_a_single_job_from_the_cli_writes_an_audit_entry_under_that_job
 
 
 @pytest.mark.slow
-def test_a_dry_run_of_the_jobs_again_command_accepts_jobs_that_have_not_finished(
+def test_dry_run_of_the_rerun_command_accepts_unfinished_jobs(
     shared_url: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with App(shared_url) as app:
@@ -475,7 +477,9 @@ def test_a_new_token_or_webhook_secret_is_returned_but_never_written_to_the_audi
 
 
 @pytest.mark.slow
-def test_all_interfaces_send_test_alerts(shared_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_python_api_cli_and_http_api_can_each_send_a_test_alert(
+    shared_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("RELET_WEBHOOK_ALLOW", "127.0.0.1")
     with App(shared_url) as app, Receiver() as chat:
         app.alerts.add("slack", chat.url)

@@ -30,7 +30,7 @@ def app() -> App:
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_copy_keeps_the_options_of_the_call(app: App, way: str):
+def test_rerun_or_restored_job_keeps_the_options_it_was_enqueued_with(app: App, way: str):
     @app.task(name="export")
     def export(n: int) -> None: ...
 
@@ -43,11 +43,11 @@ def test_copy_keeps_the_options_of_the_call(app: App, way: str):
     assert (copy.order, copy.tags, copy.needs, copy.queue) == ("a:7", {"k": "v"}, ["region=eu"], "q")
 
 
-def test_options_that_a_copy_drops_are_reset_to_their_defaults():
+def test_options_that_a_rerun_does_not_copy_are_reset_to_their_defaults():
     assert {field.name: field.default for field in fields(Options) if field.name in NOT_COPIED} == NOT_COPIED
 
 
-def test_copy_with_new_arguments_gets_the_keys_of_those_arguments(app: App):
+def test_rerun_with_new_arguments_recomputes_the_unique_key_and_the_tenant(app: App):
     @app.task(name="sync", unique="sync:{shop}", fair_by="{shop}")
     def sync(shop: str) -> None: ...
 
@@ -61,7 +61,9 @@ def test_copy_with_new_arguments_gets_the_keys_of_those_arguments(app: App):
 @pytest.mark.parametrize("verb", ["cancel", "snooze"])
 @pytest.mark.parametrize("declared", [True, False], ids=["task's expiry", "call's expiry"])
 @pytest.mark.parametrize(("age", "runs"), [("50s", 1), ("70s", 0)])
-def test_undo_restores_the_first_expiry(app: App, t: Harness, verb: str, declared: bool, age: str, runs: int):
+def test_job_restored_by_undo_keeps_its_original_expiry_time(
+    app: App, t: Harness, verb: str, declared: bool, age: str, runs: int
+):
     sent: list[int] = []
     send = app.task(name="send", expires="1m" if declared else None)(lambda: sent.append(1))
     (send if declared else send.options(expires="1m")).enqueue()
@@ -76,7 +78,7 @@ def test_undo_restores_the_first_expiry(app: App, t: Harness, verb: str, declare
     assert (len(sent), app.jobs.list(pending=True)) == (runs, [])
 
 
-def test_restored_job_that_had_started_does_not_expire(app: App, t: Harness):
+def test_job_restored_by_undo_does_not_expire_if_it_had_already_started_once(app: App, t: Harness):
     runs: list[int] = []
 
     @app.task(name="send", expires="1m")
@@ -96,7 +98,9 @@ def test_restored_job_that_had_started_does_not_expire(app: App, t: Harness):
 
 
 @pytest.mark.parametrize(("overlap", "restored"), [("skip", 0), ("queue", 0), ("allow", 1)])
-def test_undo_restores_a_scheduled_run_only_if_runs_may_overlap(app: App, t: Harness, overlap: str, restored: int):
+def test_undo_restores_a_cancelled_scheduled_run_only_if_the_schedule_allows_overlapping_runs(
+    app: App, t: Harness, overlap: str, restored: int
+):
     report = app.task(name="report")(lambda: None)
     app.schedules.upsert("hourly", report.call(), every="1h", overlap=overlap)
     assert t.fire() == ["hourly"]
@@ -106,7 +110,7 @@ def test_undo_restores_a_scheduled_run_only_if_runs_may_overlap(app: App, t: Har
     assert (action.undone, action.kept) == (restored, 1 - restored)
 
 
-def test_undo_into_a_closed_queue_is_refused_and_works_later(app: App):
+def test_undo_is_refused_while_the_queue_is_closed_and_works_once_it_is_reopened(app: App):
     app.task(name="send")(lambda: None).enqueue()
     action = app.bulk.start("cancel", task="send")
     app.queues["default"].close()
@@ -118,7 +122,9 @@ def test_undo_into_a_closed_queue_is_refused_and_works_later(app: App):
     assert app.bulk.undo(action.id).undone == 1
 
 
-def test_undo_that_meets_a_closed_queue_midway_stops_and_can_be_repeated(app: App, monkeypatch: pytest.MonkeyPatch):
+def test_undo_stops_when_it_reaches_a_closed_queue_and_can_be_continued_later(
+    app: App, monkeypatch: pytest.MonkeyPatch
+):
     monkeypatch.setattr(bulk, "BATCH_SIZE", 1)
     for queue in ("open", "closed", "open"):
         app.enqueue_by_name("send", {}, queue=queue)
@@ -134,7 +140,7 @@ def test_undo_that_meets_a_closed_queue_midway_stops_and_can_be_repeated(app: Ap
 
 
 @pytest.mark.parametrize("tie", ["order", "after"])
-def test_bulk_cancel_does_not_start_the_jobs_that_wait_for_a_cancelled_one(
+def test_bulk_cancel_of_dependent_or_ordered_jobs_lets_none_of_them_start_midway(
     app: App, t: Harness, tie: str, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(bulk_steps, "STEP_SIZE", 2)
@@ -156,7 +162,7 @@ def test_bulk_cancel_does_not_start_the_jobs_that_wait_for_a_cancelled_one(
 
 
 @pytest.mark.parametrize("action", ["retry", "again", "prioritize"])
-def test_action_on_many_jobs_keeps_their_order(app: App, t: Harness, action: str):
+def test_bulk_retry_rerun_and_priority_change_keep_the_order_of_the_jobs(app: App, t: Harness, action: str):
     seen: list[int] = []
 
     @app.task(name="send")
@@ -177,7 +183,7 @@ def test_action_on_many_jobs_keeps_their_order(app: App, t: Harness, action: str
     assert seen == [0, 1, 2, 3]
 
 
-def test_undoing_a_bulk_resolve_keeps_a_dead_letter_that_has_run_again(app: App, t: Harness):
+def test_undoing_a_bulk_resolve_does_not_reopen_a_job_that_was_retried_and_resolved_again(app: App, t: Harness):
     @app.task(name="send")
     def send() -> None:
         raise Reject

@@ -42,7 +42,7 @@ def printed(app: App, capsys: pytest.CaptureFixture[str], *argv: str) -> Any:
     return json.loads(capsys.readouterr().out)
 
 
-def test_every_interface_shows_same_job_details(app: App, capsys: pytest.CaptureFixture[str]) -> None:
+def test_python_api_cli_and_http_api_show_the_same_job_details(app: App, capsys: pytest.CaptureFixture[str]) -> None:
     @app.task(name="spend", queue="ai")
     def spend(ctx: Context, password: str) -> dict[str, int]:
         ctx.usage(tokens=Decimal("0.00000001"))

@@ -10,7 +10,9 @@ from relet.maintain.missing_keys import ReportMissingKeys
 from tests.store.helpers import Worker
 
 
-def test_missing_key_is_named_by_status_doctor_and_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_missing_encryption_key_is_reported_in_the_status_the_doctor_output_and_the_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
     url = f"sqlite:///{tmp_path}/jobs.db"
     events: list[dict[str, Any]] = []
     monkeypatch.setenv("RELET_KEYS", "k" * 43)

@@ -18,7 +18,7 @@ def app(shared_url: str) -> Iterator[App]:
         yield app
 
 
-def test_paused_and_disabled_schedule_needs_both_resume_and_enable(app: App):
+def test_schedule_that_is_both_paused_and_disabled_must_be_both_resumed_and_enabled(app: App):
     schedule = app.schedules.upsert_by_name("s", "charge", {"customer": "ann"}, every="1h")
     for first, left, second in (
         (schedule.enable, "paused", schedule.resume),
@@ -45,7 +45,7 @@ def test_resumed_customer_can_be_paused_again(app: App):
 
 
 @pytest.mark.parametrize("on_dead", ["hold", "continue"])
-def test_a_copy_of_an_ordered_job_keeps_the_option_for_whether_its_failure_blocks_later_jobs(
+def test_rerun_of_an_ordered_job_keeps_its_setting_for_whether_a_failure_blocks_later_jobs(
     app: App, on_dead: Literal["hold", "continue"]
 ):
     job = app.enqueue_by_name("charge", {"customer": "ann"}, order="ann", order_on_dead=on_dead)

@@ -35,7 +35,7 @@ def problem(key: str, severity: Severity = "warning") -> Alert:
     return Alert(key, severity, key, "", "", 0)
 
 
-def test_problem_that_ends_within_half_a_minute_sends_nothing():
+def test_problem_that_ends_within_half_a_minute_sends_no_alert():
     state = AlertState()
     for seconds in range(0, 600, 15):
         state.observe([problem("a")] if seconds % 60 < 30 else [], (), "warning", seconds * SECOND)
@@ -43,7 +43,7 @@ def test_problem_that_ends_within_half_a_minute_sends_nothing():
 
 
 @pytest.mark.parametrize("period", [3, 10, 25])
-def test_problem_that_flaps_for_a_day_sends_two_alerts(period: int):
+def test_problem_that_comes_and_goes_all_day_sends_only_two_alerts_and_two_recoveries(period: int):
     state = AlertState()
     for minute in range(25 * 60):
         is_present = minute // period % 2 == 0 and minute < 24 * 60
@@ -51,7 +51,7 @@ def test_problem_that_flaps_for_a_day_sends_two_alerts(period: int):
     assert [alert.ended_at is None for alert in state.unsent] == [True, False, True, False]
 
 
-def test_flood_of_alerts_is_delayed_but_a_critical_alert_is_not():
+def test_alerts_over_the_hourly_limit_are_delayed_unless_they_are_critical():
     state = AlertState()
     flood = [problem(f"w{number}") for number in range(MAX_ALERTS_PER_HOUR + 5)]
     for minute in range(59):
@@ -111,7 +111,7 @@ def test_channel_for_critical_problems_is_alerted_again_after_the_problem_was_on
     assert "still listed, with the lower severity warning" in chat_entries(chat)[1]
 
 
-def test_problem_hidden_by_a_larger_one_is_not_reported_as_recovered(shop: Shop, chat: Receiver):
+def test_problem_grouped_under_a_bigger_problem_is_not_announced_as_resolved(shop: Shop, chat: Receiver):
     incidents.gpu_is_missing(shop)
     incidents.worker_is_killed(shop)
     shop.check_alerts(2)
@@ -120,7 +120,7 @@ def test_problem_hidden_by_a_larger_one_is_not_reported_as_recovered(shop: Shop,
     assert labels(chat) == ["Critical", "Warning", "Critical"]
 
 
-def test_alert_and_recovery_arrive_in_order_after_an_outage_of_the_service(shop: Shop, chat: Receiver):
+def test_alert_and_recovery_message_arrive_in_order_after_the_chat_service_was_down(shop: Shop, chat: Receiver):
     shop.app.alerts.add("slack", chat.url, severity="critical")
     chat.reply = status(500, text="rollup_error")
     repair = incidents.queue_is_paused(shop)
@@ -137,7 +137,7 @@ def test_alert_and_recovery_arrive_in_order_after_an_outage_of_the_service(shop:
     assert shop.problems() == []
 
 
-def test_retry_after_is_obeyed(shop: Shop, chat: Receiver):
+def test_alert_is_resent_only_after_the_retry_after_delay_of_the_chat_service(shop: Shop, chat: Receiver):
     chat.reply = first(429, "retry-after: 180")
     incidents.breaker_opens(shop)
     shop.check_alerts(4)
@@ -146,7 +146,7 @@ def test_retry_after_is_obeyed(shop: Shop, chat: Receiver):
     assert len(chat.received) == 2
 
 
-def test_channel_of_a_stalled_sender_is_taken_over_and_its_late_write_is_refused(shop: Shop, chat: Receiver):
+def test_another_process_takes_over_an_alert_channel_when_its_sender_stalls(shop: Shop, chat: Receiver):
     incidents.breaker_opens(shop)
     shop.check_alerts(1)
     shop.advance(MINUTE)
@@ -161,7 +161,7 @@ def test_channel_of_a_stalled_sender_is_taken_over_and_its_late_write_is_refused
     assert not shop.store.save_alert_state("slack", token, stale, 0)
 
 
-def test_alerts_go_on_after_the_clock_is_set_back(shop: Shop, chat: Receiver):
+def test_alerts_are_still_sent_after_the_clock_is_set_back(shop: Shop, chat: Receiver):
     incidents.breaker_opens(shop)
     shop.check_alerts(1)
     shop.bed.jump(-DAY)
@@ -170,7 +170,7 @@ def test_alerts_go_on_after_the_clock_is_set_back(shop: Shop, chat: Receiver):
     assert labels(chat) == ["Warning"]
 
 
-def test_worker_is_woken_only_while_a_channel_is_due(shop: Shop, chat: Receiver):
+def test_worker_has_pending_alert_work_only_when_a_channel_is_due_for_a_check(shop: Shop, chat: Receiver):
     assert PendingWork.ALERTS in shop.store.pending_work(0, 0)
     shop.check_alerts(1)
     assert PendingWork.ALERTS not in shop.store.pending_work(0, 0)
@@ -179,7 +179,7 @@ def test_worker_is_woken_only_while_a_channel_is_due(shop: Shop, chat: Receiver)
     assert PendingWork.ALERTS not in shop.store.pending_work(0, 0)
 
 
-def test_error_text_neither_leaks_a_password_nor_mentions_anyone(shop: Shop, chat: Receiver):
+def test_alert_redacts_passwords_and_defuses_chat_mentions_in_the_error_text(shop: Shop, chat: Receiver):
     incidents.breaker_opens(shop, error="OSError: <!channel> @here postgresql://shop:hunter2@db/shop")
     shop.check_alerts(2)
     (entry,) = chat_entries(chat)
@@ -187,7 +187,7 @@ def test_error_text_neither_leaks_a_password_nor_mentions_anyone(shop: Shop, cha
     assert "hunter2" not in entry
 
 
-def test_with_encryption_the_credentials_are_encrypted_and_errors_of_jobs_are_not_sent(bed: Bed):
+def test_with_encryption_on_alerts_omit_job_errors_and_channel_urls_are_stored_encrypted(bed: Bed):
     with closing(Shop(bed, keys="A" * 43)) as shop, Receiver() as chat, closing(shop.app.open_store()) as with_key:
         without_key, shop.store = shop.store, with_key
         shop.app.alerts.add("slack", chat.url)
@@ -204,7 +204,7 @@ def test_with_encryption_the_credentials_are_encrypted_and_errors_of_jobs_are_no
     assert chat.url not in stored
 
 
-def test_effect_of_an_outage_gets_its_own_alert_only_if_it_does_not_clear(shop: Shop, chat: Receiver):
+def test_problem_caused_by_an_outage_gets_its_own_alert_only_if_it_outlasts_the_outage(shop: Shop, chat: Receiver):
     incidents.worker_is_killed(shop)
     incidents.breaker_opens(shop, "task:work")
     shop.add()
@@ -225,7 +225,9 @@ def test_effect_of_an_outage_gets_its_own_alert_only_if_it_does_not_clear(shop: 
 @pytest.mark.parametrize(
     ("severity", "expected_us"), [("critical", 3 * MINUTE), ("warning", AFTERMATH_US + 2 * MINUTE)]
 )
-def test_effect_that_outlasts_its_cause_gets_time_to_clear_unless_it_is_critical(severity: Severity, expected_us: int):
+def test_problem_that_outlasts_its_cause_is_alerted_after_a_delay_unless_it_is_critical(
+    severity: Severity, expected_us: int
+):
     state = AlertState()
     for now in (0, MINUTE):
         state.observe([problem("cause")], {"effect"}, "warning", now)
@@ -239,7 +241,7 @@ def test_effect_that_outlasts_its_cause_gets_time_to_clear_unless_it_is_critical
     assert "effect" in [alert.key for alert in state.unsent]
 
 
-def test_flood_of_dead_letters_does_not_resolve_a_failed_undo(
+def test_alert_for_a_failed_undo_stays_open_when_many_newer_dead_letters_arrive(
     shop: Shop, chat: Receiver, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr("relet.maintain.alert_round.COUNT_CAP", 3)
@@ -253,7 +255,7 @@ def test_flood_of_dead_letters_does_not_resolve_a_failed_undo(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ["cluster"])
-def test_nodes_of_a_cluster_send_an_alert_once(bed: Bed):
+def test_cluster_sends_each_alert_only_once_across_its_nodes(bed: Bed):
     stores = [bed.open(), bed.open()]
     settings = Settings.load({"webhook_allow": "127.0.0.1"}, env={})
     with Receiver() as chat:

@@ -59,7 +59,7 @@ def test_pagerduty_test_alert_has_the_required_fields_and_is_resolved(cli: Cli):
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:Session.login_data is deprecated")
 @pytest.mark.parametrize(("scheme", "mode"), [("smtp", "starttls"), ("smtps", "tls")])
-def test_email_needs_a_trusted_certificate_and_the_right_password(
+def test_email_alert_requires_a_trusted_certificate_and_the_right_password(
     cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, scheme: str, mode: str
 ):
     with mail_server(**{mode: self_signed(tmp_path / "mail.pem")}) as mail:
@@ -75,7 +75,7 @@ def test_email_needs_a_trusted_certificate_and_the_right_password(
     assert message["Subject"].startswith("[Relet localhost] Info: this is a test alert")
 
 
-def test_email_is_not_sent_unencrypted_unless_asked_and_refused_recipients_are_reported(cli: Cli):
+def test_email_alert_is_sent_without_tls_only_if_the_url_explicitly_allows_it(cli: Cli):
     with mail_server() as mail:
         assert "offers no STARTTLS" in cli("alerts", "add", "email", f"smtp://{mail.address}", *TO).err
         partly = cli("alerts", "add", "email", f"smtp+insecure://{mail.address}", *TO, "--to", "gone@example.com")
@@ -83,7 +83,7 @@ def test_email_is_not_sent_unencrypted_unless_asked_and_refused_recipients_are_r
     assert len(mail.messages) == 1
 
 
-def test_private_address_is_not_contacted_unless_it_is_allowed(cli: Cli, monkeypatch: pytest.MonkeyPatch):
+def test_alert_is_not_sent_to_a_private_address_unless_it_is_allowed(cli: Cli, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.delenv("RELET_WEBHOOK_ALLOW")
     with Receiver() as service:
         for channel in (("slack", service.url), ("email", f"smtp://127.0.0.1:{service.port}", *TO)):
@@ -106,14 +106,14 @@ def test_private_address_is_not_contacted_unless_it_is_allowed(cli: Cli, monkeyp
         ("slack https://hooks.invalid --dashboard jobs.example", "dashboard address"),
     ],
 )
-def test_invalid_channel_is_refused(cli: Cli, arguments: str, complaint: str):
+def test_invalid_alert_channel_is_refused(cli: Cli, arguments: str, complaint: str):
     refused = cli("alerts", "add", *arguments.split(), "--no-test")
     assert (refused.status, complaint in refused.err, SECRET in refused.err) == (2, True, False)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("process", "key"), [("worker", "queue_paused:mail"), ("web", "no_worker")])
-def test_worker_and_web_server_each_send_alerts_on_their_own(tmp_path: Path, process: str, key: str):
+def test_either_a_worker_or_the_web_server_alone_can_send_alerts(tmp_path: Path, process: str, key: str):
     with App(f"sqlite:///{tmp_path}/relet.db") as app, Receiver() as chat, closing(app.open_store()) as store:
         app.task(name="work", queue="mail")(lambda: None).enqueue()
         app.queues["mail"].pause()

@@ -26,7 +26,7 @@ EXPECTED = [
 ]
 
 
-def test_overview_status_doctor_and_metrics_name_all_ten_problems_with_the_most_serious_first(shop: Shop):
+def test_dashboard_status_doctor_and_metrics_list_the_same_problems_with_the_most_serious_first(shop: Shop):
     stage_ten_problems(shop)
     expected = [*EXPECTED, ("dead_letters", "info")]
     problems = shop.problems()
@@ -86,7 +86,7 @@ def test_each_of_ten_problems_sends_one_alert_and_one_recovery_to_each_channel(s
     assert max(len(body["text"]) for body in bodies(chat)) <= 2_000
 
 
-def test_failing_queue_is_not_shown_as_open(shop: Shop):
+def test_dashboard_shows_a_queue_whose_jobs_keep_failing_as_failing(shop: Shop):
     queue_fails(shop)
     with TestClient(make_site(shop.app, open_to_all=True).asgi) as site:
         assert re.findall(r"<b>sms</b>.*?</span> (\w+)", site.get("/admin/workers").text) == ["failing"]

@@ -51,14 +51,14 @@ DESCRIPTIONS = {"job_id", "state", "now", "ready_at", "worker", "ended_at", "err
 DESCRIPTIONS |= {"ahead_capped", "dependencies_left", "dependencies_total", "remote"}
 
 
-def test_everything_that_can_hold_a_job_back_has_an_incident():
+def test_every_reason_that_a_job_can_be_blocked_has_a_test_scenario():
     """A feature that holds jobs back adds a fact for `relet why`. It then needs a problem and an incident too."""
     assert set(JobSituation.__struct_fields__) == OBSTACLES.keys() | END_BY_THEMSELVES | DESCRIPTIONS
     assert set(Kind) == set(INCIDENTS.values()) | TESTED_WITH_A_CLUSTER | TESTED_WITH_MOVES
 
 
 @pytest.mark.parametrize("incident", INCIDENTS)
-def test_incident_is_listed_until_it_is_repaired(shop: Shop, incident: Incident):
+def test_each_kind_of_problem_is_listed_until_it_is_repaired(shop: Shop, incident: Incident):
     began = shop.app.status()
     assert began.problems == []
 
@@ -132,7 +132,7 @@ def test_problems_with_one_cause_are_listed_as_one_with_the_worst_severity(shop:
     assert (problem.key, problem.severity, len(problem.effects)) == ("no_worker", "critical", 4)
 
 
-def test_backlog_behind_an_open_breaker_is_listed_under_the_breaker(shop: Shop):
+def test_backlog_caused_by_an_open_breaker_is_listed_as_an_effect_of_that_breaker(shop: Shop):
     incidents.breaker_opens(shop, "task:work")
     shop.add()
     shop.advance(8 * MINUTE)
@@ -143,7 +143,7 @@ def test_backlog_behind_an_open_breaker_is_listed_under_the_breaker(shop: Shop):
     assert problem.effects == ("1 job waits in queue default, the oldest for 8m",)
 
 
-def test_many_problems_of_one_kind_do_not_bury_the_others(shop: Shop):
+def test_many_problems_of_one_kind_are_summarized_so_that_other_kinds_stay_visible(shop: Shop):
     for number in range(MAX_PER_KIND + 7):
         incidents.breaker_opens(shop, f"api-{number:02}")
     incidents.line_is_blocked(shop)
@@ -154,7 +154,7 @@ def test_many_problems_of_one_kind_do_not_bury_the_others(shop: Shop):
     assert line.kind == Kind.LINES_BLOCKED
 
 
-def test_only_the_missing_requirement_is_named(shop: Shop):
+def test_problem_names_only_the_capability_that_no_worker_has(shop: Shop):
     offers = (f"{NEED}8d315d8a", CURRENT_FLOWS)
     shop.start_worker("with-key", offers=offers)
     shop.add(needs=offers)
@@ -166,17 +166,17 @@ def test_only_the_missing_requirement_is_named(shop: Shop):
     assert problem.what == "1 job of work cannot start: no worker of queue default offers gpu=a100"
 
 
-def test_status_does_not_name_a_paused_customer(shop: Shop):
+def test_problem_list_does_not_reveal_the_name_of_a_paused_customer(shop: Shop):
     incidents.customer_is_paused(shop)
     assert "globex" not in repr(shop.problems())
 
 
-def test_doctor_asks_for_no_timeout_on_the_undo_task_of_a_flow(shop: Shop):
+def test_doctor_lists_only_the_users_tasks_when_it_reports_missing_timeouts(shop: Shop):
     (finding,) = check_timeouts(shop.app.tasks)
     assert finding.found == "4 tasks have no timeout: order, post, refund, work"
 
 
-def test_guide_lists_every_kind_of_problem():
+def test_problems_guide_documents_every_kind_of_problem():
     guide = (ROOT / "docs/how-to/problems.md").read_text("utf-8")
     assert [kind for kind in Kind if f"`{kind}`" not in guide] == []
 

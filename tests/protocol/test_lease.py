@@ -22,7 +22,7 @@ def gc_disabled() -> Iterator[None]:
 
 
 @pytest.mark.slow
-def test_no_reachable_state_breaks_an_invariant():
+def test_no_reachable_state_of_the_lease_model_breaks_an_invariant():
     found = explore(Rules())
 
     assert (found.fault, found.trace, found.stuck) == ("", [], None)

@@ -63,11 +63,11 @@ def project_on_each_store(request: pytest.FixtureRequest, project: Project) -> P
     return project
 
 
-def test_app_worker_and_commands_work_and_other_features_are_refused(project_on_each_store: Project):
+def test_core_features_work_on_windows_and_unsupported_features_are_refused(project_on_each_store: Project):
     assert "All steps passed." in project_on_each_store.python("walkthrough.py").finish()
 
 
-def test_job_of_killed_worker_runs_again_and_ctrl_c_lets_it_finish(project_on_each_store: Project):
+def test_job_of_a_killed_worker_reruns_on_another_worker_that_finishes_it_after_ctrl_c(project_on_each_store: Project):
     project = project_on_each_store
     caller = project.relet("enqueue", "wait_for_file", "name=go", "--wait")
     first = project.relet("worker", "--lease", "1h")  # Only the file lock can reveal its death in time.
@@ -97,7 +97,7 @@ def test_second_ctrl_c_requeues_running_job(project: Project):
     assert "unfinished jobs were requeued" in worker.finish(130)
 
 
-def test_lock_of_live_process_excludes_others_until_it_is_killed(project: Project):
+def test_worker_lock_file_stays_locked_until_its_process_is_killed(project: Project):
     locks = "from relet.work.system.liveness_locks import LivenessLocks; locks = LivenessLocks('locks', 'boot'); "
     count_free = locks + "print('free:', len(locks.free()))"
     holder = project.python("-uc", locks + "locks.hold(bytes(16)); print('held'); import time; time.sleep(600)")
@@ -112,7 +112,7 @@ def test_lock_of_live_process_excludes_others_until_it_is_killed(project: Projec
     assert list((project.folder / "locks").iterdir()) == []
 
 
-def test_dashboard_serves_pages_keeps_its_port_and_stops_at_ctrl_c(project: Project):
+def test_dashboard_serves_pages_on_windows_and_stops_at_ctrl_c(project: Project):
     server = project.relet("web", "--port", "0")
     server.wait_for_output("/admin/workers")
     (port,) = re.findall(r"127.0.0.1:(\d+)/admin/workers", server.output)

@@ -46,7 +46,7 @@ def run_without_posix(code: str, folder: Path) -> str:
     return ran.stdout
 
 
-def test_app_worker_and_commands_work_and_other_features_are_refused(tmp_path: Path):
+def test_core_features_work_without_posix_modules_and_unsupported_features_are_refused(tmp_path: Path):
     shutil.copytree(PROJECT, tmp_path, dirs_exist_ok=True)
 
     assert run_without_posix("import walkthrough", tmp_path).endswith("All steps passed.\n")

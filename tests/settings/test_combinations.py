@@ -27,7 +27,7 @@ def test_a_timing_setting_that_does_not_fit_the_lease_duration_is_rejected(
         Settings.load({"lease": lease, name: rejected}, env={}, cwd=tmp_path)
 
 
-def test_an_override_replaces_a_flag_value_and_is_rejected_if_it_conflicts_with_another_setting(tmp_path: Path) -> None:
+def test_overridden_setting_is_validated_against_the_other_settings(tmp_path: Path) -> None:
     settings = Settings.load({"slots": 2, "tier": 1, "lease": "30s", "heartbeat": "10s"}, env={}, cwd=tmp_path)
     changed = settings.override({"slots": None, "tier": 0})
     assert (changed.slots, changed.tier) == (2, 0)
@@ -43,7 +43,9 @@ def test_a_settings_file_in_a_parent_directory_is_ignored_when_a_nearer_one_exis
     assert (settings.slots, settings.source("tier")) == (3, "default")
 
 
-def test_pyproject_toml_wins_over_a_nearer_relet_toml_for_the_up_section_and_the_project_root(tmp_path: Path) -> None:
+def test_supervisor_config_and_project_root_come_from_pyproject_toml_even_if_relet_toml_is_nearer(
+    tmp_path: Path,
+) -> None:
     (inner := tmp_path / "inner").mkdir()
     (tmp_path / "pyproject.toml").write_text("[tool.relet.up]\ninstances = 2\n")
     (inner / "relet.toml").write_text("[up]\ninstances = 3\n")

@@ -72,6 +72,6 @@ def test_hash_right_after_the_equals_sign_belongs_to_the_value(tmp_path: Path) -
     assert read_env_file(tmp_path / ".env") == {"PASSWORD": "#x9k", "2FA": "#"}
 
 
-def test_name_without_a_value_passes_on_the_variable_if_it_is_set(tmp_path: Path) -> None:
+def test_env_file_line_with_only_a_name_copies_that_variable_from_the_environment(tmp_path: Path) -> None:
     (tmp_path / ".env").write_text("CITY\nNOWHERE\nA=1")
     assert read_env_file(tmp_path / ".env", {"CITY": "Oslo"}) == {"CITY": "Oslo", "A": "1"}

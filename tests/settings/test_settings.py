@@ -46,7 +46,7 @@ def test_the_example_value_suggested_for_each_setting_can_be_parsed(tmp_path: Pa
         )
 
 
-def test_a_flag_overrides_code_then_the_environment_then_pyproject_toml_then_relet_toml(tmp_path: Path) -> None:
+def test_setting_precedence_is_flag_then_code_then_environment_then_pyproject_then_relet_toml(tmp_path: Path) -> None:
     (tmp_path / "relet.toml").write_text('lease = "11s"')
     assert load(tmp_path).lease_us == 11 * SECOND
     (tmp_path / "pyproject.toml").write_text('[tool.relet]\nlease = "12s"')

@@ -37,7 +37,7 @@ def test_simulations_with_many_random_seeds_break_no_invariant(chunk: int):
 
 
 @pytest.mark.slow
-def test_outcomes_that_wait_for_the_next_claim_break_no_invariant(monkeypatch: pytest.MonkeyPatch):
+def test_delaying_job_results_until_the_next_claim_breaks_no_invariant(monkeypatch: pytest.MonkeyPatch):
     usual_log = simulate(1).log
     # Simulated workers get no notifications, so their outcomes would otherwise never linger.
     monkeypatch.setattr(SettleTimer, "expects_job", True)
@@ -50,7 +50,7 @@ def test_outcomes_that_wait_for_the_next_claim_break_no_invariant(monkeypatch: p
 
 
 @pytest.mark.skipif("RELET_TEST_SEED" not in os.environ, reason="no seed is given by RELET_TEST_SEED")
-def test_one_seed_chosen_by_environment_variable_breaks_no_invariant():
+def test_one_seed_from_the_environment_breaks_no_simulation_invariant():
     result = simulate(int(os.environ["RELET_TEST_SEED"]))
 
     print("\n".join(result.log))
@@ -58,7 +58,9 @@ def test_one_seed_chosen_by_environment_variable_breaks_no_invariant():
 
 
 @pytest.mark.parametrize(("set_back_us", "counted"), [(400 * MS, 2), (1400 * MS, 1)])
-def test_rate_check_ignores_a_start_only_if_the_clock_was_set_back_by_a_whole_window(set_back_us: int, counted: int):
+def test_simulated_rate_limit_check_ignores_a_job_start_only_after_the_clock_goes_back_a_full_window(
+    set_back_us: int, counted: int
+):
     world = World(0)
     first = Start(at=BEGINNING, true=0)
     world.now = 100 * MS
@@ -69,7 +71,7 @@ def test_rate_check_ignores_a_start_only_if_the_clock_was_set_back_by_a_whole_wi
 
 
 @pytest.mark.slow
-def test_same_seed_gives_same_log():
+def test_simulation_with_the_same_seed_produces_the_same_log():
     first, second = simulate(3), simulate(3)
 
     assert first.log == second.log
@@ -77,7 +79,7 @@ def test_same_seed_gives_same_log():
 
 
 @pytest.mark.slow
-def test_scenarios_exercise_queue_limits():
+def test_simulated_scenarios_include_queue_limits():
     logs = [simulate(seed).log for seed in range(0, 60, 3)]
 
     assert sum(any("is held to" in line for line in log) for log in logs) == len(logs)
@@ -100,7 +102,7 @@ def test_simulated_scenarios_include_a_standby_worker_taking_over():
 
 
 @pytest.mark.slow
-def test_scenarios_exercise_rejection_of_late_results():
+def test_simulated_scenarios_include_the_rejection_of_late_results():
     assert any(simulate(seed).refused for seed in range(10, 40))
 
 

@@ -27,7 +27,7 @@ def history(end: End = GOOD, **changes: Any) -> History:
     return History(**{**facts, **changes})
 
 
-def test_valid_history_has_no_violations() -> None:
+def test_checker_finds_no_violation_in_a_valid_job_history() -> None:
     verdict = check_history(history())
     assert verdict.holds, verdict.violations
     assert (verdict.figures["jobs"], verdict.figures["repeated_runs"], verdict.figures["lost"]) == (1, 1, 0)

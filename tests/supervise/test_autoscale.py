@@ -49,7 +49,7 @@ class ScalerDriver:
         return len(self.busy)
 
 
-def test_scales_up_immediately_and_down_only_after_cooldown() -> None:
+def test_autoscaler_scales_up_immediately_but_scales_down_only_after_the_cooldown() -> None:
     driver = ScalerDriver(1, 5)
     assert driver.want(3) == 3
     assert driver.want(9) == 5

@@ -95,7 +95,7 @@ def test_kill_timeout_of_a_worker_is_extended_by_its_shutdown_grace_period(tmp_p
     assert found["mailer"].kill_timeout_us == 2 * MINUTE + 10 * SECOND
 
 
-def test_timeout_for_a_hung_worker_is_never_shorter_than_its_hold_lease_setting(tmp_path: Path) -> None:
+def test_hang_timeout_of_a_worker_is_at_least_as_long_as_its_lease_may_be_extended(tmp_path: Path) -> None:
     found = read(tmp_path, '[up.a]\nhold_lease = "20m"\n[up.b]\nhold_lease = "1m"\n')
     assert [found[name].bounds.hang_us for name in "ab"] == [20 * MINUTE, 5 * MINUTE]
 

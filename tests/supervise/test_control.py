@@ -49,7 +49,7 @@ def server(tmp_path: Path) -> Iterator[ControlServer]:
     "text",
     [b"\0\xff\n", b"[]\n", b'{"type":"stop","names":["\\ud800"]}\n', b'{"x":' + b"[" * 60_000 + b"\n", b"x" * 65_536],
 )
-def test_malformed_request_gets_error_reply(server: ControlServer, text: bytes) -> None:
+def test_malformed_control_request_gets_an_error_reply(server: ControlServer, text: bytes) -> None:
     with server.ask(text) as client:
         assert b"does not understand" in client.recv(1000)
 

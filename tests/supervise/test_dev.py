@@ -67,7 +67,7 @@ def test_real_environment_overrides_the_local_dotenv_file_which_overrides_the_pl
         files.read()
 
 
-def test_watcher_scans_sources_and_settings_but_not_installed_packages(tmp_path: Path) -> None:
+def test_file_watcher_scans_source_and_settings_files_but_not_installed_packages(tmp_path: Path) -> None:
     for name in (
         "a.py",
         "shop/b.py",

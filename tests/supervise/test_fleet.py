@@ -70,7 +70,7 @@ def test_programs_start_even_if_state_directory_is_missing(tmp_path: Path) -> No
         assert harness.events == ["up.unrecorded", "slot.started", "slot.started"]
 
 
-def test_helper_that_cleans_up_orphaned_processes_is_started_again_after_a_failed_restart(
+def test_orphan_cleanup_process_is_restarted_even_after_one_restart_attempt_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """When memory runs out, the kernel kills the watcher and refuses new processes.

@@ -133,14 +133,14 @@ def test_yaml_values_have_the_types_that_pm2_gives_them() -> None:
     assert (second.name, second.section) == ("no", first.section)
 
 
-def test_unknown_environment_is_rejected_and_an_app_without_it_gets_a_note() -> None:
+def test_unknown_pm2_environment_is_rejected_and_an_app_that_lacks_the_chosen_one_gets_a_note() -> None:
     with pytest.raises(UsageError, match=r"no app in the file has env_stage\. .* one of: staging"):
         from_ecosystem(FILE, "stage")
     _, other = from_ecosystem('[{"script": "a.py", "env_live": {}}, {"script": "b.py"}]', "live")
     assert other.left_out == ("this app has no env_live, so only its env is used",)
 
 
-def test_broken_json_is_reported_as_json() -> None:
+def test_invalid_json_ecosystem_file_is_reported_as_a_json_syntax_error() -> None:
     with pytest.raises(UsageError, match=r"not valid JSON: .* line 2 column"):
         from_ecosystem('{"apps": [\n{"script" "a.py"}]}')
 

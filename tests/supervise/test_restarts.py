@@ -37,7 +37,7 @@ def simulate_runs(rules: Restarts, runs: list[tuple[int, int]]) -> tuple[ExitHis
     return history, verdicts
 
 
-def test_crash_loop_gives_up_after_max_restarts() -> None:
+def test_supervisor_gives_up_on_a_crash_loop_after_the_maximum_number_of_restarts() -> None:
     _, verdicts = simulate_runs(Restarts(max_restarts=3), [(200 * MS, 1)] * 10)
     assert [type(each) for each in verdicts] == [RestartAt, RestartAt, RestartAt, GaveUp]
 
@@ -78,11 +78,11 @@ def test_program_that_exceeded_its_restart_limit_is_tried_again_after_a_cooldown
         (Restarts(), -9, RestartAt),
     ],
 )
-def test_exit_status_determines_restart_decision(rules: Restarts, status: int, verdict: type) -> None:
+def test_exit_status_decides_whether_a_program_is_restarted(rules: Restarts, status: int, verdict: type) -> None:
     assert isinstance(ExitHistory().after(ProcessExit(0, 0, status), rules, EXACT)[1], verdict)
 
 
-def test_configuration_error_at_startup_is_not_retried() -> None:
+def test_program_that_reports_a_configuration_error_at_startup_is_not_restarted() -> None:
     assert ExitHistory().after(ProcessExit(0, 0, 78), Restarts(), EXACT)[1] == GaveUp(
         None, "it reported a configuration error"
     )
@@ -91,7 +91,7 @@ def test_configuration_error_at_startup_is_not_retried() -> None:
     )
 
 
-def test_configuration_error_is_retried_if_program_ran_before() -> None:
+def test_program_with_a_configuration_error_is_restarted_if_it_had_run_before() -> None:
     """After a crash, the next start may find code that is still being deployed."""
     _, verdicts = simulate_runs(Restarts(max_restarts=3), [(12 * SECOND, -9)] + [(0, 78)] * 10)
     assert [type(each) for each in verdicts] == [RestartAt, RestartAt, RestartAt, GaveUp]

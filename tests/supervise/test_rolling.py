@@ -28,7 +28,7 @@ def test_processes_reload_one_at_a_time() -> None:
     assert not reload.error
 
 
-def test_processes_reload_in_parallel_after_first_succeeds() -> None:
+def test_rolling_reload_proceeds_in_parallel_once_the_first_process_has_reloaded() -> None:
     reload = rolling(a=2, b=2, c=2, d=1)
     assert [*begun(reload)] == ["a"]
     reload.finish_slot("a", "")

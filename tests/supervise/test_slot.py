@@ -161,7 +161,7 @@ def test_worker_is_replaced_after_three_memory_readings_in_a_row_exceed_the_limi
     assert driver.signals(1) == []
 
 
-def test_worker_far_over_memory_limit_is_killed_after_short_drain() -> None:
+def test_worker_far_over_its_memory_limit_is_killed_after_a_short_grace_period() -> None:
     """This also applies to a draining worker.
 
     A released job would use no attempt, and exhaust memory again and again.
@@ -289,7 +289,7 @@ def test_draining_a_worker_during_a_reload_terminates_its_replacement_process() 
     assert driver.signals(2) == [signal.SIGTERM]
 
 
-def test_resume_restarts_a_paused_worker_unless_it_was_stopped_during_the_pause() -> None:
+def test_resuming_restarts_a_paused_worker_unless_it_was_stopped_in_the_meantime() -> None:
     driver = SlotDriver()
     for stops, pids in ((False, [2]), (True, [])):
         driver.ready(driver.alive[0])

@@ -179,7 +179,7 @@ def test_temporary_postgres_files_are_deleted_even_when_the_test_run_is_killed(
 
 
 @pytest.mark.slow
-def test_failure_to_launch_shared_server_is_reported_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failure_to_launch_the_shared_postgres_server_is_reported_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("RELET_TEST_POSTGRES_URL", raising=False)
     script = "import sys; sys.executable = '/bin/false'\n" + INNER.format(killed=False, used=True)
     ran = subprocess.run(

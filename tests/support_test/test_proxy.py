@@ -112,9 +112,7 @@ def test_connection_can_be_cut_after_any_message(proxy: PostgresProxy, pg_url: s
         assert failed or nth in _marks(pg_url)
 
 
-def test_fault_set_for_the_nth_message_ignores_messages_sent_before_it_was_set(
-    proxy: PostgresProxy, pg_url: str
-) -> None:
+def test_fault_on_the_nth_message_counts_only_messages_sent_after_it_was_set(proxy: PostgresProxy, pg_url: str) -> None:
     _insert(proxy, 1)
     proxy.trap(BACKEND, 2, **COMMIT_DONE)
     _insert(proxy, 2)

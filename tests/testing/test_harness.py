@@ -52,7 +52,7 @@ def charge(app: App, runs: list):
     return charge
 
 
-def test_assert_enqueued_matches_subset_of_arguments(t: Harness, charge) -> None:
+def test_assert_enqueued_helper_can_match_on_a_subset_of_the_arguments(t: Harness, charge) -> None:
     t.refute_enqueued(charge)
     charge.enqueue(7)
     job = charge.enqueue(8, cents=5)
@@ -137,7 +137,7 @@ def test_harness_works_inside_async_test(app: App) -> None:
     assert asyncio.run(main()) == 3
 
 
-def test_run_at_most_limits_the_runs_of_a_task_that_keeps_enqueuing_itself(app: App, t: Harness) -> None:
+def test_harness_can_cap_the_number_of_runs_of_a_task_that_keeps_enqueuing_itself(app: App, t: Harness) -> None:
     @app.task(name="again")
     def again() -> None:
         current().log("again")
@@ -396,7 +396,7 @@ def _is_registered() -> bool:
     return any(entry.value == "relet.contrib.pytest_plugin" for entry in entry_points(group="pytest11"))
 
 
-def test_scheduled_task_is_not_enqueued_until_the_test_calls_fire(app: App, runs: list) -> None:
+def test_harness_enqueues_a_scheduled_task_only_when_the_test_fires_it(app: App, runs: list) -> None:
     @app.routine(every="5m")
     def fetch() -> None:
         runs.append("fetch")
@@ -450,7 +450,7 @@ def test_simulating_time_with_play_does_not_hang_on_a_schedule_with_an_invalid_t
 
 
 @pytest.mark.parametrize("pass_time", [lambda t: t.run_until_idle(skip_ahead=True), lambda t: t.play("3m")])
-def test_advancing_time_starts_rate_limited_jobs(app: App, pass_time) -> None:
+def test_harness_runs_rate_limited_jobs_as_its_clock_advances(app: App, pass_time) -> None:
     app.queue("slow", rate="3/min")
 
     @app.task(name="slow", queue="slow")

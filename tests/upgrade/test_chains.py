@@ -38,7 +38,9 @@ print(*(job.id for job in [*jobs, in_thread.options(after=[jobs[0]]).enqueue()])
 """
 
 
-def test_only_current_workers_claim_the_jobs_that_take_a_result(deployment: MixedDeployment, tmp_path: Path) -> None:
+def test_workers_of_an_older_release_do_not_claim_chained_jobs_that_take_a_previous_result(
+    deployment: MixedDeployment, tmp_path: Path
+) -> None:
     old = sources_of("2ea93a75", tmp_path) or pytest.skip("this clone has no history down to that release")
     new = Path(__file__).parents[2] / "src"
     (tmp_path / "shop.py").write_text(TASKS)

@@ -47,7 +47,7 @@ insert or replace into scan values (1, randomblob({PART_BYTES + 1}))
 """
 
 
-def test_current_nodes_take_over_the_folders_of_an_older_release_one_at_a_time(tmp_path: Path):
+def test_cluster_can_be_upgraded_from_an_older_release_one_node_at_a_time(tmp_path: Path):
     sources = sources_of("2ea93a75", tmp_path) or pytest.skip("this clone has no history down to that release")
     old = ["env", "-u", "PYTHONDONTWRITEBYTECODE", f"PYTHONPATH={sources}"]
 

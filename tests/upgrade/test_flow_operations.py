@@ -31,7 +31,9 @@ def ping() -> None: ...
 """
 
 
-def test_old_worker_obeys_a_skip_and_leaves_a_reset_flow_to_new_workers(deployment: MixedDeployment, tmp_path: Path):
+def test_old_worker_honours_a_skipped_wait_but_leaves_a_workflow_retried_from_a_step_to_new_workers(
+    deployment: MixedDeployment, tmp_path: Path
+):
     old = sources_of("2ea93a75", tmp_path) or pytest.skip("this clone has no history down to that release")
     new = Path(__file__).parents[2] / "src"
     (tmp_path / "shop.py").write_text(FLOWS)

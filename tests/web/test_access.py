@@ -66,7 +66,7 @@ def test_every_endpoint_rejects_unauthenticated_request(closed_site: TestClient)
 
 
 @pytest.mark.slow
-def test_every_endpoint_rejects_roles_below_required_role(closed_site: TestClient, bearer: Bearer):
+def test_every_endpoint_rejects_users_below_its_required_role(closed_site: TestClient, bearer: Bearer):
     assert {operation.name for operation in OPERATIONS} >= ADMIN_OPERATIONS
     headers = {role: bearer(role.word) for role in Role}
     for operation in OPERATIONS:
@@ -245,7 +245,9 @@ def test_copy_of_the_session_cookie_stops_working_after_the_user_signs_out(
     assert closed_site.get(f"{API}/jobs", headers={"cookie": f"{COOKIE}={copied}"}).status_code == 401
 
 
-def test_sign_out_leaves_other_browser_signed_in(app: App, closed_site: TestClient, token: Callable[..., IssuedToken]):
+def test_signing_out_leaves_other_browsers_of_the_same_user_signed_in(
+    app: App, closed_site: TestClient, token: Callable[..., IssuedToken]
+):
     made = token("viewer")
     signed_in(closed_site, made)
     first, csrf = closed_site.cookies[COOKIE], csrf_of(app, closed_site)

@@ -54,7 +54,7 @@ def take_job(site: TestClient, headers: dict[str, str]) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("decrypt_role", "role"), [("nobody", "admin"), ("admin", "operator")])
-def test_wildcard_token_cannot_fetch_encrypted_jobs_without_an_explicit_worker_scope(
+def test_token_with_wildcard_scopes_cannot_fetch_encrypted_jobs_as_a_remote_worker(
     serve: Serve, decrypt_role: str, role: str
 ):
     app, site = serve(decrypt_role)

@@ -80,7 +80,7 @@ def test_browser_behind_a_proxy_is_redirected_to_a_page_that_explains_why_it_mus
     assert "--auth on" not in site.get("/sign-in").text
 
 
-def test_health_checks_and_webhook_routes_answer_proxied_requests_as_if_auth_were_on(
+def test_health_and_webhook_routes_treat_proxied_requests_as_if_authentication_were_enabled(
     site: TestClient, closed_site: TestClient
 ):
     headers = {**FORWARDED, "host": "jobs.example"}

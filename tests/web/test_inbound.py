@@ -56,7 +56,7 @@ def hmac_hex(body: bytes = BODY) -> str:
     return hmac.new(PLAIN.encode(), body, hashlib.sha256).hexdigest()
 
 
-def test_signed_event_creates_one_job_when_sent_repeatedly(hooked: App, site: TestClient):
+def test_signed_webhook_that_is_received_repeatedly_creates_one_job(hooked: App, site: TestClient):
     first = site.post("/hooks/clay", content=BODY, headers=signed())
     assert (first.status_code, first.json()["created"]) == (202, True)
     for secret in (SECRET, OLD_SECRET):
@@ -235,7 +235,7 @@ def test_inbound_webhook_with_weak_secret_or_invalid_definition_is_rejected(app:
         app.inbound("x", secret=PLAIN)(two)
 
 
-def test_standard_secret_without_prefix_is_accepted_as_base64_and_as_text(app: App):
+def test_webhook_secret_without_the_whsec_prefix_works_both_as_base64_and_as_plain_text(app: App):
     bare = SECRET.removeprefix("whsec_")
 
     @app.inbound("bare", secret=bare)

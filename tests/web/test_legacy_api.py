@@ -41,7 +41,7 @@ def test_new_job_endpoint_accepts_json_and_requires_a_task_name(app: App, open_s
     assert len(app.jobs.list()) == 1
 
 
-def test_new_job_endpoint_enqueues_the_only_flow_of_an_app(app: App, open_site: TestClient):
+def test_new_job_endpoint_needs_no_task_name_if_the_app_has_only_one_workflow(app: App, open_site: TestClient):
     def crawl(flow: Flow, url: str) -> None: ...
 
     app.task(name="crawl")(crawl)
@@ -106,7 +106,7 @@ def test_stats_endpoints_report_running_worker(app: App, open_site: TestClient):
     assert open_site.post("/distributed/recover-orphans").json()["recovered"] == 0
 
 
-def test_distribution_counts_the_finished_jobs_of_each_worker(app: App, open_site: TestClient):
+def test_legacy_stats_endpoint_counts_the_completed_and_failed_jobs_of_workers(app: App, open_site: TestClient):
     def finished() -> tuple[int, int]:
         shares = open_site.get("/distributed/stats").json()["distribution"]
         return sum(share["jobs_completed"] for share in shares), sum(share["jobs_failed"] for share in shares)

@@ -40,7 +40,7 @@ def test_every_endpoint_is_in_openapi_document_with_description():
         assert operation.description, f"{operation.name} has no docstring"
 
 
-def test_objects_without_declared_properties_say_that_they_accept_any():
+def test_openapi_objects_without_declared_properties_allow_additional_properties():
     objects: list[dict[str, Any]] = []
     json.loads(json.dumps(describe(OPERATIONS)), object_hook=lambda node: objects.append(node) or node)
     free_form = [node for node in objects if node.get("type") == "object" and "properties" not in node]

@@ -55,7 +55,7 @@ def test_concurrent_requests_with_same_idempotency_key_run_once(pool: RequestPoo
     assert runs == [1]
 
 
-def test_same_idempotency_key_from_different_callers_runs_the_action_once_for_each_caller(pool: RequestPool):
+def test_idempotency_keys_of_different_callers_do_not_collide(pool: RequestPool):
     runs = list[str]()
 
     def note(call: Invocation, _given: Input) -> Change:

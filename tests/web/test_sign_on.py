@@ -33,7 +33,7 @@ def client_of(app: App, peer: str = PROXY, root_path: str = "", *roles: str) -> 
     return TestClient(ProxyMiddleware(site.asgi, site.routes, root_path), client=(peer, 4711), follow_redirects=False)
 
 
-def test_user_gets_the_highest_role_of_their_groups(app: App):
+def test_single_sign_on_user_gets_the_highest_role_of_their_groups(app: App):
     with client_of(app) as client:
         assert client.get(WHOAMI, headers=ANN).json() == {"name": "ann", "role": "operator", "scopes": ["*"]}
         assert (
@@ -49,14 +49,16 @@ def test_user_gets_the_highest_role_of_their_groups(app: App):
         assert client.get(WHOAMI, headers={USER: "bob"}).json()["role"] == "viewer"
 
 
-def test_only_the_address_of_the_connection_makes_a_proxy_trusted(app: App, monkeypatch: pytest.MonkeyPatch):
+def test_proxy_is_trusted_by_its_connection_address_and_never_by_a_forwarded_for_header(
+    app: App, monkeypatch: pytest.MonkeyPatch
+):
     monkeypatch.setenv("FORWARDED_ALLOW_IPS", "*")
     with client_of(app, "10.2.0.9") as stranger, client_of(app) as proxy:
         assert stranger.get(WHOAMI, headers={**ANN, "x-forwarded-for": PROXY}).status_code == 401
         assert proxy.get(WHOAMI, headers={**ANN, "x-forwarded-for": "10.2.0.9"}).status_code == 200
 
 
-def test_id_token_of_the_proxy_is_ignored_but_a_token_of_relet_takes_precedence(app: App):
+def test_bearer_token_from_the_sign_on_proxy_is_ignored_but_a_relet_token_takes_precedence(app: App):
     with client_of(app) as client:
         assert client.get(WHOAMI, headers=ANN | ID_TOKEN).json()["name"] == "ann"
         assert client.get(WHOAMI, headers=ID_TOKEN).status_code == 401
@@ -67,7 +69,7 @@ def test_id_token_of_the_proxy_is_ignored_but_a_token_of_relet_takes_precedence(
 
 
 @pytest.mark.parametrize("root", ["/tools/relet", "/admin", "/api"])
-def test_root_path_may_be_kept_or_removed_by_the_proxy(app: App, root: str):
+def test_site_under_a_url_prefix_works_whether_or_not_the_proxy_strips_the_prefix(app: App, root: str):
     with client_of(app, PROXY, root) as client:
         for prefix in (root, ""):
             assert client.get(prefix + WHOAMI, headers=ANN).status_code == 200
@@ -87,17 +89,17 @@ def test_root_path_may_be_kept_or_removed_by_the_proxy(app: App, root: str):
         ([PROXY], ["ops=root"], "not one of viewer"),
     ],
 )
-def test_invalid_sign_on_flags_are_refused(proxies: list[str], roles: list[str], complaint: str):
+def test_invalid_single_sign_on_flags_are_refused(proxies: list[str], roles: list[str], complaint: str):
     with pytest.raises(UsageError, match=complaint):
         parse_sign_on(proxies, roles, USER, GROUPS)
 
 
-def test_sign_on_cannot_be_combined_with_auth_off():
+def test_single_sign_on_cannot_be_combined_with_disabled_authentication():
     with pytest.raises(Refused):
         server_options("127.0.0.1", 0, "off", sign_on=parse_sign_on([PROXY], ["ops=admin"], USER, GROUPS))
 
 
-def test_root_path_is_normalized_or_refused():
+def test_root_path_option_is_normalized_and_invalid_values_are_refused():
     assert [parse_root_path(text) for text in ("relet/", "/", "/a/b")] == ["/relet", "", "/a/b"]
     for text in ("https://tools.example/relet", "/a/../b", "/a b"):
         with pytest.raises(UsageError):
@@ -121,7 +123,9 @@ def oauth2_proxy() -> Receiver:
 @pytest.mark.system
 @pytest.mark.parametrize("shared_url", ["sqlite"], indirect=True)
 @pytest.mark.parametrize("suffix", ["", "/"], ids=["prefix kept", "prefix removed"])
-def test_user_signs_on_below_a_path_behind_the_documented_nginx_config(app: App, tmp_path: Path, suffix: str):
+def test_single_sign_on_works_under_a_url_prefix_with_the_documented_nginx_config(
+    app: App, tmp_path: Path, suffix: str
+):
     (config,) = [one.text for one in blocks_of(ROOT / "docs/how-to/single-sign-on.md") if "auth_request" in one.text]
     flags = ["--root-path", "/relet", "--sso-proxy", "127.0.0.1", "--sso-role", "ops=operator"]
     pages = f"/relet{PAGES}"

@@ -33,7 +33,7 @@ def run_burst(app: App, patience_us: int = 45 * SECOND, **settings: Any) -> Burs
 def nothing(n: int = 0) -> None: ...
 
 
-def test_burst_worker_also_runs_follow_up_jobs(app: App) -> None:
+def test_burst_worker_also_runs_the_jobs_that_its_jobs_enqueue(app: App) -> None:
     ran: list[object] = []
 
     @app.task
@@ -59,7 +59,7 @@ def test_burst_worker_also_runs_follow_up_jobs(app: App) -> None:
 
 
 @pytest.mark.slow
-def test_burst_empties_more_queues_than_one_claim_can_scan(app: App) -> None:
+def test_burst_worker_empties_all_queues_even_if_one_request_cannot_scan_them_all(app: App) -> None:
     task = app.task(nothing)
     jobs = app.enqueue_many(task.options(queue=f"q{n}").call() for n in range(80))
     for n in range(40):
@@ -69,7 +69,7 @@ def test_burst_empties_more_queues_than_one_claim_can_scan(app: App) -> None:
 
 
 @pytest.mark.slow
-def test_each_due_routine_runs_once_after_its_dependency(app: App) -> None:
+def test_burst_worker_runs_each_due_scheduled_task_once_and_in_dependency_order(app: App) -> None:
     ran: list[str] = []
 
     @app.routine(name="fetch", every="1s")
@@ -89,7 +89,7 @@ def test_each_due_routine_runs_once_after_its_dependency(app: App) -> None:
     assert ran == ["fetch", "report"]
 
 
-def test_burst_worker_skips_future_paused_and_unknown_jobs(app: App) -> None:
+def test_burst_worker_exits_without_waiting_for_delayed_paused_or_unknown_jobs(app: App) -> None:
     task = app.task(nothing)
 
     @app.task(retry=Retry(3, backoff="fixed", first="1h"))
@@ -108,7 +108,7 @@ def test_burst_worker_skips_future_paused_and_unknown_jobs(app: App) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["queue", "keyed"])
-def test_burst_worker_waits_out_a_short_rate_limit(app: App, kind: str) -> None:
+def test_burst_worker_waits_for_a_short_rate_limit_instead_of_exiting(app: App, kind: str) -> None:
     if kind == "queue":
         app.queue("default", rate="2/s")
     task = app.task(limits=[Limit("api", rate="2/s")] if kind == "keyed" else [])(nothing)
@@ -117,7 +117,7 @@ def test_burst_worker_waits_out_a_short_rate_limit(app: App, kind: str) -> None:
     assert {job.state for job in jobs} == {State.SUCCEEDED}
 
 
-def test_burst_does_not_wait_for_the_job_of_another_worker(app: App) -> None:
+def test_burst_worker_does_not_wait_for_a_job_running_on_another_worker(app: App) -> None:
     started, release = Event(), Event()
 
     @app.task
@@ -134,7 +134,7 @@ def test_burst_does_not_wait_for_the_job_of_another_worker(app: App) -> None:
 
 
 @pytest.mark.slow
-def test_burst_gives_up_on_a_store_that_stays_unreachable(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_burst_worker_gives_up_if_the_database_stays_unreachable(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     def unreachable() -> None:
         raise StoreUnavailable("The database is down.")
 
@@ -143,13 +143,13 @@ def test_burst_gives_up_on_a_store_that_stays_unreachable(app: App, monkeypatch:
     assert (burst.store_failed, burst.is_complete) == (True, False)
 
 
-def test_standby_worker_cannot_run_a_burst(app: App) -> None:
+def test_standby_worker_cannot_run_in_burst_mode(app: App) -> None:
     with pytest.raises(UsageError, match="Remove the settings seat and tier"):
         app.worker(burst=Burst(SECOND), seat="main")
 
 
 @pytest.mark.slow
-def test_burst_delivers_the_webhooks_of_its_jobs(app: App) -> None:
+def test_burst_worker_delivers_the_webhooks_of_its_jobs_before_it_exits(app: App) -> None:
     with Receiver() as receiver:
         task = app.task(nothing).options(notify=receiver.url)
         app.enqueue_many(task.call(n) for n in range(12))
@@ -157,7 +157,7 @@ def test_burst_delivers_the_webhooks_of_its_jobs(app: App) -> None:
         assert len(receiver.received) == 12
 
 
-def test_burst_runs_the_jobs_of_the_inbox_and_leaves_rows_of_unknown_tasks(app: App) -> None:
+def test_burst_worker_processes_inbox_rows_except_those_of_unknown_tasks(app: App) -> None:
     ran: list[int] = []
 
     @app.task(name="note")
@@ -174,9 +174,7 @@ def test_burst_runs_the_jobs_of_the_inbox_and_leaves_rows_of_unknown_tasks(app: 
 
 
 @pytest.mark.slow
-def test_burst_reaches_a_due_job_behind_many_batches_of_delayed_inbox_rows(
-    app: App, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_burst_worker_finds_a_due_job_behind_many_delayed_inbox_rows(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("relet.maintain.inbox.BATCH", 1)
     app.task(name="note")(nothing)
     inbox = "relet.inbox" if app.url.startswith("postgres") else "relet_inbox"
@@ -187,7 +185,7 @@ def test_burst_reaches_a_due_job_behind_many_batches_of_delayed_inbox_rows(
     assert len(list(app.jobs.list(state="succeeded"))) == 1
 
 
-def test_burst_does_not_mistake_a_long_job_for_an_unresponsive_store(app: App) -> None:
+def test_burst_worker_does_not_mistake_a_long_job_for_an_unresponsive_database(app: App) -> None:
     release = Event()
 
     class JobClock(SystemClock):

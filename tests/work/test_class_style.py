@@ -36,7 +36,7 @@ def app(sandbox: Sandbox) -> Any:
 
 
 @pytest.mark.slow
-def test_class_style_worker_processes_its_jobs(sandbox: Sandbox, app: App) -> None:
+def test_class_based_worker_processes_its_jobs(sandbox: Sandbox, app: App) -> None:
     worker = Orders(app, worker_id="orders-1", lock_dir=str(sandbox.folder / "locks"))
     job = worker.enqueue(order="456", fails=1)
     with worker:

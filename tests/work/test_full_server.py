@@ -55,7 +55,7 @@ def worker(migrated_pg_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
             yield started
 
 
-def test_failed_maintenance_task_leaves_the_heartbeat_its_connection(worker: Worker) -> None:
+def test_heartbeat_keeps_working_on_a_full_server_after_a_maintenance_task_fails(worker: Worker) -> None:
     copy_context().run(worker._maintenance.run_once, BlockableTask(is_blocked=True))
 
     thread = worker._heartbeat_thread
@@ -64,7 +64,9 @@ def test_failed_maintenance_task_leaves_the_heartbeat_its_connection(worker: Wor
     until(lambda: thread.heartbeat.accepted_at > renewed_at)
 
 
-def test_stopping_worker_ends_its_session(worker: Worker, migrated_pg_url: str) -> None:
+def test_stopping_worker_unregisters_even_if_the_server_has_no_free_connections(
+    worker: Worker, migrated_pg_url: str
+) -> None:
     worker.drain()
 
     with psycopg.connect(migrated_pg_url, autocommit=True) as db:

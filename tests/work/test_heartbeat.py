@@ -95,7 +95,7 @@ def test_lease_is_treated_as_lost_if_its_renewal_is_confirmed_only_after_the_dea
     assert heartbeat.next(82 * SECOND).step is HeartbeatStep.FENCE
 
 
-def test_worker_paused_past_its_lease_deadline_stops_its_jobs_before_doing_anything_else() -> None:
+def test_worker_frozen_past_its_lease_deadline_stops_its_jobs_before_doing_anything_else() -> None:
     heartbeat = make_heartbeat()
     assert heartbeat.next(500 * SECOND).step is HeartbeatStep.FENCE
 

@@ -100,7 +100,7 @@ def test_worker_waits_for_store_that_is_down_at_startup(own_sandbox: Sandbox, ow
 
 
 @pytest.mark.slow
-def test_worker_stops_although_store_is_down(own_sandbox: Sandbox, own_pg: PostgresServer) -> None:
+def test_worker_can_stop_while_the_database_is_down(own_sandbox: Sandbox, own_pg: PostgresServer) -> None:
     worker = own_sandbox.worker(lease="1s")
     until(lambda: own_sandbox.emitted("session.opened"))
     tasks.nap.enqueue(own_sandbox.ledger, 60)

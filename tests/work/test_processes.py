@@ -139,7 +139,7 @@ def test_first_sigterm_drains_and_exits_with_status_0(any_sandbox: Sandbox, star
     assert not any_sandbox.store.insights.sessions()
 
 
-def test_second_sigterm_releases_running_jobs(any_sandbox: Sandbox, start: Start) -> None:
+def test_second_sigterm_requeues_running_jobs(any_sandbox: Sandbox, start: Start) -> None:
     process = start()
     job = tasks.nap.enqueue(any_sandbox.ledger, 60)
     until(any_sandbox.lines)
@@ -185,7 +185,7 @@ def test_child_processes_die_with_worker(any_sandbox: Sandbox, start: Start) -> 
 
 
 @pytest.mark.slow
-def test_worker_death_is_detected_although_task_forked_process_pool(any_sandbox: Sandbox, start: Start) -> None:
+def test_worker_death_is_detected_even_if_a_task_forked_a_process_pool(any_sandbox: Sandbox, start: Start) -> None:
     victim = start(lease="60s")
     job = untidy.breed_copies.enqueue(any_sandbox.ledger)
     until(any_sandbox.lines)

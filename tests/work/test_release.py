@@ -29,7 +29,7 @@ def test_job_taken_from_its_worker_by_an_operator_runs_again_after_its_first_run
     sandbox.ended(job, 20)
 
 
-def test_only_running_job_can_be_released(sandbox: Sandbox) -> None:
+def test_operator_can_take_a_job_from_its_worker_only_while_it_is_running(sandbox: Sandbox) -> None:
     job = tasks.add.enqueue(1, 2)
     with pytest.raises(Refused, match="is ready"):
         tasks.app.jobs.release(job.id)

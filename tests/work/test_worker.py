@@ -22,7 +22,7 @@ ERRORS = ["value", "exit", "interrupt", "generator", "cancelled", "group", "unsp
 
 @pytest.mark.slow
 @pytest.mark.parametrize("task", [tasks.add, tasks.add_plainly, tasks.add_apart, tasks.add_apart_async])
-def test_result_is_returned_by_every_executor(any_sandbox: Sandbox, task: Any) -> None:
+def test_every_executor_returns_the_result_of_its_task(any_sandbox: Sandbox, task: Any) -> None:
     any_sandbox.worker()
     assert task.enqueue(1, 2).result("45s") == 3
 
@@ -95,7 +95,7 @@ def test_task_can_snooze_retry_reject_or_cancel_its_job_by_raising_or_returning_
     assert (row.state, row.attempt, row.epoch) == (state, attempt, epoch)
 
 
-def test_undecodable_arguments_fail_their_own_job_only(any_sandbox: Sandbox) -> None:
+def test_job_with_undecodable_arguments_fails_without_affecting_other_jobs(any_sandbox: Sandbox) -> None:
     bad = [
         NewJob(bytes([n]) * 16, tasks.add.name, args=text) for n, text in enumerate(["{", "[]", '{"a": "x"}', "null"])
     ]
@@ -116,7 +116,7 @@ def test_job_of_unknown_task_is_not_claimed(any_sandbox: Sandbox) -> None:
 
 
 @pytest.mark.slow
-def test_each_run_has_its_own_context(sandbox: Sandbox) -> None:
+def test_each_concurrent_job_sees_its_own_context(sandbox: Sandbox) -> None:
     jobs = [tasks.who.enqueue() for _ in range(50)]
     sandbox.worker(slots=50)
     assert [job.result("45s") for job in jobs] == [str(job.id) for job in jobs]
@@ -360,7 +360,7 @@ def test_child_process_death_counts_as_failed_attempt(sandbox: Sandbox, how: str
 
 
 @pytest.mark.slow
-def test_task_closing_all_descriptors_fails_without_harming_worker(sandbox: Sandbox) -> None:
+def test_task_that_closes_all_file_descriptors_fails_without_harming_the_worker(sandbox: Sandbox) -> None:
     sandbox.worker()
     assert sandbox.ended(tasks.close_everything.enqueue()).state is State.DEAD
     assert tasks.add_apart.enqueue(1, 2).result("45s") == 3
@@ -451,7 +451,7 @@ def test_status_lists_running_jobs(sandbox: Sandbox) -> None:
     assert (status.active_job_ids, status.lease_duration_seconds) == ((job.id,), 3.0)
 
 
-def test_operator_can_drain_worker_through_store(any_sandbox: Sandbox) -> None:
+def test_operator_can_drain_a_worker_remotely_through_the_database(any_sandbox: Sandbox) -> None:
     worker = any_sandbox.worker()
     until(any_sandbox.store.insights.sessions)
     tasks.app.workers.drain(any_sandbox.store.insights.sessions()[0].worker)
@@ -585,7 +585,7 @@ def test_worker_cannot_be_started_twice(sandbox: Sandbox) -> None:
         worker.start()
 
 
-def test_draining_unstarted_worker_finishes_immediately(sandbox: Sandbox) -> None:
+def test_draining_a_worker_that_was_never_started_finishes_immediately(sandbox: Sandbox) -> None:
     worker = tasks.app.worker()
     worker.drain()
     assert worker.wait(0)

@@ -103,7 +103,7 @@ def component(folder: Path, body: str) -> Path:
     return path
 
 
-def test_component_reads_its_arguments_and_writes_its_result_and_log(app, t, tmp_path):
+def test_wasm_component_receives_arguments_and_produces_a_result_and_log_lines(app, t, tmp_path):
     job = app.wasm(component(tmp_path, ECHO))(anything).enqueue("größe")
     t.run_until_idle()
     assert (job.result(0), [line.message for line in job.logs]) == ({"text": "größe"}, ["started"])
@@ -122,14 +122,16 @@ def test_component_reads_its_arguments_and_writes_its_result_and_log(app, t, tmp
     ],
     ids=["error", "exit", "trap", "fuel", "output", "memory", "pollables"],
 )
-def test_component_fails_and_reaches_its_limits_like_a_module(app, tmp_path, monkeypatch, body, error, message):
+def test_wasm_component_reports_failures_and_exceeded_limits_like_a_plain_wasm_module(
+    app, tmp_path, monkeypatch, body, error, message
+):
     monkeypatch.setattr("relet.app.wasm.component.MAX_POLLABLES", 50)
     with pytest.raises(error, match=message):
         app.wasm(component(tmp_path, body), fuel=10**7, memory=16 * 65536)(anything)()
 
 
 @pytest.mark.parametrize("body", [SPIN, SLEEP], ids=["spin", "sleep"])
-def test_timeout_and_cancel_stop_the_component(app, tmp_path, body):
+def test_running_wasm_component_is_stopped_by_a_timeout_or_a_cancel(app, tmp_path, body):
     endless = app.wasm(component(tmp_path, body), retry=1)(anything)
     with app.worker():
         with pytest.raises(JobFailed, match="time"):
@@ -142,7 +144,7 @@ def test_timeout_and_cancel_stop_the_component(app, tmp_path, body):
         until(lambda: "relet-wasm" not in [thread.name for thread in threading.enumerate()])
 
 
-def test_component_is_refused_as_a_flow(app, t, tmp_path):
+def test_wasm_component_cannot_be_used_as_a_workflow(app, t, tmp_path):
     def durable(flow: Flow) -> None: ...
 
     job = app.wasm(component(tmp_path, ""), retry=1)(durable).enqueue()

@@ -31,7 +31,7 @@ def task(app, tmp_path):
     return lambda body, more="", **options: app.wasm(module(tmp_path, body, more), **options)(anything)
 
 
-def test_module_receives_named_arguments_and_returns_typed_result(shared_url, tmp_path):
+def test_wasm_module_receives_named_arguments_and_returns_a_typed_result(shared_url, tmp_path):
     with App(shared_url) as app:
         echo = app.wasm(module(tmp_path, err("one\r\ntw") + err("ö") + ECHO))(resize)
         with app.worker():
@@ -68,7 +68,7 @@ def test_child_process_finds_the_wasm_file_relative_to_the_python_file_that_decl
     ],
     ids=range(10),
 )
-def test_only_transient_module_failures_are_retried(task, t, body, runs, error):
+def test_only_transient_failures_of_a_wasm_module_are_retried(task, t, body, runs, error):
     job = task(body, fuel=10**7).enqueue()
     assert t.run_until_idle(skip_ahead=True) == runs
     with pytest.raises(JobFailed, match=error):
@@ -82,7 +82,7 @@ def test_module_that_exits_with_status_75_postpones_its_job(task, stdout, second
     assert raised.value.delay_us == seconds * 1_000_000
 
 
-def test_result_of_wrong_type_is_rejected(app, tmp_path):
+def test_wasm_result_of_the_wrong_type_is_rejected(app, tmp_path):
     with pytest.raises(Reject, match="width"):
         app.wasm(module(tmp_path, out('{"path":"a","width":"x"}')))(resize)("a")
 
@@ -124,12 +124,12 @@ def test_garbage_collected_objects_are_freed_and_count_against_the_memory_limit(
         task(keep, more, memory="16M")()
 
 
-def test_module_with_threads_is_refused_with_the_reason(task):
+def test_wasm_module_that_uses_threads_is_refused_with_an_explanation(task):
     with pytest.raises(ModuleFailed, match="Relet turns WebAssembly threads off"):
         task("(atomic.fence)")()
 
 
-def test_module_has_no_access_to_directories_or_environment_variables(task):
+def test_wasm_module_has_no_access_to_directories_or_environment_variables(task):
     wasi = '(import "wasi_snapshot_preview1" "{}" (func $f (param i32 i32) (result i32)))'
     with pytest.raises(ModuleFailed, match=r"status 8$"):  # EBADF
         task(status("(call $f (i32.const 3) (i32.const 0))"), wasi.format("fd_prestat_get"))()
@@ -137,7 +137,7 @@ def test_module_has_no_access_to_directories_or_environment_variables(task):
     assert task(count, wasi.format("environ_sizes_get"))() is None
 
 
-def test_aborted_run_does_not_affect_concurrent_runs(app, tmp_path):
+def test_crashing_wasm_run_does_not_affect_concurrent_wasm_runs(app, tmp_path):
     echo = app.wasm(module(tmp_path, ECHO))(resize)
     bad = app.wasm(module(tmp_path, "(call $write (i32.const 1) (i32.const -5) (i32.const 4))", name="b.wat"))(anything)
     with ThreadPoolExecutor(8) as pool:
@@ -145,7 +145,7 @@ def test_aborted_run_does_not_affect_concurrent_runs(app, tmp_path):
     assert [(good.result().width, type(other.exception())) for good, other in pairs] == [(n, Reject) for n in range(40)]
 
 
-def test_module_is_recompiled_only_when_changed_or_cache_is_damaged(task, tmp_path, cache):
+def test_wasm_module_is_recompiled_only_if_it_changed_or_its_cache_is_damaged(task, tmp_path, cache):
     assert task(out("1"))() == 1
     (entry,) = cache.iterdir()
     written = entry.stat().st_mtime_ns
@@ -158,7 +158,7 @@ def test_module_is_recompiled_only_when_changed_or_cache_is_damaged(task, tmp_pa
 
 
 @pytest.mark.parametrize("fault", ["noexec", "full disk"])
-def test_module_is_compiled_once_even_if_the_cache_cannot_be_executed_or_written(task, monkeypatch, fault):
+def test_wasm_module_is_compiled_only_once_even_if_the_disk_cache_is_unusable(task, monkeypatch, fault):
     def refuse(*_: object) -> None:
         raise wasmtime.WasmtimeError("not permitted") if fault == "noexec" else OSError("no space left")
 
@@ -206,7 +206,7 @@ def test_empty_wasm_text_file_raises_an_error_that_names_the_file(app, tmp_path)
         app.wasm(tmp_path / "m.wat")(anything)()
 
 
-def test_worker_warns_about_missing_module_at_start(app, caplog):
+def test_worker_warns_at_startup_about_a_missing_wasm_file(app, caplog):
     app.wasm("missing.wasm")(anything)
     with app.worker():
         assert "missing.wasm" in caplog.text

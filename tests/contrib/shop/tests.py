@@ -70,7 +70,7 @@ class Backend(TestCase):
             assert tasks.echo.get_result(job_id).task.run_after == due
         assert app.job(job_id).info().run_at == due.replace(tzinfo=ZoneInfo("Asia/Tokyo"))
 
-    def test_task_result_always_keeps_its_run_after_option(self):
+    def test_django_task_result_reports_the_run_after_time_that_the_task_was_enqueued_with(self):
         for use_tz in (True, False):
             with self.settings(USE_TZ=use_tz, TIME_ZONE="Asia/Tokyo"):
                 due = timezone.now() + timedelta(hours=1)
@@ -81,7 +81,7 @@ class Backend(TestCase):
                 assert (result.status, result.task.run_after) == ("SUCCESSFUL", due)
         assert tasks.echo.get_result(tasks.echo.enqueue().id).task.run_after is None
 
-    def test_failure_is_not_retried_by_default(self):
+    def test_failed_django_task_is_not_retried_by_default(self):
         result = ended(tasks.fail.enqueue(404))
         assert (result.status, result.attempts) == ("FAILED", 1)
         assert result.errors[0].exception_class_path == "shop.models.Order.DoesNotExist"
@@ -112,7 +112,7 @@ class Backend(TestCase):
             assert ended(task.enqueue(*args)).status == end
             assert seen == [(status, 0) for status in ("READY", *["RUNNING"] * runs, end)]
 
-    def test_cancelled_job_has_failed_status(self):
+    def test_cancelled_job_has_the_django_status_failed(self):
         result = tasks.echo.enqueue()
         app.jobs.prioritize(result.id, 5000)
         app.cancel(result.id)
@@ -138,7 +138,7 @@ class Backend(TestCase):
         job = echo.options(delay="1h").enqueue(2)
         assert ended(tasks.echo.get_result(job.id)).return_value == [[2], {}]
 
-    def test_policy_decorator_is_rejected_above_the_task_decorator_or_with_a_queue_option(self):
+    def test_policy_decorator_is_rejected_if_placed_above_the_task_decorator_or_given_a_queue(self):
         with pytest.raises(DefinitionError, match="below @task"):
             policy(retry=2)(tasks.echo)
         with pytest.raises(DefinitionError, match="queue_name"):
@@ -242,7 +242,7 @@ class Dashboard(TestCase):
         assert [cancel(operator, token).status_code for token in ("", csrf)] == [403, 200]
         assert [one.get("/jobs/api/v1/tokens").status_code for one in (operator, admin)] == [403, 200]
 
-    def test_admin_links_to_dashboard_for_permitted_users(self):
+    def test_django_admin_links_to_the_dashboard_only_for_permitted_users(self):
         assert "/admin/relet/dashboard/" not in self.browser().get("/admin/").text
         viewer = self.browser("view_jobs")
         assert "/admin/relet/dashboard/" in viewer.get("/admin/").text

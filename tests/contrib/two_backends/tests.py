@@ -53,7 +53,7 @@ class Options(TestCase):
     def test_running_task_sees_its_declared_priority_queue_and_backend(self):
         assert finished(tasks.describe.enqueue()).return_value == [7, "reports", "default", [], {}]
 
-    def test_task_using_method_overrides_the_priority_queue_and_backend_of_the_task(self):
+    def test_django_using_method_overrides_the_priority_queue_and_backend_of_a_task(self):
         result = finished(tasks.describe.using(priority=-3, queue_name="other", backend="retrying").enqueue())
         assert result.return_value == [-3, "other", "retrying", [], {}]
         assert tasks.describe.get_result(result.id).backend == "retrying"
@@ -74,7 +74,7 @@ class Results(TestCase):
         assert (result.status, result.attempts, result.finished_at) == ("READY", 1, None)
         assert [error.exception_class for error in result.errors] == [ValueError]
 
-    def test_started_at_refers_to_the_first_attempt_and_last_attempted_at_to_the_latest_attempt(self):
+    def test_django_result_keeps_separate_start_times_for_the_first_and_the_latest_attempt(self):
         result = finished(tasks.fail_once.enqueue())
         assert result.last_attempted_at - result.started_at > timedelta(minutes=10)
 
@@ -98,7 +98,7 @@ class Results(TestCase):
         result = finished(tasks.end_with.enqueue("reject"))
         assert [error.exception_class_path for error in result.errors] == ["relet.Reject"]
 
-    def test_job_that_missed_its_deadline_has_failed_with_an_error(self):
+    def test_django_task_that_missed_its_deadline_is_failed_with_one_error(self):
         result = tasks.urgent.enqueue()
         jobs_of_test().advance("2m")
         assert (finished(result).status, len(result.errors)) == ("FAILED", 1)
@@ -141,7 +141,7 @@ class Access(TestCase):
         user.user_permissions.clear()
         assert self.role() is None
 
-    def test_token_works_without_a_django_login(self):
+    def test_api_token_works_without_a_django_login(self):
         token = app.tokens.add("ci", role="operator").token
         response = self.client.get("/jobs/api/v1/whoami", headers={"authorization": f"Bearer {token}"})
         assert response.json()["role"] == "operator"

@@ -53,14 +53,14 @@ def test_cluster_toml_is_found_and_used_whatever_its_text_encoding(cluster: Clus
     assert Settings.load(env={"RELET_URL": "sqlite:///other.db"}).url == "sqlite:///other.db"
 
 
-def test_cluster_file_of_another_program_or_project_is_ignored(cluster: Cluster, tmp_path: Path):
+def test_cluster_toml_that_belongs_to_another_program_or_project_is_ignored(cluster: Cluster, tmp_path: Path):
     (inner := tmp_path / "inner").mkdir()
     (inner / "relet.toml").touch()
     (inner / "cluster.toml").write_text("[kubernetes]")
     assert Settings.load(cwd=inner, env={}).source("url") == "default"
 
 
-def test_empty_cluster_file_does_not_fall_back_to_a_local_store(tmp_path: Path, capsys: Capture):
+def test_empty_cluster_file_is_an_error_instead_of_falling_back_to_a_local_database(tmp_path: Path, capsys: Capture):
     (tmp_path / "cluster.toml").touch()
     assert main(["enqueue", "mail", "--by-name"]) == 2
     assert "cluster.toml is empty" in capsys.readouterr().err
@@ -90,7 +90,7 @@ def test_the_error_of_a_failed_command_suggests_what_to_do_next(cluster: Cluster
 
 
 @pytest.mark.system
-def test_failed_init_leaves_no_files(etcd: str, tmp_path: Path, capsys: Capture):
+def test_failed_cluster_init_leaves_no_files_behind(etcd: str, tmp_path: Path, capsys: Capture):
     addresses = free_addresses()
     put_database(tmp_path / "old.db")
     with closing(sqlite3.connect(tmp_path / "old.db")) as db:

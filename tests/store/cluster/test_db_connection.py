@@ -72,7 +72,7 @@ def test_a_write_is_applied_exactly_once_even_if_appending_to_the_replication_lo
 
 
 @pytest.mark.parametrize(("failure", "expected"), [(NoAnswer, OutcomeUnknown), (NotSent, StoreUnavailable)])
-def test_a_failed_write_raises_outcome_unknown_only_if_the_request_may_have_reached_the_log(
+def test_failed_write_raises_outcome_unknown_only_if_it_may_have_reached_the_replication_log(
     bed: ClusterBed, failure: type[Exception], expected: type[Exception]
 ):
     db = bed.db()
@@ -179,7 +179,7 @@ def test_application_tables_are_replicated(bed: ClusterBed, sql: str):
         ("""alter table ticket rename to "it's"; create table ticket (id integer primary key autoincrement)""", 1),
     ],
 )
-def test_autoincrement_continues_on_another_node(bed: ClusterBed, sql: str, next_id: int):
+def test_autoincrement_ids_continue_correctly_on_another_node(bed: ClusterBed, sql: str, next_id: int):
     bed.rows("create table ticket (id integer primary key autoincrement); insert into ticket values (5)")
     run(writer := bed.db(), sql)
     assert bed.db().copy.digest() == writer.copy.digest()
@@ -191,7 +191,7 @@ def test_the_schema_table_cannot_be_edited_directly(bed: ClusterBed):
         run(bed.db(), "pragma writable_schema = on; delete from sqlite_master where name = 't'")
 
 
-def test_a_write_waits_until_a_starting_node_has_compared_its_clock(bed: ClusterBed):
+def test_write_waits_until_a_starting_node_has_checked_its_clock_against_its_peers(bed: ClusterBed):
     db = bed.db()
     states = chain([NodeState(obstacle=STARTING)] * 3, repeat(NodeState(obstacle="has a wrong clock")))
     db.state = lambda: next(states)
@@ -199,7 +199,7 @@ def test_a_write_waits_until_a_starting_node_has_compared_its_clock(bed: Cluster
         count_up(db)
 
 
-def test_key_rotation_limits_its_transactions_by_size(bed: ClusterBed):
+def test_encryption_key_rotation_splits_large_data_into_several_transactions(bed: ClusterBed):
     store = bed.open()
     for _ in range(45):
         put_new(store, args=f'{{"text":"{"x" * 100_000}"}}')
@@ -264,14 +264,16 @@ def test_table_created_by_another_program_blocks_writes_until_dropped(bed: Clust
     assert count_up(db) == 1
 
 
-def test_inbox_row_from_a_trigger_is_replicated(bed: ClusterBed):
+def test_inbox_row_inserted_by_a_sql_trigger_is_replicated(bed: ClusterBed):
     bed.rows("create trigger g after update on t begin insert into relet.inbox (task) values ('ship'); end")
     bed.rows("update t set n = 5")
     assert [group[:3] for group in bed.open().insights.inbox(10)] == [("ship", "", 1)]
 
 
 @pytest.mark.parametrize("is_upgraded", [False, True])
-def test_another_program_cannot_insert_into_the_inbox_of_a_replica(bed: ClusterBed, is_upgraded: bool, tmp_path: Path):
+def test_outside_program_cannot_insert_into_the_inbox_table_of_a_cluster_replica(
+    bed: ClusterBed, is_upgraded: bool, tmp_path: Path
+):
     db = bed.db()
     if is_upgraded:
         (step,) = (step for step in steps("sqlite") if step.name == "inbox")
@@ -290,7 +292,7 @@ def test_another_program_cannot_insert_into_the_inbox_of_a_replica(bed: ClusterB
 
 
 @pytest.mark.slow
-def test_a_transaction_above_8_mb_is_rejected_while_a_node_cannot_read_parts(bed: ClusterBed):
+def test_transaction_over_8_mb_is_rejected_until_all_nodes_support_split_log_entries(bed: ClusterBed):
     db = bed.db()
     db.node_state = NodeState(barrier=2, format=REPLAY_FORMAT)
     with pytest.raises(Unstorable, match=r"until all three.*smaller transactions"), db.long_transaction() as tx:
@@ -298,7 +300,7 @@ def test_a_transaction_above_8_mb_is_rejected_while_a_node_cannot_read_parts(bed
 
 
 @pytest.mark.slow
-def test_an_entry_above_64_mb_is_rejected():
+def test_replication_log_entry_over_64_mb_is_rejected():
     with pytest.raises(Unstorable, match="at most 64 MB"):
         Entry(1, b"", 0, patchset=Random(1).randbytes(1_000_000) * 64).encode()
 

@@ -184,7 +184,7 @@ def test_a_node_downloads_a_new_replica_when_its_database_file_is_deleted(nodes:
     traffic.wait_for_writes(2)
 
 
-def test_unreadable_replica_is_set_aside_and_replaced(nodes: LocalCluster):
+def test_unreadable_replica_is_saved_as_damaged_and_replaced(nodes: LocalCluster):
     nodes.kill(2)
     rows(nodes.folder(2).replica, "pragma wal_checkpoint(truncate)")
     nodes.folder(2).replica.write_bytes(b"rubbish" * 1000)
@@ -193,7 +193,9 @@ def test_unreadable_replica_is_set_aside_and_replaced(nodes: LocalCluster):
     assert (nodes.folder(2).path / "damaged.db").read_bytes().startswith(b"rubbish")
 
 
-def test_replica_that_differs_from_both_others_is_set_aside(nodes: LocalCluster, traffic: Traffic):
+def test_replica_that_differs_from_the_other_two_is_saved_as_damaged_and_replaced(
+    nodes: LocalCluster, traffic: Traffic
+):
     stray = "select at from relet_done_last where what = 'stray'"
     rows(nodes.folder(3).replica, "pragma busy_timeout = 60000; insert into relet_done_last values ('stray', 1)")
     assert not are_equal(nodes)
@@ -211,7 +213,7 @@ def test_a_node_downloads_a_new_replica_when_the_log_entries_it_missed_were_dele
     nodes.start(3)
 
 
-def test_log_is_trimmed_once_all_nodes_have_synced(nodes: LocalCluster, traffic: Traffic):
+def test_replication_log_is_trimmed_once_all_nodes_have_synced(nodes: LocalCluster, traffic: Traffic):
     (revision,) = rows(nodes.folder(1).replica, "select revision from relet_copy")
     with etcd_of(nodes, 1) as etcd, pytest.raises(Trimmed):
         eventually(lambda: not EtcdLog(etcd, 1).entry_after(revision))
@@ -246,7 +248,7 @@ with relet.App(sys.argv[1]).transaction() as db:
 """
 
 
-def test_process_stopped_mid_write_does_not_block_other_nodes(nodes: LocalCluster, traffic: Traffic):
+def test_process_frozen_in_the_middle_of_a_write_does_not_block_other_nodes(nodes: LocalCluster, traffic: Traffic):
     command = [sys.executable, "-c", STOPS_ITSELF, nodes.url(2)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         try:
@@ -267,7 +269,7 @@ def test_a_process_that_died_while_queued_to_write_does_not_block_writes_on_othe
     traffic.wait_for_writes(1, 3)
 
 
-def test_a_transaction_in_parts_reaches_running_and_absent_nodes_and_survives_a_restart(nodes: LocalCluster):
+def test_transaction_split_over_several_log_entries_reaches_all_nodes_and_survives_a_restart(nodes: LocalCluster):
     def write() -> bool:
         with closing(open_store(nodes.url(1))) as store:
             own = store.begin()
@@ -291,7 +293,7 @@ def test_a_transaction_in_parts_reaches_running_and_absent_nodes_and_survives_a_
     assert rows(nodes.folder(2).replica, "select length(data) from large") == [9_500_000]
 
 
-def test_a_writer_that_repeats_an_append_in_parts_finds_its_own_entry(nodes: LocalCluster):
+def test_writer_that_lost_the_reply_to_a_split_log_entry_finds_that_the_entry_was_written(nodes: LocalCluster):
     nodes.kill(3)  # This keeps the log from being trimmed.
     with local_connection(nodes.cluster) as db:
 
@@ -325,7 +327,7 @@ def test_a_large_write_is_followed_by_empty_requests_that_make_etcd_free_its_mem
     eventually(write)
 
 
-def test_nodes_agree_on_newest_log_format(nodes: LocalCluster):
+def test_all_nodes_switch_to_the_newest_replication_log_format(nodes: LocalCluster):
     until(lambda: all((state := nodes.folder(node).state()) and state.format == FORMAT for node in NODES), 60, 0.2)
 
 
@@ -336,7 +338,7 @@ relet.cli.main(sys.argv[sys.argv.index("cluster"):])
 """
 
 
-def test_node_with_wrong_clock_rejects_writes_from_its_start(nodes: LocalCluster, traffic: Traffic):
+def test_node_that_starts_with_a_wrong_clock_never_accepts_a_write(nodes: LocalCluster, traffic: Traffic):
     nodes.kill(3)
     traffic.refused.clear()
     traffic.wait_for_error(StoreUnavailable, "Node 3 is not running")

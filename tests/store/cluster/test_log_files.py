@@ -6,7 +6,7 @@ from relet.store.cluster.folder import NodeFolder
 from relet.store.cluster.log_files import LogFile, LogQuery, read_logs
 
 
-def test_a_log_has_a_bounded_size_and_its_last_lines_span_both_files(tmp_path: Path):
+def test_node_log_is_rotated_by_size_and_its_tail_is_read_across_both_files(tmp_path: Path):
     folder = NodeFolder(tmp_path, 2)
     log = LogFile(folder, "node", max_bytes=350)
     for number in range(103):
@@ -16,7 +16,7 @@ def test_a_log_has_a_bounded_size_and_its_last_lines_span_both_files(tmp_path: P
     assert len(read_logs(folder, LogQuery(1000))) == 13
 
 
-def test_etcd_lines_are_made_readable_and_lines_without_a_time_are_skipped(tmp_path: Path):
+def test_etcd_log_lines_are_reformatted_and_those_without_a_timestamp_are_skipped(tmp_path: Path):
     folder = NodeFolder(tmp_path, 2)
     (tmp_path / "etcd.log").write_bytes(b'{"msg":"from an earlier version"}\n\xff\n2026-01-01 cut off\n')
     log = LogFile(folder, "etcd")

@@ -219,7 +219,9 @@ def test_logs_of_all_nodes_are_shown_on_a_machine_that_has_only_the_cluster_file
     assert shown["missing_nodes"] == [3]
 
 
-def test_a_node_joins_only_when_its_ports_and_its_etcd_version_fit(unstarted: LocalCluster, tmp_path: Path):
+def test_node_joins_only_once_its_ports_are_free_and_its_etcd_version_is_compatible(
+    unstarted: LocalCluster, tmp_path: Path
+):
     nodes, addresses = unstarted, unstarted.cluster.addresses
     with socket.socket() as other_program:
         other_program.bind(addresses[2].peer)
@@ -237,7 +239,9 @@ def test_a_node_joins_only_when_its_ports_and_its_etcd_version_fit(unstarted: Lo
     assert_recovers(nodes, job_id)
 
 
-def test_the_space_alarm_is_shown_and_ends_when_the_absent_node_has_caught_up(nodes: LocalCluster, tmp_path: Path):
+def test_etcd_out_of_space_alarm_is_reported_and_clears_once_the_missing_node_catches_up(
+    nodes: LocalCluster, tmp_path: Path
+):
     random = Random(1)
     nodes.close()
     small_quota = wrapped_etcd(tmp_path / "etcd", flags="--quota-backend-bytes=2000000")

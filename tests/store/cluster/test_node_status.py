@@ -67,7 +67,7 @@ def test_the_health_report_suggests_a_command_to_run_for_a_missing_or_diverged_n
 
 
 @pytest.mark.parametrize("kind", Obstacle)
-def test_every_reason_to_refuse_writes_has_a_next_step(kind: Obstacle):
+def test_health_report_suggests_a_fix_for_every_reason_that_a_node_can_refuse_writes(kind: Obstacle):
     step = next_step(kind, CLUSTER, 3)
     assert health(LEADS, FOLLOWS, replace(FOLLOWS, obstacle="has failed", next_step=step)).advice == (step,)
 
@@ -112,11 +112,11 @@ def test_a_cluster_that_cannot_lose_a_node_always_has_advice():
             assert bool(report.advice) == (report.may_fail == 0), found
 
 
-def test_replace_is_not_suggested_while_it_would_be_refused():
+def test_health_report_does_not_suggest_replacing_a_node_when_that_command_would_be_refused():
     assert "cluster replace" not in str(health(ALONE, ALONE).advice)
 
 
-def test_a_restore_starts_from_the_replica_with_the_most_entries():
+def test_health_report_suggests_restoring_from_the_most_up_to_date_replica():
     just_started = NodeStatus(opened_at_entry=21)
     step = health(ALONE, just_started).advice[-1]
 

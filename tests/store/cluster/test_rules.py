@@ -21,9 +21,7 @@ def test_a_log_entry_is_kept_until_at_least_two_nodes_have_synced_it(
 @pytest.mark.parametrize(
     ("found", "outvoted"), [("1a 1a 1a", []), ("1a 1b 1a", [2]), ("1a 1b 1c", []), ("1a 1b", []), ("1a 2b 1a", [])]
 )
-def test_a_replica_counts_as_wrong_only_if_both_others_agree_on_a_checksum_at_the_same_log_entry(
-    found: str, outvoted: list[int]
-):
+def test_replica_counts_as_corrupt_only_if_the_other_two_agree_on_a_different_checksum(found: str, outvoted: list[int]):
     reports = {
         node: NodeReport(9, 9, compared=int(at), digest=digest) for node, (at, digest) in enumerate(found.split(), 1)
     }
@@ -47,7 +45,7 @@ def compare(watch: ClockWatch, *ahead: int) -> None:
         ((60, 600), False, True),
     ],
 )
-def test_one_peer_can_confirm_a_nodes_clock_but_rejecting_it_takes_two(
+def test_one_peer_can_confirm_the_clock_of_a_node_but_it_takes_two_to_reject_it(
     ahead: tuple[int, ...], at_start: bool, once_confirmed: bool
 ):
     watch = ClockWatch(ManualClock())
@@ -58,7 +56,7 @@ def test_one_peer_can_confirm_a_nodes_clock_but_rejecting_it_takes_two(
     assert (watch.is_trusted, watch.error == "") == (once_confirmed, once_confirmed)
 
 
-def test_a_clock_that_jumps_must_be_confirmed_again():
+def test_node_stops_trusting_its_clock_after_the_clock_jumps():
     watch = ClockWatch(clock := ManualClock())
     compare(watch, 0)
     clock.advance(HOUR)
@@ -85,7 +83,7 @@ def test_a_clock_that_jumps_must_be_confirmed_again():
         ((3, 7, 5), (3, 6, 10), (3, 6, 0), "3.6.11 or a later 3.6"),
     ],
 )
-def test_etcd_may_change_its_version_only_as_its_upgrade_rules_allow(
+def test_etcd_version_change_is_allowed_only_if_it_follows_the_etcd_upgrade_rules(
     program: Version, server: Version, cluster: Version, conflict: str
 ):
     found = version_conflict(program, MemberVersions(server, cluster))

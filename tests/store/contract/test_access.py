@@ -13,7 +13,7 @@ def add(store: Store, token_id: str = "t1", kind: str = "token", expires_at: int
     store.add_token(token_id, "ci", kind, f"hash of {token_id}", "operator", ["jobs.*"], "ann", expires_at)
 
 
-def test_token_is_found_by_hash_until_expiry(bed: Bed, store: Store):
+def test_token_can_be_looked_up_by_its_hash_until_it_expires(bed: Bed, store: Store):
     add(store, expires_at=store.now() + HOUR)
     found = store.find_token("hash of t1")
     assert found is not None
@@ -86,7 +86,7 @@ def test_a_login_session_ends_when_it_expires_or_the_user_signs_out(bed: Bed, st
     assert store.find_visit("v2") is None
 
 
-def test_audit_entry_is_written_before_action_and_completed_after(store: Store):
+def test_audit_entry_is_created_without_an_outcome_and_completed_after_the_action(store: Store):
     first, second = IDS.jobs(2)
     store.begin_audit(first, "ann", "operator", "api", "queues.pause", "email", '{"queue":"email"}', "flood")
     store.begin_audit(second, "bob", "admin", "page", "queues.resume", "email", "{}", "")
@@ -101,7 +101,7 @@ def test_audit_entry_is_written_before_action_and_completed_after(store: Store):
     assert store.audits(act="jobs.cancel") == []
 
 
-def test_idempotency_key_stores_request_and_response(store: Store, other: Store):
+def test_repeated_idempotency_key_returns_the_stored_request_and_response(store: Store, other: Store):
     mine, theirs = IDS.jobs(2)
     assert store.begin_once("ann", "k", "request", mine) == OnceRow("request", mine, None, None, should_execute=True)
     assert other.begin_once("ann", "k", "another", theirs) == OnceRow("request", mine, None, None, should_execute=False)
@@ -132,7 +132,7 @@ def test_an_idempotency_key_in_use_blocks_a_duplicate_request_until_it_is_releas
     assert not ours(other)
 
 
-def test_all_connections_get_the_value_that_was_stored_first_for_a_shared_secret(store: Store, other: Store):
+def test_all_connections_agree_on_the_shared_secret_that_was_stored_first(store: Store, other: Store):
     assert store.common_secret("csrf", "mine") == "mine"
     assert other.common_secret("csrf", "theirs") == "mine"
     assert other.common_secret("else", "theirs") == "theirs"

@@ -9,7 +9,7 @@ from relet.store.connections.end_watcher import EndWatcher, poll_interval_us
 from tests.store.helpers import IDS, Worker, new, news, put, put_new
 
 
-def test_only_finished_dead_and_missing_jobs_count_as_ended(store):
+def test_waiting_for_a_job_ends_only_if_it_is_finished_dead_or_missing(store):
     worker = Worker(store)
     succeeded, dead, running, ready = put(store, *news(4))
     worker.end(worker.take())
@@ -21,7 +21,7 @@ def test_only_finished_dead_and_missing_jobs_count_as_ended(store):
     assert store.insights.ended_among([*unfinished, *ended]) == ended
 
 
-def test_batch_counts_as_ended_after_its_last_job(store):
+def test_waiting_for_a_batch_ends_when_its_last_job_finishes(store):
     worker, batch = Worker(store), IDS.job()
     store.enqueue([new(options=Options(batch=batch.hex()))], [NewBatch(batch, "")])
     assert store.insights.ended_among([batch]) == set()
@@ -31,7 +31,7 @@ def test_batch_counts_as_ended_after_its_last_job(store):
     assert store.insights.ended_among([batch]) == {batch}
 
 
-def test_watcher_outlasts_an_outage_and_wakes_only_the_callers_of_the_ended_job():
+def test_result_watcher_survives_a_database_outage_and_wakes_only_the_callers_whose_job_ended():
     errors = [StoreUnavailable("The server is down.")]
 
     def find_ended(ids):
@@ -50,5 +50,5 @@ def test_watcher_outlasts_an_outage_and_wakes_only_the_callers_of_the_ended_job(
 @pytest.mark.parametrize(
     ("waited_us", "interval_us"), [(0, 3 * MS), (SECOND, 10 * MS), (5 * SECOND, 50 * MS), (HOUR, 250 * MS)]
 )
-def test_poll_interval_grows_with_the_time_waited(waited_us, interval_us):
+def test_polling_for_a_result_slows_down_the_longer_the_caller_has_waited(waited_us, interval_us):
     assert poll_interval_us(waited_us) == interval_us

@@ -180,7 +180,7 @@ def test_regular_runs_of_a_schedule_wait_until_its_backfilled_jobs_have_finished
 
 
 @pytest.mark.parametrize("how", ["paused", "disabled"])
-def test_a_run_waiting_for_another_schedule_is_dropped_when_its_schedule_is_paused_or_disabled(
+def test_run_that_waits_for_another_schedule_is_dropped_if_its_own_schedule_is_paused_or_disabled(
     store: Store, bed: Bed, how: str
 ):
     declare(store, schedule("fetch", queue="f", mode=Mode.TRIGGERED), schedule(every="1h", depends_on=("fetch",)))

@@ -172,7 +172,7 @@ def test_batch_members_can_depend_on_each_other(store: Store):
     assert states(store, callbacks)["complete"] is State.READY
 
 
-def test_repeated_enqueue_creates_no_second_batch(store: Store, bed: Bed):
+def test_enqueuing_the_same_batch_twice_does_not_reset_or_duplicate_it(store: Store, bed: Bed):
     batch = NewBatch(IDS.job(), "import")
     jobs = [_in(job, batch) for job in news(3)]
     store.enqueue(jobs, [batch])
@@ -211,7 +211,7 @@ def test_batches_are_listed_newest_first(store: Store):
     assert store.insights.batches(label="other") == []
 
 
-def test_batch_with_wrong_counts_is_repaired_and_closed(store: Store, bed: Bed):
+def test_consistency_check_repairs_a_batch_with_wrong_counts_and_marks_it_finished(store: Store, bed: Bed):
     batch, callbacks, _ = start_batch(store, news(2))
     assert store.verify_batch(bytes(16)).repaired == ()
     worker = Worker(store)

@@ -210,7 +210,7 @@ def test_one_job_serves_as_the_trial_run_for_both_its_task_breaker_and_its_queue
     assert breaker_row(store, TASK).out == 1
 
 
-def test_a_closed_breaker_hands_out_no_trial_job(store: Store):
+def test_closed_circuit_breaker_gives_workers_no_trial_jobs(store: Store):
     put(store, *news(2))
     declare(store, TASK)
     assert probe(Worker(store)) == ()
@@ -418,7 +418,7 @@ def test_closing_a_breaker_does_not_wake_a_postponed_job_that_a_debounce_has_sin
     assert due(store, claim.job_id) == 2 * LATER
 
 
-def test_breakers_add_no_query_to_claiming_jobs_and_add_one_to_polling_only_while_open(store: Store, other: Store):
+def test_only_an_open_breaker_adds_a_query_to_polling_and_none_adds_one_to_claiming(store: Store, other: Store):
     put(store, *news(9))
     worker, seen_by = Worker(store), Stepper(store)
 

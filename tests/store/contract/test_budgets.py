@@ -40,7 +40,7 @@ def used(store: Store) -> dict[str, float]:
     return {row.key: row.use.total / ONE for row in store.insights.budget_uses("claude")}
 
 
-def test_exhausted_budget_pauses_queue_until_utc_day_ends(store: Store, bed: Bed):
+def test_exhausted_daily_budget_pauses_its_queue_until_midnight_utc(store: Store, bed: Bed):
     budget(store)
     put(store, *news(3))
     worker = Worker(store, lease_us=LONG)
@@ -95,7 +95,7 @@ def test_a_cost_saved_in_the_database_transaction_of_a_task_counts_against_the_b
     assert worker.claim() == ()
 
 
-def test_warning_threshold_alerts_once(store: Store):
+def test_budget_sends_one_alert_when_spending_passes_its_warning_threshold(store: Store):
     budget(store, "10 USD/day", warn="0.5")
     put_new(store)
     worker = Worker(store)

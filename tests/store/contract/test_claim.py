@@ -64,7 +64,7 @@ def test_claiming_from_one_queue_takes_no_job_from_another_queue(store: Store):
     assert worker.turn(request=worker.want(lanes=(Lane("elsewhere", 0),))).claims == ()
 
 
-def test_claim_follows_requested_order_of_queues_and_priorities(store: Store):
+def test_jobs_are_claimed_in_the_requested_order_of_queues_and_priorities(store: Store):
     low, high, mail = put(store, new(priority=0), new(priority=3), new(queue="mail"))
     worker = Worker(store, queues=("default", "mail"))
 
@@ -79,7 +79,7 @@ def test_the_requested_number_of_jobs_is_a_total_across_all_priorities(store: St
     assert ids(Worker(store).claim(2)) == [first, second]
 
 
-def test_a_worker_can_claim_only_the_jobs_behind_a_given_place_in_the_queue(store: Store):
+def test_claim_with_a_start_position_returns_only_jobs_after_that_position_in_the_queue(store: Store):
     put(store, *news(3))
     worker = Worker(store)
     first, second, third = (worker.take() for _ in range(3))
@@ -215,7 +215,7 @@ def test_jobs_in_closed_queue_can_still_be_claimed(store: Store):
     assert ids(Worker(store).claim()) == [job_id]
 
 
-def test_a_worker_that_asks_for_a_minimum_waiting_time_claims_only_jobs_that_waited_that_long(store: Store, bed: Bed):
+def test_claim_with_a_minimum_age_returns_only_jobs_that_have_waited_that_long(store: Store, bed: Bed):
     old = put_new(store)
     bed.advance(5 * SECOND)
     put_new(store)
@@ -239,7 +239,7 @@ def test_the_waiting_time_of_a_job_starts_from_zero_when_it_becomes_ready_for_a_
     assert worker.claim(younger_than_us=5 * SECOND) == ()
 
 
-def test_the_run_counter_of_a_job_increases_each_time_it_is_claimed(store: Store):
+def test_claim_number_of_a_job_increases_each_time_it_is_claimed(store: Store):
     put_new(store)
     worker = Worker(store)
     epochs: list[int] = []
@@ -274,7 +274,7 @@ def test_a_cancel_request_is_delivered_with_the_right_job_when_several_are_claim
     assert {claim.job_id: claim.cancel for claim in worker.claim()}.pop(first) == "not needed"
 
 
-def test_a_worker_can_fetch_the_jobs_that_it_has_already_claimed_again(store: Store):
+def test_worker_can_read_back_the_jobs_that_it_is_currently_running(store: Store):
     put(store, *news(3, args=json.dumps({"n": 1}), priority=2))
     worker = Worker(store)
     first, second, third = worker.claim(3)
@@ -331,7 +331,7 @@ def wide(*lanes: Lane) -> tuple[Lane, ...]:
     return tuple(one for lane in lanes for one in (*(Lane(f"{lane.queue} {n}", lane.rank) for n in range(40)), lane))
 
 
-def test_claim_from_hundreds_of_queues_behaves_like_claim_from_few(store: Store, bed: Bed):
+def test_claiming_from_hundreds_of_queues_follows_the_same_rules_as_claiming_from_a_few(store: Store, bed: Bed):
     queues = ("z", 'é"', "paused", "a")
     worker = Worker(store, queues=queues, offers=("gpu=a",))
     passed, *first = put(store, *news(3, queue="z"))

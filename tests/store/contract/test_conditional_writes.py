@@ -65,7 +65,7 @@ def test_two_workers_that_notice_the_same_new_kind_of_failure_send_only_one_aler
     assert [event for _, event, *_ in outbox(bed)] == ["cause.new"]
 
 
-def test_maintenance_does_not_start_the_next_ordered_job_if_the_dead_job_before_it_was_just_retried(
+def test_maintenance_keeps_later_ordered_jobs_waiting_if_the_dead_job_ahead_is_retried_concurrently(
     bed: Bed, store: Store, other: Store
 ):
     (head, _), worker = put(store, ordered(continues=True), ordered()), Worker(other)
@@ -108,14 +108,14 @@ def test_the_saved_result_of_a_finished_flow_step_is_not_overwritten(store: Stor
     assert [(row.state, row.value) for row in store.insights.steps(job_id)] == [(ended, "1")]
 
 
-def test_abandoned_idempotency_key_is_not_taken_over_by_different_request(bed: Bed, store: Store):
+def test_abandoned_idempotency_key_can_be_reused_only_by_the_same_request(bed: Bed, store: Store):
     store.begin_once("ann", "k", "request", IDS.job(), MINUTE)
     bed.advance(2 * MINUTE)
     assert not store.begin_once("ann", "k", "different", IDS.job(), MINUTE).should_execute
     assert store.begin_once("ann", "k", "request", IDS.job(), MINUTE).should_execute
 
 
-def test_only_valid_sign_in_link_can_be_redeemed(store: Store):
+def test_only_an_unrevoked_sign_in_link_can_be_used_to_sign_in(store: Store):
     for name, kind in (("revoked", "link"), ("api", "token"), ("valid", "link")):
         store.add_token(name, name, kind, name, "viewer", ["*"], "ann", None)
     store.revoke_token("revoked", "ann")
@@ -123,7 +123,7 @@ def test_only_valid_sign_in_link_can_be_redeemed(store: Store):
     assert redeemed == [False, False, True]
 
 
-def test_a_standby_worker_cannot_make_the_active_worker_lose_its_role(store: Store):
+def test_standby_worker_that_steps_down_does_not_affect_the_active_worker(store: Store):
     active, standby = Worker(store, seat="billing"), Worker(store, seat="billing")
     assert store.take_seat("billing", active.id)
     store.leave_seat("billing", standby.id)

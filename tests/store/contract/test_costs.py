@@ -68,7 +68,7 @@ def test_repeated_cost_report_is_counted_once(store: Store):
     assert dollars(store) == dollars(store, HOUR) == 3
 
 
-def test_a_report_with_one_known_and_one_new_cost_adds_only_the_new_cost(store: Store):
+def test_cost_report_that_repeats_an_earlier_cost_adds_only_its_new_cost(store: Store):
     put_new(store)
     worker = Worker(store)
     claim = worker.take()

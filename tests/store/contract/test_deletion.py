@@ -38,7 +38,7 @@ def worker_of(store: Store, task: str = "t") -> Worker:
 
 
 @pytest.mark.parametrize("state", ["waiting", "scheduled", "running", "dead"])
-def test_parent_stays_until_its_child_has_finished(store: Store, deletes: Delete, state: str):
+def test_parent_job_cannot_be_deleted_while_its_child_is_unfinished_or_dead(store: Store, deletes: Delete, state: str):
     parent, worker, child_worker = put_new(store), worker_of(store), worker_of(store, "child")
     options = Options(gates=(("undeclared", "", 1),) if state == "waiting" else ())
     delay_us = 99 * DAY if state == "scheduled" else 0
@@ -54,7 +54,9 @@ def test_parent_stays_until_its_child_has_finished(store: Store, deletes: Delete
     assert deletes(parent)
 
 
-def test_dead_parent_stays_for_a_child_that_runs_after_any_outcome(store: Store, deletes: Delete):
+def test_dead_parent_cannot_be_deleted_while_a_child_that_runs_on_any_outcome_is_unfinished(
+    store: Store, deletes: Delete
+):
     parent, worker = put_new(store), worker_of(store)
     put_new(store, after=(After(parent, ParentEnd.END),))
     worker.bury(worker.take())
@@ -64,7 +66,7 @@ def test_dead_parent_stays_for_a_child_that_runs_after_any_outcome(store: Store,
     assert deletes(parent)
 
 
-def test_batch_and_its_jobs_stay_while_its_callback_is_dead(store: Store, deletes: Delete):
+def test_jobs_of_a_batch_cannot_be_deleted_while_its_callback_is_a_dead_letter(store: Store, deletes: Delete):
     batch, worker = NewBatch(IDS.job()), worker_of(store)
     member, callback = new(options=Options(batch=batch.id.hex())), new(after=(After(batch.id, ParentEnd.END),))
     store.enqueue([member, callback], [batch])
@@ -77,7 +79,7 @@ def test_batch_and_its_jobs_stay_while_its_callback_is_dead(store: Store, delete
     assert deletes(member.id)
 
 
-def test_next_run_does_not_keep_the_previous_run(store: Store, deletes: Delete):
+def test_finished_unique_job_can_be_deleted_while_its_queued_rerun_is_pending(store: Store, deletes: Delete):
     first, worker = put_new(store, unique="k"), worker_of(store)
     claim = worker.take()
     put(store, new(unique="k", rerun=True))
@@ -86,7 +88,7 @@ def test_next_run_does_not_keep_the_previous_run(store: Store, deletes: Delete):
     assert deletes(first)
 
 
-def test_refusal_names_the_job_that_needs_the_parent(store: Store):
+def test_error_for_deleting_a_parent_job_names_the_child_that_still_needs_it(store: Store):
     parent, worker = put_new(store), worker_of(store)
     child = put_new(store, after=(After(parent),))
     worker.end(worker.take())

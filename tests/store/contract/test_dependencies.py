@@ -149,7 +149,7 @@ def test_chain_runs_in_dependency_order(store: Store):
     assert done == [job.id for job in jobs]
 
 
-def test_duplicate_parent_counts_once(store: Store):
+def test_parent_listed_twice_counts_as_one_dependency(store: Store):
     parent = put_new(store)
     child = after(parent, parent)
     put(store, child)
@@ -185,7 +185,7 @@ def test_enqueuing_an_existing_parent_again_with_a_new_child_makes_the_child_dep
     assert state_of(store, child.id) is State.READY
 
 
-def test_unknown_parent_rejects_whole_enqueue(store: Store, bed: Bed):
+def test_nothing_is_enqueued_if_one_job_depends_on_an_unknown_parent(store: Store, bed: Bed):
     with pytest.raises(NotFound, match="for the new job to wait for"):
         put(store, new(), after(new().id))
 
@@ -307,7 +307,7 @@ def when(request: pytest.FixtureRequest) -> str:
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("end", ENDS)
-def test_a_child_runs_waits_or_is_cancelled_according_to_how_its_parent_ended_and_its_own_options(
+def test_state_of_a_child_depends_on_how_its_parent_ended_and_on_its_dependency_failure_option(
     store: Store, bed: Bed, end: str, policy: str, when: str
 ):
     if (end, when) == ("deleted", "late"):
@@ -379,7 +379,7 @@ def test_a_child_cancelled_because_its_parent_failed_stays_cancelled_when_the_pa
     assert state_of(store, child.id) is State.CANCELLED
 
 
-def test_retried_dead_child_is_ready_immediately(store: Store):
+def test_dead_child_of_a_succeeded_parent_is_ready_immediately_when_retried(store: Store):
     parent = put_new(store)
     child = after(parent)
     put(store, child)
@@ -516,7 +516,7 @@ def test_the_consistency_check_of_waiting_jobs_repairs_a_child_that_is_stuck(sto
 
 
 # ── Data that is kept ──
-def test_prune_keeps_parent_until_child_finishes(store: Store, bed: Bed):
+def test_prune_keeps_a_finished_parent_job_until_its_child_has_finished(store: Store, bed: Bed):
     first, second = put(store, new(), new("other"))
     child = after(first, second)
     put(store, child)

@@ -44,7 +44,7 @@ def test_mutually_dependent_batches_are_rejected(store: Store, bed: Bed):
 
 @pytest.mark.parametrize("conflict", ["existing", "replace", "debounce"])
 @pytest.mark.parametrize("parents_first", [True, False])
-def test_job_sharing_unique_key_with_ancestor_does_not_deadlock(
+def test_job_does_not_deadlock_when_it_has_the_same_unique_key_as_a_job_it_depends_on(
     store: Store, bed: Bed, conflict: OnConflict, parents_first: bool
 ):
     first = new(unique="k")

@@ -49,7 +49,7 @@ def test_a_worker_without_the_decryption_key_skips_the_job_and_the_diagnosis_nam
 
 @pytest.mark.quick_sample(3)
 @pytest.mark.parametrize(("before", "after"), [("plain", NEW), (OLD, NEW), (OLD, "plain")], ids=["on", "new", "off"])
-def test_jobs_in_every_state_need_only_new_key_after_rotation(bed: Bed, before: str, after: str):
+def test_jobs_in_every_state_can_be_read_with_only_the_new_key_after_key_rotation(bed: Bed, before: str, after: str):
     old, both, only = keyed(bed, before), keyed(bed, after, OLD), keyed(bed, after)
     first = put(old, *news(205, args=ARGS))
     put(old, new(args=ARGS, after=(After(first[4]),)))
@@ -87,7 +87,7 @@ def test_a_job_whose_arguments_were_replaced_goes_only_to_a_worker_that_can_decr
     assert Worker(keyed(bed, NEW), offers=("gpu=a",)).take().args == ARGS
 
 
-def test_rotation_skips_corrupt_value_and_continues(bed: Bed):
+def test_key_rotation_skips_a_corrupt_value_and_continues(bed: Bed):
     put(keyed(bed, OLD), new(args=ARGS, priority=2), new(args=ARGS))
     bed.rows(f"update relet.job set args = replace(args, '{OLD_ID}.', '{OLD_ID}.AAAA') where priority = 2")
     both = keyed(bed, NEW, OLD)

@@ -27,7 +27,7 @@ def test_enqueue_of_empty_list_succeeds(store: Store):
     assert store.enqueue([]) == []
 
 
-def test_repeated_enqueue_creates_no_second_job(store: Store, bed: Bed):
+def test_enqueuing_the_same_job_id_twice_creates_one_job(store: Store, bed: Bed):
     job = new()
     first = store.enqueue([job])
 
@@ -46,7 +46,7 @@ def test_enqueuing_the_same_job_id_twice_keeps_the_arguments_of_the_first(store:
     assert found.args == '{"n": 1}'
 
 
-def test_repeated_enqueue_does_not_rerun_running_job(store: Store):
+def test_enqueuing_the_id_of_a_running_job_again_does_not_rerun_it(store: Store):
     job = new()
     put(store, job)
     worker = Worker(store)
@@ -57,7 +57,7 @@ def test_repeated_enqueue_does_not_rerun_running_job(store: Store):
     assert worker.claim() == ()
 
 
-def test_repeated_enqueue_does_not_rerun_finished_job(store: Store):
+def test_enqueuing_the_id_of_a_finished_job_again_does_not_rerun_it(store: Store):
     job = new()
     put(store, job)
     worker = Worker(store)
@@ -68,7 +68,7 @@ def test_repeated_enqueue_does_not_rerun_finished_job(store: Store):
     assert worker.claim() == ()
 
 
-def test_repeated_enqueue_does_not_revive_dead_job(store: Store):
+def test_enqueuing_the_id_of_a_dead_job_again_does_not_revive_it(store: Store):
     job = new()
     put(store, job)
     worker = Worker(store)
@@ -79,7 +79,7 @@ def test_repeated_enqueue_does_not_revive_dead_job(store: Store):
     assert worker.claim() == ()
 
 
-def test_repeated_enqueue_does_not_reschedule_job(store: Store):
+def test_enqueuing_the_id_of_a_delayed_job_again_does_not_reschedule_it(store: Store):
     job = new(delay_us=60 * SECOND)
     put(store, job)
 
@@ -134,7 +134,7 @@ def test_delayed_job_is_not_ready_before_due_time(store: Store, bed: Bed):
     assert ids(Worker(store).claim()) == [job_id]
 
 
-def test_job_with_future_run_at_is_scheduled(store: Store):
+def test_job_with_a_future_run_time_is_scheduled(store: Store):
     job_id = put_new(store, run_at=BEGINNING + 5 * SECOND)
 
     row = store.insights.job(job_id)
@@ -144,13 +144,13 @@ def test_job_with_future_run_at_is_scheduled(store: Store):
 
 
 @pytest.mark.parametrize("run_at", [BEGINNING, BEGINNING - SECOND, 0, -(10**15)])
-def test_job_with_current_or_past_run_at_is_ready_immediately(store: Store, run_at: int):
+def test_job_with_a_current_or_past_run_time_is_ready_immediately(store: Store, run_at: int):
     job_id = put_new(store, run_at=run_at)
 
     assert ids(Worker(store).claim()) == [job_id]
 
 
-def test_run_at_overrides_delay(store: Store):
+def test_explicit_run_time_takes_precedence_over_a_delay(store: Store):
     job_id = put_new(store, run_at=BEGINNING - 1, delay_us=60 * SECOND)
 
     assert ids(Worker(store).claim()) == [job_id]

@@ -46,7 +46,7 @@ def finish_fan_out(store: Store) -> int:
     return chunks
 
 
-def test_the_children_of_a_parent_with_many_children_become_ready_one_chunk_per_transaction(store: Store) -> None:
+def test_many_children_of_one_parent_become_ready_in_chunks_of_one_transaction_each(store: Store) -> None:
     _, children = parent_with_children(store)
     worker = Worker(store)
     worker.end(worker.take())
@@ -65,7 +65,7 @@ def test_all_children_become_ready_immediately_if_they_fit_in_one_chunk(store: S
     assert not store.continue_fan_out()
 
 
-def test_large_fan_out_does_not_delay_children_of_other_parents(store: Store) -> None:
+def test_parent_with_many_children_does_not_delay_the_children_of_other_parents(store: Store) -> None:
     _, many = parent_with_children(store)
     _, few = parent_with_children(store, 2)
     worker = Worker(store)
@@ -99,7 +99,7 @@ def test_cancelling_the_first_job_of_a_long_chain_cancels_the_rest_in_chunks(sto
     assert states(store, links) == {State.CANCELLED: CHILDREN}
 
 
-def test_retrying_a_dead_parent_first_finishes_cancelling_the_children_that_its_failure_affected(store: Store) -> None:
+def test_retrying_a_dead_parent_first_completes_the_cancellation_of_its_children(store: Store) -> None:
     parent, children = parent_with_children(store)
     held = new("child", after=(After(parent, hold=True),))
     put(store, held)

@@ -115,7 +115,7 @@ def test_system_is_unhealthy_without_recent_health_check(store: Store, bed: Bed)
     assert (verdict.healthy, verdict.because) == (False, "no worker is running; last seen 2m ago")
 
 
-def test_an_overdue_health_check_with_a_registered_worker_suggests_that_it_cannot_write(store: Store, bed: Bed) -> None:
+def test_overdue_health_check_is_explained_as_workers_being_gone_or_unable_to_write(store: Store, bed: Bed) -> None:
     Worker(store, "w-1")
     store.evaluate_health(RULES)
     bed.advance(2 * MINUTE)
@@ -146,7 +146,7 @@ def test_the_health_report_includes_the_success_and_error_counts_of_each_queue(s
     assert (found.recent, found.ever.of(RunResult.SUCCEEDED), found.ever.errors) == (HealthTally(7, 2), 7, 2)
 
 
-def test_prune_deletes_old_health_changes_except_latest(store: Store, bed: Bed) -> None:
+def test_prune_deletes_old_health_status_changes_but_keeps_the_latest(store: Store, bed: Bed) -> None:
     store.evaluate_health(RULES)
     record_runs(store, 0, 9)
     store.evaluate_health(RULES)

@@ -53,7 +53,7 @@ def is_pending(store, *tasks):
     return PendingWork.INBOX in store.pending_work(SECOND, SECOND, None, tasks or list(app.tasks))
 
 
-def test_row_becomes_one_job_with_the_queue_priority_and_key_of_its_task(store, other, bed):
+def test_inbox_row_becomes_one_job_with_the_queue_priority_and_unique_key_of_its_task(store, other, bed):
     assert not is_pending(store)
     insert(bed, "ship", ({"order": 1, "day": "2026-03-01"}, None), ({"order": 1}, None))
     assert is_pending(store)
@@ -67,7 +67,7 @@ def test_row_becomes_one_job_with_the_queue_priority_and_key_of_its_task(store, 
     assert ship.codec.arguments(job.args) == {"order": 1, "day": date(2026, 3, 1)}
 
 
-def test_options_of_a_row_apply(store, bed):
+def test_options_in_an_inbox_row_are_applied_to_the_job(store, bed):
     insert(bed, "note", (None, {"queue": "later", "delay": "5m", "unique": "k", "rerun": 1}))
 
     process(store)
@@ -76,7 +76,7 @@ def test_options_of_a_row_apply(store, bed):
     assert (job.queue, job.state, job.run_at) == ("later", State.SCHEDULED, store.now() + 5 * MINUTE)
 
 
-def test_rows_of_unknown_tasks_wait_and_block_no_others(store, other, bed):
+def test_inbox_rows_of_unknown_tasks_stay_in_the_inbox_without_blocking_other_rows(store, other, bed):
     insert(bed, "ship", *[({"order": n}, None) for n in range(3)])
     insert(bed, "note", (None, None))
 
@@ -87,7 +87,7 @@ def test_rows_of_unknown_tasks_wait_and_block_no_others(store, other, bed):
     assert process(other, "ship").rows == 3
 
 
-def test_rows_of_a_closed_queue_wait_in_order_and_block_no_others(store, bed):
+def test_inbox_rows_for_a_closed_queue_keep_their_order_without_blocking_other_rows(store, bed):
     store.close_queue("closed", "ann", "")
     insert(bed, "note", *[({"n": n}, {"queue": "closed"}) for n in range(3)], ({"n": 9}, None))
 
@@ -102,7 +102,7 @@ def test_rows_of_a_closed_queue_wait_in_order_and_block_no_others(store, bed):
     assert [json.loads(job.args)["n"] for job in jobs(store)] == [9, 0, 1, 2, 3]
 
 
-def test_row_waits_for_an_exhausted_budget_only_until_its_period_ends(store, bed):
+def test_inbox_row_blocked_by_an_exhausted_budget_becomes_a_job_in_the_next_budget_period(store, bed):
     budget(store, "1 USD/day", on_exceeded="reject")
     put_new(store)
     worker = Worker(store)
@@ -117,7 +117,7 @@ def test_row_waits_for_an_exhausted_budget_only_until_its_period_ends(store, bed
     assert [job.task for job in jobs(store, State.READY)] == ["note"]
 
 
-def test_jobs_with_an_order_key_run_in_the_order_of_their_rows(store, bed):
+def test_inbox_rows_with_the_same_ordering_key_run_in_insertion_order(store, bed):
     insert(bed, "book", *[({"account": 1, "n": n}, None) for n in range(5)])
     while process(store, limit=2).rows:
         store.resolve_dependencies(10)
@@ -143,7 +143,7 @@ INVALID = {
 
 
 @pytest.mark.parametrize("kind", INVALID)
-def test_invalid_row_becomes_a_dead_letter_between_valid_rows(store, bed, kind):
+def test_invalid_inbox_row_becomes_a_dead_letter_without_affecting_the_rows_around_it(store, bed, kind):
     args, options, error = INVALID[kind]
     insert(bed, "ship", ({"order": 1}, None), (args, options), ({"order": 3}, None))
 
@@ -156,7 +156,7 @@ def test_invalid_row_becomes_a_dead_letter_between_valid_rows(store, bed, kind):
     assert store.insights.inbox(10) == []
 
 
-def test_dead_letter_keeps_the_row_and_can_be_retried(store, bed):
+def test_dead_letter_from_an_invalid_inbox_row_keeps_the_row_data_and_can_be_retried(store, bed):
     insert(bed, "book", ("{oops", None), ({"account": 1, "n": 2}, {"dealy": "1m"}))
     process(store)
     unreadable, misspelled = jobs(store, State.DEAD)
@@ -170,7 +170,7 @@ def test_dead_letter_keeps_the_row_and_can_be_retried(store, bed):
     assert [line.key for line in store.insights.lines(limit=5)] == ["account:1"]
 
 
-def test_jobs_and_dead_letters_from_the_inbox_are_encrypted(store, bed):
+def test_jobs_and_dead_letters_created_from_inbox_rows_are_encrypted(store, bed):
     store.use_keys("k" * 43)
     secret = "1984-03-01"
     valid = {"order": 1, "day": secret}
@@ -183,7 +183,7 @@ def test_jobs_and_dead_letters_from_the_inbox_are_encrypted(store, bed):
         assert secret not in str(bed.rows(f"select * from relet.{table}")), table
 
 
-def test_blobs_and_invalid_text_on_sqlite(store, bed):
+def test_sqlite_inbox_rows_with_blobs_or_invalid_utf8_do_not_break_processing(store, bed):
     if isinstance(bed, PostgresBed):
         pytest.skip("PostgreSQL checks text when it is inserted.")
     rows = """('note', cast('{"n": 1}' as blob)), ('note', cast(x'7bff007d' as text)), (cast(x'ff' as text), null)"""
@@ -195,7 +195,7 @@ def test_blobs_and_invalid_text_on_sqlite(store, bed):
     assert [group.task for group in store.insights.inbox(10)] == ["\ufffd"]
 
 
-def test_earlier_of_two_conflicting_rows_gets_the_unique_key_even_if_it_waits_for_a_parent(store, bed):
+def test_first_of_two_inbox_rows_with_the_same_unique_key_wins_even_if_it_waits_for_a_parent(store, bed):
     # An enqueue writes waiting jobs last, so the later row holds the key until the refused enqueue is rolled back.
     options = {"unique": "k", "on_conflict": "raise"}
     insert(bed, "note", ({"n": 1}, options | {"after": [id_text(put_new(store))]}), ({"n": 2}, options))

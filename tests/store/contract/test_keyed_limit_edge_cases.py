@@ -23,7 +23,7 @@ def _invariants(bed: Bed) -> Iterator[None]:
     check_invariants(bed)
 
 
-def test_a_job_that_pauses_its_limit_as_its_run_ends_keeps_the_next_waiting_job_from_starting(store: Store, bed: Bed):
+def test_limit_paused_by_a_finishing_job_also_blocks_the_next_waiting_job(store: Store, bed: Bed):
     limit(store, concurrency=1)
     jobs = limited_jobs(2, "1")
     put(store, *jobs)
@@ -66,7 +66,7 @@ def test_a_concurrency_slot_that_was_never_freed_is_repaired_and_given_to_the_ne
     assert store.verify_slots(bytes(16), 10).repaired == ()
 
 
-def test_the_consistency_check_unblocks_a_job_that_waits_although_its_limit_has_room(store: Store, bed: Bed):
+def test_consistency_check_unblocks_a_waiting_job_whose_limit_has_free_capacity(store: Store, bed: Bed):
     limit(store, concurrency=1)
     jobs = limited_jobs(3)
     put(store, *jobs)
@@ -80,9 +80,7 @@ def test_the_consistency_check_unblocks_a_job_that_waits_although_its_limit_has_
     assert states(store, jobs) == "rrr"
 
 
-def test_the_consistency_check_leaves_jobs_waiting_if_their_limit_is_paused_used_up_or_undefined(
-    store: Store, bed: Bed
-):
+def test_consistency_check_leaves_jobs_waiting_if_their_limit_is_paused_exhausted_or_undefined(store: Store, bed: Bed):
     limit(store, "rated", rate="1/min")
     limit(store, "paused", concurrency=1)
     store.pause_limit("paused", None, None, "ann")
@@ -93,7 +91,7 @@ def test_the_consistency_check_leaves_jobs_waiting_if_their_limit_is_paused_used
 
 
 @pytest.mark.parametrize("how", ["replace", "debounce"])
-def test_replaced_or_debounced_job_frees_slot_for_next_job(store: Store, how: Any):
+def test_replaced_or_debounced_job_frees_its_concurrency_slot_for_the_next_job(store: Store, how: Any):
     limit(store, concurrency=1)
     options = Options(gates=(("stripe", "", 1),), unique="x")
     first, second = new(options=options), limited_job()

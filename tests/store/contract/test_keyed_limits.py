@@ -52,7 +52,7 @@ def _invariants(bed: Bed):  # type: ignore[no-untyped-def]  # a generator
     check_invariants(bed)
 
 
-def test_jobs_up_to_limit_are_ready_and_others_wait(store: Store):
+def test_jobs_beyond_the_concurrency_limit_wait_while_the_others_are_ready(store: Store):
     limit(store, concurrency=2)
     jobs = limited_jobs(5)
     put(store, *jobs)
@@ -60,7 +60,7 @@ def test_jobs_up_to_limit_are_ready_and_others_wait(store: Store):
     assert states(store, jobs) == "rrwww"
 
 
-def test_each_key_has_separate_limit(store: Store):
+def test_per_key_concurrency_limit_is_counted_separately_for_each_key(store: Store):
     limit(store, concurrency=1)
     ones, twos = limited_jobs(2, "1"), limited_jobs(2, "2")
     put(store, *ones, *twos)
@@ -90,7 +90,7 @@ def test_removing_a_limit_lets_all_its_jobs_run_until_it_is_defined_again(store:
     assert states(store, late) == "w"
 
 
-def test_limit_applies_across_queues_and_tasks(store: Store):
+def test_shared_limit_applies_across_queues_and_tasks(store: Store):
     limit(store, concurrency=1)
     jobs = [limited_job(queue="a", task="x"), limited_job(queue="b", task="y")]
     put(store, *jobs)
@@ -210,7 +210,7 @@ def test_a_child_cancelled_because_its_parent_failed_does_not_occupy_a_concurren
 
 
 @pytest.mark.parametrize("place", ["line", "ready", "running"])
-def test_cancelling_a_waiting_ready_or_running_job_lets_the_next_job_take_its_place(store: Store, place: str):
+def test_cancelled_job_gives_up_its_concurrency_slot_or_its_place_in_the_wait_for_one(store: Store, place: str):
     limit(store, concurrency=1)
     jobs = limited_jobs(3)
     put(store, *jobs)
@@ -284,7 +284,7 @@ def test_a_job_that_has_waited_long_enough_goes_before_a_newer_job_with_higher_p
     assert order[1:] == [low.id, late.id], "a step of priority is worth ten minutes"
 
 
-def test_new_job_does_not_overtake_waiting_jobs(store: Store):
+def test_new_job_does_not_overtake_jobs_that_are_waiting_for_the_same_limit(store: Store):
     limit(store, concurrency=1)
     jobs = limited_jobs(2)
     put(store, *jobs)
@@ -296,7 +296,7 @@ def test_new_job_does_not_overtake_waiting_jobs(store: Store):
     assert states(store, [*jobs, late]) == "Srw"
 
 
-def test_job_with_several_limits_takes_all_slots_or_none(store: Store):
+def test_job_with_several_concurrency_limits_takes_no_slot_until_all_of_them_have_room(store: Store):
     limit(store, "a", concurrency=1)
     limit(store, "b", concurrency=1)
     holds_b = new(options=Options(gates=(("b", "", 1),)))
@@ -314,7 +314,7 @@ def test_job_with_several_limits_takes_all_slots_or_none(store: Store):
     assert states(store, [both]) == "r"
 
 
-def test_rate_limit_caps_starts_per_window(store: Store, bed: Bed):
+def test_rate_limit_caps_the_number_of_job_starts_per_time_window(store: Store, bed: Bed):
     limit(store, rate="3/min")
     jobs = limited_jobs(7)
     put(store, *jobs)
@@ -331,7 +331,7 @@ def test_rate_limit_caps_starts_per_window(store: Store, bed: Bed):
     assert states(store, jobs) == "SSSrrrw"
 
 
-def test_jobs_that_passed_a_rate_limit_but_have_not_started_still_count_against_it(store: Store, bed: Bed):
+def test_ready_jobs_count_against_a_rate_limit_even_before_they_start(store: Store, bed: Bed):
     limit(store, rate="2/min")
     jobs = limited_jobs(4)
     put(store, *jobs)
@@ -347,14 +347,14 @@ def test_a_job_can_count_as_several_units_against_a_rate_limit(store: Store, bed
     assert states(store, jobs) == "rrw"
 
 
-def test_a_job_that_needs_more_units_than_the_rate_limit_allows_may_run_but_uses_up_the_limit(store: Store):
+def test_job_that_weighs_more_than_the_whole_rate_limit_still_runs_and_exhausts_the_limit(store: Store):
     limit(store, rate="10/min")
     jobs = [limited_job(units=500), limited_job(units=1)]
     put(store, *jobs)
     assert states(store, jobs) == "rw"
 
 
-def test_freed_slots_go_to_first_waiting_jobs_of_each_key(store: Store, bed: Bed):
+def test_freed_concurrency_slots_go_to_the_oldest_waiting_jobs_with_the_same_limit_key(store: Store, bed: Bed):
     limit(store, concurrency=2)
     ones, twos, worker = limited_jobs(5, 'é"\\'), limited_jobs(3, "2"), Worker(store)
     put(store, *ones, *twos)
@@ -392,7 +392,7 @@ def test_a_waiting_job_does_not_get_a_free_concurrency_slot_while_the_limit_is_p
     assert states(store, jobs) == "Sw"
 
 
-def test_a_free_concurrency_slot_passes_over_a_job_that_is_also_blocked_by_a_second_limit(store: Store):
+def test_free_concurrency_slot_skips_a_waiting_job_that_a_second_limit_still_blocks(store: Store):
     limit(store, concurrency=1)
     limit(store, "tax", concurrency=1)
     jobs, worker = (
@@ -498,7 +498,7 @@ def test_operator_limit_overrides_limit_declared_in_code(store: Store):
     assert (found.name, found.rule.concurrency, found.origin, found.changed_by) == ("stripe", 9, "person", "ann")
 
 
-def test_the_store_reports_how_many_jobs_are_allowed_and_waiting_for_each_limit_and_key(store: Store):
+def test_store_reports_the_number_of_admitted_and_waiting_jobs_for_each_limit_and_key(store: Store):
     limit(store, concurrency=2, rate="3/min")
     put(store, *limited_jobs(4, "1"), *limited_jobs(1, "2"))
     (found,) = store.insights.limits()
@@ -535,7 +535,7 @@ def test_enqueuing_the_same_job_twice_takes_only_one_concurrency_slot(store: Sto
 
 @pytest.mark.quick_sample(9)
 @pytest.mark.parametrize("seed", range(8))
-def test_random_workload_never_exceeds_limit_or_starves_job(store: Store, other: Store, bed: Bed, seed: int):
+def test_random_workload_never_exceeds_a_limit_or_starves_a_job(store: Store, other: Store, bed: Bed, seed: int):
     dice = Random(seed)
     limit(store, "a", concurrency=2)
     limit(store, "b", concurrency=1, rate="20/min")
@@ -603,7 +603,7 @@ def test_a_job_keeps_its_tenant_for_fair_scheduling_after_waiting_for_a_limit(st
     assert states(store, jobs) == "SSS"
 
 
-def test_the_limit_of_a_queue_cannot_be_changed_through_the_method_for_named_limits(store: Store):
+def test_set_limit_refuses_to_change_the_limit_of_a_queue(store: Store):
     store.limit_queue("default", QueueRule(3), "ann")
     with pytest.raises(UsageError, match="Use limit_queue"):
         store.set_limit("queue:default", QueueRule(9), "bob")

@@ -133,14 +133,14 @@ def test_prune_keeps_recently_finished_jobs(store: Store, bed: Bed):
     assert store.prune(DAY, DAY, 10) == 0
 
 
-def test_prune_works_in_chunks(store: Store, bed: Bed):
+def test_prune_deletes_at_most_the_given_number_of_jobs_per_call(store: Store, bed: Bed):
     finish(store, 5)
     bed.advance(DAY + 1)
 
     assert [store.prune(DAY, DAY, 2) for _ in range(4)] == [2, 2, 1, 0]
 
 
-def test_finished_jobs_and_dead_letters_count_toward_the_same_maximum_per_prune_call(store: Store, bed: Bed):
+def test_prune_batch_size_covers_finished_jobs_and_dead_letters_together(store: Store, bed: Bed):
     finish(store, 2)
     for job_id in bury(store, 2):
         store.resolve_dead(job_id, True, "ann", "")

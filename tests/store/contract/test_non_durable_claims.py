@@ -41,7 +41,7 @@ def commits(bed, store, engine, monkeypatch):
         yield synced
 
 
-def test_commit_skips_the_disk_sync_only_if_it_contains_nothing_but_non_durable_claims(bed, store, engine, monkeypatch):
+def test_commit_skips_fsync_only_if_it_does_nothing_but_claim_jobs_in_non_durable_mode(bed, store, engine, monkeypatch):
     if engine == "cluster":
         pytest.skip("a cluster always waits for its log")
     put(store, *news(5))

@@ -25,7 +25,7 @@ def wait_for(store: Store, parents: list[bytes]) -> None:
     [("", "hnabc"), ("abc", "habcn"), ("ac", "hacnb")],
     ids=["none awaited", "all awaited", "some awaited"],
 )
-def test_jobs_retried_together_keep_their_order(store: Store, awaited: str, expected: str):
+def test_ordered_jobs_that_are_retried_together_keep_their_relative_order(store: Store, awaited: str, expected: str):
     """The jobs a, b and c are retried while h is the first job of the key and n is next."""
     jobs = dict(zip("abchn", put(store, *[ordered(continues=True) for _ in range(5)]), strict=True))
     worker = Worker(store)
@@ -44,7 +44,7 @@ def test_retried_parents_run_in_order_before_their_child_with_the_same_ordering_
     assert drained(worker) == parents + rest
 
 
-def test_retried_parents_run_in_order_when_no_other_job_has_their_ordering_key(store: Store):
+def test_retried_parent_jobs_with_the_same_ordering_key_run_in_their_original_order(store: Store):
     parents, worker = put(store, *[ordered(continues=True) for _ in range(2)]), Worker(store)
     wait_for(store, parents)
     bury(worker, 2)

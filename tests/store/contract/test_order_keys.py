@@ -30,14 +30,14 @@ def drained(worker: Worker) -> list[bytes]:
         ran.append(claim.job_id)
 
 
-def test_jobs_run_in_enqueue_order_regardless_of_queue_task_or_priority(store: Store, bed: Bed):
+def test_jobs_with_one_ordering_key_run_in_enqueue_order_across_queues_tasks_and_priorities(store: Store, bed: Bed):
     jobs = [ordered(queue="b", priority=3), ordered(task="u"), new(options=Options(order="k", fair="x")), ordered()]
     line = put(store, *reversed(jobs)) + put(store, ordered(priority=3))
     assert drained(Worker(store, tasks=("t", "u"), queues=("default", "b"))) == line
     assert bed.rows("select key from relet.order_line") == bed.rows("select id from relet.order_arrival") == []
 
 
-def test_delayed_job_blocks_later_jobs_of_same_key(store: Store, bed: Bed):
+def test_delayed_job_blocks_later_jobs_with_the_same_ordering_key(store: Store, bed: Bed):
     line, worker = put(store, ordered(), ordered(delay_us=5 * SECOND), ordered()), Worker(store)
     assert drained(worker) == line[:1]
     bed.advance(5 * SECOND)
@@ -45,7 +45,7 @@ def test_delayed_job_blocks_later_jobs_of_same_key(store: Store, bed: Bed):
     assert drained(worker) == line[1:]
 
 
-def test_repeated_enqueue_does_not_change_order(store: Store):
+def test_enqueuing_the_same_ordered_jobs_again_does_not_change_their_order(store: Store):
     jobs, worker = [ordered() for _ in range(4)], Worker(store)
     line = put(store, *jobs)
     worker.end(worker.take())
@@ -112,7 +112,7 @@ def test_prune_keeps_a_resolved_dead_letter_that_still_blocks_later_jobs_with_it
 
 
 @pytest.mark.parametrize("dies", [False, True])
-def test_periodic_cleanup_unblocks_the_next_ordered_job_after_an_older_relet_version_ran_the_first(
+def test_maintenance_unblocks_the_next_ordered_job_when_an_older_relet_version_ran_the_previous_one(
     store: Store, bed: Bed, dies: bool
 ):
     line, worker = put(store, ordered(continues=True), ordered()), Worker(store)
@@ -149,9 +149,7 @@ def test_retried_batch_member_runs_before_the_batch_callback_that_has_the_same_o
     assert drained(worker) == [member.id, callback.id]
 
 
-def test_two_retried_parents_do_not_deadlock_when_each_shares_an_ordering_key_with_the_others_child(
-    store: Store, bed: Bed
-):
+def test_retried_parents_and_children_with_crossed_ordering_keys_do_not_deadlock(store: Store, bed: Bed):
     store.set_limit("a", QueueRule(1), "ann")
     parents = [new(options=Options(order=key, order_continues=True, gates=(("a", "", 1),))) for key in "kl"]
     children = [ordered(key, after=(After(one.id, hold=True),)) for key, one in zip("lk", parents, strict=True)]

@@ -72,7 +72,9 @@ def served(store: Store, bed: Bed) -> Worker:
     return worker
 
 
-def test_outage_lasts_until_a_worker_for_that_queue_starts(store: Store, other: Store, bed: Bed, began: int) -> None:
+def test_queue_outage_lasts_until_a_worker_for_that_queue_starts(
+    store: Store, other: Store, bed: Bed, began: int
+) -> None:
     Worker(store, "b", queues=["mail"], lease_us=DAY)
     bed.advance(5 * SECOND)
     check_health(store)
@@ -85,7 +87,7 @@ def test_outage_lasts_until_a_worker_for_that_queue_starts(store: Store, other: 
     assert [one.ended_at for one in outages(other)] == [began + 65 * SECOND]
 
 
-def test_outage_is_detected_from_a_waiting_job_even_when_no_health_check_has_run(
+def test_queue_outage_is_detected_from_a_waiting_job_even_if_no_health_check_has_run(
     store: Store, bed: Bed, began: int
 ) -> None:
     bed.advance(3 * MINUTE)
@@ -96,7 +98,7 @@ def test_outage_is_detected_from_a_waiting_job_even_when_no_health_check_has_run
     assert outages(store) == [Outage(began, began + 3 * MINUTE, "no worker was running")]
 
 
-def test_outage_begins_only_when_a_job_is_waiting_and_not_when_the_last_worker_stops(
+def test_queue_outage_begins_when_a_job_has_to_wait_and_not_when_the_last_worker_stops(
     store: Store, bed: Bed, served: Worker
 ) -> None:
     served.leave()
@@ -113,7 +115,7 @@ def test_outage_begins_only_when_a_job_is_waiting_and_not_when_the_last_worker_s
     assert outages(store) == [Outage(waits_since, waits_since + MINUTE, "no worker was running")]
 
 
-def test_outage_starts_when_a_scheduled_job_becomes_due_while_no_worker_is_running(
+def test_queue_outage_begins_when_a_delayed_job_becomes_due_and_no_worker_is_running(
     store: Store, bed: Bed, served: Worker
 ) -> None:
     due_at = store.now() + HOUR
@@ -124,7 +126,7 @@ def test_outage_starts_when_a_scheduled_job_becomes_due_while_no_worker_is_runni
 
 
 @pytest.mark.slow
-def test_queue_with_on_demand_workers_has_no_downtime(store: Store, bed: Bed, served: Worker) -> None:
+def test_queue_whose_workers_start_on_demand_has_no_downtime(store: Store, bed: Bed, served: Worker) -> None:
     served.leave()
     for n in range(3):
         bed.advance(HOUR)
@@ -138,7 +140,7 @@ def test_queue_with_on_demand_workers_has_no_downtime(store: Store, bed: Bed, se
 
 
 @pytest.mark.slow
-def test_outage_starts_at_the_last_health_check_when_the_only_worker_is_killed(
+def test_queue_outage_begins_at_the_last_health_check_if_the_only_worker_is_killed(
     store: Store, bed: Bed, served: Worker
 ) -> None:
     killed_at = store.now()
@@ -151,7 +153,7 @@ def test_outage_starts_at_the_last_health_check_when_the_only_worker_is_killed(
 
 
 @pytest.mark.slow
-def test_outage_starts_at_the_dead_workers_last_heartbeat_when_workers_of_other_queues_survive(
+def test_queue_outage_begins_at_the_last_heartbeat_of_its_dead_worker_if_other_workers_are_alive(
     store: Store, bed: Bed, served: Worker
 ) -> None:
     others = Worker(store, "others", queues=["mail"])
@@ -161,7 +163,7 @@ def test_outage_starts_at_the_dead_workers_last_heartbeat_when_workers_of_other_
     assert [(one.began_at, one.ended_at) for one in outages(store)] == [(heard_at, None)]
 
 
-def test_quick_worker_replacement_causes_no_outage(store: Store, bed: Bed, served: Worker) -> None:
+def test_replacing_a_worker_quickly_is_not_recorded_as_an_outage(store: Store, bed: Bed, served: Worker) -> None:
     put_new(store)
     served.leave()
     bed.advance(10 * SECOND)
@@ -210,7 +212,7 @@ def test_late_lease_renewal_alone_causes_no_outage(store: Store, bed: Bed, serve
     assert outages(store) == []
 
 
-def test_frozen_worker_causes_outage_only_in_queues_without_other_worker(
+def test_frozen_worker_causes_an_outage_only_for_queues_that_have_no_other_worker(
     store: Store, bed: Bed, served: Worker
 ) -> None:
     mail = Worker(store, "c", queues=["mail", "default"])
@@ -250,21 +252,21 @@ def test_clock_jump_does_not_change_outage_duration(store: Store, bed: Bed, serv
     assert down_seconds(store) == 120
 
 
-def test_standby_worker_does_not_end_outage(store: Store, bed: Bed, began: int) -> None:
+def test_starting_a_standby_worker_does_not_end_a_queue_outage(store: Store, bed: Bed, began: int) -> None:
     Worker(store, "standby", seat="s")
     check_health(store)
     (outage,) = outages(store)
     assert outage.because == "no worker serves this queue"
 
 
-def test_failing_jobs_are_not_an_outage(store: Store, bed: Bed, began: int) -> None:
+def test_failing_jobs_do_not_count_as_queue_downtime(store: Store, bed: Bed, began: int) -> None:
     Worker(store, "ill")
     store.evaluate_worker_health("ill", HealthTally(0, 9), RULES)
     check_health(store)
     assert outages(store) == []
 
 
-def test_outage_caused_by_a_hung_worker_starts_when_it_last_asked_for_jobs(store: Store, bed: Bed, began: int) -> None:
+def test_outage_caused_by_a_hung_worker_begins_at_its_last_request_for_jobs(store: Store, bed: Bed, began: int) -> None:
     hung = Worker(store, "hung", lease_us=MINUTE)
     for _ in range(13):
         bed.advance(10 * SECOND)
@@ -306,7 +308,7 @@ def test_queue_pause_without_a_stated_reason_counts_as_downtime(store: Store, be
     assert (now.served, now.day.down_seconds) == (True, 65)
 
 
-def test_pause_does_not_hide_ongoing_outage(store: Store, bed: Bed, began: int) -> None:
+def test_pausing_a_queue_during_an_outage_does_not_stop_the_downtime_count(store: Store, bed: Bed, began: int) -> None:
     mail = Worker(store, "mail", queues=["mail"])
     advance_with_workers(store, bed, MINUTE, mail)
     store.pause_queue("default", "ann", "nobody is there", None)
@@ -314,14 +316,16 @@ def test_pause_does_not_hide_ongoing_outage(store: Store, bed: Bed, began: int) 
     assert down_seconds(store) == 120
 
 
-def test_worker_that_knows_none_of_the_queues_tasks_does_not_end_the_outage(store: Store, bed: Bed, began: int) -> None:
+def test_queue_outage_is_not_ended_by_a_worker_that_knows_none_of_its_tasks(store: Store, bed: Bed, began: int) -> None:
     store.add_run_stats(PendingStats({("default", "t"): [1] * len(COLUMNS)}, {}))
     Worker(store, "other", tasks=["theirs"], queues=["*"])
     check_health(store)
     assert len(outages(store)) == 1
 
 
-def test_long_unused_queue_is_no_longer_monitored(store: Store, bed: Bed, served: Worker) -> None:
+def test_uptime_is_no_longer_tracked_for_a_queue_that_has_been_unused_for_a_month(
+    store: Store, bed: Bed, served: Worker
+) -> None:
     served.leave()
     check_health(store)
     bed.advance(31 * DAY)

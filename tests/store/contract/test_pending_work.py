@@ -99,7 +99,7 @@ WORK = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("work", WORK)
-def test_each_kind_of_pending_work_is_reported(store, work):
+def test_store_reports_each_kind_of_pending_maintenance_work(store, work):
     kind, make = WORK[work]
 
     make(store)
@@ -109,7 +109,7 @@ def test_each_kind_of_pending_work_is_reported(store, work):
         """Finish notifying the children, so that no fan-out is left incomplete."""
 
 
-def test_event_emitted_in_an_application_transaction_is_reported_as_pending_until_delivered(store):
+def test_event_emitted_in_an_application_transaction_is_pending_maintenance_work_until_delivered(store):
     transaction = store.begin()
     store.emit(NewEvent(IDS.job(), "paid", "null", "ann"))
     transaction.commit()
@@ -120,7 +120,7 @@ def test_event_emitted_in_an_application_transaction_is_reported_as_pending_unti
     assert pending_kinds(store) == set()
 
 
-def test_scheduled_work_is_reported_only_when_due_soon(store, bed):
+def test_delayed_jobs_and_schedules_count_as_pending_maintenance_work_only_when_due_soon(store, bed):
     worker, claim = taken(store)
     worker.end(claim)
     put(store, new(), new(delay_us=60 * SECOND))
@@ -167,7 +167,7 @@ def test_idle_worker_learns_of_a_drain_request_a_lost_lease_or_an_open_circuit_b
     assert PendingWork.SESSION_CHANGED in store.pending_work(SOON, DEPTH, worker.id)
 
 
-def test_recording_the_queue_depths_becomes_due_once_per_interval(store, bed):
+def test_sampling_of_queue_depths_becomes_due_once_per_interval(store, bed):
     assert store.pending_work(SOON, DEPTH) == {PendingWork.DEPTH}
     assert store.record_depths(DEPTH)
     assert store.pending_work(SOON, DEPTH) == set()
@@ -177,7 +177,7 @@ def test_recording_the_queue_depths_becomes_due_once_per_interval(store, bed):
     assert store.pending_work(SOON, DEPTH) == {PendingWork.DEPTH}
 
 
-def test_only_live_identical_workers_that_started_later_count_as_newer_peers(store, bed):
+def test_count_of_newer_peer_workers_includes_only_live_workers_with_the_same_tasks_and_queues(store, bed):
     Worker(store, "older")
     bed.advance(1)
     worker = Worker(store)

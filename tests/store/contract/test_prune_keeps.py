@@ -32,7 +32,7 @@ def test_prune_does_not_let_new_jobs_of_a_tenant_overtake_its_older_ready_jobs(b
     assert ids(Worker(store).claim()) == jobs
 
 
-def test_prune_forgets_an_idle_tenant_only_in_queues_and_priorities_where_it_has_no_ready_jobs(bed: Bed, store: Store):
+def test_prune_deletes_the_fair_share_record_of_a_tenant_only_where_it_has_no_ready_jobs(bed: Bed, store: Store):
     put(
         store,
         *tenant_jobs("acme"),
@@ -49,7 +49,7 @@ def test_prune_forgets_an_idle_tenant_only_in_queues_and_priorities_where_it_has
     assert bed.rows("select name from relet.queue where fair = 1") == [("default",)]
 
 
-def test_prune_forgets_a_tenant_only_an_hour_after_its_most_recent_job(bed: Bed, store: Store):
+def test_prune_keeps_the_fair_share_record_of_a_tenant_for_an_hour_after_its_last_job(bed: Bed, store: Store):
     for _ in range(2):
         put(store, *tenant_jobs("acme"))
         Worker(store).take()

@@ -127,7 +127,7 @@ def test_all_waiting_jobs_can_be_claimed_after_the_queue_limit_is_removed(store:
     assert turned.limited == ()
 
 
-def test_limit_covers_all_priorities_of_queue_but_no_other_queue(store: Store):
+def test_queue_limit_covers_all_priorities_of_its_queue_and_no_other_queue(store: Store):
     put(store, *news(3, priority=3), *news(3, priority=1), *news(4, queue="mail"))
     limit(store, concurrency=4)
     worker = Limited(store, queues=("default", "mail"))
@@ -160,7 +160,7 @@ def test_per_worker_limit_applies_to_each_worker(store: Store, other: Store):
     assert [worker.claim() for worker in workers] == [(), (), ()]
 
 
-def test_worker_unaware_of_limit_cannot_exceed_limit(store: Store, engine: str):
+def test_queue_limit_is_enforced_even_for_a_worker_that_does_not_know_about_it(store: Store, engine: str):
     put(store, *news(3), *news(1, queue="mail"))
     limit(store, concurrency=2)
     worker = Worker(store, queues=("default", "mail"))
@@ -173,7 +173,7 @@ def test_worker_unaware_of_limit_cannot_exceed_limit(store: Store, engine: str):
     assert (len(limited), turned.limited[0].held) == ((0, False) if engine == "postgres" else (2, True))
 
 
-def test_rate_limit_caps_starts_in_sliding_window(store: Store, bed: Bed):
+def test_rate_limit_caps_job_starts_in_a_sliding_window(store: Store, bed: Bed):
     put(store, *news(30))
     limit(store, rate="5/min")
     worker = Limited(store)
@@ -207,7 +207,7 @@ def test_per_second_and_per_minute_rate_limits_on_one_queue_are_both_enforced(st
 
 @pytest.mark.quick_sample(5)
 @pytest.mark.parametrize("seed", range(5))
-def test_random_claims_never_exceed_rate_in_any_window(store: Store, bed: Bed, seed: int):
+def test_random_claims_never_exceed_the_rate_limit_in_any_time_window(store: Store, bed: Bed, seed: int):
     """Log every start, then check every window of the rate's length against the log."""
     rng = Random(seed)
     put(store, *news(300))
@@ -227,7 +227,7 @@ def test_random_claims_never_exceed_rate_in_any_window(store: Store, bed: Bed, s
         assert max(sum(start <= at < start + window_us for at in log) for start in log) <= units
 
 
-def test_finished_jobs_do_not_refund_rate_limit(store: Store):
+def test_finishing_a_job_does_not_free_up_rate_limit_capacity(store: Store):
     put(store, *news(9))
     limit(store, rate="2/min", concurrency=5)
     worker = Limited(store)
@@ -251,7 +251,7 @@ def test_jobs_started_before_the_rate_limit_was_changed_count_toward_the_new_rat
 
 
 @pytest.mark.slow
-def test_rate_counter_rows_do_not_accumulate(store: Store, bed: Bed):
+def test_number_of_rate_limit_counter_rows_stays_bounded(store: Store, bed: Bed):
     put(store, *news(300))
     limit(store, rate="100/s")
     worker = Limited(store)
@@ -275,7 +275,7 @@ def test_setting_the_clock_back_does_not_let_extra_jobs_past_the_rate_limit(stor
     assert worker.claim() == ()
 
 
-def test_updating_a_limit_preserves_the_settings_named_in_the_keep_argument(store: Store):
+def test_queue_limit_can_be_updated_while_keeping_some_of_its_settings(store: Store):
     limit(store, concurrency=5, rate="50/min", per_worker=2)
 
     assert store.limit_queue("default", QueueRule(concurrency=7), "ann", keep=("rates", "per_worker")) == QueueRule(
@@ -338,7 +338,7 @@ def test_remaining_rate_allowance_in_the_database_matches_the_reference_implemen
         now += step
 
 
-def test_limit_of_a_queue_is_named_after_the_queue_with_a_queue_prefix():
+def test_limit_of_a_queue_is_stored_under_the_queue_name_with_a_prefix():
     assert rule_name("lead") == "queue:lead"
 
 
@@ -404,7 +404,7 @@ def test_limits_of_four_queues_are_never_exceeded_while_workers_crash_at_random(
 
 
 @pytest.mark.parametrize("rate", ["3/h", "4/h"])
-def test_resuming_flows_need_a_concurrency_slot_but_no_unit_of_the_rate(store: Store, rate: str):
+def test_resuming_workflow_counts_toward_the_concurrency_limit_but_not_the_rate_limit(store: Store, rate: str):
     flows = put(store, *news(3))
     limit(store, rate=rate)
     worker = Limited(store)

@@ -26,7 +26,7 @@ def state_of(store: Store, job_id: bytes) -> State:
     return row.state
 
 
-def test_nothing_is_reclaimed_while_leases_are_valid(store: Store, bed: Bed):
+def test_no_job_is_taken_from_a_worker_whose_lease_is_still_valid(store: Store, bed: Bed):
     put_new(store)
     Worker(store).take()
     bed.advance(LEASE_US - 1)
@@ -45,7 +45,9 @@ def test_all_jobs_of_a_worker_are_requeued_when_its_lease_expires(store: Store, 
     assert set(ids(Worker(store).claim())) == set(expected)
 
 
-def test_worker_that_renews_its_expired_lease_during_a_reclaim_keeps_its_job(store: Store, other: Store, bed: Bed):
+def test_worker_keeps_its_job_if_it_renews_its_expired_lease_just_before_the_job_is_requeued(
+    store: Store, other: Store, bed: Bed
+):
     put_new(store)
     worker = Worker(other)
     claim = worker.take()
@@ -58,7 +60,7 @@ def test_worker_that_renews_its_expired_lease_during_a_reclaim_keeps_its_job(sto
     assert state_of(store, claim.job_id) is State.RUNNING
 
 
-def test_reclaiming_the_jobs_of_a_dead_worker_a_second_time_has_no_effect(store: Store, bed: Bed):
+def test_requeuing_the_jobs_of_a_dead_worker_a_second_time_has_no_effect(store: Store, bed: Bed):
     put_new(store)
     worker = Worker(store)
     worker.take()
@@ -69,7 +71,7 @@ def test_reclaiming_the_jobs_of_a_dead_worker_a_second_time_has_no_effect(store:
     assert store.reclaim(worker.id, "killed") is None
 
 
-def test_jobs_are_reclaimed_only_from_workers_whose_lease_has_expired(store: Store, bed: Bed):
+def test_jobs_are_requeued_only_from_workers_whose_lease_has_expired(store: Store, bed: Bed):
     put(store, *news(2))
     dead, alive = Worker(store), Worker(store)
     dead.claim(1)
@@ -101,11 +103,11 @@ def test_jobs_of_a_killed_worker_can_be_requeued_before_its_lease_expires(store:
     assert ids(Worker(store).claim()) == [job_id]
 
 
-def test_reclaiming_the_jobs_of_an_unknown_worker_returns_none(store: Store):
+def test_requeuing_the_jobs_of_an_unknown_worker_returns_none(store: Store):
     assert store.reclaim(bytes(16), "killed") is None
 
 
-def test_job_of_a_killed_worker_is_suspected_of_the_crash_but_loses_no_attempt(store: Store):
+def test_job_of_a_killed_worker_counts_a_suspected_crash_but_no_failed_attempt(store: Store):
     put_new(store)
     for suspicions in range(3):
         worker = Worker(store)
@@ -113,7 +115,7 @@ def test_job_of_a_killed_worker_is_suspected_of_the_crash_but_loses_no_attempt(s
         store.reclaim(worker.id, "killed")
 
 
-def test_reclaim_keeps_count_of_failed_attempts(store: Store, bed: Bed):
+def test_job_requeued_from_a_dead_worker_keeps_its_count_of_failed_attempts(store: Store, bed: Bed):
     put_new(store)
     worker = Worker(store)
     worker.fail(worker.take())
@@ -155,7 +157,7 @@ def test_attempt_history_shows_that_a_job_was_handed_back_when_its_worker_exited
     assert (attempt.outcome, attempt.error) == ("release", "drained")
 
 
-def test_reclaimed_jobs_return_to_front_of_queue(store: Store):
+def test_jobs_of_a_dead_worker_return_to_the_front_of_the_queue(store: Store):
     first, second, *_ = put(store, *news(5))
     worker = Worker(store)
     worker.claim(2)
@@ -164,7 +166,7 @@ def test_reclaimed_jobs_return_to_front_of_queue(store: Store):
     assert set(ids(Worker(store).claim(2))) == {first, second}
 
 
-def test_reclaimed_jobs_keep_creation_order(store: Store):
+def test_jobs_requeued_from_a_dead_worker_keep_their_original_order(store: Store):
     expected = put(store, *news(6))
     worker = Worker(store)
     worker.claim(4)
@@ -173,7 +175,7 @@ def test_reclaimed_jobs_keep_creation_order(store: Store):
     assert ids(Worker(store).claim(6)) == expected
 
 
-def test_reclaimed_jobs_keep_queue_and_priority(store: Store):
+def test_jobs_requeued_from_a_dead_worker_keep_their_queue_and_priority(store: Store):
     put(store, new(queue="mail", priority=3), new(priority=0))
     worker = Worker(store, queues=("mail", "default"))
     worker.claim()
@@ -234,7 +236,7 @@ def test_long_running_jobs_are_not_dead_lettered_when_another_job_keeps_killing_
     assert [state_of(store, one) for one in innocents] == [State.RUNNING] * 3
 
 
-def test_jobs_that_always_share_the_crashing_worker_are_not_dead_lettered_as_the_cause(store: Store, bed: Bed):
+def test_jobs_that_are_always_in_the_same_worker_crashes_are_not_dead_lettered(store: Store, bed: Bed):
     together = put(store, *news(3))
     for _ in range(TOO_MANY_SUSPICIONS + 5):
         worker = Worker(store)
@@ -270,7 +272,7 @@ def test_job_is_not_suspected_of_a_crash_if_its_worker_reconnected_before_the_jo
     assert successor.take().counters == Counters(releases=1)
 
 
-def test_reconnecting_worker_lowers_the_suspected_crash_count_of_its_former_jobs_only_once(store: Store, bed: Bed):
+def test_reconnecting_worker_clears_its_suspected_crash_from_its_former_jobs_only_once(store: Store, bed: Bed):
     running, scheduled = put(store, *news(2))
     lost = [Worker(store), Worker(store)]
     for worker in lost:
@@ -297,11 +299,11 @@ def test_list_of_jobs_suspected_of_crashing_a_worker_is_pruned_together_with_tha
     assert bed.rows("select count(*) from relet.suspect") == [(0,)]
 
 
-def test_job_is_isolated_after_fewer_worker_crashes_than_it_takes_to_dead_letter_it():
+def test_crash_count_for_running_a_job_in_isolation_is_lower_than_for_dead_lettering_it():
     assert SOLO_SUSPICIONS < TOO_MANY_SUSPICIONS
 
 
-def test_pending_cancel_is_applied_when_worker_dies(store: Store):
+def test_job_with_a_cancel_request_is_cancelled_when_its_worker_dies(store: Store):
     wanted, unwanted = put(store, *news(2))
     worker = Worker(store)
     worker.claim()
@@ -312,7 +314,7 @@ def test_pending_cancel_is_applied_when_worker_dies(store: Store):
     assert (state_of(store, wanted), state_of(store, unwanted)) == (State.READY, State.CANCELLED)
 
 
-def test_pending_cancel_is_applied_when_worker_exits(store: Store):
+def test_job_with_a_cancel_request_is_cancelled_when_its_worker_exits(store: Store):
     unwanted = put_new(store)
     worker = Worker(store)
     worker.take()
@@ -368,7 +370,7 @@ def test_running_job_is_requeued_when_its_worker_is_missing_from_the_database(st
     assert state_of(store, job_id) is State.READY
 
 
-def test_only_one_of_several_concurrent_reclaims_succeeds(store: Store, bed: Bed):
+def test_jobs_of_a_dead_worker_are_requeued_once_even_if_several_processes_try_concurrently(store: Store, bed: Bed):
     put(store, *news(20))
     worker = Worker(store)
     worker.claim(20)

@@ -45,7 +45,7 @@ def test_stats_are_added_to_minute_hour_and_all_time_totals(store: Store, bed: B
     assert all(point.at % HOUR == 0 for point in hours)
 
 
-def test_every_stats_column_round_trips(store: Store) -> None:
+def test_every_stats_column_is_stored_and_read_back_correctly(store: Store) -> None:
     store.add_run_stats(PendingStats({("q", "t"): range(1, len(COLUMNS) + 1)}, NO_EVENTS))
     store.add_run_stats(PendingStats({("q", "t"): range(1, len(COLUMNS) + 1)}, NO_EVENTS))
     (ever,) = store.insights.run_stats_totals()
@@ -91,7 +91,7 @@ def test_totals_since_given_time_exclude_older_stats(store: Store, bed: Bed) -> 
     assert both.figure.of(RunResult.SUCCEEDED) == 3
 
 
-def test_prune_deletes_minute_then_hour_stats_but_keeps_totals(store: Store, bed: Bed) -> None:
+def test_prune_deletes_per_minute_stats_first_and_hourly_stats_later_but_keeps_totals(store: Store, bed: Bed) -> None:
     add_stats(store, succeeded=1)
     bed.advance(7 * HOUR)
     store.prune(DAY, DAY, 10)
@@ -148,7 +148,7 @@ def test_large_backlog_of_scheduled_jobs_is_recounted_only_once_per_minute(store
     assert [row.scheduled for row in store.insights.depths(0)] == [2, 6]
 
 
-def test_depth_sampling_continues_after_clock_is_set_back(store: Store, bed: Bed) -> None:
+def test_queue_depth_sampling_continues_after_the_clock_is_set_back(store: Store, bed: Bed) -> None:
     assert store.record_depths(5 * SECOND)
     bed.jump(-HOUR)
     assert store.record_depths(5 * SECOND)
@@ -168,7 +168,7 @@ def test_claimed_job_includes_the_time_at_which_it_became_ready(store: Store, be
     assert later.claimed_at - later.ready_at == SECOND, "a delayed job's wait starts when it becomes ready"
 
 
-def test_counter_index_of_successful_runs_points_to_the_succeeded_column() -> None:
+def test_successful_runs_are_counted_in_the_succeeded_column_of_the_stats() -> None:
     assert COLUMNS[counter_index(RunResult.SUCCEEDED)] == "succeeded"
 
 

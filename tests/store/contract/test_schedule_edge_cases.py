@@ -170,9 +170,7 @@ def test_missed_runs_are_not_counted_twice_after_the_clock_is_set_back(store: St
     assert [one.missed for one in fires_of(store)] == [0, 2, 0, 0]
 
 
-def test_runs_blocked_by_an_overlap_or_a_dependency_are_counted_once_after_the_clock_is_set_back(
-    store: Store, bed: Bed
-):
+def test_missed_runs_of_a_blocked_schedule_are_not_counted_twice_after_the_clock_is_set_back(store: Store, bed: Bed):
     declare(
         store, schedule("fetch", mode=Mode.TRIGGERED, queue="f"), schedule("needs", depends_on=("fetch",), every=3600)
     )

@@ -86,7 +86,7 @@ def test_interval_schedule_fires_on_creation_and_after_each_interval(store: Stor
     assert [one - two for one, two in pairwise(dues)] == [MINUTE] * 3
 
 
-def test_cron_schedule_waits_for_first_due_time(store: Store, bed: Bed):
+def test_new_cron_schedule_does_not_fire_before_its_first_due_time(store: Store, bed: Bed):
     declare(store, schedule(cron="0 0 * * *"))
     assert fired(fire(store)) == []
     soonest = store.next_firing()
@@ -123,7 +123,7 @@ def test_setting_clock_back_neither_repeats_nor_skips_due_times(store: Store, be
     assert all((at - first) % MINUTE == 0 for at in dues)
 
 
-def test_schedule_keeps_firing_after_year_long_clock_error_is_corrected(store: Store, bed: Bed):
+def test_schedule_keeps_firing_after_a_clock_that_was_a_year_ahead_is_corrected(store: Store, bed: Bed):
     declare(store, schedule(overlap="allow"))
     assert fired(fire(store)) == ["report"]
     bed.jump(365 * DAY)
@@ -155,7 +155,7 @@ def test_catchup_setting_decides_how_many_missed_runs_are_made_up(store: Store, 
         assert f",{10 - number}," in job.options  # The number of missed due times that get no run.
 
 
-def test_catchup_jobs_run_sequentially(store: Store, bed: Bed):
+def test_jobs_that_make_up_for_missed_runs_run_one_after_another(store: Store, bed: Bed):
     declare(store, schedule(every=3600, catchup=3))
     worker = manual_worker(store)
     fire(store)
@@ -185,7 +185,7 @@ def test_run_is_skipped_and_the_skip_is_recorded_when_the_previous_run_has_not_f
 
 
 @pytest.mark.parametrize("overlap", ["skip", "queue"])
-def test_catchup_jobs_wait_for_an_unfinished_job_from_before_the_downtime(store: Store, bed: Bed, overlap: Any):
+def test_jobs_that_make_up_for_missed_runs_wait_for_an_earlier_unfinished_run(store: Store, bed: Bed, overlap: Any):
     declare(store, schedule(every=5, catchup=3, overlap=overlap))
     worker = manual_worker(store)
     (left,) = fire(store).fired
@@ -237,7 +237,7 @@ def test_schedule_with_overlap_set_to_allow_runs_its_jobs_concurrently(store: St
 
 
 @pytest.mark.parametrize("ended", [Ended.SUCCESS, Ended.FAILURE, Ended.CANCEL])
-def test_job_outcome_is_recorded_on_schedule(store: Store, ended: Ended):
+def test_schedule_records_the_outcome_of_its_job(store: Store, ended: Ended):
     declare(store, schedule())
     fire(store)
     job_id = run(store, manual_worker(store), ended)
@@ -271,7 +271,7 @@ def test_refusal_to_trigger_a_disabled_schedule_includes_the_reason_if_one_was_g
     )
 
 
-def test_consecutive_failures_disable_schedule_until_enabled(store: Store, bed: Bed):
+def test_schedule_is_disabled_after_consecutive_failures_until_it_is_enabled_again(store: Store, bed: Bed):
     declare(store, schedule(max_failures=3))
     worker = manual_worker(store)
     for ended in (Ended.FAILURE, Ended.FAILURE, Ended.SUCCESS, Ended.FAILURE, Ended.FAILURE, Ended.FAILURE):
@@ -478,7 +478,7 @@ def test_schedule_with_closed_queue_is_skipped_without_blocking_others(store: St
     assert [(name, because) for name, _, because in result.passed] == [("report", "its queue was closed")]
 
 
-def test_unknown_time_zone_stops_only_affected_schedule(store: Store, bed: Bed):
+def test_schedule_with_an_unknown_time_zone_does_not_stop_other_schedules(store: Store, bed: Bed):
     declare(store, schedule(cron="0 0 * * *"), schedule("other"))
     bed.advance(DAY)
     for table in ("schedule",):
@@ -495,7 +495,7 @@ def test_unknown_time_zone_stops_only_affected_schedule(store: Store, bed: Bed):
     assert found.progress.next_at <= store.now()
 
 
-def test_definition_from_newer_version_stops_only_affected_schedule(store: Store, bed: Bed):
+def test_schedule_saved_by_a_newer_version_does_not_stop_other_schedules(store: Store, bed: Bed):
     declare(store, schedule(), schedule("other"))
     bed.rows(
         "update relet.schedule set definition = replace(definition, '\"scheduled\"', '\"by the moon\"') where name = 'report'"

@@ -111,7 +111,7 @@ def test_worker_list_shows_active_and_standby_workers(store: Store, other: Store
 
 
 @pytest.mark.parametrize("seat", ["", SEAT])
-def test_sleeping_worker_is_marked_as_needing_wakeups_only_while_it_is_not_on_standby(
+def test_idle_worker_asks_to_be_notified_of_new_jobs_only_while_it_is_not_on_standby(
     bed: Bed, store: Store, seat: str
 ) -> None:
     worker = Worker(store, seat=seat)

@@ -41,7 +41,7 @@ def test_worker_can_claim_jobs_until_its_lease_expires(store: Store, bed: Bed):
     assert (turned.live, turned.claims) == (False, ())
 
 
-def test_renewed_lease_runs_from_renewal_time(store: Store, bed: Bed):
+def test_renewed_lease_is_counted_from_the_time_of_the_renewal(store: Store, bed: Bed):
     put_new(store)
     worker = Worker(store)
     bed.advance(LEASE_US - 1)
@@ -271,7 +271,7 @@ def test_sqlite_file_refuses_worker_from_second_host(store: Store, bed: Bed):
         Worker(store, host="two")
 
 
-def test_two_workers_never_hold_same_job(store: Store, other: Store):
+def test_two_workers_never_claim_the_same_job(store: Store, other: Store):
     put(store, *news(20))
     one, two = Worker(store), Worker(other)
 

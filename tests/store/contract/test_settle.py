@@ -259,7 +259,7 @@ def test_result_is_accepted_after_the_lease_expired_if_the_job_has_not_been_requ
     assert row_of(store, job_id).state is State.SUCCEEDED
 
 
-def test_saving_a_result_for_a_pruned_job_returns_expired(store: Store, bed: Bed):
+def test_result_for_a_pruned_job_is_answered_as_expired(store: Store, bed: Bed):
     put_new(store)
     worker = Worker(store)
     settle = decide(worker.take(), Ended.SUCCESS)
@@ -270,7 +270,7 @@ def test_saving_a_result_for_a_pruned_job_returns_expired(store: Store, bed: Bed
     assert worker.settle(settle) == (SettleAnswer.EXPIRED,)
 
 
-def test_saving_a_result_for_an_unknown_job_returns_expired(store: Store):
+def test_result_for_an_unknown_job_is_answered_as_expired(store: Store):
     put_new(store)
     worker = Worker(store)
     settle = decide(worker.take(), Ended.SUCCESS)
@@ -292,7 +292,7 @@ def test_success_stores_result_and_timestamps(store: Store, bed: Bed):
     assert (row.started_at, row.ended_at) == (BEGINNING + SECOND, BEGINNING + 3 * SECOND)
 
 
-def test_success_without_result_stores_none(store: Store):
+def test_job_that_succeeds_without_a_result_stores_no_result(store: Store):
     job_id = put_new(store)
     worker = Worker(store)
     worker.end(worker.take())
@@ -457,7 +457,7 @@ def test_long_error_with_special_characters_is_stored_intact(store: Store):
     assert row_of(store, job_id).error == error
 
 
-def test_single_attempt_policy_dead_letters_on_first_failure(store: Store):
+def test_job_with_a_single_allowed_attempt_is_dead_lettered_on_its_first_failure(store: Store):
     job_id = put_new(store)
     worker = Worker(store)
     worker.end(worker.take(), Ended.FAILURE, Policy(max_attempts=1))

@@ -125,7 +125,7 @@ def test_new_tenant_gets_an_equal_share_even_when_no_worker_can_run_the_first_jo
     assert 4 <= len([job for job in late if job.id in claimed]) <= 6
 
 
-def test_job_inserted_ahead_of_where_the_worker_resumes_scanning_is_found_within_twenty_polls(store: Store):
+def test_job_of_a_new_tenant_is_found_within_twenty_polls_even_if_it_lands_before_the_scan_position(store: Store):
     """Simulate slow polls.
 
     Many jobs of `big` have been claimed, and a job that no worker can run is at the front of the queue.

@@ -31,7 +31,7 @@ def served(worker: Worker, tenants: Sequence[Iterable[NewJob]], limit: int = 100
     return "".join(letter[claim.job_id] for claim in worker.claim(limit))
 
 
-def test_tenants_are_served_alternately(store: Store):
+def test_jobs_of_two_tenants_are_claimed_alternately(store: Store):
     a, b = tenant_jobs("a", 5), tenant_jobs("b", 3)
     put(store, *a)
     put(store, *b)
@@ -56,7 +56,7 @@ def test_new_tenant_does_not_wait_behind_backlog_of_another(store: Store):
     assert "b" in served(Worker(store), (a, b), 2)
 
 
-def test_tenants_are_served_by_weight(store: Store):
+def test_jobs_of_tenants_are_claimed_in_proportion_to_the_tenant_weights(store: Store):
     store.set_weight("default", "a", 3, "ann")
     a, b = tenant_jobs("a", 300), tenant_jobs("b", 300)
     put(store, *b)

@@ -134,7 +134,9 @@ def of_two(bed: Bed) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("action", REVERSIBLE_ACTIONS.values(), ids=REVERSIBLE_ACTIONS)
-def test_operation_and_its_undo_affect_only_target_object(bed: Bed, store: Store, action: ReversibleAction) -> None:
+def test_admin_action_and_its_undo_change_only_the_object_they_target(
+    bed: Bed, store: Store, action: ReversibleAction
+) -> None:
     for name in ("one", "two"):
         action.make(store, name)
     before = of_two(bed)
@@ -150,7 +152,7 @@ def test_operation_and_its_undo_affect_only_target_object(bed: Bed, store: Store
 
 @pytest.mark.quick_sample(3)
 @pytest.mark.parametrize("action", REVERSIBLE_ACTIONS.values(), ids=REVERSIBLE_ACTIONS)
-def test_admin_action_that_is_undone_and_applied_again_keeps_nothing_from_the_first_time(
+def test_admin_action_repeated_after_an_undo_gives_the_same_result_as_applying_it_once(
     store: Store, action: ReversibleAction
 ) -> None:
     for name in ("one", "two"):

@@ -22,7 +22,7 @@ def state_of(store: Store, job_id: bytes) -> State:
     return row.state
 
 
-def test_duplicate_key_returns_existing_job(store: Store):
+def test_enqueue_with_a_duplicate_unique_key_returns_the_existing_job(store: Store):
     holder = put_new(store, unique="k")
 
     assert store.enqueue([new(unique="k")]) == [Enqueued(holder, False)]
@@ -44,7 +44,7 @@ def test_conflict_error_names_the_key_and_the_existing_job_and_nothing_is_enqueu
     assert bed.rows("select count(*) from relet.job") == [(1,)]
 
 
-def test_enqueue_with_on_conflict_raise_succeeds_when_the_key_is_unused(store: Store):
+def test_enqueue_in_raise_mode_succeeds_when_the_unique_key_is_unused(store: Store):
     job = new(unique="k", on_conflict="raise")
 
     assert store.enqueue([job]) == [Enqueued(job.id, True)]
@@ -57,7 +57,7 @@ def test_enqueueing_the_same_job_id_twice_raises_no_unique_conflict(store: Store
     assert store.enqueue([job]) == first
 
 
-def test_enqueueing_a_finished_job_id_again_does_not_take_its_key_back_from_a_newer_job(store: Store):
+def test_repeated_enqueue_of_a_finished_job_does_not_take_the_unique_key_from_a_newer_job(store: Store):
     first = new(unique="k")
     put(store, first)
     worker = Worker(store)
@@ -79,14 +79,14 @@ def test_jobs_with_the_same_key_in_one_enqueue_call_are_deduplicated_to_the_firs
     ]
 
 
-def test_two_jobs_with_the_same_key_in_one_enqueue_call_fail_with_on_conflict_raise(store: Store, bed: Bed):
+def test_duplicate_unique_keys_in_one_enqueue_call_are_an_error_in_raise_mode(store: Store, bed: Bed):
     with pytest.raises(UniqueConflict):
         put(store, new(unique="k", on_conflict="raise"), new(unique="k", on_conflict="raise"))
 
     assert bed.rows("select count(*) from relet.job") == [(0,)]
 
 
-def test_on_conflict_replace_cancels_a_ready_job_with_the_same_key(store: Store):
+def test_enqueue_in_replace_mode_cancels_a_ready_job_with_the_same_unique_key(store: Store):
     old = put_new(store, unique="k")
     young = new(unique="k", on_conflict="replace")
 
@@ -96,7 +96,7 @@ def test_on_conflict_replace_cancels_a_ready_job_with_the_same_key(store: Store)
     assert ids(Worker(store).claim()) == [young.id]
 
 
-def test_on_conflict_replace_cancels_a_scheduled_job_with_the_same_key(store: Store):
+def test_enqueue_in_replace_mode_cancels_a_scheduled_job_with_the_same_unique_key(store: Store):
     old = put_new(store, unique="k", delay_us=60 * SECOND)
     young = put_new(store, unique="k", on_conflict="replace")
 
@@ -105,7 +105,7 @@ def test_on_conflict_replace_cancels_a_scheduled_job_with_the_same_key(store: St
     assert store.next_due() is None
 
 
-def test_on_conflict_replace_does_not_cancel_a_running_job_with_the_same_key(store: Store):
+def test_enqueue_in_replace_mode_does_not_cancel_a_running_job_with_the_same_unique_key(store: Store):
     holder = put_new(store, unique="k")
     worker = Worker(store)
     claim = worker.take()
@@ -116,7 +116,7 @@ def test_on_conflict_replace_does_not_cancel_a_running_job_with_the_same_key(sto
     assert state_of(store, holder) is State.SUCCEEDED
 
 
-def test_on_conflict_replace_keeps_the_last_of_several_duplicates_in_one_enqueue_call(store: Store):
+def test_enqueue_in_replace_mode_keeps_the_last_of_several_duplicates_in_one_call(store: Store):
     jobs = [new(unique="k", on_conflict="replace") for _ in range(3)]
 
     assert store.enqueue(jobs)[-1] == Enqueued(jobs[-1].id, True)
@@ -124,7 +124,7 @@ def test_on_conflict_replace_keeps_the_last_of_several_duplicates_in_one_enqueue
     assert ids(Worker(store).claim()) == [jobs[-1].id]
 
 
-def test_enqueue_with_on_conflict_replace_creates_a_job_when_the_key_is_unused(store: Store):
+def test_enqueue_in_replace_mode_creates_a_job_when_the_unique_key_is_unused(store: Store):
     job = new(unique="k", on_conflict="replace")
 
     assert store.enqueue([job]) == [Enqueued(job.id, True)]
@@ -139,7 +139,7 @@ def test_job_enqueued_twice_with_the_same_id_does_not_replace_itself(store: Stor
     assert state_of(store, job.id) is State.READY
 
 
-def test_enqueueing_a_replaced_job_again_does_not_cancel_the_job_that_replaced_it(store: Store):
+def test_repeated_enqueue_of_a_replaced_job_does_not_cancel_its_replacement(store: Store):
     first = new(unique="k", on_conflict="replace")
     put(store, first)
     second = put_new(store, unique="k", on_conflict="replace")
@@ -150,7 +150,7 @@ def test_enqueueing_a_replaced_job_again_does_not_cancel_the_job_that_replaced_i
     assert state_of(store, second) is State.READY
 
 
-def test_replaced_job_keeps_attempt_counters(store: Store, bed: Bed):
+def test_job_cancelled_by_a_replacement_keeps_its_attempt_count(store: Store, bed: Bed):
     old = put_new(store, unique="k")
     worker = Worker(store)
     worker.fail(worker.take())
@@ -170,7 +170,7 @@ def test_first_debounced_job_is_delayed_by_the_debounce_period(store: Store):
     assert store.next_due() == BEGINNING + 5 * SECOND
 
 
-def test_debounce_postpones_a_scheduled_job_with_the_same_key(store: Store, bed: Bed):
+def test_debounce_postpones_a_scheduled_job_with_the_same_unique_key(store: Store, bed: Bed):
     first = put_new(store, unique="k", on_conflict="debounce", debounce_us=5 * SECOND)
     bed.advance(3 * SECOND)
 
@@ -179,7 +179,7 @@ def test_debounce_postpones_a_scheduled_job_with_the_same_key(store: Store, bed:
     assert store.next_due() == BEGINNING + 8 * SECOND
 
 
-def test_debounce_postpones_a_job_with_the_same_key_that_was_already_ready_to_run(store: Store, bed: Bed):
+def test_debounce_postpones_a_ready_job_with_the_same_unique_key(store: Store, bed: Bed):
     first = put_new(store, unique="k")
     bed.advance(SECOND)
 
@@ -189,7 +189,7 @@ def test_debounce_postpones_a_job_with_the_same_key_that_was_already_ready_to_ru
     assert (state_of(store, first), store.next_due()) == (State.SCHEDULED, BEGINNING + 6 * SECOND)
 
 
-def test_debounce_does_not_affect_a_running_job_with_the_same_key(store: Store):
+def test_debounce_does_not_affect_a_running_job_with_the_same_unique_key(store: Store):
     holder = put_new(store, unique="k")
     worker = Worker(store)
     claim = worker.take()
@@ -200,7 +200,7 @@ def test_debounce_does_not_affect_a_running_job_with_the_same_key(store: Store):
     worker.end(claim)
 
 
-def test_enqueueing_a_finished_debounced_job_again_does_not_postpone_a_newer_job_with_its_key(store: Store, bed: Bed):
+def test_repeated_enqueue_of_a_finished_debounced_job_does_not_postpone_a_newer_job(store: Store, bed: Bed):
     first = new(unique="k", on_conflict="debounce", debounce_us=5 * SECOND)
     put(store, first)
     bed.advance(5 * SECOND)
@@ -215,7 +215,7 @@ def test_enqueueing_a_finished_debounced_job_again_does_not_postpone_a_newer_job
 
 
 @pytest.mark.parametrize("ended", [Ended.SUCCESS, Ended.CANCEL, Ended.EXPIRE, Ended.REJECT])
-def test_key_is_freed_when_job_finishes(store: Store, ended: Ended):
+def test_unique_key_is_freed_when_its_job_finishes(store: Store, ended: Ended):
     put_new(store, unique="k")
     worker = Worker(store)
     worker.end(worker.take(), ended)
@@ -241,13 +241,13 @@ def test_unique_key_stays_taken_when_its_job_is_requeued_after_the_worker_dies(s
     assert store.enqueue([new(unique="k")]) == [Enqueued(holder, False)]
 
 
-def test_key_is_freed_when_queued_job_is_cancelled(store: Store):
+def test_unique_key_is_freed_when_its_queued_job_is_cancelled(store: Store):
     store.cancel(put_new(store, unique="k"), "not needed", "ann", 0)
 
     assert store.enqueue([young := new(unique="k")]) == [Enqueued(young.id, True)]
 
 
-def test_key_is_freed_when_queue_is_purged(store: Store):
+def test_unique_key_is_freed_when_the_queue_is_purged(store: Store):
     put(store, new(unique="k"), new(unique="l", delay_us=SECOND))
     store.purge_queue("default", "ann", 10)
 
@@ -264,7 +264,7 @@ def test_unique_key_is_freed_when_the_worker_dies_while_its_job_is_being_cancell
     assert store.enqueue([young := new(unique="k")]) == [Enqueued(young.id, True)]
 
 
-def test_scheduled_job_holds_its_key(store: Store):
+def test_delayed_job_blocks_duplicates_with_its_unique_key(store: Store):
     holder = put_new(store, unique="k", delay_us=60 * SECOND)
 
     assert store.enqueue([new(unique="k")]) == [Enqueued(holder, False)]
@@ -278,7 +278,7 @@ def test_delayed_job_keeps_its_unique_key_after_it_becomes_ready(store: Store, b
     assert store.enqueue([new(unique="k")]) == [Enqueued(holder, False)]
 
 
-def test_concurrent_enqueues_of_same_key_create_single_job(bed: Bed):
+def test_concurrent_enqueues_with_the_same_unique_key_create_one_job(bed: Bed):
     answers: list[Enqueued] = []
 
     def enqueue() -> None:
@@ -295,7 +295,7 @@ def test_concurrent_enqueues_of_same_key_create_single_job(bed: Bed):
     assert len({answer.job_id for answer in answers}) == 1
 
 
-def test_enqueues_with_keys_in_opposite_order_do_not_deadlock(bed: Bed):
+def test_concurrent_enqueues_with_unique_keys_in_opposite_order_do_not_deadlock(bed: Bed):
     counts: list[int] = []
 
     def enqueue(keys: list[str]) -> None:
@@ -322,7 +322,7 @@ def test_jobs_without_a_key_are_still_created_when_the_same_enqueue_call_contain
     assert len(Worker(store).claim()) == 3
 
 
-def test_running_job_keeps_key_past_its_expiry(store: Store, bed: Bed):
+def test_running_job_keeps_its_unique_key_past_its_expiry_time(store: Store, bed: Bed):
     holder = put_new(store, options=Options(unique="k", expires_us=10 * SECOND))
     Worker(store).take()
     bed.advance(20 * SECOND)

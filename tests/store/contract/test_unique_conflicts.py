@@ -80,7 +80,7 @@ def test_expired_job_is_replaced_by_a_new_job_with_the_same_key(
     assert young.id in run_all(store, bed)
 
 
-def test_existing_job_without_its_own_expiry_is_replaced_once_it_is_older_than_the_tasks_expiry(store: Store, bed: Bed):
+def test_unique_job_with_no_stored_expiry_is_replaced_once_it_is_older_than_the_tasks_expiry(store: Store, bed: Bed):
     put(store, new(unique="k"), new(unique="l"))
     bed.advance(11 * MINUTE)
 
@@ -112,7 +112,7 @@ def test_enqueueing_a_duplicate_extends_the_expiry_of_the_existing_job(store: St
 
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", CONFLICT_POLICIES)
-def test_new_job_waits_for_a_running_job_with_the_same_key_that_is_being_cancelled(
+def test_new_job_waits_if_a_running_job_with_its_unique_key_is_being_cancelled(
     store: Store, bed: Bed, policy: OnConflict
 ):
     old, worker = put_new(store, unique="k"), Worker(store)
@@ -128,7 +128,9 @@ def test_new_job_waits_for_a_running_job_with_the_same_key_that_is_being_cancell
     assert run_all(store, bed) == [young.id]
 
 
-def test_cancelled_job_that_is_waiting_for_a_retry_is_replaced_by_a_new_job_with_its_key(store: Store, bed: Bed):
+def test_job_with_a_cancel_request_that_awaits_a_retry_is_replaced_by_a_new_job_with_its_unique_key(
+    store: Store, bed: Bed
+):
     old, worker = put_new(store, unique="k"), Worker(store)
     claim = worker.take()
     store.cancel(old, "not needed", "ann", 0)
@@ -145,7 +147,7 @@ def test_cancelled_job_that_is_waiting_for_a_retry_is_replaced_by_a_new_job_with
 # ── Reruns ──
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", ["existing", "replace", "debounce"])
-def test_several_rerun_requests_for_a_running_job_queue_one_job_with_the_latest_arguments(
+def test_duplicates_with_the_rerun_option_queue_one_follow_up_job_with_the_latest_arguments(
     store: Store, bed: Bed, policy: OnConflict
 ):
     first, worker = put_new(store, unique="k"), Worker(store)
@@ -165,7 +167,7 @@ def test_several_rerun_requests_for_a_running_job_queue_one_job_with_the_latest_
     assert run_all(store, bed) == waiting
 
 
-def test_rerun_requested_while_an_earlier_rerun_is_running_queues_another_job(store: Store, bed: Bed):
+def test_duplicate_with_the_rerun_option_queues_another_job_while_a_follow_up_job_is_running(store: Store, bed: Bed):
     put_new(store, unique="k")
     worker = Worker(store)
     for _ in range(4):
@@ -178,7 +180,7 @@ def test_rerun_requested_while_an_earlier_rerun_is_running_queues_another_job(st
     assert store.enqueue([new(unique="k")])[0].created
 
 
-def test_queued_rerun_takes_over_the_unique_key_when_the_running_job_finishes(store: Store, bed: Bed):
+def test_follow_up_job_takes_over_the_unique_key_when_the_running_job_finishes(store: Store, bed: Bed):
     put_new(store, unique="k")
     worker = Worker(store)
     claim = worker.take()
@@ -191,7 +193,7 @@ def test_queued_rerun_takes_over_the_unique_key_when_the_running_job_finishes(st
         store.enqueue([new(unique="k", on_conflict="raise")])
 
 
-def test_running_job_keeps_its_unique_key_when_its_queued_rerun_is_cancelled(store: Store, bed: Bed):
+def test_running_job_keeps_its_unique_key_when_its_follow_up_job_is_cancelled(store: Store, bed: Bed):
     first, worker = put_new(store, unique="k"), Worker(store)
     claim = worker.take()
     store.cancel(put(store, new(unique="k", rerun=True))[0], "", "ann", 0)
@@ -200,7 +202,7 @@ def test_running_job_keeps_its_unique_key_when_its_queued_rerun_is_cancelled(sto
     worker.end(claim)
 
 
-def test_sending_the_same_rerun_request_twice_creates_only_one_job(store: Store, bed: Bed):
+def test_repeated_enqueue_with_the_rerun_option_creates_only_one_follow_up_job(store: Store, bed: Bed):
     put_new(store, unique="k")
     worker = Worker(store)
     claim = worker.take()
@@ -211,7 +213,7 @@ def test_sending_the_same_rerun_request_twice_creates_only_one_job(store: Store,
     assert run_all(store, bed) == [again.id]
 
 
-def test_dead_letter_cannot_be_retried_while_a_queued_rerun_has_its_unique_key(store: Store):
+def test_dead_letter_cannot_be_retried_while_a_follow_up_job_has_its_unique_key(store: Store):
     first, worker = put_new(store, unique="k"), Worker(store)
     claim = worker.take()
     put(store, new(unique="k", rerun=True))
@@ -244,7 +246,7 @@ def test_debounced_job_runs_with_latest_arguments_and_options(store: Store, bed:
     assert '"timeout_us":9' in (claim.options or "")
 
 
-def test_debounce_postpones_job_by_at_most_max_wait(store: Store, bed: Bed):
+def test_debounce_never_postpones_a_job_beyond_its_maximum_wait(store: Store, bed: Bed):
     def call() -> NewJob:
         return new(unique="k", on_conflict="debounce", debounce_us=10 * SECOND, max_wait_us=MINUTE)
 
@@ -261,7 +263,9 @@ def test_debounce_postpones_job_by_at_most_max_wait(store: Store, bed: Bed):
 
 
 @pytest.mark.parametrize("when", [{"delay_us": 60 * MINUTE}, {"run_at": BEGINNING + 60 * MINUTE}])
-def test_second_debounced_call_keeps_requested_start_time(store: Store, bed: Bed, when: dict[str, int]):
+def test_debounce_does_not_move_a_job_earlier_than_its_requested_start_time(
+    store: Store, bed: Bed, when: dict[str, int]
+):
     def call() -> NewJob:
         return new(unique="k", on_conflict="debounce", debounce_us=10 * SECOND, max_wait_us=MINUTE, **when)  # type: ignore[arg-type]
 
@@ -276,7 +280,7 @@ def test_second_debounced_call_keeps_requested_start_time(store: Store, bed: Bed
     assert ids(Worker(store).claim()) == [first]
 
 
-def test_rerun_with_different_arguments_resets_attempts(store: Store, bed: Bed):
+def test_duplicate_with_the_rerun_option_resets_the_attempt_count_only_if_its_arguments_differ(store: Store, bed: Bed):
     holder, worker = put_new(store, unique="k"), Worker(store)
     worker.fail(worker.take())
 
@@ -290,7 +294,7 @@ def test_rerun_with_different_arguments_resets_attempts(store: Store, bed: Bed):
     assert row.attempt == 0
 
 
-def test_job_waits_for_a_free_slot_when_a_rerun_request_moves_it_to_a_full_per_key_limit(store: Store, bed: Bed):
+def test_unique_job_must_wait_for_a_slot_when_a_duplicate_changes_its_limit_key_to_a_full_one(store: Store, bed: Bed):
     store.declare_limits({"one": QueueRule(1)}, "code")
     put(store, new("other", options=Options(gates=(("one", "b", 1),))))
     holder = put_new(store, options=Options(unique="k", gates=(("one", "a", 1),)))
@@ -309,9 +313,7 @@ def test_job_waits_for_a_free_slot_when_a_rerun_request_moves_it_to_a_full_per_k
 # ── parents ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 @pytest.mark.slow
 @pytest.mark.parametrize("where", ["ready", "scheduled", "waiting"])
-def test_existing_job_also_waits_for_the_parents_of_a_duplicate_that_was_merged_into_it(
-    store: Store, bed: Bed, where: str
-):
+def test_unique_job_also_waits_for_the_parents_of_its_duplicates(store: Store, bed: Bed, where: str):
     first, second = put_new(store, "parent"), put_new(store, "parent")
     holder = {
         "ready": new(unique="k"),
@@ -326,7 +328,7 @@ def test_existing_job_also_waits_for_the_parents_of_a_duplicate_that_was_merged_
     assert run_all(store, bed)[-1] == holder.id
 
 
-def test_existing_job_without_parents_still_runs_when_the_parent_of_its_duplicate_fails(store: Store, bed: Bed):
+def test_unique_job_without_parents_still_runs_when_the_parent_of_its_duplicate_fails(store: Store, bed: Bed):
     parent, holder = put_new(store, "parent"), put_new(store, unique="k")
     put(store, after(parent, unique="k"))
     worker = Worker(store, tasks=("parent",))
@@ -353,7 +355,7 @@ def test_job_enqueued_twice_with_different_parents_runs_if_either_parent_succeed
 
 
 @pytest.mark.parametrize("is_held", [False, True])
-def test_job_runs_despite_its_failed_parent_if_a_duplicate_was_enqueued_without_parents(
+def test_unique_job_runs_despite_a_failed_parent_if_it_was_also_enqueued_without_parents(
     store: Store, bed: Bed, is_held: bool
 ):
     parent, worker = put_new(store, "parent"), Worker(store, tasks=("parent",))
@@ -369,7 +371,7 @@ def test_job_runs_despite_its_failed_parent_if_a_duplicate_was_enqueued_without_
     assert state_of(store, holder) is State.READY
 
 
-def test_job_runs_despite_its_failed_parent_if_the_parent_of_a_duplicate_has_succeeded(store: Store):
+def test_unique_job_runs_despite_a_failed_parent_if_it_was_also_enqueued_with_a_successful_one(store: Store):
     worker, done = Worker(store, tasks=("parent",)), put_new(store, "parent")
     worker.end(worker.take())
     (holder,) = put(store, after(put_new(store, "parent"), unique="k"))
@@ -381,7 +383,7 @@ def test_job_runs_despite_its_failed_parent_if_the_parent_of_a_duplicate_has_suc
 
 
 @pytest.mark.parametrize(("dead", "expected"), [(1, State.READY), (0, State.CANCELLED)])
-def test_job_enqueued_again_with_only_some_of_its_parents_runs_if_those_parents_succeed(
+def test_unique_job_enqueued_again_with_fewer_parents_runs_if_those_parents_succeed(
     store: Store, dead: int, expected: State
 ):
     parents = [put_new(store, f"parent{n}") for n in range(2)]
@@ -396,7 +398,7 @@ def test_job_enqueued_again_with_only_some_of_its_parents_runs_if_those_parents_
 
 
 @pytest.mark.parametrize(("need", "expected"), [(ParentEnd.FAILURE, State.READY), (ParentEnd.SUCCESS, State.CANCELLED)])
-def test_job_enqueued_once_for_parent_success_and_once_for_parent_failure_runs_when_the_parent_fails(
+def test_unique_job_enqueued_for_both_success_and_failure_of_a_parent_runs_when_the_parent_fails(
     store: Store, need: ParentEnd, expected: State
 ):
     parent, worker = put_new(store, "parent"), Worker(store, tasks=("parent",))
@@ -449,7 +451,7 @@ def test_enqueueing_a_duplicate_chain_does_not_query_the_dependencies_once_for_e
     assert seen_by.statements.count("edge_up") < len(first)
 
 
-def test_same_key_can_appear_three_times_in_chain(store: Store, bed: Bed):
+def test_chain_can_contain_three_jobs_with_the_same_unique_key(store: Store, bed: Bed):
     jobs = [new(unique="k")]
     for n in range(1, 5):
         jobs.append(after(jobs[-1].id, task="t" if n % 2 == 0 else "child", unique="k" if n % 2 == 0 else None))
@@ -460,7 +462,7 @@ def test_same_key_can_appear_three_times_in_chain(store: Store, bed: Bed):
 
 
 # ── Children and batches of the job that holds the key ──
-def test_child_of_replaced_job_waits_for_replacement(store: Store, bed: Bed):
+def test_child_of_a_replaced_job_waits_for_the_replacement_job(store: Store, bed: Bed):
     old = put_new(store, unique="k")
     child = after(old, task="child")
     put(store, child)
@@ -482,9 +484,7 @@ def test_child_enqueued_again_after_its_parent_was_replaced_waits_only_for_the_r
     assert run_all(store, bed) == [young, child.id]
 
 
-def test_child_waits_for_the_last_replacement_when_its_parent_is_replaced_in_the_same_enqueue_call(
-    store: Store, bed: Bed
-):
+def test_child_waits_for_the_final_replacement_when_its_parent_is_replaced_in_the_same_enqueue(store: Store, bed: Bed):
     jobs = [new(unique="k", on_conflict="replace") for _ in range(3)]
     child = after(jobs[0].id, task="child")
 
@@ -493,7 +493,7 @@ def test_child_waits_for_the_last_replacement_when_its_parent_is_replaced_in_the
     assert run_all(store, bed) == [jobs[-1].id, child.id]
 
 
-def test_batch_counts_replacement_instead_of_replaced_job(store: Store, bed: Bed):
+def test_replacement_of_a_unique_job_takes_its_place_in_the_batch(store: Store, bed: Bed):
     batch = NewBatch(IDS.job())
     member = new(options=Options(unique="k", batch=batch.id.hex()))
     done = after(batch.id, task="child")
@@ -526,7 +526,7 @@ def test_batch_callback_waits_for_the_existing_job_when_a_batch_member_is_a_dupl
 
 
 # ── Concurrent calls ──
-def test_concurrent_rerun_requests_are_never_lost(bed: Bed):
+def test_concurrent_enqueues_with_the_rerun_option_always_lead_to_a_run_with_the_latest_arguments(bed: Bed):
     """A worker runs jobs meanwhile. No call may be deduplicated into a run that started before the call."""
     received: list[int] = []
     lock = threading.Lock()
@@ -569,7 +569,7 @@ def test_concurrent_rerun_requests_are_never_lost(bed: Bed):
     check_invariants(bed)
 
 
-def test_job_snoozed_past_expiry_keeps_its_key(store: Store, bed: Bed):
+def test_job_postponed_beyond_its_expiry_time_keeps_its_unique_key(store: Store, bed: Bed):
     holder = put_new(store, unique="k")
     store.snooze(holder, BEGINNING + 20 * MINUTE)
     bed.advance(15 * MINUTE)

@@ -12,7 +12,7 @@ QUEUES = "select queue_name, waiting, active, delayed, dead, paused from relet.v
 WORKERS = "select worker_id, status from relet.v_workers order by worker_id"
 
 
-def test_queue_view_lists_queue_with_only_dead_letters(store: Store, bed: Bed):
+def test_sql_view_of_queues_lists_a_queue_that_has_only_dead_letters(store: Store, bed: Bed):
     worker = Worker(store)
     job_id = put_new(store)
     worker.bury(worker.take())

@@ -41,7 +41,7 @@ def run_all(store: Store) -> list[bytes]:
 
 
 @pytest.mark.parametrize("how", ["separate calls", "one call", "one transaction"])
-def test_unique_job_runs_again_if_its_new_parent_is_ordered_after_it(store: Store, how: str):
+def test_duplicate_becomes_a_separate_job_if_its_parent_is_ordered_after_the_existing_job(store: Store, how: str):
     edits = [[save := job(order="doc"), job(save, unique="index", order="doc")] for _ in range(4)]
     jobs = [one for edit in edits for one in edit]
     transaction = store.begin() if how == "one transaction" else None
@@ -53,7 +53,7 @@ def test_unique_job_runs_again_if_its_new_parent_is_ordered_after_it(store: Stor
     assert run_all(store) == ids_of(*jobs)
 
 
-def test_unique_job_runs_again_if_its_new_parent_is_ordered_after_its_child(store: Store):
+def test_duplicate_becomes_a_separate_job_if_its_parent_is_ordered_after_a_child_of_the_existing_job(store: Store):
     first = job(unique="k")
     child, behind = job(first, order="line"), job(order="line")
     put(store, first, job_ahead := job(first, order="line"), child, behind)
@@ -62,7 +62,7 @@ def test_unique_job_runs_again_if_its_new_parent_is_ordered_after_its_child(stor
     assert run_all(store) == ids_of(first, job_ahead, child, behind, second)
 
 
-def test_unique_job_accepts_a_new_parent_that_is_ordered_before_it(store: Store):
+def test_duplicate_is_merged_if_its_parent_is_ordered_before_the_existing_job(store: Store):
     head, parent, first = job(order="line"), job(order="line"), job(unique="k", order="line")
     put(store, head, parent, first)
 
@@ -70,7 +70,7 @@ def test_unique_job_accepts_a_new_parent_that_is_ordered_before_it(store: Store)
     assert run_all(store) == ids_of(head, parent, first)
 
 
-def test_child_of_a_duplicate_does_not_wait_for_a_job_behind_it(store: Store):
+def test_deduplication_does_not_make_a_child_wait_for_a_job_that_is_ordered_after_it(store: Store):
     parent = job(unique="k")
     child = job(parent, order="line")
     put(store, child, job(unique="k", order="line"), parent)
@@ -79,7 +79,7 @@ def test_child_of_a_duplicate_does_not_wait_for_a_job_behind_it(store: Store):
 
 
 @pytest.mark.parametrize("rerun", [False, True])
-def test_callback_with_the_unique_key_of_a_member_runs_after_its_batch(store: Store, rerun: bool):
+def test_batch_callback_runs_after_the_batch_even_if_it_shares_a_unique_key_with_a_batch_job(store: Store, rerun: bool):
     batch = NewBatch(IDS.job())
     member, callback = in_batch(job(unique="k"), batch), replace(job(batch, unique="k"), rerun=rerun)
     store.enqueue([member, callback], [batch])
@@ -87,7 +87,7 @@ def test_callback_with_the_unique_key_of_a_member_runs_after_its_batch(store: St
     assert run_all(store) == ids_of(member, callback)
 
 
-def test_chain_can_name_one_unique_key_many_times(store: Store):
+def test_every_job_of_a_chain_runs_even_if_all_have_the_same_unique_key(store: Store):
     chain = [job(unique="k")]
     for _ in range(4):
         chain.append(job(chain[-1], unique="k"))
@@ -96,14 +96,14 @@ def test_chain_can_name_one_unique_key_many_times(store: Store):
     assert run_all(store) == ids_of(*chain)
 
 
-def test_replacement_waits_for_the_earlier_run_that_the_replaced_job_named_as_its_parent(store: Store):
+def test_replacement_job_still_waits_for_a_parent_that_has_the_same_unique_key(store: Store):
     put(store, first := job(unique="k"), job(first, unique="k"))
     put(store, replacement := replace(job(unique="k"), on_conflict="replace"))
 
     assert run_all(store) == ids_of(first, replacement)
 
 
-def test_replacement_of_an_expired_job_does_not_take_over_a_child_that_is_ahead_of_it(bed: Bed, store: Store):
+def test_child_of_an_expired_job_does_not_wait_for_a_replacement_that_is_ordered_after_it(bed: Bed, store: Store):
     expiring = new(options=Options(unique="k", order="line", expires_us=SECOND))
     put(store, expiring, child := job(expiring, order="line"))
     bed.advance(HOUR)
@@ -112,7 +112,7 @@ def test_replacement_of_an_expired_job_does_not_take_over_a_child_that_is_ahead_
     assert run_all(store) == ids_of(expiring, child, again)
 
 
-def test_dead_ordered_job_can_be_retried_while_its_duplicate_waits_behind_it(store: Store):
+def test_dead_job_can_be_retried_while_a_duplicate_with_the_same_ordering_key_waits_for_it(store: Store):
     worker = Worker(store)
     put(store, head := job(unique="k", order="line"))
     worker.bury(worker.take())
@@ -126,7 +126,7 @@ def test_dead_ordered_job_can_be_retried_while_its_duplicate_waits_behind_it(sto
     assert run_all(store) == ids_of(head, behind)
 
 
-def test_dead_job_can_be_retried_while_a_child_with_its_unique_key_is_held(store: Store):
+def test_dead_job_can_be_retried_while_its_waiting_child_has_the_same_unique_key(store: Store):
     worker = Worker(store)
     put(store, parent := job(unique="k"))
     worker.bury(worker.take())
@@ -136,7 +136,7 @@ def test_dead_job_can_be_retried_while_a_child_with_its_unique_key_is_held(store
     assert run_all(store) == ids_of(parent, child)
 
 
-def test_refused_retry_does_not_keep_the_unique_key(bed: Bed, store: Store):
+def test_retry_refused_for_a_unique_conflict_leaves_the_key_with_the_other_job(bed: Bed, store: Store):
     worker = Worker(store)
     put(store, first := job(unique="k"))
     claim = worker.take()
@@ -149,7 +149,7 @@ def test_refused_retry_does_not_keep_the_unique_key(bed: Bed, store: Store):
     assert bed.rows("select job_id from relet.unique_key") == [(next_run.id,)]
 
 
-def test_job_of_a_paused_customer_is_not_delayed_by_getting_a_parent(store: Store):
+def test_job_that_gains_a_parent_while_its_customer_is_paused_runs_once_the_pause_ends(store: Store):
     held = new(unique="k", args='{"customer":"acme"}')
     put(store, held)
     store.put_hold("customer", "acme", "", None, "ann", "")
@@ -177,7 +177,7 @@ class FailedBatch:
         return new("child", after=(After(self.batch.id, need, hold),))
 
 
-def test_held_child_of_a_batch_runs_when_all_dead_jobs_have_succeeded_after_a_retry(store: Store):
+def test_job_set_to_wait_on_a_failed_batch_runs_once_all_its_dead_jobs_are_retried_successfully(store: Store):
     failed = FailedBatch(store)
     put(store, late := failed.child(hold=True))
     assert state_of(store, failed.plain.id) is State.CANCELLED
@@ -192,7 +192,7 @@ def test_held_child_of_a_batch_runs_when_all_dead_jobs_have_succeeded_after_a_re
     assert [state_of(store, child.id) for child in (failed.held, late)] == [State.READY] * 2
 
 
-def test_new_child_of_a_batch_waits_for_the_jobs_that_are_being_retried(store: Store):
+def test_new_job_that_depends_on_a_failed_batch_waits_while_its_dead_jobs_are_being_retried(store: Store):
     failed = FailedBatch(store)
     store.retry_many_dead(failed.dead, "ann")
     put(store, child := failed.child())
@@ -204,7 +204,9 @@ def test_new_child_of_a_batch_waits_for_the_jobs_that_are_being_retried(store: S
 
 
 @pytest.mark.parametrize("how", ["delete", "delete during a retry", "cancel"])
-def test_held_child_of_a_batch_is_cancelled_when_a_dead_job_is_given_up(store: Store, how: str):
+def test_job_waiting_on_a_failed_batch_is_cancelled_when_a_dead_batch_job_is_deleted_or_cancelled(
+    store: Store, how: str
+):
     failed = FailedBatch(store)
     given_up, other = failed.dead
     if how == "cancel":

@@ -271,7 +271,7 @@ def test_finished_job_creates_a_delivery_to_the_url_in_its_notify_option(store: 
     assert (message.job_id, message.epoch) == (job_id, 1)
 
 
-def test_retried_job_notifies_each_time_it_finishes(store: Store) -> None:
+def test_retried_job_posts_to_its_notify_url_each_time_it_finishes(store: Store) -> None:
     job_id = put(store, new(options=Options(notify=ADDRESS)))[0]
     worker = Worker(store)
     worker.bury(worker.take())
@@ -308,7 +308,7 @@ def test_request_body_of_a_delivery_cannot_be_overwritten_once_it_is_saved(store
     assert (first.body, first.format) == ("one", "standard")
 
 
-def test_delivery_attempts_are_recorded_and_success_resets_failures(bed: Bed, store: Store) -> None:
+def test_delivery_attempts_are_recorded_and_a_success_resets_the_failure_count(bed: Bed, store: Store) -> None:
     listen(store)
     store.send_webhook("w", "webhook.test", delivery_id := IDS.job())
     assert store.finish_delivery_attempt(
@@ -385,7 +385,7 @@ def test_disabled_webhook_gets_no_events_while_others_continue(bed: Bed, store: 
     ]
 
 
-def test_resend_keeps_delivery_id_and_body(bed: Bed, store: Store) -> None:
+def test_resent_webhook_delivery_keeps_its_id_and_body(bed: Bed, store: Store) -> None:
     listen(store)
     store.send_webhook("w", "webhook.test", delivery_id := IDS.job())
     store.save_delivery_body(delivery_id, "one", "standard")

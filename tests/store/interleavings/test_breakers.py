@@ -193,7 +193,7 @@ class SnoozeScenario:
 
 
 @pytest.mark.slow
-def test_closing_breaker_wakes_all_snoozed_jobs_despite_races(bed: Bed):
+def test_closing_a_breaker_wakes_all_jobs_it_postponed_even_during_concurrent_operations(bed: Bed):
     scene = SnoozeScenario(bed)
     for mine, theirs, waiting in (
         (scene.close, scene.meet, 3),

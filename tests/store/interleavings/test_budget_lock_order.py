@@ -88,7 +88,7 @@ def test_two_workers_that_exhaust_the_same_two_budgets_concurrently_do_not_deadl
 
 
 @pytest.mark.slow
-def test_cost_is_counted_once_when_a_job_commits_its_success_while_the_worker_reports_its_timeout(bed: PostgresBed):
+def test_cost_is_counted_once_when_a_jobs_own_commit_races_with_the_workers_timeout_report(bed: PostgresBed):
     store = bed.open()
     prepared(store)
     worker = Worker(bed.open(), tasks=TASKS)
@@ -122,7 +122,7 @@ def closers(bed: PostgresBed) -> list[str]:
 @pytest.mark.slow
 @pytest.mark.parametrize("how", BUDGET_CHANGES)
 @pytest.mark.parametrize("turn_first", [True, False])
-def test_queue_is_paused_only_by_an_exhausted_budget_when_spending_races_with_a_budget_change(
+def test_queue_pause_matches_the_budget_state_when_spending_races_with_a_budget_change(
     bed: PostgresBed, how: str, turn_first: bool
 ):
     store = bed.open()

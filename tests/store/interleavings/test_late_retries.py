@@ -93,7 +93,7 @@ def test_dead_letter_is_either_retried_or_deleted_when_a_retry_races_with_prunin
 
 
 @pytest.mark.parametrize("first", ["honour", "retry"])
-def test_retried_job_is_not_cancelled_by_stale_cancel_request(bed: PostgresBed, store: Store, first: str):
+def test_retried_dead_job_is_not_cancelled_by_an_old_cancel_request(bed: PostgresBed, store: Store, first: str):
     current = b""
 
     def retry(on: Store) -> bool:

@@ -56,7 +56,7 @@ def test_two_workers_finishing_jobs_of_the_same_batches_do_not_deadlock(bed: Pos
     race(bed, workers[0].store, mine, workers[1].store, theirs)
 
 
-def test_locked_parent_does_not_delay_children_of_other_parents(bed: PostgresBed):
+def test_lock_on_one_parent_job_does_not_delay_the_children_of_other_parents(bed: PostgresBed):
     store = bed.open()
     held, free = news(2)
     put(store, held, free)

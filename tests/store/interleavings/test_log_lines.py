@@ -49,7 +49,7 @@ ERASE = {
 @pytest.mark.slow
 @pytest.mark.parametrize("first", ["lines", "erase"])
 @pytest.mark.parametrize("scene", ERASE.values(), ids=ERASE.keys())
-def test_no_log_line_outlives_its_job(
+def test_writing_log_lines_while_their_job_is_deleted_leaves_no_orphaned_lines(
     bed: PostgresBed, store: Store, other: Store, scene: Callable[[Worker, bytes], Act], first: str
 ):
     stepper = Stepper(store)

@@ -39,7 +39,7 @@ def assert_released_by_its_last_parent(bed: PostgresBed, store: Store, scene: Ca
     store.purge_queue("default", "ann", 100)
 
 
-def test_next_run_counts_a_concurrent_job_once_when_two_processes_resolve_it(
+def test_follow_up_job_becomes_ready_when_two_processes_resolve_its_dependencies_concurrently(
     bed: PostgresBed, store: Store, other: Store
 ):
     worker = Worker(store)
@@ -56,7 +56,9 @@ def test_next_run_counts_a_concurrent_job_once_when_two_processes_resolve_it(
     assert_released_by_its_last_parent(bed, store, scene)
 
 
-def test_parent_that_is_merged_during_a_resolution_releases_its_child(bed: PostgresBed, store: Store, other: Store):
+def test_unique_job_still_becomes_ready_if_it_gains_a_parent_while_dependencies_are_being_resolved(
+    bed: PostgresBed, store: Store, other: Store
+):
     def enqueue_unresolved(on: Store, parent: bytes) -> None:
         producer = on.begin()
         producer.store.enqueue([new(unique="k", after=(After(parent),))])

@@ -45,7 +45,9 @@ def take_the_slot(_worker: Worker, key: str) -> Act:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("prepare", [free_the_slot, take_the_slot])
-def test_exactly_one_job_gets_the_slot(scene: OneSlot, prepare: Callable[[Worker, str], Act]):
+def test_exactly_one_job_gets_a_concurrency_slot_when_an_enqueue_races_with_another_operation(
+    scene: OneSlot, prepare: Callable[[Worker, str], Act]
+):
     scene.again()
     stepper = Stepper(scene.mine)
     for place in count():

@@ -126,7 +126,7 @@ def test_maintenance_cancels_requeued_jobs_with_pending_cancel_request(bed: Bed,
     assert store.honour_cancels(10) == 0
 
 
-def test_pending_cancel_requests_are_applied_in_batches_of_the_given_size(store: Store) -> None:
+def test_maintenance_applies_pending_cancel_requests_in_batches_of_the_given_size(store: Store) -> None:
     put(store, *(new() for _ in range(3)))
     worker = Worker(store)
     for claim in worker.claim():

@@ -32,7 +32,7 @@ def letter(store: Store, job_id: bytes) -> DeadRow:
     return found
 
 
-def test_retried_job_goes_to_back_of_queue_with_reset_counters(store: Store) -> None:
+def test_retried_dead_job_goes_to_the_back_of_the_queue_with_its_counters_reset(store: Store) -> None:
     job_id = bury(store)
     other = put_new(store)
     assert store.retry_dead(job_id, None, "ann") is True
@@ -59,7 +59,7 @@ def test_retry_can_replace_arguments(store: Store) -> None:
     assert line.message == "retried from the dead letters by ann with other arguments"
 
 
-def test_retry_removes_dead_letter(bed: Bed, store: Store) -> None:
+def test_retrying_a_dead_job_removes_its_dead_letter(bed: Bed, store: Store) -> None:
     job_id = bury(store)
     store.retry_dead(job_id, None, "ann")
     assert store.retry_dead(job_id, None, "ann") is False
@@ -318,9 +318,7 @@ def test_unmuting_an_error_leaves_old_dead_letters_resolved_but_stops_resolving_
     assert unresolved(store) == {again}
 
 
-def test_unmuting_an_error_can_reopen_the_dead_letters_it_resolved_but_not_those_resolved_by_hand(
-    bed: Bed, store: Store
-) -> None:
+def test_unmuting_an_error_can_reopen_only_the_dead_letters_that_muting_resolved(bed: Bed, store: Store) -> None:
     by_hand = bury(store, error="no disk")
     assert store.resolve_dead(by_hand, True, "ann", "replaced")
     bed.advance(SECOND)

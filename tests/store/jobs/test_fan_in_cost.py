@@ -52,7 +52,7 @@ def child_of(parents: list[bytes], key: str | None = None) -> NewJob:
     return new("total", unique=key, after=tuple(map(After, parents)))
 
 
-def test_enqueue_with_many_parents_takes_linear_work(bed: Bed, store: Store):
+def test_cost_of_an_enqueue_grows_linearly_with_the_number_of_parents(bed: Bed, store: Store):
     parents = put(store, *news(MANY))
 
     few = work_of(bed, store, lambda on: put(on, child_of(parents[:FEW])))
@@ -62,7 +62,9 @@ def test_enqueue_with_many_parents_takes_linear_work(bed: Bed, store: Store):
 
 
 @pytest.mark.parametrize("kind", ["open parents", "finished parents", "first call without parents", "awaited chain"])
-def test_adding_one_parent_to_a_unique_job_takes_constant_work(bed: Bed, store: Store, kind: str):
+def test_cost_of_adding_a_parent_to_a_unique_job_does_not_depend_on_how_many_it_already_has(
+    bed: Bed, store: Store, kind: str
+):
     def work_with(count: int) -> int:
         key, task = str(count), f"part {count}"
         parents = news(count, task=task)

@@ -71,7 +71,7 @@ def test_closed_queue_rejects_new_jobs_and_runs_existing_ones(store: Store) -> N
     assert (row.closed_at, row.closed_by, row.close_reason) == (BEGINNING, "ann", "moving")
 
 
-def test_resume_makes_a_paused_and_closed_queue_usable_and_returns_false_the_second_time(store: Store) -> None:
+def test_resuming_a_queue_lifts_both_its_pause_and_its_closure(store: Store) -> None:
     store.pause_queue("default", "ann", "", None)
     store.close_queue("default", "ann", "")
     assert store.resume_queue("default") is True
@@ -215,7 +215,7 @@ def test_job_counts_are_reported_for_every_job_state(store: Store) -> None:
     }
 
 
-def test_closing_a_queue_only_if_open_keeps_the_user_and_reason_of_an_earlier_close(store: Store) -> None:
+def test_conditional_close_of_a_queue_does_not_overwrite_an_earlier_close(store: Store) -> None:
     assert store.close_open_queue("q", "watch", "full") is True
     assert store.close_open_queue("q", "watch", "fuller") is False
     assert (queue_row(store, "q").closed_by, queue_row(store, "q").close_reason) == ("watch", "full")

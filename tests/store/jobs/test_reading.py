@@ -392,7 +392,7 @@ def test_schema_version_is_at_least_the_minimum_compatible_version(store: Store)
 
 
 @pytest.mark.slow
-def test_page_size_is_clamped(store: Store) -> None:
+def test_page_size_of_a_job_listing_is_capped_at_a_thousand(store: Store) -> None:
     put(store, *news(1001))
     assert len(store.insights.jobs(JobFilter(limit=10**9))) == 1000
     assert store.insights.jobs(JobFilter(limit=-1)) == []

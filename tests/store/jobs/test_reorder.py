@@ -29,7 +29,7 @@ def test_raised_priority_moves_job_ahead_of_older_jobs(store: Store) -> None:
     assert claimed(Worker(store)) == [third, first, second]
 
 
-def test_setting_same_priority_keeps_queue_position(store: Store) -> None:
+def test_setting_the_same_priority_again_keeps_a_jobs_place_in_the_queue(store: Store) -> None:
     jobs = put(store, *news(3))
     store.prioritize(jobs[0], 1)
     assert claimed(Worker(store)) == jobs

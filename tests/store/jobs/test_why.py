@@ -112,7 +112,7 @@ def test_explanation_of_a_running_job_shows_that_its_worker_has_lost_its_lease(b
     assert explain(found)[0].startswith("Worker w1 holds it, but has exited or lost its lease")
 
 
-def test_job_awaiting_retry_reports_last_failure(store: Store) -> None:
+def test_explanation_of_a_job_awaiting_a_retry_includes_its_last_failure(store: Store) -> None:
     job_id = put_new(store)
     worker = Worker(store)
     worker.fail(worker.take(), "ValueError: no")

@@ -127,7 +127,7 @@ def test_transaction_that_loses_its_connection_before_commit_writes_nothing_and_
 
 
 @pytest.mark.parametrize("awaited", [False, True])
-def test_waiting_for_result_survives_outage(
+def test_waiting_for_a_result_survives_a_database_outage(
     app: App, proxy: PostgresProxy, monkeypatch: pytest.MonkeyPatch, awaited: bool
 ):
     monkeypatch.setattr("relet.store.connections.connectivity.ReconnectWindow.left_us", lambda _: 0)

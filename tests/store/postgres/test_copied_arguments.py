@@ -30,9 +30,7 @@ def mixed():
 
 
 @pytest.mark.parametrize("together", [False, True])
-def test_arguments_are_copied_to_the_ready_table_only_when_short_and_the_job_has_no_special_options(
-    store, raw, together
-):
+def test_only_short_arguments_of_simple_jobs_are_cached_in_the_ready_table(store, raw, together):
     jobs = mixed()
     for some in [jobs] if together else [[job] for job in jobs]:
         put(store, *some)
@@ -73,7 +71,7 @@ def test_job_returned_to_the_queue_keeps_its_arguments_and_creation_time(store, 
 @pytest.mark.slow
 @few_and_many
 @pytest.mark.parametrize("in_partition", [False, True])
-def test_updating_a_jobs_arguments_clears_the_stale_copy_in_the_ready_table(store, raw, most, in_partition):
+def test_updating_the_arguments_of_a_job_clears_their_cached_copy_in_the_ready_table(store, raw, most, in_partition):
     changed, _ = put(store, new(args='{"n":1}'), new(args='{"n":2}'))
     (partition,) = raw.execute("select tableoid::regclass::text from relet.job order by id").fetchone()
 
@@ -85,7 +83,7 @@ def test_updating_a_jobs_arguments_clears_the_stale_copy_in_the_ready_table(stor
 
 
 @few_and_many
-def test_claim_skips_job_being_updated(store, raw, most):
+def test_claim_skips_a_job_whose_arguments_are_being_updated_in_an_open_transaction(store, raw, most):
     put_new(store, args='{"n":1}')
     worker = Worker(store)
 

@@ -94,7 +94,7 @@ def _write_through(store: PostgresStore, meanwhile: Callable[[], None]) -> None:
 
 
 @pytest.mark.slow
-def test_unresponsive_server_times_out_at_deadline(proxy: PostgresProxy, open_store: Open):
+def test_query_to_an_unresponsive_server_fails_at_the_deadline(proxy: PostgresProxy, open_store: Open):
     store = open_store(proxy.url)
     store._db.wire.connection.deadline_us = SECOND // 2
     proxy.blackhole()

@@ -76,7 +76,7 @@ def test_periodic_check_of_the_hosts_detects_that_a_standby_has_become_the_prima
     assert hosts.primary() == two
 
 
-def test_old_primary_is_rejected_for_limited_time_while_new_primary_is_down(
+def test_former_primary_is_rejected_for_a_limited_time_while_the_new_primary_is_down(
     servers: SimulatedServers, url: str, proxy: PostgresProxy
 ):
     clock, one, two = ManualClock(), server(url, "one"), server(proxy.url, "two")
@@ -142,7 +142,7 @@ def test_server_is_still_used_when_its_replication_timeline_cannot_be_read(
         ("/db?host=/run/a,::1&port=1,2", ["/run/a:1", "[::1]:2"]),
     ],
 )
-def test_url_is_split_into_hosts(place: str, hosts: list[str]):
+def test_multi_host_postgres_url_is_split_into_its_hosts(place: str, hosts: list[str]):
     assert [one.host for one in Address.parse(f"postgresql://{place}").servers()] == hosts
 
 
@@ -157,5 +157,7 @@ def test_url_is_split_into_hosts(place: str, hosts: list[str]):
         ("2 (pg1,x)", (2, 1)),
     ],
 )
-def test_synchronous_standbys_are_counted_like_postgres_does(wanted: str, expected: tuple[int, int]):
+def test_number_of_synchronous_standbys_is_derived_from_the_setting_as_postgres_does(
+    wanted: str, expected: tuple[int, int]
+):
     assert confirmations(wanted, ["pg1", "pg-2"]) == expected

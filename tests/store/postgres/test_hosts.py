@@ -55,7 +55,7 @@ def test_read_only_host_is_skipped(url: str, own_pg: PostgresServer):
     store.close()
 
 
-def test_next_call_uses_second_host_after_first_fails(url: str):
+def test_store_switches_to_the_second_host_after_the_first_fails(url: str):
     with PostgresProxy(url) as first, PostgresProxy(url) as second:
         store = open_postgres(multi_host_url(first.url, second.url))
         put_new(store)

@@ -28,7 +28,7 @@ def test_migrating_an_up_to_date_database_does_nothing(pg_url: str):
 
 
 @pytest.mark.slow
-def test_concurrent_migrators_apply_each_step_once(pg_url: str):
+def test_concurrent_migrations_apply_each_step_once(pg_url: str):
     counts: list[int] = []
     threads = [threading.Thread(target=lambda: counts.append(migrate_postgres(pg_url))) for _ in range(4)]
     for thread in threads:

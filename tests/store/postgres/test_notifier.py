@@ -155,7 +155,7 @@ def test_no_notification_is_sent_while_no_worker_is_idle(open_store: Open, url: 
         assert list(listener.notifies(timeout=0.2)) == []
 
 
-def test_worker_that_finds_no_jobs_checks_once_more_before_it_waits_for_notifications(open_store: Open):
+def test_worker_checks_for_jobs_once_more_after_it_is_marked_as_idle(open_store: Open):
     store = open_store()
     worker = Worker(store)
     notifier = store.notifier()
@@ -203,7 +203,7 @@ def test_worker_that_has_shut_down_is_not_notified_of_new_jobs(open_store: Open,
     assert raw.execute("select count(*) from relet.session where asleep = 1").fetchone() == (0,)
 
 
-def test_worker_stays_marked_as_idle_under_light_load_but_not_under_heavy_load():
+def test_worker_stays_subscribed_to_job_notifications_under_light_load_but_not_under_heavy_load():
     sleep_state = SleepState()
 
     assert sleep_state.record_claim(b"s", 0, 0) is True
@@ -215,7 +215,7 @@ def test_worker_stays_marked_as_idle_under_light_load_but_not_under_heavy_load()
     assert sleep_state.record_claim(b"s", 0, 9 * BUSY_US) is True
 
 
-def test_idle_worker_is_marked_as_idle_again_after_it_registers_under_a_new_id():
+def test_idle_worker_subscribes_to_job_notifications_again_after_it_registers_under_a_new_id():
     sleep_state = SleepState()
     sleep_state.record_claim(b"s", 0, 0)
 
@@ -246,7 +246,9 @@ def test_idle_worker_is_woken_when_a_job_frees_a_slot_in_a_queue_with_a_concurre
     ("gap_us", "exhausted", "is_awake"),
     [(IDLE_GAP_US, True, False), (IDLE_GAP_US - 1, True, True), (BUSY_US, False, True)],
 )
-def test_worker_that_always_finds_jobs_is_notified_only_if_it_idles_between_them(gap_us, exhausted, is_awake):
+def test_worker_that_always_finds_jobs_stays_subscribed_to_notifications_only_if_it_has_idle_gaps(
+    gap_us, exhausted, is_awake
+):
     sleep_state = SleepState()
     sleep_state.record_claim(b"s", 0, 0)
 

@@ -185,7 +185,7 @@ JOB_PARAMETERS = {"job_id", "job_ids", "parent_id", "parent_ids", "child_id", "c
 
 
 @pytest.mark.slow
-def test_plans_made_for_empty_tables_do_not_read_a_whole_index_for_a_lookup(store: PostgresStore, raw: Raw):
+def test_query_plans_made_for_empty_tables_never_scan_a_whole_index_for_a_lookup(store: PostgresStore, raw: Raw):
     """A connection keeps these plans through a burst of jobs, until the tables are analyzed again."""
     raw.execute("vacuum analyze")
     firsts = dict(raw.execute("select indexrelid::regclass::text, pg_get_indexdef(indexrelid, 1, true) from pg_index"))
@@ -206,7 +206,7 @@ def test_plans_made_for_empty_tables_do_not_read_a_whole_index_for_a_lookup(stor
     assert unbounded <= {("edge_end_one", "edge")}
 
 
-def test_end_of_a_lane_is_not_searched_before_its_known_position(store: PostgresStore):
+def test_search_for_the_last_job_of_a_queue_starts_at_the_last_known_position(store: PostgresStore):
     assert re.search(r"Index Cond: .*seq > l", plan_of(store, store._db._statements["lane_ends"]))
 
 

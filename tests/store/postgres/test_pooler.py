@@ -132,7 +132,9 @@ def stores(pooled_url: str) -> Iterator[Callable[[], PostgresStore]]:
         store.close()
 
 
-def test_pooler_is_detected(stores: Callable[[], PostgresStore], store: PostgresStore):
+def test_store_detects_that_it_is_connected_through_a_connection_pooler(
+    stores: Callable[[], PostgresStore], store: PostgresStore
+):
     pooled = stores()
 
     assert pooled._db.pooled
@@ -169,7 +171,7 @@ def test_no_settings_or_prepared_statements_leak_to_server_connections(
             assert client.execute(sql).fetchone() == ("on", "0", 0)
 
 
-def test_timeouts_are_set_in_each_transaction(stores: Callable[[], PostgresStore]):
+def test_timeouts_are_set_in_each_transaction_through_the_pooler(stores: Callable[[], PostgresStore]):
     store = stores()
     with store._db.write() as tx:
         found = tx.connection.execute(
@@ -271,7 +273,9 @@ def test_pooler_in_transaction_mode_is_detected_while_other_clients_are_using_it
             assert client.execute("select count(*) from pg_listening_channels()").fetchone() == (0,)
 
 
-def test_plans_are_kept_if_the_pooler_keeps_statements(stores: Callable[[], PostgresStore], kept_statements: int):
+def test_query_plans_are_reused_if_the_pooler_supports_prepared_statements(
+    stores: Callable[[], PostgresStore], kept_statements: int
+):
     store = stores()
     for _ in range(9):
         put_new(store)
@@ -281,7 +285,7 @@ def test_plans_are_kept_if_the_pooler_keeps_statements(stores: Callable[[], Post
         assert tx.connection.execute(sql).fetchone() == (9 if kept_statements else 0,)
 
 
-def test_worker_behind_pooler_is_woken_on_listen_url_also_after_its_outage(
+def test_worker_behind_a_pooler_is_notified_through_the_listen_url_even_after_that_connection_drops(
     pooled_url: str, url: str, open_store: Open, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ):
     monkeypatch.setattr(listener, "RETRY_US", 0)
@@ -306,7 +310,7 @@ def test_worker_behind_pooler_is_woken_on_listen_url_also_after_its_outage(
         assert sleeper.is_woken()
 
 
-def test_listen_url_of_another_database_is_noticed(pooled_url: str, url: str):
+def test_listen_url_that_points_to_another_database_is_reported_as_not_working(pooled_url: str, url: str):
     other_database = urlunsplit(urlsplit(url)._replace(path="/postgres"))
     for listen_url, works in ((url, True), (other_database, False)):
         settings = Settings.load({"url": pooled_url}, env={"RELET_LISTEN_URL": listen_url})
@@ -314,7 +318,7 @@ def test_listen_url_of_another_database_is_noticed(pooled_url: str, url: str):
             assert store.insights.engine_facts()["listen"] is works
 
 
-def test_app_transaction_keeps_its_connection_only_if_the_pooler_is_known_to_share_sessions(
+def test_app_transaction_reuses_its_connection_only_if_the_pooler_supports_prepared_statements(
     pooled_url: str, kept_statements: int
 ):
     with App(pooled_url) as app:
@@ -324,7 +328,7 @@ def test_app_transaction_keeps_its_connection_only_if_the_pooler_is_known_to_sha
             assert (db.pgconn is first) == bool(kept_statements)
 
 
-def test_app_transaction_leaves_no_setting_behind_in_session_mode(url: str, tmp_path: Path):
+def test_app_transaction_leaks_no_settings_through_a_session_mode_pooler(url: str, tmp_path: Path):
     program = require_program("pgbouncer-recent")
     with pooler(program, url, tmp_path, "session", "max_prepared_statements = 200\n") as through, App(through) as app:
         for _ in range(2):

@@ -228,7 +228,7 @@ def test_privilege_audit_detects_a_new_sql_function_that_does_not_check_its_call
 
 
 @pytest.mark.usefixtures("history")
-def test_every_security_definer_function_pins_search_path(raw: Raw):
+def test_every_security_definer_function_sets_a_fixed_search_path(raw: Raw):
     unsafe = raw.execute(
         "select proname from pg_proc where pronamespace = 'relet'::regnamespace and prosecdef"
         " and not coalesce('search_path=pg_catalog, pg_temp' = any(proconfig), false)"
@@ -365,7 +365,7 @@ def test_upgrade_does_not_wait_for_open_transactions_of_workers(url: str, raw: R
 
 
 @pytest.mark.slow
-def test_upgrade_that_creates_partition_times_out_instead_of_deadlocking(
+def test_upgrade_that_creates_a_partition_times_out_instead_of_deadlocking_with_a_worker(
     url: str, raw: Raw, monkeypatch: pytest.MonkeyPatch
 ):
     migrate_to_21(url)

@@ -79,7 +79,7 @@ def test_transaction_is_retried_if_connection_is_lost_at_begin(open_store: Open,
 
 
 @pytest.mark.slow
-def test_call_waits_for_server_restart(own_pg: PostgresServer):
+def test_enqueue_waits_for_the_database_server_to_restart(own_pg: PostgresServer):
     url = own_pg.url(own_pg.create_database())
     migrate_postgres(url)
     store = open_postgres(url)

@@ -100,7 +100,7 @@ def test_partitions_exist_for_upcoming_days(calendar: Calendar):
 
 
 @pytest.mark.slow
-def test_unfinished_and_dead_jobs_survive_partition_drop(calendar: Calendar):
+def test_unfinished_and_dead_jobs_are_kept_when_their_partition_is_dropped(calendar: Calendar):
     worker = Worker(calendar.store, lease_us=100 * DAY)
     waiting, unique = calendar.new(), calendar.new(options=Options(unique="k"), delay_us=50 * DAY)
     put(calendar.store, *[calendar.new() for _ in range(4)])
@@ -249,7 +249,7 @@ def test_retention_period_of_a_hundred_years_does_not_drop_recent_jobs(calendar:
 
 
 @pytest.mark.slow
-def test_parents_and_batch_members_that_a_child_needs_survive_partition_drop(calendar: Calendar):
+def test_dropping_a_partition_keeps_the_parent_and_batch_jobs_that_an_unfinished_child_needs(calendar: Calendar):
     worker, batch = Worker(calendar.store, lease_us=100 * DAY), NewBatch(calendar.new().id)
     parent, member, unneeded = calendar.new(), calendar.new(options=Options(batch=batch.id.hex())), calendar.new()
     child = calendar.new(after=(After(parent.id), After(batch.id)), delay_us=50 * DAY)
@@ -267,7 +267,7 @@ def test_parents_and_batch_members_that_a_child_needs_survive_partition_drop(cal
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", ["", "with (publish_via_partition_root = true)"])
-def test_partitions_stay_unchanged_while_published_and_old_jobs_are_still_deleted(
+def test_old_jobs_are_deleted_without_changing_partitions_while_logical_replication_is_on(
     calendar: Calendar, raw: Raw, options: str
 ):
     worker = Worker(calendar.store, lease_us=100 * DAY)
@@ -291,7 +291,9 @@ def test_partitions_stay_unchanged_while_published_and_old_jobs_are_still_delete
 
 @pytest.mark.slow
 @pytest.mark.parametrize("call", ["ensure_partitions()", "retire(0, 1)"])
-def test_partition_upkeep_requests_no_lock_behind_a_long_read(calendar: Calendar, raw: Raw, url: str, call: str):
+def test_partition_maintenance_is_skipped_instead_of_waiting_behind_a_long_read(
+    calendar: Calendar, raw: Raw, url: str, call: str
+):
     calendar.clock.advance(DAY)
     calendar.set_clock()
     before = calendar.partitions()
@@ -305,7 +307,7 @@ def test_partition_upkeep_requests_no_lock_behind_a_long_read(calendar: Calendar
     assert calendar.partitions() != before
 
 
-def test_retention_period_below_a_day_does_not_wait_for_the_end_of_the_day(calendar: Calendar):
+def test_retention_period_shorter_than_a_day_deletes_jobs_without_waiting_for_the_day_to_end(calendar: Calendar):
     worker = Worker(calendar.store, lease_us=DAY)
     put(calendar.store, calendar.new(), calendar.new())
     for claim in worker.claim(2):

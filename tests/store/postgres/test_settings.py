@@ -47,7 +47,7 @@ def isolation(store: PostgresStore) -> object:
 @pytest.mark.slow
 @pytest.mark.parametrize("level", STRICTER)
 @pytest.mark.parametrize("pooler", ["", "?pooler=1"])
-def test_single_statement_uses_read_committed_despite_stricter_default(
+def test_single_statement_uses_read_committed_even_if_the_default_isolation_is_stricter(
     raw: Raw, url: str, open_store: Open, level: str, pooler: str
 ):
     set_database_defaults(raw, url, {"default_transaction_isolation": level})
@@ -78,7 +78,9 @@ def test_lease_renewal_waits_for_another_writer_and_succeeds_when_default_isolat
 
 @pytest.mark.slow
 @pytest.mark.parametrize("pooler", ["", "?pooler=1"])
-def test_jobs_run_with_unusual_database_defaults(raw: Raw, url: str, open_store: Open, pooler: str):
+def test_jobs_run_normally_despite_unusual_default_settings_of_the_database(
+    raw: Raw, url: str, open_store: Open, pooler: str
+):
     set_database_defaults(raw, url, ODD)
     worker = Worker(open_store(url + pooler))
     put(worker.store, *news(3, args='{"who":"Zoë 🦊 \\\\"}'), new(unique="k"), new(delay_us=1))

@@ -45,7 +45,9 @@ def usage(claims: Sequence[Claim]) -> JobUpdates:
     return JobUpdates(usage=[JobUsage(c.job_id, c.epoch, 1, "tokens", "1", "t", None) for c in claims])
 
 
-def test_network_traffic_of_finishing_three_jobs_and_claiming_more(worker: Worker, proxy: PostgresProxy):
+def test_saving_results_and_claiming_jobs_takes_the_expected_number_of_round_trips(
+    worker: Worker, proxy: PostgresProxy
+):
     worker.store.declare_limits({"api": QueueRule(1)}, "test")
     worker.store.limit_queue("narrow", QueueRule(5), "test")
 
@@ -89,7 +91,7 @@ def test_network_traffic_of_finishing_three_jobs_and_claiming_more(worker: Worke
     }
 
 
-def test_job_with_its_own_transaction_takes_five_round_trips(worker: Worker, proxy: PostgresProxy):
+def test_job_that_uses_ctx_transaction_takes_five_round_trips(worker: Worker, proxy: PostgresProxy):
     def traffic(updates: Callable[[Sequence[Claim]], JobUpdates]) -> Traffic:
         for _ in range(2):
             put_new(worker.store)

@@ -24,7 +24,7 @@ def waiter(tmp_path: Path) -> Iterator[FairLock]:
     lock.stop_waiting()
 
 
-def test_writer_yields_the_lock_briefly_and_only_if_another_writer_asks(
+def test_sqlite_writer_briefly_yields_the_lock_only_when_another_writer_is_waiting(
     tmp_path: Path, waiter: FairLock, monkeypatch: pytest.MonkeyPatch
 ):
     clock = ManualClock()
@@ -48,7 +48,9 @@ def test_writer_yields_the_lock_briefly_and_only_if_another_writer_asks(
     assert yielded_us() == 0
 
 
-def test_waiting_store_writes_between_two_transactions_of_a_busy_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_waiting_writer_gets_the_lock_between_two_transactions_of_a_busy_writer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
     is_waiting = Event()
     may_retry = Event()
 

@@ -166,7 +166,7 @@ def test_store_keeps_its_apsw_connection_when_the_application_opens_a_different_
     assert has_open(tmp_path / "shop.db")
 
 
-def test_sqlite3_connect_waits_for_open_store_transaction(app: App, tmp_path: Path) -> None:
+def test_sqlite3_connect_waits_until_an_open_relet_transaction_has_ended(app: App, tmp_path: Path) -> None:
     begun, ended = threading.Event(), threading.Event()
 
     def long() -> None:
@@ -184,7 +184,7 @@ def test_sqlite3_connect_waits_for_open_store_transaction(app: App, tmp_path: Pa
     thread.join()
 
 
-def test_sqlite3_connect_inside_store_transaction_fails_without_losing_writes(app: App, tmp_path: Path) -> None:
+def test_sqlite3_connect_inside_a_relet_transaction_fails_without_losing_writes(app: App, tmp_path: Path) -> None:
     with app.transaction() as db:
         db.execute("create table orders (id integer)")
         with pytest.raises(sqlite3.OperationalError, match=r"Use the connection that ctx\.transaction\(\)"):
@@ -302,7 +302,7 @@ def test_connection_of_a_transaction_offers_the_apsw_api_whether_it_uses_apsw_or
         assert db.execute("select count(*) from a").fetchall() == [(6,)]
 
 
-def test_versions_with_wal_reset_bug_are_recognized() -> None:
+def test_sqlite_versions_with_the_wal_reset_bug_are_recognized() -> None:
     affected = [(3, 7, 0), (3, 44, 5), (3, 45, 1), (3, 50, 6), (3, 51, 2)]
     unaffected = [(3, 6, 23), (3, 44, 6), (3, 50, 7), (3, 51, 3), (4, 0, 0)]
     assert [version for version in sorted(affected + unaffected) if has_wal_reset_bug(version)] == affected

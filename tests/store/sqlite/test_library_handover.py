@@ -5,7 +5,7 @@ import sqlite3
 from relet.store.sqlite.library import LIBRARIES
 
 
-def test_apsw_connection_is_asked_to_close_only_once_even_if_it_reopens_before_sqlite3_takes_over(tmp_path):
+def test_apsw_connection_is_asked_to_close_only_once_when_sqlite3_opens_the_same_file(tmp_path):
     file, requests = tmp_path / "jobs.db", []
 
     class Quick:

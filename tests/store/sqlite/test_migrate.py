@@ -14,7 +14,7 @@ from relet.store.sqlite import migrate as migration
 from tests.store.helpers import Worker, new, put_new
 
 
-def test_file_is_migrated_while_worker_has_it_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_sqlite_file_can_be_migrated_while_a_worker_has_it_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     url = f"sqlite:///{tmp_path}/relet.db"
     monkeypatch.setattr(migration, "pending", _first_only)
     monkeypatch.setattr(migration, "newest", _one)

@@ -94,7 +94,7 @@ def test_deleted_job_is_never_claimed_even_if_its_queue_entry_remains(store: Sql
     assert Worker(store, "other").claim(10) == ()
 
 
-def test_callback_passed_with_a_request_for_jobs_runs_once_just_before_the_commit(store: SqliteStore) -> None:
+def test_callback_passed_to_a_claim_runs_once_just_before_the_commit(store: SqliteStore) -> None:
     worker, seen = Worker(store), list[object]()
     put(store, *news(3))
 
@@ -107,7 +107,7 @@ def test_callback_passed_with_a_request_for_jobs_runs_once_just_before_the_commi
     assert seen == [(True, [(3,)])]
 
 
-def test_callback_passed_with_a_request_for_many_jobs_is_called_several_times(store: SqliteStore) -> None:
+def test_callback_passed_to_a_large_claim_is_called_several_times(store: SqliteStore) -> None:
     worker, parts = Worker(store), list[float]()
     put(store, *news(MANY_ROWS))
 
@@ -116,7 +116,7 @@ def test_callback_passed_with_a_request_for_many_jobs_is_called_several_times(st
     assert parts == [PENDING_WORK_SHARE, PENDING_WORK_SHARE, 1]
 
 
-def test_callback_passed_with_a_request_for_jobs_runs_while_waiting_for_the_write_lock(store: SqliteStore) -> None:
+def test_callback_passed_to_a_claim_runs_while_waiting_for_the_write_lock(store: SqliteStore) -> None:
     worker, holds, may_end = Worker(store), Event(), Event()
     put(store, *news(3))
 

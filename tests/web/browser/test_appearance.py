@@ -81,7 +81,7 @@ def test_pages_shown_in_the_documentation_pictures_render_without_errors(
 
 
 @pytest.mark.parametrize("part", range(PARTS))
-def test_pages_are_accessible_fit_screen_and_log_no_console_errors(
+def test_pages_are_accessible_and_fit_the_screen_without_console_errors(
     new_page: NewPage, served: str, empty: str, app: App, axe: str, errors: list[str], part: int
 ):
     """Pages of an empty store get only the accessibility check, because they contain a subset of the same elements."""

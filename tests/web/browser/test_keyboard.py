@@ -150,7 +150,7 @@ def test_search_bar_completes_a_field_and_its_value_by_keyboard(new_page: NewPag
     assert page.input_value("#q") == "ann -queue:email"
 
 
-def test_menu_unfolds_on_a_phone_without_scripts(new_page: NewPage, served: str):
+def test_navigation_menu_opens_on_a_phone_screen_without_javascript(new_page: NewPage, served: str):
     page = new_page(java_script_enabled=False, viewport={"width": 390, "height": 844})
     page.goto(served)
     assert page.locator(".links a:visible").count() == 0

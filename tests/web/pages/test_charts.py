@@ -13,7 +13,7 @@ def test_bar_chart_stacks_its_series_and_draws_no_bar_for_an_empty_interval():
     assert (column.parts, column.values) == ([("dead", 139.5, 36.5), ("succeeded", 30, 109.5)], ["1", "3"])
 
 
-def test_sparkline_spans_full_width():
+def test_sparkline_spans_the_full_width_of_its_box():
     found = spark([0, 0, 2], BOX)
     assert found is not None
     assert found.line == "M0.0 10.0 L10.0 10.0 L20.0 0.0"

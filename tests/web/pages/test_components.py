@@ -42,7 +42,7 @@ def test_displayed_database_name_omits_the_host_and_credentials():
     assert filters.store_name("sqlite:////var/lib/jobs.db") == "SQLite · jobs.db"
 
 
-def test_relative_time_shows_only_the_largest_unit_for_the_past_but_includes_seconds_for_the_future():
+def test_relative_time_is_rounded_to_one_unit_for_the_past_but_shows_seconds_for_the_future():
     now = "2026-01-02T00:00:00Z"
     assert [filters.ago(text, now) for text in ("2026-01-01T23:59:59.5Z", "2026-01-01T22:10:00Z")] == ["0s", "1h"]
     assert filters.ago("2026-01-02T00:01:17.9Z", now) == "in 1m17s"

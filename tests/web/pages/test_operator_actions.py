@@ -199,7 +199,7 @@ def test_overview_url_accepts_trailing_slash(open_site: TestClient):
     assert open_site.get(f"{BASE}/").url.path == BASE
 
 
-def test_waiting_jobs_are_shown_as_at_least_n_when_there_are_too_many_to_count(
+def test_number_of_waiting_jobs_is_shown_as_a_lower_bound_when_there_are_too_many_to_count(
     open_site: TestClient, app: App, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(problems, "CAP", 2)

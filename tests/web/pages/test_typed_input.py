@@ -38,7 +38,9 @@ def open_saved_view(site: TestClient) -> Any:
     return site.get(unescape(link))
 
 
-def test_whole_or_shortened_id_opens_its_job(open_site: TestClient, app: App, monkeypatch: pytest.MonkeyPatch):
+def test_searching_for_a_full_or_shortened_job_id_opens_that_job(
+    open_site: TestClient, app: App, monkeypatch: pytest.MonkeyPatch
+):
     monkeypatch.setattr(short_ids, "SCAN_WINDOW", 1)
     job, other, *_ = (send(app, "ann") for _ in range(5))
     for typed in (f" {job.upper()} ", f"…{job[-12:]}", job[-12:], f"id:{job[:23]}", f"state:dead {job}"):
@@ -48,13 +50,13 @@ def test_whole_or_shortened_id_opens_its_job(open_site: TestClient, app: App, mo
     assert rows(open_site.get(f"{BASE}/jobs", params={"q": f"id:{job} id:…{other[-12:]}"})) == [other, job]
 
 
-def test_id_that_is_not_a_job_is_searched_for_as_text(open_site: TestClient, app: App):
+def test_search_for_an_id_that_matches_no_job_falls_back_to_a_text_search(open_site: TestClient, app: App):
     job = send(app, str(UUID(int=7)))
     assert rows(open_site.get(f"{BASE}/jobs?q={UUID(int=7)}")) == [job]
 
 
 @pytest.mark.parametrize("phrase", ["connection refused", "NOT NULL failed", "exit code -9", "order id=5 missing"])
-def test_saved_view_and_text_filter_keep_their_phrase(open_site: TestClient, app: App, phrase: str):
+def test_saved_view_and_text_filter_search_for_their_words_as_one_phrase(open_site: TestClient, app: App, phrase: str):
     job = send(app, phrase)
     send(app, " ".join(reversed(phrase.split())))
     app.views.save("mine", f"{phrase} state:ready since:2 hours")
@@ -65,7 +67,7 @@ def test_saved_view_and_text_filter_keep_their_phrase(open_site: TestClient, app
     assert [found["id"] for found in open_site.get(f"{API}/jobs", params={"text": phrase}).json()["jobs"]] == [job]
 
 
-def test_view_saved_from_the_search_bar_keeps_its_separate_words(open_site: TestClient, app: App):
+def test_view_saved_from_the_search_bar_still_matches_each_word_separately(open_site: TestClient, app: App):
     job = send(app, "acme pays CHF")
     send(app, "acme pays CHF late")
     (query,) = re.findall(r'name="query" value="([^"]+)"', open_site.get(f"{BASE}/jobs?q=chf acme -late").text)
@@ -73,7 +75,7 @@ def test_view_saved_from_the_search_bar_keeps_its_separate_words(open_site: Test
     assert rows(open_saved_view(open_site)) == [job]
 
 
-def test_unknown_time_zone_is_refused_in_its_form(open_site: TestClient):
+def test_unknown_time_zone_is_shown_as_an_error_in_the_display_settings_form(open_site: TestClient):
     page = open_site.post(f"{BASE}/looks", data={"zone": "Europe/Berln", "back": f"{BASE}/queues"})
     assert text_of(page, "refusal").startswith("Time zone: 'Europe/Berln'")
     assert re.search(r'<input name="zone" aria-invalid="true"[^>]* value="Europe/Berln">', page.text)
@@ -81,7 +83,7 @@ def test_unknown_time_zone_is_refused_in_its_form(open_site: TestClient):
     assert "relet_zone" not in open_site.cookies
 
 
-def test_search_combines_and_excludes(open_site: TestClient, app: App):
+def test_search_supports_combined_alternative_and_negated_terms(open_site: TestClient, app: App):
     names = {
         send(app, "acme pays CHF"): "a",
         send(app, "acme", queue="bills", delay="1h"): "b",
@@ -104,7 +106,7 @@ def test_search_combines_and_excludes(open_site: TestClient, app: App):
     assert "since cannot be repeated" in open_site.get(f"{BASE}/jobs?q=since:1h+since:2h").text
 
 
-def test_bulk_action_spares_the_jobs_that_the_search_excludes(open_site: TestClient, app: App):
+def test_bulk_action_does_not_touch_jobs_that_the_search_excludes(open_site: TestClient, app: App):
     spared = send(app, "acme")
     send(app, "globex")
     page = open_site.get(f"{BASE}/jobs?q=-acme").text
@@ -119,21 +121,21 @@ def test_bulk_action_spares_the_jobs_that_the_search_excludes(open_site: TestCli
             app.jobs.cancel(search=search)
 
 
-def test_exclusion_does_not_select_a_job_that_cannot_be_decrypted(app: App):
+def test_negated_search_term_does_not_match_a_job_whose_arguments_cannot_be_decrypted(app: App):
     with App(settings=Settings.load({"url": app.url, "keys": "k" * 43})) as with_key:
         send(with_key, "acme")
         assert len(with_key.jobs.list(search="-globex")) == 1
     assert [len(app.jobs.list(search=search)) for search in ("-acme", "-args.to:acme", "-queue:x")] == [0, 0, 1]
 
 
-def test_search_and_completion_do_not_reveal_secrets(open_site: TestClient, app: App):
+def test_search_and_autocomplete_do_not_reveal_secrets(open_site: TestClient, app: App):
     jobs = [send(app, SECRET), send(app, "Ann Lee")]
     assert rows(open_site.get(f"{BASE}/jobs?q=-ghp_aaa")) == jobs[::-1]
     assert open_site.get(f"{BASE}/completions?field=args.to").json() == ['"Ann Lee"']
     assert {"queue:", "args.to:"} < set(open_site.get(f"{BASE}/completions").json())
 
 
-def test_refusal_appears_in_its_form_with_the_label_and_the_typed_values(open_site: TestClient, app: App):
+def test_invalid_form_is_shown_again_with_the_error_and_the_entered_values(open_site: TestClient, app: App):
     job = send(app, "ann", tags={"tenant": "acme"})
     mail = {"name": "email"}
     for path, action, fields, refused, message in (
@@ -179,13 +181,13 @@ def test_refusal_appears_in_its_form_with_the_label_and_the_typed_values(open_si
         assert {*fields.values(), BASE + path} <= {*map(unescape, re.findall(r'(?:value="|>)([^"<]*)', form))}
 
 
-def test_refused_filter_appears_in_its_form(open_site: TestClient):
+def test_invalid_filter_value_is_shown_again_with_its_error(open_site: TestClient):
     page = open_site.get(f"{BASE}/dead?view=open&cause=&since=lately")
     assert text_of(page, "refusal").startswith("Failed within: 'lately' is not a time")
     assert 'value="lately"' in page.text
 
 
-def test_action_reports_the_chosen_time_and_the_number_of_jobs(open_site: TestClient, app: App):
+def test_success_message_of_an_action_states_the_chosen_time_and_the_number_of_jobs(open_site: TestClient, app: App):
     job = send(app, "ann")
     paused = submit_form(open_site, "queues.pause", name="email", until="15")
     assert re.fullmatch(r"Queue email paused until .* UTC \(in 15s\)\. It has 1 pending job\.", text_of(paused, "said"))
@@ -195,7 +197,9 @@ def test_action_reports_the_chosen_time_and_the_number_of_jobs(open_site: TestCl
     assert open_site.get(f"{API}/queues/email").json()["limit"] == "1000 at once, 300/min"
 
 
-def test_pausing_a_customer_trims_the_name_counts_jobs_and_suggests_similar_names(open_site: TestClient, app: App):
+def test_pausing_a_customer_reports_the_number_of_affected_jobs_or_suggests_a_similar_name(
+    open_site: TestClient, app: App
+):
     first = send(app, "ann", tags={"tenant": "globex"})
     send(app, "bob", tags={"tenant": "globex"}, after=[UUID(first)])
     page = submit_form(open_site, "customers.hold", value="globex ")
@@ -207,7 +211,9 @@ def test_pausing_a_customer_trims_the_name_counts_jobs_and_suggests_similar_name
     assert text_of(page, "said").endswith("No job matches at the moment. Did you mean globex?")
 
 
-def test_flood_does_not_hide_other_customers(open_site: TestClient, app: App, monkeypatch: pytest.MonkeyPatch):
+def test_customer_with_many_jobs_does_not_push_other_customers_off_the_customer_page(
+    open_site: TestClient, app: App, monkeypatch: pytest.MonkeyPatch
+):
     monkeypatch.setattr(customers, "MAX_COUNTED", 4)
     for name in ["flood"] * 3 + ["acme"] * 2 + ["flood"] * 3 + ["acme"]:
         send(app, name)
@@ -216,7 +222,7 @@ def test_flood_does_not_hide_other_customers(open_site: TestClient, app: App, mo
     assert page.text.count(">3+</a>") == 2
 
 
-def test_heading_sorts_its_table_in_both_directions(open_site: TestClient, app: App):
+def test_clicking_a_column_heading_sorts_the_table_in_either_direction(open_site: TestClient, app: App):
     for queue in "abbbcc":
         send(app, "ann", queue=queue)
     page = open_site.get(f"{BASE}/queues?sort=nothing")
@@ -225,7 +231,7 @@ def test_heading_sorts_its_table_in_both_directions(open_site: TestClient, app: 
         page = open_site.get(unescape(re.findall(r'href="([^"]+)">Ready<', page.text)[0]))
 
 
-def test_flow_pages_show_arguments_step_logs_and_an_earlier_answer(open_site: TestClient, app: App):
+def test_workflow_page_shows_step_logs_and_says_when_an_approval_was_already_answered(open_site: TestClient, app: App):
     @app.task(name="note")
     def note(ctx: Context, text: str) -> str:
         ctx.log(f"wrote {text} {SECRET}")
@@ -272,13 +278,13 @@ def test_failure_group_is_titled_with_its_newest_error_message(open_site: TestCl
     assert "<b>KeyError: 'CHF'</b>" in unescape(open_site.get(f"{BASE}/dead").text)
 
 
-def test_export_has_no_control_characters_and_no_secret_order_key(open_site: TestClient, app: App):
+def test_csv_export_escapes_control_characters_and_hides_secrets_in_ordering_keys(open_site: TestClient, app: App):
     send(app, "a\x1b[2Jb", order=SECRET)
     assert "a\\x1b[2Jb" in open_site.get(f"{BASE}/export/customers.csv?field=to").text
     assert SECRET not in open_site.get(f"{BASE}/export/jobs.csv").text + open_site.get(f"{BASE}/lines").text
 
 
-def test_only_admins_see_the_path_of_a_webhook(closed_site: TestClient, app: App, bearer: Any):
+def test_only_admins_see_the_full_url_of_a_webhook(closed_site: TestClient, app: App, bearer: Any):
     app.webhooks.add("https://hooks.example.com/T1/abc?token=x", ["job.dead"], name="chat")
     urls = [
         closed_site.get(f"{API}/webhooks/chat", headers=bearer(role)).json()["url"] for role in ("operator", "admin")

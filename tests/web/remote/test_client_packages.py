@@ -35,7 +35,7 @@ def repository(tmp_path: Path) -> Path:
     return folder
 
 
-def test_single_file_copies_of_the_clients_are_current():
+def test_bundled_single_file_clients_are_up_to_date():
     bundles = runpy.run_path(str(ROOT / "clients" / "bundle.py"))["bundles"]()
 
     outdated = [path.name for path, text in bundles.items() if path.read_text("utf-8") != text]
@@ -69,7 +69,7 @@ def test_npm_installs_the_client_with_its_types_from_git(repository: Path, tmp_p
 
 
 @pytest.mark.system
-def test_go_builds_the_program_of_the_readme_with_the_module(repository: Path, tmp_path: Path):
+def test_example_program_in_the_go_client_readme_compiles(repository: Path, tmp_path: Path):
     readme = (repository / "clients/go/README.md").read_text()
     (tmp_path / "main.go").write_text(readme.split("```go\n")[1].split("```")[0])
 

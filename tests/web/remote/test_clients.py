@@ -165,7 +165,7 @@ def test_job_of_a_killed_or_frozen_remote_worker_is_requeued_and_succeeds_exactl
     assert frozen.wait(TIMEOUT_S) == 0
 
 
-def test_worker_exits_on_bad_token_and_stops_cleanly_while_server_is_down(deployment: Deployment):
+def test_remote_worker_exits_on_a_bad_token_and_can_stop_cleanly_while_the_server_is_down(deployment: Deployment):
     server = deployment.server("5m")
     refused = deployment.worker("wrong", stderr=subprocess.PIPE)
     assert b"the server refused this worker (401)" in refused.communicate(timeout=TIMEOUT_S)[1]

@@ -113,7 +113,7 @@ def test_jobs_from_a_lost_response_are_sent_again_without_exceeding_the_concurre
 
 
 @pytest.mark.slow
-def test_worker_can_renew_an_expired_lease_until_its_job_is_requeued_and_then_its_result_is_rejected(site: Site):
+def test_remote_worker_can_renew_an_expired_lease_only_until_its_job_is_requeued(site: Site):
     job, first = site.resize.enqueue("a"), site.open(lease=10)
     (old,) = site.take(first)
     site.advance(11)
@@ -213,7 +213,7 @@ def test_log_lines_and_usage_figures_that_a_worker_sends_twice_are_saved_only_on
     assert job.cost["USD"] == Decimal("0.25")
 
 
-def test_remote_worker_gets_no_job_that_is_expired_over_the_queue_limit_or_needs_a_capability_it_lacks(site: Site):
+def test_remote_worker_gets_no_job_that_is_expired_or_over_a_limit_or_needs_a_capability_it_lacks(site: Site):
     site.app.queue("images", concurrency=2)
     expired = site.resize.options(expires=1).enqueue("old")
     site.resize.options(requires={"gpu": "a100"}).enqueue("gpu")
@@ -377,7 +377,7 @@ def test_encrypted_job_is_sent_to_a_worker_decrypted_and_only_by_a_server_that_h
 
 
 @pytest.mark.slow
-def test_session_lists_the_encryption_keys_of_the_server_that_it_last_used(site: Site):
+def test_remote_worker_is_listed_with_the_encryption_keys_of_the_server_it_last_contacted(site: Site):
     session = site.open()
     with ExitStack() as stack:
         keyed = Site(site.bed, stack, keys="k" * 43)

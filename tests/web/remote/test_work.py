@@ -53,7 +53,7 @@ def test_jobs_from_a_lost_response_are_sent_again_and_a_result_sent_twice_is_sav
     assert [(each.done, each.held) for each in app.workers.list()] == [(1, 2)]
 
 
-def test_lease_given_to_a_worker_ends_early_when_the_job_has_a_short_timeout_or_is_cancelled(client: Client):
+def test_lease_of_a_remote_job_is_shortened_by_a_short_timeout_or_a_cancel(client: Client):
     timed, cancelled = (client.site.resize.options(timeout=t, max_attempts=1).enqueue("a") for t in (50, 500))
     one, two = (answer := client.ask())["jobs"]
     assert leases(answer, one, two) == [50, 90]
@@ -103,7 +103,7 @@ def test_server_tells_a_worker_to_stop_again_when_the_first_response_was_lost(cl
     assert client.site.bed.rows("select count(*), count(ended_at) from relet.session")[0] == (1, 1)
 
 
-def test_worker_request_with_an_invalid_cursor_is_rejected_but_an_empty_bearer_token_is_ignored(client: Client):
+def test_invalid_cursor_from_a_remote_worker_is_rejected_but_an_empty_bearer_token_is_ignored(client: Client):
     for cursor in ("é", "abc", "abcd"):
         assert "cursor" in client.site.post("/work", 400, worker="go", tasks=["resize"], cursor=cursor)["detail"]
     # The example clients send this header when RELET_TOKEN is not set.
@@ -111,7 +111,7 @@ def test_worker_request_with_an_invalid_cursor_is_rejected_but_an_empty_bearer_t
     assert client.ask()["go"] is None
 
 
-def test_run_that_outlasts_its_timeout_and_grace_period_frees_its_slot(client: Client):
+def test_remote_job_that_exceeds_its_timeout_and_grace_period_frees_its_worker_slot(client: Client):
     for path in "ab":
         client.site.resize.options(timeout=10, max_attempts=1).enqueue(path)
     hung = client.ask()["jobs"]
@@ -128,7 +128,7 @@ def test_run_that_outlasts_its_timeout_and_grace_period_frees_its_slot(client: C
     assert waiting.result(1) == "c"
 
 
-def test_worker_deployed_before_the_server_runs_its_new_task_once_the_server_declares_it(client: Client):
+def test_remote_worker_with_a_new_task_gets_its_jobs_once_the_server_declares_that_task(client: Client):
     app = client.site.app
     client.cursor, newer = "", {"tasks": ["resize", "crop"]}
     assert "no task 'crop'" in client.ask(**newer)["warnings"][0]
@@ -145,7 +145,7 @@ def test_worker_deployed_before_the_server_runs_its_new_task_once_the_server_dec
     assert ["crops", "images"] in [list(worker.queues) for worker in app.workers.list()]
 
 
-def test_new_task_is_not_served_if_it_runs_in_python_or_the_token_lacks_its_queue(client: Client):
+def test_remote_worker_gets_no_jobs_of_python_tasks_or_of_queues_outside_its_token(client: Client):
     app = client.site.app
     token = app.tokens.add("go", role="operator", scopes=["turns.take", "turns.queue.images"]).token
     client.site.headers = {"authorization": f"Bearer {token}"}
@@ -159,6 +159,6 @@ def test_new_task_is_not_served_if_it_runs_in_python_or_the_token_lacks_its_queu
     assert "run by Python workers" in answer["warnings"][1]
 
 
-def test_worker_without_any_known_task_is_asked_to_repeat_its_request(client: Client):
+def test_remote_worker_gets_503_if_the_server_knows_none_of_its_tasks(client: Client):
     assert "Did you mean 'resize'?" in client.site.post("/work", 503, worker="new", tasks=["resiez"])["detail"]
     assert [worker.name for worker in client.site.app.workers.list()] == ["go"]

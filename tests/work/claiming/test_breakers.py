@@ -107,7 +107,7 @@ def test_worker_reports_successes_to_the_circuit_breaker_in_batches_but_failures
     assert act(consumer, FLUSH_US) == ReportOutcomes((BreakerReport(TASK, (-1,), (), "E: no"),))
 
 
-def test_job_outcomes_that_could_not_be_saved_still_trip_the_breaker_locally_and_are_resent_in_order() -> None:
+def test_job_outcomes_that_could_not_be_reported_still_open_the_breaker_locally_and_are_resent() -> None:
     consumer = make_consumer(TASK)
     record_outcome(consumer, 1, 0)
     report = act(consumer, 0)
@@ -179,7 +179,7 @@ def test_worker_requests_jobs_of_a_task_again_as_soon_as_its_breaker_closes() ->
     assert [name for name, _ in consumer.breakers.events] == ["breaker.opened", "breaker.closed"]
 
 
-def test_open_breaker_allows_one_trial_job_after_the_cooldown_and_is_told_its_outcome() -> None:
+def test_worker_runs_one_trial_job_after_the_breaker_cooldown_and_reports_its_outcome() -> None:
     consumer = make_consumer(TASK)
     consumer.breakers.report_succeeded([opened(TASK)], 0)
     assert not isinstance(act(consumer, COOL - 1), Probe)
@@ -225,7 +225,7 @@ def test_worker_requests_no_trial_job_for_an_open_breaker_when_it_is_full_or_doe
     assert consumer.breakers.probe_at(("u",)) == 2**62
 
 
-def test_trial_job_for_a_queue_breaker_is_never_taken_from_a_task_whose_own_breaker_is_cooling_down() -> None:
+def test_trial_job_for_a_queue_breaker_skips_tasks_whose_own_breaker_is_still_cooling_down() -> None:
     consumer = make_consumer(TASK, QUEUE)
     consumer.breakers.report_succeeded([opened(QUEUE), opened(TASK, COOL // 2)], 0)
     early = consumer.breakers.next(SESSION, consumer.config, consumer.lanes, consumer.limits, COOL, may_claim=True)

@@ -55,7 +55,7 @@ def test_circuit_breaker_opens_after_repeated_failures_and_the_jobs_it_blocks_us
     assert until(lambda: any_sandbox.emitted("breaker.closed")) == [{"breaker": breaker.name}]
 
 
-def test_few_extra_jobs_run_past_the_failure_threshold_of_a_breaker_when_workers_run_concurrently(
+def test_concurrent_workers_run_only_a_bounded_number_of_jobs_after_a_breaker_reaches_its_threshold(
     any_sandbox: Sandbox, flag: Path
 ) -> None:
     jobs = put(tasks.guarded, any_sandbox, flag, 60)
@@ -100,7 +100,7 @@ def test_circuit_breaker_counts_failures_in_child_processes_except_errors_it_is_
 
 @pytest.mark.slow
 @pytest.mark.parametrize("task", [tasks.calling, tasks.calling_async, tasks.calling_apart])
-def test_call_rejected_by_open_breaker_postpones_job_until_breaker_closes(
+def test_job_whose_call_is_blocked_by_an_open_breaker_is_postponed_until_the_breaker_closes(
     any_sandbox: Sandbox, flag: Path, task: Any
 ) -> None:
     jobs = put(task, any_sandbox, flag, 5)

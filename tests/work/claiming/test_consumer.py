@@ -174,7 +174,7 @@ def test_saving_a_result_is_retried_after_a_short_delay_when_the_transaction_fai
     assert expect_turn(consumer, until).settles == (ended(1),)
 
 
-def test_retry_delay_grows_during_outage_and_resets_afterwards() -> None:
+def test_delay_between_claim_retries_grows_during_an_outage_and_resets_afterwards() -> None:
     consumer = make_consumer()
     now = 0
     for _ in range(30):
@@ -204,7 +204,7 @@ def test_result_is_sent_again_unchanged_when_it_is_unknown_whether_the_store_sav
     assert consumer.done == 1
 
 
-def test_slots_stay_reserved_after_a_claim_request_gets_no_reply_until_the_store_is_checked_twice() -> None:
+def test_worker_keeps_slots_reserved_after_a_lost_claim_reply_until_it_has_checked_the_store_twice() -> None:
     consumer = make_consumer(slots=10)
     take(consumer, 0, *claims(1, 2, 3, 4, 5))
     consumer.handle_turn_failure(expect_turn(consumer, 0), Failure.UNKNOWN, 0)
@@ -229,7 +229,7 @@ def test_worker_finds_and_starts_the_jobs_it_claimed_when_the_reply_from_the_sto
     assert consumer.held == {(claim(1).job_id, 1)}
 
 
-def test_stopping_worker_requeues_a_job_that_it_had_claimed_without_knowing() -> None:
+def test_stopping_worker_requeues_a_job_from_a_claim_whose_reply_was_lost() -> None:
     consumer = make_consumer(slots=10)
     consumer.handle_turn_failure(expect_turn(consumer, 0), Failure.UNKNOWN, 0)
     consumer.stop()
@@ -239,7 +239,7 @@ def test_stopping_worker_requeues_a_job_that_it_had_claimed_without_knowing() ->
     assert settle.ended is Ended.RELEASE
 
 
-def test_jobs_that_a_worker_claimed_without_knowing_are_requeued_if_it_has_no_free_slot() -> None:
+def test_jobs_from_a_claim_whose_reply_was_lost_are_requeued_if_the_worker_has_no_free_slot() -> None:
     consumer = make_consumer(slots=2)
     take(consumer, 0, claim(1))
     started = consumer.handle_fetched_claims(SESSION, claims(2, 3), 10)
@@ -247,7 +247,7 @@ def test_jobs_that_a_worker_claimed_without_knowing_are_requeued_if_it_has_no_fr
     assert [settle.job_id for settle in expect_turn(consumer, SECOND).settles] == [claim(3).job_id]
 
 
-def test_worker_double_checks_before_fetching_a_job_that_a_heartbeat_unexpectedly_lists_as_its_own() -> None:
+def test_worker_confirms_an_unexpected_job_in_a_heartbeat_reply_before_fetching_it() -> None:
     consumer = make_consumer()
     take(consumer, 0, claim(1))
     stands = [(claim(1).job_id, 1), (claim(2).job_id, 1)]
@@ -287,7 +287,7 @@ def test_claimed_jobs_that_arrive_after_the_worker_began_to_stop_are_requeued_im
     assert consumer.drained
 
 
-def test_claimed_job_that_arrives_after_the_workers_lease_expired_is_released_without_running() -> None:
+def test_job_claimed_under_a_lease_that_has_since_expired_is_requeued_without_running() -> None:
     consumer = make_consumer()
     turn = expect_turn(consumer, 0)
     consumer.lapse()
@@ -314,7 +314,7 @@ def test_results_of_jobs_claimed_under_an_expired_lease_are_not_submitted_under_
     assert turn.request is not None
 
 
-def test_worker_whose_lease_the_store_reports_as_expired_claims_nothing_until_it_is_renewed() -> None:
+def test_worker_claims_nothing_until_its_expired_lease_is_renewed() -> None:
     consumer = make_consumer()
     turn = expect_turn(consumer, 0)
     assert not consumer.handle_turn_result(turn, answer(turn, live=False), 1, 100).live
@@ -347,7 +347,7 @@ def test_result_that_the_store_rejects_fails_only_its_own_job_and_the_rest_of_th
     assert consumer.drained
 
 
-def test_worker_retries_a_rejected_result_if_the_store_also_refuses_to_mark_the_job_as_failed() -> None:
+def test_worker_keeps_retrying_a_result_if_the_store_can_neither_save_it_nor_mark_the_job_failed() -> None:
     consumer = make_consumer()
     take(consumer, 0, claim(1))
     consumer.finish(SESSION, [ended(1)], 1)
@@ -447,7 +447,7 @@ def test_log_line_that_the_store_rejects_does_not_prevent_saving_the_result_of_t
     assert (turn.settles, bool(turn.updates)) == ((ended(1),), False)
 
 
-def test_backup_tier_worker_claims_only_jobs_that_have_already_waited_for_some_time() -> None:
+def test_backup_worker_claims_only_jobs_that_have_already_waited_for_some_time() -> None:
     turn = expect_turn(make_consumer(tier=2, tier_wait_us=SECOND), 0)
     assert turn.request is not None
     assert turn.request.younger_than_us == 2 * SECOND

@@ -103,7 +103,7 @@ def test_after_a_slow_scan_of_a_queue_the_next_scan_resumes_at_the_last_claimed_
     assert Lane("a", 0, START) in plan.lanes, "that lane was not walked: the limit was reached before it"
 
 
-def test_after_slow_scans_that_find_no_job_the_worker_scans_only_newly_added_jobs() -> None:
+def test_worker_scans_only_newly_added_jobs_after_repeated_slow_scans_find_nothing() -> None:
     lanes = Lanes({"a": 1})
     record_claim(lanes, lanes.next(0), took=300 * MS)
     second = lanes.next(10)
@@ -141,7 +141,7 @@ def test_worker_returns_to_scanning_queues_from_the_beginning_once_that_is_fast_
     assert all(lane.after == START for lane in lanes.next(7 * SECOND).lanes)
 
 
-def test_queue_shared_fairly_between_tenants_is_fully_rescanned_without_the_usual_one_second_wait() -> None:
+def test_queue_with_tenants_is_rescanned_from_the_start_sooner_than_other_queues() -> None:
     """New jobs of other tenants are constantly inserted ahead of the last claimed job."""
     lanes = Lanes({"a": 1})
     record_claim(lanes, lanes.next(0), claim(1, queue="a", flags=Flag.FAIR), claim(2, queue="a"), limit=2, took=3 * MS)

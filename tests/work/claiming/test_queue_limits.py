@@ -63,7 +63,7 @@ def test_queue_at_its_limit_is_skipped_while_jobs_are_still_claimed_from_other_q
     assert queues(turn(consumer, 0)) == {"mail"}
 
 
-def test_worker_finishing_a_job_of_a_queue_at_its_limit_requests_the_next_in_the_same_transaction() -> None:
+def test_worker_saves_a_result_and_claims_from_the_same_limited_queue_in_one_transaction() -> None:
     consumer = make_consumer()
     turn(consumer, 0, LimitedQueue("lead", True, 0), claims=(lead(1),))
     consumer.finish(SESSION, [ended(1)], MS)
@@ -98,7 +98,7 @@ def test_queue_at_its_limit_is_not_polled_for_every_one_of_many_rapid_notificati
     assert 5 <= asked <= 60
 
 
-def test_rate_limited_queue_is_retried_exactly_when_rate_allows() -> None:
+def test_rate_limited_queue_is_polled_again_exactly_when_the_rate_allows() -> None:
     consumer = make_consumer()
     turn(consumer, 0, LimitedQueue("lead", True, 0, 1_000 * SECOND + 300 * MS), wall=1_000 * SECOND)
     seen = []
@@ -134,7 +134,7 @@ def test_worker_sleeps_when_all_queues_are_at_their_limit() -> None:
     assert turns < 150, "it spins"
 
 
-def test_limited_queue_locked_by_another_worker_is_retried_soon() -> None:
+def test_limited_queue_that_another_worker_has_locked_is_polled_again_soon() -> None:
     consumer = make_consumer()
     turn(consumer, 0, LimitedQueue("lead", True, 5))
     found = act(consumer, 5 * MS)

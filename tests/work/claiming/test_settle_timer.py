@@ -50,7 +50,7 @@ def test_result_is_saved_with_the_next_claim_when_jobs_arrive_steadily(streaming
     assert turn.request is not None
 
 
-def test_last_result_of_a_job_stream_is_saved_after_a_short_delay(streaming: Consumer):
+def test_last_result_of_a_steady_stream_of_jobs_is_saved_after_a_short_delay(streaming: Consumer):
     expect_sleep(streaming, 50 * MS + LINGER_US - 1)
 
     assert expect_turn(streaming, 50 * MS + LINGER_US).settles == (ended(5),)
@@ -78,7 +78,7 @@ def test_result_that_other_work_depends_on_is_saved_without_delay(streaming: Con
     assert expect_turn(streaming, 60 * MS).settles == (outcome,)
 
 
-def test_worker_without_notifications_saves_results_without_delay(streaming: Consumer):
+def test_worker_that_is_not_subscribed_to_job_notifications_saves_results_without_delay(streaming: Consumer):
     streaming.notify_work()
     turn = expect_turn(streaming, 60 * MS)
     streaming.handle_turn_result(turn, replace(answer(turn, claim(6)), is_awake=True), 60 * MS, 100)
@@ -93,7 +93,7 @@ def test_results_of_infrequent_jobs_are_saved_without_delay():
     assert not any(run_job(consumer, n, n * LINGER_US) for n in range(1, 20))
 
 
-def test_producer_that_waits_for_each_job_is_rarely_delayed():
+def test_result_batching_rarely_delays_a_caller_that_waits_for_each_job_before_enqueuing_the_next():
     consumer = notified_consumer()
     now = delayed = 0
     for n in range(1000):
@@ -116,7 +116,7 @@ def full() -> Consumer:
     return consumer
 
 
-def test_backlog_of_short_jobs_refills_all_slots_at_once(full: Consumer):
+def test_busy_worker_waits_briefly_so_that_it_can_refill_all_its_slots_in_one_request(full: Consumer):
     assert expect_sleep(full, 0) == Sleep(MAX_SETTLE_DELAY_US, 5)
     full.finish(SESSION, [ended(n) for n in range(5, 10)], 1)
 
@@ -126,7 +126,7 @@ def test_backlog_of_short_jobs_refills_all_slots_at_once(full: Consumer):
     assert (len(turn.settles), turn.request.limit) == (10, 10)
 
 
-def test_long_job_delays_other_outcomes_only_once(full: Consumer):
+def test_long_running_job_delays_saving_the_results_of_other_jobs_only_once(full: Consumer):
     full.finish(SESSION, [ended(n) for n in range(5, 9)], 1)
     take(full, MAX_SETTLE_DELAY_US, *claims(*range(10, 19)))
     full.finish(SESSION, [ended(n) for n in range(10, 19)], MAX_SETTLE_DELAY_US)

@@ -70,7 +70,7 @@ def test_task_streaming_the_events_of_another_job_lets_that_job_run_in_its_worke
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rerun", [False, True])
-def test_job_waiting_for_itself_or_its_next_run_fails(app: App, rerun: bool) -> None:
+def test_job_fails_if_it_waits_for_itself_or_for_its_own_follow_up_job(app: App, rerun: bool) -> None:
     @app.task(name="crawl", unique="site", rerun=rerun, retry=1)
     def crawl(page: int) -> None:
         if page == 1:
@@ -119,7 +119,7 @@ def test_subtasks_running_in_the_slots_of_waiting_tasks_never_exceed_the_workers
     assert max(most) <= 3
 
 
-def test_waiting_for_job_inside_task_is_rejected_in_test_harness(app: App) -> None:
+def test_task_that_waits_for_another_job_fails_in_the_test_harness(app: App) -> None:
     @app.task(name="part")
     def part() -> None: ...
 
@@ -134,7 +134,7 @@ def test_waiting_for_job_inside_task_is_rejected_in_test_harness(app: App) -> No
             job.result()
 
 
-def test_awaited_job_that_cannot_start_is_reported_as_blocked() -> None:
+def test_job_that_a_task_waits_for_is_reported_as_blocked_if_it_repeatedly_cannot_be_claimed() -> None:
     terms = WorkerConfig(slots=1, tasks=("part",))
     lending, limits = SlotLending(terms), WorkerLimits(SECOND, Rng(0))
     lending.wait({(b"w", 1): (b"p",)}, 0)

@@ -95,7 +95,7 @@ def test_state_that_a_job_leaves_on_its_asyncio_task_does_not_leak_to_the_next_j
     assert ends_of(first, second) == [(Ended.SUCCESS, "")] * 2
 
 
-def test_async_job_still_waits_for_the_store_to_reconnect_even_if_the_worker_thread_does_not():
+def test_async_job_waits_for_the_store_to_reconnect_although_the_worker_thread_would_fail_fast():
     absence = ReconnectWindow(ManualClock())
     absence.end()
 

@@ -72,7 +72,7 @@ def run_beside_worker(folder: Path, code: str, at_import: str = "") -> subproces
     return run_python(folder, MAIN + indent(dedent(code), "    "))
 
 
-def test_forked_jobs_share_one_import_and_otherwise_behave_like_new_processes(tmp_path: Path) -> None:
+def test_forked_job_processes_reuse_one_import_of_the_app_but_share_no_other_state(tmp_path: Path) -> None:
     code = """
         first = first_forked()
         untidy.enqueue().result("90s")
@@ -96,7 +96,7 @@ def test_forked_jobs_share_one_import_and_otherwise_behave_like_new_processes(tm
     assert (tmp_path / "written").read_text() == "thread atexit"
 
 
-def test_module_with_a_connection_is_imported_by_each_job(tmp_path: Path) -> None:
+def test_app_module_that_opens_a_connection_at_import_is_imported_again_by_each_job_process(tmp_path: Path) -> None:
     code = 'seen = first_forked(); assert seen["importer"] == seen["pid"]'
     done = run_beside_worker(tmp_path, code, "import socket; connection = socket.socketpair()")
 
@@ -104,7 +104,7 @@ def test_module_with_a_connection_is_imported_by_each_job(tmp_path: Path) -> Non
     assert done.stderr.count("imports shop again, which is slower, because that import opens a file") == 1
 
 
-def test_killed_server_is_replaced_and_no_process_outlives_a_killed_worker(tmp_path: Path) -> None:
+def test_killed_fork_server_is_replaced_and_no_child_process_outlives_a_killed_worker(tmp_path: Path) -> None:
     code = """
         os.kill(first_forked()["starter"], signal.SIGKILL)
         first_forked()
@@ -130,7 +130,7 @@ HAZARDS = {
 }
 
 
-def test_each_kind_of_resource_that_forks_cannot_share_is_detected(tmp_path: Path) -> None:
+def test_each_kind_of_resource_that_is_unsafe_to_share_across_a_fork_is_detected(tmp_path: Path) -> None:
     program = f"""
         import logging, mmap, os, random, signal, tempfile, threading
         from relet.work.executors.fork_hazards import process_resources

@@ -55,7 +55,7 @@ def test_task_in_main_module_runs_in_child_process(tmp_path: Path, how: tuple[st
     assert run(tmp_path, GUARDED, *how) == "apart 2 True\n"
 
 
-def test_process_task_fails_with_hint_if_main_guard_is_missing(tmp_path: Path) -> None:
+def test_task_in_a_child_process_fails_with_a_hint_if_the_script_lacks_a_main_guard(tmp_path: Path) -> None:
     output = run(tmp_path, UNGUARDED)
     assert output.startswith("JobFailed"), output
     assert 'if __name__ == "__main__":' in output

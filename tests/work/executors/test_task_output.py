@@ -68,7 +68,7 @@ def test_task_output_appears_while_worker_is_running(tmp_path: Path, command: li
         assert all("job=" in line and "task=" in line for line in lines), lines
 
 
-def test_error_in_backoff_function_is_recorded_in_attempt(tmp_path: Path) -> None:
+def test_error_raised_by_a_backoff_function_is_recorded_in_the_attempt_history(tmp_path: Path) -> None:
     app = App(f"sqlite:///{tmp_path}/jobs.db")
 
     @app.task(name="fetch", retry=Retry(2, backoff=lambda failed: {"1": 60}[failed]))  # type: ignore[index]

@@ -10,7 +10,9 @@ from tests.work.flows.queries import steps
 
 
 @pytest.mark.parametrize("closed_by", ["max_backlog", "ann"])
-def test_closed_queues_of_a_flow_and_its_ancestors_admit_its_jobs(app: App, t: Harness, bed: Bed, closed_by: str):
+def test_running_workflow_can_enqueue_child_jobs_into_its_own_or_an_ancestors_closed_queue(
+    app: App, t: Harness, bed: Bed, closed_by: str
+):
     @app.task(queue="outer")
     def ship(n: int) -> int:
         return n
@@ -37,7 +39,7 @@ def test_closed_queues_of_a_flow_and_its_ancestors_admit_its_jobs(app: App, t: H
 
 @pytest.mark.parametrize("method", ["run", "start"])
 @pytest.mark.parametrize(("queue", "closed_by"), [("other", "max_backlog"), ("default", by_budget("tokens"))])
-def test_flow_waits_for_an_unrelated_closed_queue_and_for_a_budget(
+def test_workflow_waits_to_enqueue_a_child_if_another_queue_is_closed_or_a_budget_is_exhausted(
     app: App, t: Harness, bed: Bed, method: str, queue: str, closed_by: str
 ):
     @app.task(queue=queue)
@@ -62,7 +64,7 @@ def test_flow_waits_for_an_unrelated_closed_queue_and_for_a_budget(
     assert [shipped.state for shipped in app.jobs.list(task=ship.name)] == ["succeeded"]
 
 
-def test_grandchild_with_the_order_key_of_an_ancestor_is_refused(app: App, t: Harness):
+def test_workflow_cannot_run_a_grandchild_job_that_has_the_same_ordering_key(app: App, t: Harness):
     @app.task(order="account")
     def book() -> None: ...
 

@@ -89,7 +89,7 @@ def test_sync_step_does_not_run_twice_when_the_asyncio_task_awaiting_it_is_cance
 
 
 @one_engine
-def test_gather_of_many_steps_uses_bounded_number_of_threads(app: App, t: Harness):
+def test_many_parallel_steps_use_a_bounded_number_of_threads(app: App, t: Harness):
     go = threading.Event()
 
     @app.task

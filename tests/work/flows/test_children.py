@@ -41,7 +41,7 @@ def test_flow_does_not_rerun_a_child_job_that_an_operator_retried_successfully_a
     assert then != "retry" or job.result(0) in shop.charges
 
 
-def test_undoing_a_flow_does_not_hang_if_a_child_job_ends_just_as_the_undo_starts_waiting_for_it(
+def test_workflow_undo_does_not_hang_if_a_child_job_ends_just_as_the_undo_starts_to_wait(
     app: App, t: Harness, bed: Bed
 ):
     shop = Shop(app)
@@ -60,7 +60,7 @@ def test_undoing_a_flow_does_not_hang_if_a_child_job_ends_just_as_the_undo_start
 
 
 @pytest.mark.parametrize("through", ["order", "unique", "after"])
-def test_flow_cannot_start_a_child_that_would_wait_for_the_flow(app: App, t: Harness, through: str):
+def test_workflow_cannot_run_a_child_job_that_would_in_turn_wait_for_the_workflow(app: App, t: Harness, through: str):
     @app.task
     def work() -> None: ...
 

@@ -60,7 +60,7 @@ def test_flow_outcome_is_consistent_after_crash_at_every_step(app: App, t: Harne
 
 
 @one_engine
-def test_crash_everywhere_helper_detects_a_step_that_is_not_idempotent(app: App, t: Harness):
+def test_crash_simulation_detects_a_workflow_step_that_is_not_idempotent(app: App, t: Harness):
     sent: list[int] = []
 
     @app.task

@@ -94,7 +94,9 @@ def test_flow_stopped_by_a_bug_finishes_after_a_fix_and_a_retry(app: App, t: Har
     assert (job.state, orders.refunded) == ("succeeded", [])
 
 
-def test_undoing_a_held_flow_also_undoes_its_dead_descendants(app: App, t: Harness, orders: Orders):
+def test_undoing_a_workflow_that_failed_from_a_bug_also_undoes_its_dead_child_workflows(
+    app: App, t: Harness, orders: Orders
+):
     @app.task
     def top(flow: Flow) -> None:
         flow.run(orders.order.call("grandchild"))
@@ -111,7 +113,7 @@ def test_undoing_a_held_flow_also_undoes_its_dead_descendants(app: App, t: Harne
 
 @one_engine
 @pytest.mark.parametrize("verdict", [Reject, Cancel])
-def test_flow_that_gives_up_after_catching_a_defect_is_undone_with_its_child(
+def test_workflow_that_catches_a_bug_in_its_child_and_gives_up_still_has_the_child_undone(
     app: App, t: Harness, orders: Orders, verdict: type[Exception]
 ):
     @app.task
@@ -130,7 +132,9 @@ def test_flow_that_gives_up_after_catching_a_defect_is_undone_with_its_child(
 
 @one_engine
 @pytest.mark.parametrize("place", PLACES)
-def test_result_that_cannot_be_stored_is_a_defect(t: Harness, orders: Orders, place: str):
+def test_unserializable_step_result_counts_as_a_bug_and_causes_no_automatic_rollback(
+    t: Harness, orders: Orders, place: str
+):
     orders.ship = object
     job = orders.order.enqueue(place)
     t.run_until_idle()
@@ -139,7 +143,9 @@ def test_result_that_cannot_be_stored_is_a_defect(t: Harness, orders: Orders, pl
 
 @one_engine
 @pytest.mark.parametrize("method", ["step", "run"])
-def test_error_class_that_the_task_gives_up_on_is_not_a_defect(app: App, t: Harness, orders: Orders, method: str):
+def test_exception_listed_in_give_up_on_rolls_the_workflow_back_instead_of_counting_as_a_bug(
+    app: App, t: Harness, orders: Orders, method: str
+):
     @app.task(retry=Retry(give_up_on=(TypeError,)))
     def validate() -> None:
         raise TypeError
@@ -174,7 +180,7 @@ def test_one_bug_in_an_exception_group_prevents_automatic_rollback(app: App, t: 
 
 
 @one_engine
-def test_bug_among_the_failures_of_run_all_prevents_automatic_rollback(app: App, t: Harness, orders: Orders):
+def test_bug_in_one_of_several_parallel_child_jobs_prevents_automatic_rollback(app: App, t: Harness, orders: Orders):
     @app.task(retry=1)
     def ship(n: int) -> None:
         raise (ValueError, NameError)[n]
@@ -190,7 +196,9 @@ def test_bug_among_the_failures_of_run_all_prevents_automatic_rollback(app: App,
 
 
 @one_engine
-def test_why_lists_the_child_jobs_that_outlive_a_held_flow(app: App, t: Harness, orders: Orders):
+def test_why_output_lists_the_child_jobs_that_keep_running_after_their_workflow_has_failed(
+    app: App, t: Harness, orders: Orders
+):
     @app.task(deadline="1m")
     def sale(flow: Flow) -> None:
         flow.run(orders.pay.options(delay="1h").call("late"))
@@ -201,7 +209,7 @@ def test_why_lists_the_child_jobs_that_outlive_a_held_flow(app: App, t: Harness,
 
 
 @one_engine
-def test_dead_flow_names_the_steps_that_a_retry_would_not_repeat(app: App, t: Harness, orders: Orders):
+def test_failed_workflow_logs_the_cleanup_steps_that_a_retry_would_not_run_again(app: App, t: Harness, orders: Orders):
     @app.task
     def rental(flow: Flow) -> None:
         flow.step(orders.pay.call("machine"), name="rent")

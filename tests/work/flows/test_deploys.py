@@ -95,7 +95,7 @@ def test_pre_deploy_check_reports_removed_tasks_that_an_unfinished_flow_still_ne
 
 @pytest.mark.slow
 @pytest.mark.parametrize("gone_on", [False, True])
-def test_after_a_deploy_changes_an_event_type_a_flow_skips_the_old_event_unless_it_already_used_it(
+def test_workflow_skips_an_unused_event_whose_type_no_longer_matches_after_a_deploy(
     app: App, t: Harness, gone_on: bool
 ):
     code: list[Any] = [str]
@@ -159,7 +159,9 @@ def both_ways(*pairs: tuple[str, str]) -> list[tuple[str, str]]:
 @pytest.mark.parametrize(
     ("old", "new"), both_ways(("approved", "accepted"), ("sleep", "sleep[a]"), ("echo", "echo[a]"))
 )
-def test_check_names_an_unfinished_step_and_the_step_that_replaces_it(app: App, t: Harness, old: str, new: str):
+def test_pre_deploy_check_reports_an_unfinished_step_that_the_new_code_replaces(
+    app: App, t: Harness, old: str, new: str
+):
     changing_flow(app, code := [old])
     t.run_until_idle()
     assert next(check(app)).ok
@@ -169,7 +171,7 @@ def test_check_names_an_unfinished_step_and_the_step_that_replaces_it(app: App, 
 
 
 @pytest.mark.parametrize("removed", ["approved", "sleep", "echo"])
-def test_check_reports_a_removed_wait_until_the_flow_has_been_woken(app: App, t: Harness, removed: str):
+def test_pre_deploy_check_reports_a_removed_wait_until_the_workflow_has_been_woken(app: App, t: Harness, removed: str):
     job = changing_flow(app, code := [removed])
     t.run_until_idle()
     code.append("nothing")
@@ -182,7 +184,7 @@ def test_check_reports_a_removed_wait_until_the_flow_has_been_woken(app: App, t:
 
 @one_engine
 @pytest.mark.parametrize(("old", "new"), both_ways(("now", "now[a]"), ("sleep", "sleep[a]"), ("approved", "accepted")))
-def test_check_reports_a_finished_wait_or_clock_reading_that_would_be_repeated(
+def test_pre_deploy_check_reports_a_finished_wait_or_clock_reading_that_new_code_would_repeat(
     app: App, t: Harness, old: str, new: str
 ):
     changing_flow(app, code := [old])
@@ -196,7 +198,7 @@ def test_check_reports_a_finished_wait_or_clock_reading_that_would_be_repeated(
 
 
 @one_engine
-def test_check_tests_results_against_undo_tasks_and_beyond_the_end_of_the_replay(app: App, t: Harness):
+def test_pre_deploy_check_reports_saved_results_that_no_longer_fit_a_step_or_its_undo_task(app: App, t: Harness):
     def as_text(n: str) -> str:
         return n
 
@@ -229,7 +231,9 @@ def test_check_tests_results_against_undo_tasks_and_beyond_the_end_of_the_replay
     assert "expected str" in problem
 
 
-def test_check_accepts_unchanged_code_with_cancelled_branches_and_writes_no_progress(app: App, t: Harness, bed: Bed):
+def test_pre_deploy_check_accepts_unchanged_code_with_cancelled_branches_and_writes_nothing(
+    app: App, t: Harness, bed: Bed
+):
     @app.task
     async def races(flow: AsyncFlow) -> None:
         branches = [asyncio.create_task(flow.wait_for("paid")), asyncio.create_task(flow.sleep("7d"))]
@@ -249,7 +253,7 @@ def test_check_accepts_unchanged_code_with_cancelled_branches_and_writes_no_prog
         assert bed.rows("select * from relet.flow") == before
 
 
-def test_check_reports_a_race_whose_results_would_arrive_in_another_order(app: App, t: Harness):
+def test_pre_deploy_check_reports_parallel_results_that_new_code_would_receive_in_another_order(app: App, t: Harness):
     is_deployed = False
 
     @app.task

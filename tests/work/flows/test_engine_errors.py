@@ -34,7 +34,9 @@ CHANGES: dict[str, Callable[[Any], Any]] = {
 @one_engine
 @pytest.mark.parametrize("message", CHANGES)
 @pytest.mark.parametrize("kind", ["plain", "single", "branches"])
-def test_flow_cannot_catch_an_engine_error_and_continues_after_a_fix(app: App, t: Harness, kind: str, message: str):
+def test_workflow_cannot_catch_an_error_from_the_workflow_engine_and_resumes_after_a_fix(
+    app: App, t: Harness, kind: str, message: str
+):
     code: list[Callable[[Any], Any]] = [lambda flow: flow.step(number, name="pay")]
     fallbacks: list[str] = []
 
@@ -77,7 +79,7 @@ def test_flow_cannot_catch_an_engine_error_and_continues_after_a_fix(app: App, t
 
 
 @one_engine
-def test_loop_that_catches_every_exception_ends_at_an_engine_error(app: App, t: Harness):
+def test_workflow_engine_error_stops_even_a_loop_that_catches_every_exception(app: App, t: Harness):
     @app.task(retry=1)
     async def monitor(flow: AsyncFlow) -> None:
         for _ in range(1_000):
@@ -93,7 +95,9 @@ def test_loop_that_catches_every_exception_ends_at_an_engine_error(app: App, t: 
     ("setting", "field", "limit"),
     [("max_flow_records", "max_flow_records", 10), ("max_flow_results", "max_flow_results_bytes", 1024)],
 )
-def test_flow_over_a_size_limit_finishes_after_the_setting_is_raised(app: App, setting: str, field: str, limit: int):
+def test_workflow_that_exceeded_a_size_limit_finishes_on_retry_after_the_limit_is_raised(
+    app: App, setting: str, field: str, limit: int
+):
     ran: list[int] = []
 
     @app.task(retry=1)

@@ -43,7 +43,9 @@ def chat(app: App, request: pytest.FixtureRequest) -> Task[[list[str]], list[str
     return app.task(plain) if request.param == "plain" else app.task(concurrent)
 
 
-def test_mailbox_yields_each_valid_event_once_across_rounds_and_pruning(app: App, t: Harness, bed: Bed, chat: Any):
+def test_workflow_iterating_over_events_gets_each_valid_event_once_despite_restarts_and_pruning(
+    app: App, t: Harness, bed: Bed, chat: Any
+):
     app.emit("message", "too early")
     job = chat.enqueue([])
     for value in ("a", 7, *"bcdefg"):
@@ -61,7 +63,7 @@ def test_mailbox_yields_each_valid_event_once_across_rounds_and_pruning(app: App
     assert bed.rows("select distinct round from relet.step order by 1") == [(0,), (4,), (5,)]
 
 
-def test_event_mailbox_and_flow_restart_survive_a_crash_anywhere(t: Harness, chat: Any):
+def test_workflow_that_iterates_over_events_and_restarts_itself_survives_a_crash_at_any_point(t: Harness, chat: Any):
     assert t.crash_everywhere(chat, ["A"], events={"message": "b"}) > 20
 
 
@@ -78,7 +80,7 @@ def order(app: App) -> Task[[], list[Any]]:
     return order
 
 
-def test_flow_first_returns_the_earliest_valid_event_and_stops_waiting_for_others(app: App, t: Harness, order: Any):
+def test_waiting_for_the_first_of_several_events_returns_the_earliest_valid_one(app: App, t: Harness, order: Any):
     waiting = order.enqueue()
     t.run_until_idle()
     late = order.enqueue()
@@ -98,9 +100,7 @@ def test_waiting_for_the_first_of_several_events_survives_a_crash_anywhere(
     assert t.crash_everywhere(order, events=events) > 10
 
 
-def test_restarted_flow_receives_a_cancellation_event_but_not_the_previous_payment_event(
-    app: App, t: Harness, bed: Bed
-):
+def test_restarted_workflow_receives_a_new_event_but_not_one_that_it_already_consumed(app: App, t: Harness, bed: Bed):
     keys: list[str] = []
 
     @app.task
@@ -132,7 +132,7 @@ def test_restarted_flow_receives_a_cancellation_event_but_not_the_previous_payme
 
 
 @one_engine
-def test_restarting_a_flow_with_an_unfinished_branch_is_an_uncatchable_error(app: App, t: Harness):
+def test_workflow_cannot_restart_itself_while_a_parallel_branch_is_unfinished(app: App, t: Harness):
     @app.task(retry=1)
     async def hasty(flow: AsyncFlow) -> str:
         other = asyncio.create_task(flow.sleep("1d"))
@@ -146,7 +146,7 @@ def test_restarting_a_flow_with_an_unfinished_branch_is_an_uncatchable_error(app
     assert "another asyncio task" in app.dead.get(job.id).error
 
 
-def test_child_flow_receives_earlier_events_only_if_they_are_shared(app: App, t: Harness):
+def test_child_workflow_receives_events_from_before_its_start_only_if_the_parent_shares_them(app: App, t: Harness):
     @app.task
     def child(flow: Flow) -> bool | None:
         return flow.wait_for("approved", bool, timeout="1h")
@@ -162,7 +162,7 @@ def test_child_flow_receives_earlier_events_only_if_they_are_shared(app: App, t:
 
 
 @one_engine
-def test_log_suggests_flow_each_when_two_waits_receive_the_same_event(app: App, t: Harness):
+def test_job_log_suggests_iterating_over_events_when_two_waits_receive_the_same_event(app: App, t: Harness):
     @app.task
     def loops(flow: Flow) -> None:
         for turn in range(3):
@@ -175,7 +175,7 @@ def test_log_suggests_flow_each_when_two_waits_receive_the_same_event(app: App, 
     assert log_of(job).count("flow.each('message')") == 1
 
 
-def test_retry_of_an_undone_flow_does_not_receive_earlier_events(app: App, t: Harness):
+def test_workflow_retried_after_an_undo_does_not_receive_events_from_before_the_retry(app: App, t: Harness):
     @app.task
     def nothing(_: None = None) -> None: ...
 
@@ -193,7 +193,7 @@ def test_retry_of_an_undone_flow_does_not_receive_earlier_events(app: App, t: Ha
     assert job.state == "succeeded"
 
 
-def test_dead_letter_keeps_no_events_once_it_is_marked_as_a_plain_task(app: App, t: Harness, bed: Bed):
+def test_dead_job_stops_blocking_event_cleanup_once_it_is_known_not_to_be_a_workflow(app: App, t: Harness, bed: Bed):
     @app.task(name="broken")
     def broken() -> None:
         raise Reject("broken")
@@ -210,7 +210,9 @@ def test_dead_letter_keeps_no_events_once_it_is_marked_as_a_plain_task(app: App,
 
 
 @one_engine
-def test_flows_check_accepts_unchanged_mailboxes_races_and_rounds(app: App, t: Harness, chat: Any, order: Any):
+def test_pre_deploy_check_accepts_unchanged_workflows_that_read_events_and_restart_themselves(
+    app: App, t: Harness, chat: Any, order: Any
+):
     chat.enqueue([])
     order.enqueue()
     for event in (("message", "a"), ("message", "b"), ("message", "c"), ("cancelled", True)):
@@ -239,7 +241,7 @@ def test_restarting_a_flow_encrypts_its_new_arguments(bed: Bed):
         assert "sesame" not in str(bed.rows("select args from relet.job"))
 
 
-def test_event_that_a_deploy_adds_to_flow_first_does_not_extend_the_timeout(app: App, t: Harness):
+def test_adding_an_event_to_a_pending_wait_in_a_deploy_does_not_extend_its_timeout(app: App, t: Harness):
     events = {"paid": bool, "cancelled": bool}
 
     @app.task
@@ -259,7 +261,7 @@ def test_event_that_a_deploy_adds_to_flow_first_does_not_extend_the_timeout(app:
     assert job.result(0) is True
 
 
-def test_mailbox_that_was_empty_keeps_a_message_through_rounds_that_do_not_read_it(app: App, t: Harness):
+def test_unread_event_survives_several_restarts_of_a_workflow_that_iterates_over_events(app: App, t: Harness):
     @app.task
     def digest(flow: Flow, day: int) -> list[str]:
         messages = [text for _, text in flow.each("message", str, idle="1m")] if day in (1, 4) else []

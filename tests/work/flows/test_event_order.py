@@ -31,7 +31,9 @@ def listens(app: App) -> Task[[str], Any]:
 
 
 @pytest.mark.parametrize("bed", ["postgres"], indirect=True)
-def test_flow_receives_the_events_committed_after_its_enqueue_in_every_interleaving(t: Harness, bed: Bed, listens: Any):
+def test_workflow_receives_exactly_the_events_committed_after_its_enqueue_whatever_the_timing(
+    t: Harness, bed: Bed, listens: Any
+):
     expected: list[tuple[Any, list[Any]]] = []
     with ExitStack() as stack:
         emitter = stack.enter_context(App(bed.url))
@@ -52,7 +54,9 @@ def test_flow_receives_the_events_committed_after_its_enqueue_in_every_interleav
     assert [job.result(0) for job, _ in expected] == [result for _, result in expected]
 
 
-def test_within_one_transaction_only_later_events_reach_the_flow(app: App, t: Harness, listens: Any):
+def test_workflow_enqueued_in_a_transaction_receives_only_events_emitted_after_the_enqueue(
+    app: App, t: Harness, listens: Any
+):
     with app.transaction():
         app.emit("stop", "old")
         job = listens.enqueue("stop")
@@ -61,7 +65,9 @@ def test_within_one_transaction_only_later_events_reach_the_flow(app: App, t: Ha
     assert job.result(0) == ["new", ["new"]]
 
 
-def test_event_does_not_reach_a_later_flow_after_the_clock_is_set_back(app: App, t: Harness, bed: Bed, listens: Any):
+def test_workflow_does_not_receive_an_event_from_before_its_enqueue_even_if_the_clock_is_set_back(
+    app: App, t: Harness, bed: Bed, listens: Any
+):
     app.emit("go", "early")
     bed.jump(-DAY)
     job = listens.enqueue("go")
@@ -70,7 +76,9 @@ def test_event_does_not_reach_a_later_flow_after_the_clock_is_set_back(app: App,
     assert job.state == "scheduled"
 
 
-def test_job_without_a_stored_event_position_receives_events_by_timestamp(app: App, t: Harness, bed: Bed, listens: Any):
+def test_workflow_without_a_stored_event_position_selects_its_events_by_timestamp(
+    app: App, t: Harness, bed: Bed, listens: Any
+):
     app.emit("go", "early")
     t.advance("1s")
     job = listens.enqueue("go")
@@ -81,7 +89,7 @@ def test_job_without_a_stored_event_position_receives_events_by_timestamp(app: A
     assert job.result(0) == ["late", ["late"]]
 
 
-def test_mailbox_receives_an_event_that_an_older_worker_has_marked_as_delivered(
+def test_workflow_iterating_over_events_gets_one_that_an_older_worker_marked_as_delivered(
     app: App, t: Harness, bed: Bed, listens: Any
 ):
     job = listens.enqueue("go")

@@ -58,7 +58,7 @@ def test_asyncio_timeout_that_cancels_a_step_fails_the_attempt_and_cannot_be_cau
 
 @one_engine
 @pytest.mark.parametrize("function", ["wait", "as_completed"])
-def test_timeout_of_a_wait_for_tasks_fails_the_attempt_before_the_flow_sees_it(app: App, t: Harness, function: str):
+def test_timeout_of_asyncio_wait_fails_the_workflow_attempt_and_cannot_be_caught(app: App, t: Harness, function: str):
     continued = list[bool]()
 
     @app.task(retry=1)
@@ -86,7 +86,9 @@ def test_timeout_of_a_wait_for_tasks_fails_the_attempt_before_the_flow_sees_it(a
 
 @one_engine
 @pytest.mark.parametrize("waits_inside_timeout", [True, False])
-def test_flow_warns_only_if_it_leaves_its_worker_with_a_pending_timer(app: App, t: Harness, waits_inside_timeout: bool):
+def test_workflow_warns_only_if_it_is_suspended_inside_an_asyncio_timeout(
+    app: App, t: Harness, waits_inside_timeout: bool
+):
     @app.task
     async def order(flow: AsyncFlow) -> None:
         async with asyncio.timeout(3600):
@@ -99,7 +101,7 @@ def test_flow_warns_only_if_it_leaves_its_worker_with_a_pending_timer(app: App, 
     assert sum("That timer will never fire" in message for message in messages(job)) == int(waits_inside_timeout)
 
 
-def test_cancelling_a_branch_cancels_its_unstarted_child_job(app: App, t: Harness):
+def test_cancelling_a_parallel_branch_cancels_its_child_job_if_that_has_not_started(app: App, t: Harness):
     shipped = list[str]()
 
     @app.task
@@ -122,7 +124,7 @@ def test_cancelling_a_branch_cancels_its_unstarted_child_job(app: App, t: Harnes
     assert (job.state, shipped, messages(job)) == ("succeeded", [], [])
 
 
-def test_started_child_job_of_a_cancelled_branch_continues_and_is_named_in_the_log(app: App, t: Harness):
+def test_child_job_that_has_already_started_keeps_running_when_its_branch_is_cancelled(app: App, t: Harness):
     @app.task
     def ship(flow: Flow) -> None:
         flow.sleep("1h")

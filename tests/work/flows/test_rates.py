@@ -22,7 +22,7 @@ def limit(bed: Bed, kind: str, rate: str, concurrency: int | None = None) -> dic
 
 @limited_by
 @pytest.mark.parametrize("concurrency", [None, 1])
-def test_resuming_flows_bypass_the_rate_limit_and_overtake_throttled_jobs(
+def test_resuming_workflow_is_not_held_back_by_the_rate_limit_that_delays_new_jobs(
     app: App, t: Harness, bed: Bed, kind: str, concurrency: int | None
 ):
     @app.task
@@ -46,7 +46,7 @@ def test_resuming_flows_bypass_the_rate_limit_and_overtake_throttled_jobs(
 
 @limited_by
 @pytest.mark.parametrize("repeats", ["step", "flow", "round"])
-def test_flow_retries_and_restarts_count_against_the_rate_limit_even_after_a_wait(
+def test_workflow_retries_and_restarts_count_against_the_rate_limit(
     app: App, t: Harness, bed: Bed, kind: str, repeats: str
 ):
     runs: list[None] = []
@@ -70,7 +70,9 @@ def test_flow_retries_and_restarts_count_against_the_rate_limit_even_after_a_wai
     assert len(runs) == 3
 
 
-def test_waking_flow_waits_for_the_concurrency_of_its_key_but_not_for_the_rate(app: App, t: Harness, bed: Bed):
+def test_resuming_workflow_waits_for_a_per_key_concurrency_limit_but_not_for_the_rate_limit(
+    app: App, t: Harness, bed: Bed
+):
     options = limit(bed, "key", "2/h", concurrency=1)
 
     @app.task(**options)

@@ -24,7 +24,7 @@ def warnings_of(job: Job[Any]) -> list[str]:
 
 @one_engine
 @pytest.mark.parametrize("past", [timedelta(hours=-1), -0.5])
-def test_negative_sleep_and_timeout_end_at_once(app: App, t: Harness, past: timedelta | float):
+def test_negative_sleep_or_wait_timeout_ends_immediately(app: App, t: Harness, past: timedelta | float):
     @app.task(retry=1)
     def late(flow: Flow) -> object:
         flow.sleep(past)
@@ -58,7 +58,7 @@ def test_flow_keeps_its_latest_progress_while_it_waits(app: App, t: Harness):
 
 
 @one_engine
-def test_each_try_of_a_task_step_gets_a_copy_of_storable_arguments(app: App, t: Harness):
+def test_each_attempt_of_a_step_gets_a_fresh_copy_of_its_serializable_arguments(app: App, t: Harness):
     received, lock = list[list[str]](), Lock()
 
     @app.task
@@ -85,7 +85,7 @@ def test_each_try_of_a_task_step_gets_a_copy_of_storable_arguments(app: App, t: 
 
 @one_engine
 @pytest.mark.parametrize("in_thread", [False, True])
-def test_cost_that_a_closure_reports_counts_for_every_try(app: App, t: Harness, in_thread: bool):
+def test_cost_reported_inside_a_step_function_is_counted_for_every_attempt(app: App, t: Harness, in_thread: bool):
     tries: list[None] = []
 
     @app.task
@@ -108,7 +108,7 @@ def test_cost_that_a_closure_reports_counts_for_every_try(app: App, t: Harness, 
 
 @one_engine
 @pytest.mark.parametrize("method", ["wait_for", "step", "now"])
-def test_unawaited_call_as_a_condition_fails_the_flow(app: App, t: Harness, method: str):
+def test_using_an_unawaited_workflow_call_in_an_if_condition_fails_the_workflow(app: App, t: Harness, method: str):
     paid: list[None] = []
 
     @app.task(retry=1)
@@ -127,7 +127,7 @@ def test_unawaited_call_as_a_condition_fails_the_flow(app: App, t: Harness, meth
 
 
 @one_engine
-def test_log_handler_writes_each_line_of_a_flow_once(app: App, t: Harness):
+def test_log_handler_does_not_repeat_the_log_lines_of_a_workflow_on_replay(app: App, t: Harness):
     stream, logger = io.StringIO(), logging.Logger("shop")  # noqa: LOG001  no other handler may see these lines
     logger.addHandler(handler := LineHandler(stream, logging.Formatter(), unless_replayed))
 
@@ -148,7 +148,7 @@ def test_log_handler_writes_each_line_of_a_flow_once(app: App, t: Harness):
 
 @one_engine
 @pytest.mark.parametrize("in_step", [False, True])
-def test_enqueue_between_steps_is_logged_once(app: App, t: Harness, in_step: bool):
+def test_workflow_that_enqueues_a_job_outside_a_step_gets_one_warning(app: App, t: Harness, in_step: bool):
     mail = app.task(name="mail")(lambda: None)
 
     def send() -> None:
@@ -169,7 +169,9 @@ def test_enqueue_between_steps_is_logged_once(app: App, t: Harness, in_step: boo
 @one_engine
 @pytest.mark.parametrize("method", ["step", "run"])
 @pytest.mark.parametrize("result", [None, 7])
-def test_undo_that_cannot_take_the_result_is_logged_once(app: App, t: Harness, method: str, result: int | None):
+def test_warning_is_logged_once_if_an_undo_task_cannot_accept_the_result_of_its_step(
+    app: App, t: Harness, method: str, result: int | None
+):
     @app.task
     def create() -> int | None:
         return result
@@ -189,7 +191,7 @@ def test_undo_that_cannot_take_the_result_is_logged_once(app: App, t: Harness, m
 
 @one_engine
 @pytest.mark.parametrize(("steps", "own_key", "warnings"), [(1, False, 0), (3, False, 1), (3, True, 0)])
-def test_using_the_flows_idempotency_key_in_two_steps_is_logged(
+def test_warning_is_logged_if_two_steps_use_the_idempotency_key_of_the_whole_workflow(
     app: App, t: Harness, steps: int, own_key: bool, warnings: int
 ):
     @app.task
@@ -206,7 +208,7 @@ def test_using_the_flows_idempotency_key_in_two_steps_is_logged(
 
 
 @one_engine
-def test_waiting_twice_for_an_event_suggests_flow_each(app: App, t: Harness):
+def test_error_for_waiting_twice_for_the_same_event_suggests_iterating_over_events(app: App, t: Harness):
     @app.task(retry=1)
     def chat(flow: Flow) -> None:
         while True:

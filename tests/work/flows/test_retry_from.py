@@ -49,7 +49,7 @@ class Export:
         return {step: len(keys) for step, keys in self.keys.items()}
 
 
-def test_retry_repeats_later_steps_and_renews_only_the_keys_of_those_that_succeeded(app: App, t: Harness):
+def test_retry_from_a_step_gives_new_idempotency_keys_only_to_rerun_steps_that_had_succeeded(app: App, t: Harness):
     export = Export(app)
     export.expired = 2
     job = export.flow.enqueue()
@@ -62,7 +62,7 @@ def test_retry_repeats_later_steps_and_renews_only_the_keys_of_those_that_succee
     assert CURRENT_FLOWS in row(app, job).needs
 
 
-def test_dry_run_lists_later_siblings_and_changes_nothing(app: App, t: Harness, bed: Bed):
+def test_dry_run_of_a_retry_from_a_step_lists_the_steps_to_rerun_and_changes_nothing(app: App, t: Harness, bed: Bed):
     @app.task(retry=1)
     async def fans_out(flow: AsyncFlow) -> None:
         await asyncio.gather(*(flow.step(list, name="part", key=n) for n in range(3)))
@@ -77,7 +77,7 @@ def test_dry_run_lists_later_siblings_and_changes_nothing(app: App, t: Harness, 
     assert (job.state, bed.rows("select * from relet.step")) == ("dead", before)
 
 
-def test_retry_is_refused_if_it_would_forget_an_effect_that_has_an_undo(app: App, t: Harness):
+def test_retry_from_a_step_is_refused_if_it_would_discard_a_step_that_has_an_undo_task(app: App, t: Harness):
     shop = Shop(app)
     shop.breaks(ship=NameError())
     job = shop.order.enqueue()
@@ -95,7 +95,7 @@ def test_retry_is_refused_if_it_would_forget_an_effect_that_has_an_undo(app: App
         app.dead.retry_from(job.id, "ship")
 
 
-def test_retry_is_refused_for_an_unfinished_child_and_for_a_held_child_flow(app: App, t: Harness):
+def test_retry_from_a_step_is_refused_while_a_child_job_is_unfinished_or_needs_undoing(app: App, t: Harness):
     shop = Shop(app)
     shop.breaks(ship=NameError())
 
@@ -112,7 +112,7 @@ def test_retry_is_refused_for_an_unfinished_child_and_for_a_held_child_flow(app:
         app.dead.retry_from(job.id, "order")
 
 
-def test_retry_is_refused_until_a_child_flow_has_been_undone(app: App, t: Harness):
+def test_retry_from_a_step_is_refused_until_the_child_workflow_has_been_undone(app: App, t: Harness):
     shop = Shop(app)
     shop.breaks(ship=NameError())
 
@@ -131,7 +131,7 @@ def test_retry_is_refused_until_a_child_flow_has_been_undone(app: App, t: Harnes
     assert app.dead.retry_from(job.id, "order") == ["order"]
 
 
-def test_reset_child_job_is_replaced_by_one_with_the_new_arguments(app: App, t: Harness):
+def test_retry_from_a_step_replaces_a_later_child_job_with_one_that_has_the_new_arguments(app: App, t: Harness):
     links = ["old"]
 
     @app.task
@@ -156,7 +156,7 @@ def test_reset_child_job_is_replaced_by_one_with_the_new_arguments(app: App, t: 
 
 
 @pytest.mark.parametrize("races", [False, True])
-def test_reset_wait_hears_only_later_events_and_is_inactive_until_it_is_reached(app: App, t: Harness, races: bool):
+def test_wait_that_is_repeated_by_a_retry_from_a_step_receives_only_new_events(app: App, t: Harness, races: bool):
     @app.task(retry=1)
     def asks(flow: Flow) -> str:
         flow.sleep("1h")
@@ -177,7 +177,7 @@ def test_reset_wait_hears_only_later_events_and_is_inactive_until_it_is_reached(
     assert job.result(0) == "fresh"
 
 
-def test_reset_mailbox_loses_no_message(app: App, t: Harness):
+def test_retry_from_a_step_loses_no_event_when_the_workflow_iterates_over_events(app: App, t: Harness):
     broken = [True]
 
     @app.task(retry=1)
@@ -199,7 +199,7 @@ def test_reset_mailbox_loses_no_message(app: App, t: Harness):
     assert job.result(0) == list("abcd")
 
 
-def test_undo_repeats_an_interrupted_step_under_the_key_of_its_generation(app: App, t: Harness):
+def test_undo_finishes_an_interrupted_step_with_the_idempotency_key_of_the_latest_retry(app: App, t: Harness):
     keys: list[str] = []
     has_undo: list[bool] = []
 
@@ -226,7 +226,7 @@ def test_undo_repeats_an_interrupted_step_under_the_key_of_its_generation(app: A
 
 
 @postgres_in_ci
-def test_flow_that_is_retried_from_a_step_survives_a_crash_everywhere(
+def test_workflow_retried_from_a_step_survives_a_crash_at_any_point(
     app: App, t: Harness, monkeypatch: pytest.MonkeyPatch
 ):
     export, work = Export(app), t._work_with_faults

@@ -57,7 +57,7 @@ def undone_flow(t: Harness, payments: Payments) -> Job[Any]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("amounts", [[100], [7]], ids=["same step", "other step"])
-def test_undoing_a_restarted_flow_refunds_only_the_payments_made_since_the_restart(
+def test_workflow_retried_after_an_undo_refunds_only_its_new_payments_when_undone_again(
     app: App, t: Harness, payments: Payments, amounts: list[int]
 ):
     job = undone_flow(t, payments)
@@ -67,7 +67,9 @@ def test_undoing_a_restarted_flow_refunds_only_the_payments_made_since_the_resta
     assert (payments.refunded, row(app, undo_job(app, job)).state) == (amounts, "succeeded")
 
 
-def test_restarted_flow_ignores_an_event_that_was_emitted_before_the_restart(app: App, t: Harness, payments: Payments):
+def test_workflow_retried_after_an_undo_waits_for_a_new_event_instead_of_using_an_old_one(
+    app: App, t: Harness, payments: Payments
+):
     job = undone_flow(t, payments)
     t.advance("1s")
     app.emit("approved")
@@ -82,7 +84,7 @@ def test_restarted_flow_ignores_an_event_that_was_emitted_before_the_restart(app
     assert row(app, job).state == "dead"
 
 
-def test_restarted_flow_that_fails_again_cannot_be_deleted_until_its_new_steps_are_undone(
+def test_workflow_that_fails_again_after_a_retry_cannot_be_deleted_until_its_new_steps_are_undone(
     app: App, t: Harness, bed: Bed, payments: Payments
 ):
     job, store = undone_flow(t, payments), bed.open()
@@ -97,7 +99,7 @@ def test_restarted_flow_that_fails_again_cannot_be_deleted_until_its_new_steps_a
 
 
 @pytest.mark.parametrize("resolved", [False, True])
-def test_cleanup_keeps_the_pending_undo_job_of_a_failed_flow_that_is_unresolved_or_just_resolved(
+def test_cleanup_keeps_the_undo_job_of_a_failed_workflow_that_is_unresolved_or_recently_resolved(
     app: App, t: Harness, bed: Bed, payments: Payments, resolved: bool
 ):
     @app.task(retry=1)

@@ -11,7 +11,7 @@ from relet.testing import Harness
 from tests.work.flows.conftest import postgres_in_ci
 
 
-def test_skip_ends_only_the_chosen_sleep_and_names_the_operator(app: App, t: Harness):
+def test_skipping_a_sleep_ends_only_that_sleep_and_records_who_skipped_it(app: App, t: Harness):
     @app.task
     def drip(flow: Flow) -> None:
         for day in ("first", "second"):
@@ -29,7 +29,7 @@ def test_skip_ends_only_the_chosen_sleep_and_names_the_operator(app: App, t: Har
 
 
 @pytest.mark.parametrize("method", ["wait_for", "first", "each"])
-def test_skipped_wait_times_out_and_ignores_a_later_event(app: App, t: Harness, method: str):
+def test_skipped_wait_acts_as_a_timeout_and_ignores_a_later_event(app: App, t: Harness, method: str):
     @app.task
     def asks(flow: Flow) -> list[Any]:
         if method == "each":
@@ -47,7 +47,7 @@ def test_skipped_wait_times_out_and_ignores_a_later_event(app: App, t: Harness, 
     assert job.result(0) == []
 
 
-def test_skip_refuses_what_it_cannot_end(app: App, t: Harness):
+def test_only_a_pending_sleep_or_a_wait_with_a_timeout_can_be_skipped(app: App, t: Harness):
     @app.task
     async def asks(flow: AsyncFlow) -> None:
         await flow.step(list, name="read")
@@ -98,7 +98,7 @@ def test_running_flow_notices_that_its_wait_was_skipped(app: App, t: Harness):
 
 
 @postgres_in_ci
-def test_flow_that_is_skipped_at_each_wait_survives_a_crash_everywhere(
+def test_workflow_whose_waits_are_all_skipped_survives_a_crash_at_any_point(
     app: App, t: Harness, monkeypatch: pytest.MonkeyPatch
 ):
     @app.task

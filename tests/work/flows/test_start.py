@@ -18,7 +18,9 @@ from tests.work.flows.queries import steps, undo_job
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["plain", "async"])
-def test_started_job_is_enqueued_exactly_once_wherever_the_flow_crashes(app: App, t: Harness, kind: str):
+def test_job_started_by_a_workflow_is_enqueued_exactly_once_wherever_the_workflow_crashes(
+    app: App, t: Harness, kind: str
+):
     sent: list[str] = []
 
     @app.task
@@ -47,7 +49,7 @@ def test_started_job_is_enqueued_exactly_once_wherever_the_flow_crashes(app: App
     assert t.crash_everywhere(plain if kind == "plain" else concurrent, reset=sent.clear, check=check) > 12
 
 
-def test_job_started_by_a_flow_outlives_it_and_may_share_its_order_key(app: App, t: Harness):
+def test_job_started_by_a_workflow_outlives_the_workflow_and_may_share_its_ordering_key(app: App, t: Harness):
     @app.task
     def mail() -> str:
         return "sent"
@@ -66,7 +68,7 @@ def test_job_started_by_a_flow_outlives_it_and_may_share_its_order_key(app: App,
     assert (undo_job(app, job).state, app.job(started[0]).result(0)) == ("succeeded", "sent")
 
 
-def test_start_returns_the_holder_of_the_unique_key_even_after_the_holder_has_ended(app: App, t: Harness):
+def test_starting_a_duplicate_job_from_a_workflow_returns_the_same_existing_job_on_every_replay(app: App, t: Harness):
     @app.task(unique="index")
     def reindex() -> None: ...
 
@@ -85,7 +87,9 @@ def test_start_returns_the_holder_of_the_unique_key_even_after_the_holder_has_en
 
 
 @pytest.mark.parametrize("caught", [True, False])
-def test_unique_conflict_is_replayed_until_a_flow_that_died_of_it_is_retried(app: App, t: Harness, caught: bool):
+def test_unique_conflict_in_a_workflow_is_raised_again_on_replay_but_not_after_a_manual_retry(
+    app: App, t: Harness, caught: bool
+):
     @app.task(unique="index", on_conflict="raise")
     def reindex() -> None: ...
 
@@ -112,7 +116,7 @@ def test_unique_conflict_is_replayed_until_a_flow_that_died_of_it_is_retried(app
     assert (outcome, started != holder.id, app.job(started).state) == ("started", True, "succeeded")
 
 
-def test_repeated_write_of_a_start_enqueues_no_second_job(app: App, t: Harness, bed: Bed):
+def test_saving_the_same_job_start_of_a_workflow_twice_enqueues_no_second_job(app: App, t: Harness, bed: Bed):
     @app.task(unique="index")
     def reindex() -> None: ...
 
@@ -139,7 +143,7 @@ def test_repeated_write_of_a_start_enqueues_no_second_job(app: App, t: Harness, 
 
 
 @one_engine
-def test_start_with_the_unique_key_of_the_flow_is_an_error_that_the_flow_cannot_catch(app: App, t: Harness):
+def test_workflow_fails_if_it_starts_a_job_with_its_own_task_and_unique_key(app: App, t: Harness):
     @app.task(unique="subscription", retry=1)
     def subscription(flow: Flow, month: int) -> str:
         try:
@@ -155,7 +159,9 @@ def test_start_with_the_unique_key_of_the_flow_is_an_error_that_the_flow_cannot_
 
 
 @pytest.mark.parametrize("where", ["in a step", "between steps"])
-def test_successor_with_the_unique_key_of_its_flow_runs_once_after_the_flow(app: App, t: Harness, where: str):
+def test_job_that_a_workflow_enqueues_with_its_own_unique_key_runs_once_after_the_workflow(
+    app: App, t: Harness, where: str
+):
     months: list[int] = []
 
     @app.task(unique="subscription")
@@ -175,7 +181,7 @@ def test_successor_with_the_unique_key_of_its_flow_runs_once_after_the_flow(app:
 
 @one_engine
 @pytest.mark.parametrize("many", [False, True])
-def test_error_for_a_step_that_returns_a_job_suggests_flow_start(app: App, t: Harness, many: bool):
+def test_error_for_a_step_that_returns_a_job_handle_suggests_the_flow_start_method(app: App, t: Harness, many: bool):
     @app.task
     def mail() -> None: ...
 
@@ -189,7 +195,7 @@ def test_error_for_a_step_that_returns_a_job_suggests_flow_start(app: App, t: Ha
     assert "write flow.start(task.call(…))" in app.dead.get(job.id).error
 
 
-def test_flow_may_start_another_task_whose_unique_key_equals_its_own(app: App, t: Harness):
+def test_workflow_can_start_a_job_of_another_task_with_the_same_unique_key(app: App, t: Harness):
     @app.task(unique="order:7")
     def mail() -> str:
         return "sent"

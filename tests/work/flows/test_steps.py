@@ -50,7 +50,7 @@ def test_completed_step_returns_its_saved_result_without_running_again_when_the_
 
 
 @pytest.mark.slow
-def test_each_step_has_own_attempt_count_and_idempotency_key(app: App, t: Harness):
+def test_each_workflow_step_has_its_own_attempt_count_and_idempotency_key(app: App, t: Harness):
     seen: list[tuple[int, str]] = []
 
     @app.task
@@ -148,7 +148,7 @@ def test_step_saves_no_result_and_commits_no_writes_after_its_worker_lost_the_le
 
 
 @one_engine
-def test_flow_going_to_sleep_runs_no_further_step_even_if_it_catches_base_exception(app: App, t: Harness):
+def test_workflow_runs_no_step_after_a_sleep_begins_even_if_it_catches_base_exception(app: App, t: Harness):
     done: list[str] = []
 
     @app.task
@@ -295,7 +295,7 @@ def test_flow_api_misuse_fails_with_helpful_message(app: App, t: Harness):
         wrong("NUL")
 
 
-def test_async_function_must_take_an_async_flow_parameter_and_sync_function_a_plain_flow(app: App):
+def test_workflow_parameter_type_must_match_whether_the_function_is_async(app: App):
     async def awaited(flow: Flow) -> None: ...
 
     def plain(flow: AsyncFlow) -> None: ...

@@ -32,7 +32,9 @@ ENDS = {
 @pytest.mark.slow
 @postgres_in_ci
 @pytest.mark.parametrize("end", ENDS)
-def test_cancelled_or_rejected_flow_is_undone_in_reverse_order(app: App, t: Harness, bed: Bed, shop: Shop, end: str):
+def test_steps_of_a_cancelled_or_rejected_workflow_are_undone_in_reverse_order(
+    app: App, t: Harness, bed: Bed, shop: Shop, end: str
+):
     shop.breaks(**ENDS[end][0])
     job = shop.order.enqueue()
     t.run_until_idle(skip_ahead=True)
@@ -46,9 +48,7 @@ def test_cancelled_or_rejected_flow_is_undone_in_reverse_order(app: App, t: Harn
 
 @postgres_in_ci
 @pytest.mark.parametrize("how", ["cancel", "cancel all", "purge"])
-def test_flow_cancelled_by_operator_is_undone_even_in_closed_queue(
-    app: App, t: Harness, bed: Bed, shop: Shop, how: str
-):
+def test_cancelled_workflow_is_undone_even_if_its_queue_is_closed(app: App, t: Harness, bed: Bed, shop: Shop, how: str):
     job, store = shop.order.enqueue(), bed.open()
     t.run_until_idle()
     store.close_queue("default", "ann", "")
@@ -149,7 +149,7 @@ def test_undoing_a_flow_cancels_a_child_job_that_has_not_started_but_waits_for_o
 
 
 @pytest.mark.slow
-def test_cancelling_parent_cancels_and_undoes_child_flow(app: App, t: Harness, shop: Shop):
+def test_cancelling_a_workflow_also_cancels_and_undoes_its_child_workflow(app: App, t: Harness, shop: Shop):
     @app.task
     def basket(flow: Flow) -> None:
         flow.run(shop.order.call())
@@ -187,7 +187,7 @@ def test_undo_job_inherits_the_tags_of_its_flow_and_an_undo_task_runs_in_its_own
 
 
 @postgres_in_ci
-def test_undo_fails_instead_of_running_a_remote_task_locally_when_its_earlier_outcome_is_unknown(app: App, t: Harness):
+def test_undo_fails_rather_than_rerun_a_remote_task_locally_to_learn_its_outcome(app: App, t: Harness):
     done: list[str] = []
 
     @app.task(max_crashes=1)
@@ -237,7 +237,7 @@ def test_failed_flow_marked_as_resolved_is_cleaned_up_unless_it_still_has_steps_
 @postgres_in_ci
 @pytest.mark.parametrize("pruned", [False, True])
 @pytest.mark.parametrize("fails", [False, True])
-def test_flow_with_deleted_undo_job_can_be_retried_only_if_undo_succeeded(
+def test_workflow_whose_undo_job_was_deleted_can_be_retried_only_if_the_undo_succeeded(
     app: App, t: Harness, bed: Bed, shop: Shop, fails: bool, pruned: bool
 ):
     shop.breaks(between=Reject(), **({"refund_5": KeyError()} if fails else {}))
@@ -260,7 +260,7 @@ def test_flow_with_deleted_undo_job_can_be_retried_only_if_undo_succeeded(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("by_an_older_worker", [False, True])
-def test_flow_cannot_be_retried_after_cancelled_undo_job_is_pruned(
+def test_workflow_cannot_be_retried_after_its_cancelled_undo_job_is_pruned(
     app: App, t: Harness, bed: Bed, shop: Shop, by_an_older_worker: bool
 ):
     shop.breaks(between=Reject())

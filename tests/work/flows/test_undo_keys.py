@@ -70,7 +70,7 @@ def consistent_store(t: Harness, bed: Bed) -> Iterator[None]:
 
 
 @each_key
-def test_next_flow_starts_only_after_the_undo_of_a_cancelled_flow(app: App, t: Harness, keys: str):
+def test_new_workflow_with_the_same_key_waits_until_the_cancelled_one_has_been_undone(app: App, t: Harness, keys: str):
     sites = Sites(app, **KEYS[keys])
     old = sites.provision.enqueue("old", "wait")
     t.run_until_idle()
@@ -87,7 +87,7 @@ def test_next_flow_starts_only_after_the_undo_of_a_cancelled_flow(app: App, t: H
 
 @pytest.mark.slow
 @pytest.mark.parametrize("keys", ["unique", "order"])
-def test_next_flow_follows_the_undo_wherever_the_old_flow_is_cancelled_or_crashes(
+def test_new_workflow_with_the_same_key_waits_for_the_undo_wherever_the_old_one_was_interrupted(
     app: App, t: Harness, keys: str, monkeypatch: pytest.MonkeyPatch
 ):
     sites = Sites(app, **KEYS[keys])
@@ -110,7 +110,7 @@ def test_next_flow_follows_the_undo_wherever_the_old_flow_is_cancelled_or_crashe
 
 
 @pytest.mark.parametrize("on_dead", ["hold", "continue", "skipped"])
-def test_rejected_flow_keeps_its_order_on_dead_but_its_line_always_waits_for_the_undo(
+def test_later_ordered_jobs_wait_for_the_undo_of_a_rejected_workflow_even_if_set_to_continue(
     app: App, t: Harness, bed: Bed, on_dead: str
 ):
     sites = Sites(app, order="site", order_on_dead="continue" if on_dead == "continue" else "hold")
@@ -128,7 +128,9 @@ def test_rejected_flow_keeps_its_order_on_dead_but_its_line_always_waits_for_the
 
 
 @pytest.mark.parametrize("on_dead", ["hold", "continue"])
-def test_dead_undo_job_follows_the_order_on_dead_of_its_flow(app: App, t: Harness, on_dead: str):
+def test_failed_undo_blocks_later_ordered_jobs_only_if_a_failure_of_its_workflow_would(
+    app: App, t: Harness, on_dead: str
+):
     sites = Sites(app, **KEYS["both"], order_on_dead=on_dead)
     sites.can_delete = False
     old = sites.provision.enqueue("old", "wait")
@@ -144,7 +146,7 @@ def test_dead_undo_job_follows_the_order_on_dead_of_its_flow(app: App, t: Harnes
     assert sites.effects[1:] == ["delete old", "create new"][:: 1 if on_dead == "hold" else -1]
 
 
-def test_held_undo_keeps_no_unique_key_and_is_refused_while_another_job_holds_it(app: App, t: Harness):
+def test_manual_undo_of_a_workflow_is_refused_while_another_job_has_its_unique_key(app: App, t: Harness):
     sites = Sites(app, unique="site")
     old = sites.provision.enqueue("old", "bug")
     t.run_until_idle()
@@ -166,7 +168,7 @@ def test_held_undo_keeps_no_unique_key_and_is_refused_while_another_job_holds_it
     assert sites.effects[2:] == ["delete new", "delete old", "create last"]
 
 
-def test_dead_undo_job_cannot_be_retried_while_a_new_flow_holds_the_unique_key(app: App, t: Harness):
+def test_failed_undo_cannot_be_retried_while_a_new_workflow_has_the_same_unique_key(app: App, t: Harness):
     sites = Sites(app, unique="site")
     sites.can_delete = False
     old = sites.provision.enqueue("old", "reject")
@@ -180,7 +182,7 @@ def test_dead_undo_job_cannot_be_retried_while_a_new_flow_holds_the_unique_key(a
 
 
 @pytest.mark.parametrize(("keys", "on_dead"), [("both", "hold"), ("order", "continue")])
-def test_held_undo_takes_the_place_of_its_flow_or_joins_the_end_of_its_line(
+def test_manual_undo_runs_before_later_ordered_jobs_only_if_the_failed_workflow_was_blocking_them(
     app: App, t: Harness, bed: Bed, keys: str, on_dead: str
 ):
     sites = Sites(app, **KEYS[keys], order_on_dead=on_dead)
@@ -197,7 +199,7 @@ def test_held_undo_takes_the_place_of_its_flow_or_joins_the_end_of_its_line(
     assert sites.effects[1:] == ["delete old", "create new"][:: 1 if on_dead == "hold" else -1]
 
 
-def test_undo_task_with_the_order_key_of_its_flow_runs_in_the_turn_of_the_undo_job(app: App, t: Harness):
+def test_undo_task_with_the_ordering_key_of_its_workflow_runs_before_the_next_ordered_job(app: App, t: Harness):
     sites = Sites(app, order="site", undo_order="site")
     old, _ = app.enqueue_many([sites.provision.call("old", "wait"), sites.provision.call("new")])
     t.run_until_idle()
@@ -209,7 +211,7 @@ def test_undo_task_with_the_order_key_of_its_flow_runs_in_the_turn_of_the_undo_j
 
 @one_engine
 @pytest.mark.slow
-def test_undo_job_that_is_notified_in_a_later_transaction_has_already_inherited_the_keys(app: App, t: Harness):
+def test_new_workflow_waits_for_the_undo_even_if_the_cancelled_one_has_many_dependent_jobs(app: App, t: Harness):
     sites = Sites(app, **KEYS["both"])
 
     @app.task
@@ -225,7 +227,7 @@ def test_undo_job_that_is_notified_in_a_later_transaction_has_already_inherited_
     assert sites.effects == ["create old", "delete old", "create new"]
 
 
-def test_new_flow_does_not_wait_for_an_undo_job_that_waits_for_it(app: App, t: Harness):
+def test_new_workflow_does_not_deadlock_with_an_undo_that_is_ordered_after_it(app: App, t: Harness):
     sites = Sites(app, unique="site", undo_order="dns")
     old = sites.provision.enqueue("old", "wait")
     t.run_until_idle()
@@ -238,7 +240,7 @@ def test_new_flow_does_not_wait_for_an_undo_job_that_waits_for_it(app: App, t: H
 
 
 @pytest.mark.parametrize("keys", ["unique", "order"])
-def test_keys_are_kept_until_the_child_flows_are_undone_too(app: App, t: Harness, keys: str):
+def test_new_workflow_with_the_same_key_also_waits_until_child_workflows_are_undone(app: App, t: Harness, keys: str):
     sites = Sites(app)
 
     @app.task(**KEYS[keys])
@@ -258,7 +260,7 @@ def test_keys_are_kept_until_the_child_flows_are_undone_too(app: App, t: Harness
     assert sites.effects == ["create old", "delete old", "create new"]
 
 
-def test_undo_job_does_not_wait_for_the_undo_of_a_child_flow_that_is_behind_it_in_its_line(app: App, t: Harness):
+def test_undo_does_not_deadlock_when_a_childs_undo_task_has_the_parents_ordering_key(app: App, t: Harness):
     sites = Sites(app, undo_order="site")
 
     @app.task(order="site")

@@ -66,7 +66,7 @@ def test_event_emitted_before_the_timeout_is_received_even_if_the_flow_resumes_m
 
 
 @pytest.mark.slow
-def test_event_value_of_wrong_type_is_skipped(app: App, t: Harness, asks: Task[[], str]):
+def test_workflow_skips_an_event_whose_value_has_the_wrong_type(app: App, t: Harness, asks: Task[[], str]):
     job = asks.enqueue()
     app.emit("approved", "yes")
     t.run_until_idle()

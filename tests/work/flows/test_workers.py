@@ -62,7 +62,7 @@ def sales(app: App) -> tuple[int, int]:
 @pytest.mark.parametrize(
     "kinds", [("thread", "loop"), pytest.param(("process", "loop in a process"), marks=pytest.mark.slow)]
 )
-def test_flows_finish_and_are_undone_on_every_executor(shop: App, kinds: tuple[str, ...]):
+def test_workflows_can_finish_or_be_undone_with_every_executor(shop: App, kinds: tuple[str, ...]):
     with shop.worker():
         jobs = {worker_app.FLOWS[kind].enqueue(): go for kind in kinds for go in (True, False)}
         until(lambda: all(f"go:{job.id}" in steps(shop, job) for job in jobs))
@@ -181,7 +181,7 @@ def test_step_result_that_the_store_rejects_fails_only_its_own_flow(app: App):
 
 
 @pytest.mark.slow
-def test_no_wakeup_is_lost_when_event_races_with_wait(app: App):
+def test_workflow_always_wakes_when_an_event_is_emitted_just_as_it_starts_to_wait(app: App):
     @app.task
     async def waits(flow: AsyncFlow, n: int) -> int:
         emitters.append(threading.Timer(n % 10 / 2000, app.emit, (f"go:{n}", n)))
@@ -253,7 +253,7 @@ def test_sys_exit_in_step_fails_step_without_stopping_event_loop(app: App):
 
 
 @pytest.mark.slow
-def test_flow_that_stays_on_its_worker_lends_its_slot_to_its_descendants(app: App):
+def test_workflow_that_cannot_be_suspended_lets_its_child_jobs_run_in_its_worker_slot(app: App):
     @app.task(order="printer")
     async def convert(n: int) -> int:
         return n

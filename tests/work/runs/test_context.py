@@ -85,14 +85,18 @@ def test_lease_reports_its_remaining_time_and_checking_an_expired_lease_raises(
         ctx.lease.check()
 
 
-def test_raise_if_cancelled_raises_lease_lost_after_lease_loss(ctx: Context, backend: FakeBackend) -> None:
+def test_cancellation_check_raises_lease_lost_after_the_worker_loses_its_lease(
+    ctx: Context, backend: FakeBackend
+) -> None:
     backend.is_lost, backend.reason = True, "taken back"
     assert ctx.lease.remaining == 0.0
     with pytest.raises(LeaseLost):
         ctx.raise_if_cancelled()
 
 
-def test_raise_if_cancelled_raises_cancel_with_reason(ctx: Context, backend: FakeBackend) -> None:
+def test_cancellation_check_raises_with_the_reason_once_the_job_is_cancelled(
+    ctx: Context, backend: FakeBackend
+) -> None:
     ctx.raise_if_cancelled()
     assert not ctx.cancelled
     backend.reason = "enough"

@@ -160,7 +160,7 @@ def comes_back(app: App, seen: Seen) -> Any:
     indirect=["app"],
 )
 @pytest.mark.usefixtures("uncollected")
-def test_objects_of_finished_run_are_freed_without_garbage_collector(
+def test_objects_of_a_finished_job_are_freed_without_the_garbage_collector(
     app: App, seen: Seen, tmp_path: Path, declare: Declare
 ) -> None:
     task = declare(app, seen)

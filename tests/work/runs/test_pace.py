@@ -29,7 +29,7 @@ def test_always_running_task_sleeps_for_the_configured_time_between_iterations(s
 
 
 @pytest.mark.parametrize("style", STYLES)
-def test_all_later_sleeps_return_immediately_once_wake_has_been_called(style: str) -> None:
+def test_pause_between_iterations_is_always_skipped_once_it_has_been_woken(style: str) -> None:
     pace = Pace(3_600 * SECOND)
     pace.wake()
     assert rest(pace, style) < SOON_S
@@ -50,7 +50,7 @@ def test_zero_length_sleep_returns_promptly(style: str) -> None:
     assert rest(Pace(0), style) < SOON_S
 
 
-def test_wake_after_event_loop_closed_is_harmless() -> None:
+def test_waking_the_pause_between_iterations_is_harmless_after_the_event_loop_has_closed() -> None:
     pace = Pace(0)
     rest(pace, "loop")
     pace.wake()

@@ -103,7 +103,7 @@ def test_job_is_stopped_by_its_timeout_or_its_deadline_whichever_comes_first() -
     assert second.stop.ended is Ended.TIMEOUT
 
 
-def test_cancelled_run_gets_requested_grace_period() -> None:
+def test_cancelled_job_gets_the_requested_grace_period() -> None:
     rig = RunnerRig()
     long, short, late = rig.begin(1), rig.begin(2), rig.begin(3, timeout_us=SECOND)
     rig.runner.cancel(long.claim.job_id, "no", 20 * SECOND)
@@ -182,7 +182,7 @@ def test_claimed_job_does_not_start_if_its_cancellation_was_already_requested(
     assert (rig.runner.prepare(second), second.begun) == (None, True)
 
 
-def test_stopping_all_jobs_that_have_a_given_flag_leaves_the_other_jobs_running() -> None:
+def test_stopping_the_jobs_with_a_given_flag_leaves_other_jobs_running() -> None:
     rig = RunnerRig()
     marked, other = rig.begin(1, flags=6), rig.begin(2, flags=1)
     rig.runner.stop_all(RunStop(Ended.RELEASE, "go"), SECOND, flags=2)

@@ -64,7 +64,7 @@ def test_job_is_counted_once_when_its_result_is_resent_because_the_stores_reply_
     assert counters(stats).processed == 1
 
 
-def test_run_that_never_started_records_no_duration() -> None:
+def test_job_that_never_started_records_no_duration_in_the_statistics() -> None:
     stats = WorkerRunStats()
     stats.settled([ended(1, Ended.CANCEL, took_us=-1)], [SettleAnswer.ACCEPTED])
     found = counters(stats)
@@ -127,7 +127,7 @@ def test_totals_count_successes_and_failures_separately() -> None:
 
 
 @pytest.mark.parametrize("how", [Ended.REJECT, Ended.RETRY_LATER])
-def test_reject_or_retry_later_from_a_task_counts_as_an_error_but_not_as_an_unexpected_one(how: Ended) -> None:
+def test_reject_and_retry_later_count_as_errors_but_not_as_unexpected_errors(how: Ended) -> None:
     stats = WorkerRunStats()
     stats.settled([ended(1, how), ended(2, Ended.FAILURE)], [SettleAnswer.ACCEPTED] * 2)
     assert (counters(stats).errors, counters(stats).unexpected_errors) == (2, 1)
@@ -146,7 +146,7 @@ class FailingStore:
 
 
 @pytest.mark.parametrize(("error", "again"), [(StoreUnavailable("away"), True), (OutcomeUnknown("who knows"), False)])
-def test_statistics_are_resent_only_if_write_certainly_failed(error: Exception, again: bool) -> None:
+def test_statistics_are_resent_only_if_the_earlier_write_definitely_failed(error: Exception, again: bool) -> None:
     stats = WorkerRunStats()
     stats("job.fenced")
     store: object = FailingStore(error)

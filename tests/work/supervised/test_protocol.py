@@ -66,7 +66,7 @@ def test_worker_reports_drain_requested_by_operator(sandbox: Sandbox) -> None:
         assert worker.reports[-1].asked == "drain"
 
 
-def test_stop_command_releases_running_jobs(sandbox: Sandbox) -> None:
+def test_stop_command_from_the_supervisor_requeues_running_jobs(sandbox: Sandbox) -> None:
     with SupervisedWorkers(sandbox) as workers:
         worker = workers.worker()
         job = tasks.nap.enqueue(sandbox.ledger, 60)

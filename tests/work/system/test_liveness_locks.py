@@ -40,7 +40,7 @@ def holder(folder: Path, session: bytes = SESSION) -> subprocess.Popen[bytes]:
     return process
 
 
-def test_lock_of_killed_process_is_released(tmp_path: Path) -> None:
+def test_lock_file_of_a_killed_worker_is_released(tmp_path: Path) -> None:
     locks = LivenessLocks(str(tmp_path), "boot")
     process = holder(tmp_path)
     assert locks.free() == []
@@ -79,7 +79,7 @@ def test_worker_never_declares_itself_dead(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_lock_is_not_inherited_by_subprocess(tmp_path: Path) -> None:
+def test_worker_lock_file_is_not_inherited_by_a_subprocess(tmp_path: Path) -> None:
     locks, others = LivenessLocks(str(tmp_path), "boot"), LivenessLocks(str(tmp_path), "boot")
     locks.hold(SESSION)
     sleeper = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(60)"], close_fds=False)
@@ -89,7 +89,7 @@ def test_lock_is_not_inherited_by_subprocess(tmp_path: Path) -> None:
     sleeper.wait()
 
 
-def test_lock_is_not_kept_by_forked_child(tmp_path: Path) -> None:
+def test_worker_lock_file_is_not_kept_locked_by_a_forked_child(tmp_path: Path) -> None:
     locks, others = LivenessLocks(str(tmp_path), "boot"), LivenessLocks(str(tmp_path), "boot")
     locks.hold(SESSION)
     reading, writing = os.pipe()

@@ -13,7 +13,7 @@ def wake(request: pytest.FixtureRequest) -> Wake:
     return Wake(portable=request.param)
 
 
-def test_wake_from_another_thread_ends_the_wait(wake: Wake) -> None:
+def test_wakeup_from_another_thread_ends_the_wait(wake: Wake) -> None:
     threading.Timer(0.05, wake.set).start()
     began = time.monotonic()
     wake.wait(10_000_000)
@@ -41,7 +41,7 @@ def test_wait_also_ends_when_an_additional_watched_file_descriptor_becomes_reada
     other.close()
 
 
-def test_wake_after_close_is_harmless(wake: Wake) -> None:
+def test_wakeup_after_close_is_harmless(wake: Wake) -> None:
     wake.close()
     wake.set()
     wake.close()

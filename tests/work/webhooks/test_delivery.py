@@ -97,7 +97,7 @@ def test_webhook_signs_with_its_own_secret_and_not_the_default(sender: Sender):
 
 
 @pytest.mark.parametrize("change", ["disabled", "deleted"])
-def test_message_is_not_sent_if_its_webhook_was_turned_off_after_the_enqueue(sender: Sender, change: str):
+def test_webhook_message_is_not_sent_if_the_webhook_was_disabled_or_deleted_meanwhile(sender: Sender, change: str):
     delivery_id = sender.enqueue()
     if change == "disabled":
         sender.store.disable_webhook("w", "ann", "moved")
@@ -119,7 +119,9 @@ def test_message_goes_to_the_url_that_the_webhook_has_when_it_is_sent(sender: Se
 @pytest.mark.parametrize(
     ("code", "header", "delay_us"), [(429, "0", SECOND), (429, "90", 90 * SECOND), (503, "86400", HOUR)]
 )
-def test_retry_after_is_clamped_to_between_a_second_and_an_hour(sender: Sender, code: int, header: str, delay_us: int):
+def test_retry_after_delay_is_clamped_to_between_a_second_and_an_hour(
+    sender: Sender, code: int, header: str, delay_us: int
+):
     sender.receiver.reply = status(code, f"retry-after: {header}")
     with pytest.raises(RetryLater) as raised:
         sender.send()

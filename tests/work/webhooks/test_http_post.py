@@ -20,7 +20,7 @@ def send(url: str, allowed: tuple[str, ...] = LOOPBACK, timeout_us: int = 20 * S
     return asyncio.run(WebhookPoster(allowed, timeout_us, SystemClock()).send(url, {"webhook-id": "msg_1"}, b"{}"))
 
 
-def test_message_arrives_unchanged() -> None:
+def test_posted_webhook_message_arrives_unchanged() -> None:
     with Receiver(status(202, text="thanks")) as receiver:
         answer = send(receiver.url)
     assert (answer.status, answer.text, answer.error) == (202, "thanks", "")
@@ -89,7 +89,7 @@ def test_compressed_response_is_not_decompressed() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("code", [301, 302, 303, 307, 308])
-def test_redirect_is_failure_and_is_not_followed(code: int) -> None:
+def test_redirect_response_counts_as_a_failure_and_is_not_followed(code: int) -> None:
     with Receiver() as inside, Receiver(status(code, f"location: {inside.url}")) as receiver:
         answer = send(receiver.url)
     assert (answer.status, inside.connections, len(receiver.received)) == (code, 0, 1)
@@ -163,7 +163,7 @@ def test_proxy_environment_variables_are_ignored(monkeypatch: pytest.MonkeyPatch
     assert proxy.connections == 0
 
 
-def test_non_http_response_or_closed_connection_is_failure() -> None:
+def test_non_http_response_or_closed_connection_counts_as_a_failure() -> None:
     def noise(connection: socket.socket, _: int) -> None:
         connection.sendall(b"SSH-2.0-OpenSSH\r\n\r\n")
 

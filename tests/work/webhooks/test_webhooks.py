@@ -81,7 +81,9 @@ def test_failed_delivery_is_retried_with_same_id_and_body(any_sandbox: Sandbox, 
     assert [attempt.status for attempt in tries] == [503, 200]
 
 
-def test_old_and_new_secret_both_verify_after_rotation(sandbox: Sandbox, receiver: Receiver) -> None:
+def test_webhook_signature_verifies_with_both_the_old_and_the_new_secret_after_rotation(
+    sandbox: Sandbox, receiver: Receiver
+) -> None:
     listen(sandbox, receiver, "job.succeeded")  # Exclude health events, which could occur during the test.
     sandbox.store.rotate_webhook("w", OTHER, 60_000_000, "ann")
     sandbox.store.send_webhook("w", "webhook.test", Ids().job())
