@@ -82,8 +82,8 @@ class Refused(ReletError):
 class UniqueConflict(Refused):
     """An unfinished job (`holder`) has the same unique key, so nothing was enqueued.
 
-    This is raised if the enqueue used `on_conflict="raise"`. It is also raised if the existing job cannot be reused for
-    the new call.
+    This is raised if the enqueue used `on_conflict="raise"`. With other values of `on_conflict`, it is raised if the
+    existing job cannot take the place of the new one.
     """
 
     def __init__(self, message: str, *, key: str, holder: UUID) -> None:
@@ -101,9 +101,11 @@ class StoreUnavailable(StoreError):
 
 
 class StoreMoved(StoreUnavailable):
-    """`relet move` has closed this store. Nothing was written.
+    """This database is closed because `relet move` is moving, or has moved, jobs between databases. Nothing was
+    written.
 
-    The message names the store that replaces it, or the store whose jobs it is still receiving.
+    The message names the other database. That is either the replacement for this one, or the source from which this one
+    is still receiving jobs.
     """
 
 
@@ -116,18 +118,18 @@ class Contended(StoreError):
 
 
 class OutcomeUnknown(StoreError):
-    """The answer to a commit was lost, so the write may or may not have happened.
+    """The database's reply to a commit was lost, so the write may or may not have happened.
 
-    `enqueue` has already retried under the same job id before it raises this. Calling it again can create a second job, unless
-    the job has a unique key or a fixed `job_id`. Any other call can be repeated.
+    Before `enqueue` raises this error, it has already retried with the same job id. If you call `enqueue` again, you
+    may get a second job, unless the job has a unique key or a fixed `job_id`. All other calls are safe to repeat.
     """
 
 
 class Unconfirmed(OutcomeUnknown):
-    """The primary database committed the write, but its synchronous standby has not confirmed it.
+    """The primary database committed the write, but its synchronous replica (standby) has not confirmed it.
 
-    A failover may therefore lose the write. The wait for the standby was cancelled, so Relet does not retry by itself.
-    If you repeat the call, it waits again.
+    A failover may therefore lose the write. Relet does not retry by itself, because the wait for the replica was
+    cancelled. If you repeat the call, it waits for the replica again.
     """
 
 
@@ -148,7 +150,10 @@ class TablesMissing(SchemaMismatch):
 
 
 class LeaseLost(ReletError):
-    """This worker has lost the job, which another worker may be running. The store refuses all writes of this run."""
+    """This worker has lost its lease on the job, so another worker may be running the job now.
+
+    The database rejects all further writes from this run of the job.
+    """
 
 
 class ModuleFailed(ReletError):
@@ -181,7 +186,7 @@ class JobFailed(ReletError):
     """The job whose result you were waiting for has failed permanently.
 
     `error`, `stack` and `attempts` hold its last error, traceback and number of failed attempts. When `flow.run` raises
-    this error, `defect` has the same meaning as for `StepFailed`.
+    this error, `defect` is True if the job failed because of a bug, as for `StepFailed`.
     """
 
     def __init__(

@@ -35,8 +35,8 @@ class ApiTokens(AdminNamespace):
 
         - `role`: "viewer" (the default) may read. "operator" may also change jobs, queues and workers. "admin" may also
           manage tokens, webhooks and keys.
-        - `scopes`: patterns for the operations that the token may call, such as "jobs.*". The default is all that its
-          role allows.
+        - `scopes`: name patterns for the API calls that the token may make, such as "jobs.*". By default, the token may
+          make every call that its role allows.
         - `lasts`: how long the token is valid, 90 days by default. None means forever.
 
         Raises UsageError for an invalid argument.
@@ -55,8 +55,8 @@ class EncryptionKeys(AdminNamespace):
     def list(self) -> list[EncryptionKey]:
         """List the encryption keys, each with the number of stored values that it encrypts.
 
-        The list covers the keys that this process has and the keys that stored values use. This call reads all stored
-        values.
+        The list includes every key that is configured in this process, and every key that a stored value is encrypted
+        with. To count the values, this call reads all of them.
         """
         return run_operation(self._app, keys.ls).keys
 
@@ -69,9 +69,12 @@ class EncryptionKeys(AdminNamespace):
         return run_operation(self._app, keys.rotate, by, force=force)
 
     def hash(self, value: object) -> str:
-        """Return the hash that stands for `value` in a job's key, so that you can look the job up.
+        """Hash `value` as Relet hashes sensitive task arguments, so that you can look up the jobs that were given this
+        value.
 
-        For example, the task option `order="mail:{email:hash}"` stores a hash instead of the address. Find those jobs
-        with `app.lines[f"mail:{app.keys.hash(email)}"]`. Raises UsageError if the setting `hash_key` is not set.
+        For example, the task option `order="mail:{email:hash}"` runs the jobs for one address in order, but stores only
+        a hash of the address. Find those jobs with `app.lines[f"mail:{app.keys.hash(email)}"]`.
+
+        Raises UsageError if the setting `hash_key` is not set.
         """
         return hashed(value, self._app.settings.hash_key)

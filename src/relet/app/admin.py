@@ -22,8 +22,9 @@ class BulkActions(AdminNamespace):
     """`app.bulk`: apply one change to all matching jobs, with progress and an undo."""
 
     def preview(self, verb: BulkKindName, **query: Unpack[JobConditions]) -> BulkPreview:
-        """Count the jobs that a bulk action such as "cancel" would change, and return three examples without changing
-        any.
+        """Show what a bulk action such as "cancel" would do, without changing any job.
+
+        The result has the number of jobs that the action would change, and three of them as examples.
         """
         reject_empty_filters("app.bulk", query)
         return run_operation(
@@ -70,10 +71,12 @@ class BulkActions(AdminNamespace):
     def jobs(
         self, action_id: UUID | str, outcome: str = "done", *, after: UUID | str | None = None, limit: int = 50
     ) -> list[BulkJob]:
-        """Return a page of the bulk action's jobs with this `outcome`: "pending", "done", "skipped", "undone" or
-        "kept".
+        """Return a page of the jobs that a bulk action selected, filtered by what the action did to them.
 
-        "kept" means that the change to the job could not be undone. Raises NotFound.
+        `outcome` is "pending", "done", "skipped", "undone" or "kept". "kept" means that you undid the bulk action, but
+        the change to this job could not be reversed.
+
+        Raises NotFound if the bulk action does not exist.
         """
         return run_operation(self._app, bulk_actions.jobs, id=action_id, outcome=outcome, after=after, limit=limit).jobs
 
@@ -99,7 +102,8 @@ class BulkActions(AdminNamespace):
 class Customers(AdminNamespace):
     """`app.customers`: inspect, pause and throttle jobs by customer.
 
-    `field` selects what identifies a customer: "customer", "tenant", or an argument such as "args.shop.id".
+    In each method, the parameter `field` says where a job carries its customer's id. It is "customer", "tenant", or the
+    path of a task argument, such as "args.shop.id".
     """
 
     def hold(
@@ -142,16 +146,16 @@ class Customers(AdminNamespace):
 
 
 class Views(AdminNamespace):
-    """`app.views`: the saved views of the dashboard."""
+    """`app.views`: the dashboard's saved job searches, which are called views."""
 
     def save(self, name: str, query: str, *, by: str = "") -> SavedView:
-        """Save a query of the dashboard's search bar under a name, replacing any view of that name."""
+        """Save a query for the dashboard's search bar under a name. It replaces any saved query of that name."""
         return run_operation(self._app, views.save, by, name=name, query=query)
 
     def delete(self, name: str, *, by: str = "") -> None:
-        """Delete a saved view. Raises NotFound."""
+        """Delete a saved dashboard search (a view). Raises NotFound."""
         run_operation(self._app, views.delete, by, name=name)
 
     def list(self) -> list[SavedView]:
-        """List the saved views, by name."""
+        """List the saved dashboard searches (views), sorted by name."""
         return run_operation(self._app, views.ls).views

@@ -1,8 +1,10 @@
-"""Support for async callers. An async method runs its blocking counterpart in a small thread pool, so nothing is
-implemented twice.
+"""Support for async callers.
 
-A wait, for example for a job to finish, is written as a generator that yields how long to sleep before the next poll.
-`wait` drives it in the calling thread. `await_` drives it on the event loop, so that waiting does not occupy a thread.
+Each async method runs its blocking counterpart in a small thread pool, so nothing is implemented twice.
+
+A polling loop, such as waiting for a job to finish, is written once, as a generator that yields how long to sleep
+before the next poll. The function `wait` runs such a generator in the calling thread. The function `await_` runs it on
+the event loop, so that sleeping does not occupy a thread.
 """
 
 from __future__ import annotations
@@ -50,16 +52,16 @@ class Threads:
         self._pools: dict[int, ThreadPoolExecutor] = {}
 
     async def run(self, verb: Callable[[], T]) -> T:
-        """Run the short blocking function `verb` in a thread, in the caller's `contextvars` context.
+        """Run the short blocking function `verb` in a pool thread, with the caller's context variables.
 
         If the caller is cancelled before the function starts, the function never runs. If the caller is cancelled
         later, the function still completes its writes.
 
-        If no thread can be started, for example while the interpreter exits, the function runs in the calling thread.
-        Raising an error would mislead the caller, because the pool might still run the function later.
+        Starting a thread can fail, for example while the interpreter exits. The function then runs in the calling
+        thread. Raising an error instead would mislead the caller, because the pool might still run the function later.
 
-        Inside a transaction the function gets a dedicated thread, because all pool threads may be waiting for that
-        transaction to end.
+        Inside a database transaction, the function gets a dedicated thread, because all pool threads may be blocked
+        until that transaction ends.
         """
         import asyncio
 
@@ -85,10 +87,11 @@ class Threads:
 
 
 def _tolerate_outages(poll: Callable[[], Polled]) -> Callable[[], Polled]:
-    """Wrap `poll` so that it returns its previous result while the store is unavailable.
+    """Wrap the function `poll` so that a wait continues while the database is unreachable.
 
-    The store's error is still raised in two cases. On the first poll, it may mean that the URL is wrong. Inside a
-    transaction, it means that the transaction was lost together with the connection.
+    When `poll` raises StoreUnavailable, the wrapper returns the previous result instead. There are two exceptions. The
+    error of the very first poll is raised, because the database URL may be wrong. An error inside a transaction is
+    raised, because the transaction was lost with the connection.
     """
     last: list[Polled] = []
 
@@ -104,7 +107,10 @@ def _tolerate_outages(poll: Callable[[], Polled]) -> Callable[[], Polled]:
 
 
 def wait(waiting: Waiting[Polled, T], poll: Callable[[], Polled]) -> T:
-    """Drive a `Waiting` generator in the calling thread, by sleeping and calling `poll` until it returns."""
+    """Run a polling loop in the calling thread, and return its result.
+
+    The generator `waiting` yields how long to sleep. After each sleep, it is sent the result of `poll()`.
+    """
     poll = _tolerate_outages(poll)
     with closing(waiting):
         try:
@@ -121,7 +127,11 @@ def wait(waiting: Waiting[Polled, T], poll: Callable[[], Polled]) -> T:
 
 
 async def await_(waiting: Waiting[Polled, T], poll: Callable[[], Polled], threads: Threads) -> T:
-    """Drive a `Waiting` generator on the event loop. Only the calls of `poll` run in a thread."""
+    """Run a polling loop on the event loop, and return its result.
+
+    The generator `waiting` yields how long to sleep. After each sleep, it is sent the result of `poll()`, which runs in
+    a thread.
+    """
     import asyncio
 
     poll = _tolerate_outages(poll)

@@ -213,13 +213,13 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         as USD, count. To count only part of the spending, pass a `queue`, `task`, `model` ("claude*") or `tenant`. The
         event `budget.warned` is emitted when the fraction `warn` (by default 0.8) is spent.
 
-        When a budget is used up, Relet pauses its `queue` until the period ends. Running jobs continue. To choose which
-        queues are paused, list them in `closes`. With `on_exceeded="reject"`, the queues refuse new jobs instead of
-        pausing.
+        When a budget is used up, Relet pauses its `queue` until the period ends. Running jobs continue. To pause other
+        queues, list their names in the option `closes`. With `on_exceeded="reject"`, the queues refuse new jobs instead
+        of pausing.
 
-        A used-up budget can also stop the jobs that share a rate or concurrency `Limit`. Pass that limit's name as
-        `limit`. With `per="tenant"`, each tenant gets the full amount, and the `Limit` stops only the jobs of a tenant
-        that has spent it.
+        A used-up budget can also stop all jobs that use a given `Limit` (a rate or concurrency limit that tasks share).
+        Pass the name of that `Limit` as the option `limit`. If you also pass `per="tenant"`, each tenant may spend the
+        full amount, and only the jobs of a tenant that has done so are stopped.
 
         Each worker of this app saves the declared budget in the store when it starts. A change made at run time
         (`app.budgets["claude"].set(…)`, `relet budgets set`) takes precedence. Raises UsageError.
@@ -293,8 +293,9 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         - `style`: the signature format. "standard" (the default) covers Standard Webhooks 1.0, Svix, Stripe and Slack.
           "github" checks `X-Hub-Signature-256`. "plain" checks an HMAC-SHA256 of the body.
         - `header`: the header that holds a "plain" signature. The default is X-Signature.
-        - `known_by`: how to detect duplicates if only the body is signed. "body" (the default) compares the bodies.
-          "delivery" tells events with equal bodies apart by GitHub's delivery id, which is not signed.
+        - `known_by`: how to recognize a repeated delivery when the signature covers only the request body. With "body"
+          (the default), two requests with the same body are the same event. With "delivery", they are separate events
+          if GitHub's delivery ids differ. That id is not covered by the signature.
 
         Raises DefinitionError for an invalid option, or if the name is already taken.
         """
@@ -310,12 +311,13 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         return declare
 
     def mock(self, stand_in: Callable[P, R], /) -> Callable[[Callable[P, R]], Callable[P, R]]:
-        """Decorate a function so that `stand_in` is called in its place while mocks are on:
+        """Decorate a function so that `stand_in` is called in its place in development and tests:
 
             @app.mock(lambda prompt: "<h1>A page</h1>")
             def ask_model(prompt: str) -> str: ...
 
-        Mocks are on with `RELET_MOCK=1`, in `relet up --dev`, and under `relet.testing`. Both functions have the same signature.
+        The replacement is called if `RELET_MOCK=1` is set, in `relet up --dev`, and under `relet.testing`. It must have
+        the same signature as the decorated function.
         """
 
         def declare(real: Callable[P, R]) -> Callable[P, R]:
@@ -345,9 +347,12 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         return run_operation(self, health.show)
 
     def uptime(self, objective: float = OBJECTIVE) -> list[QueueUptime]:
-        """Return the fraction of the last day, week and month in which each queue had a worker that could run its jobs.
+        """Return each queue's uptime over the last day, week and month.
 
-        `objective` is the target uptime as a percentage. The result includes how much more downtime that target allows.
+        A queue's uptime is the fraction of the time in which it had a worker that could run its jobs.
+
+        `objective` is the target uptime as a percentage. The result also shows how much more downtime that target
+        allows.
         """
         from relet.operations import health
 
@@ -375,9 +380,10 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         return run_operation(self, access.audit, who=who, act=act, subject=subject, before=before, limit=limit).audit
 
     def recover(self) -> list[RecoveredWorker]:
-        """Mark workers as dead if they have not renewed their lease in time, and requeue their jobs.
+        """Requeue the jobs of workers that have stopped sending heartbeats, and mark those workers as dead.
 
-        Running workers also do this automatically.
+        A worker counts as dead when it has not renewed its lease in time. Running workers also do this check
+        automatically.
         """
         from relet.operations import workers
 
@@ -390,8 +396,9 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         The function receives the `DeadJob` after the dead letter is written. It runs in a background thread of the
         worker that ran the job last, and its exceptions are logged.
 
-        It is called at most once. It is not called if that worker is killed at that moment, or if the job died together
-        with its worker. If you must not miss a dead letter, poll `app.dead.list()`.
+        The function is called at most once for each dead letter, and it can be missed. That happens if the worker is
+        killed just then, or if the job failed because its worker died. If you must not miss a dead letter, poll
+        `app.dead.list()`.
         """
         return lambda hook: self.hooks.add(task, hook)
 

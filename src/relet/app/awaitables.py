@@ -1,7 +1,7 @@
 """Handle a task function that returns an awaitable or a generator instead of its final result.
 
-A synchronous decorator can hide that the function under it is `async def`. Such a task is called in a thread, and the
-awaitable that it returns is then awaited on the event loop of the async tasks.
+For example, an `async def` function under a synchronous decorator looks like an ordinary function, so the worker calls
+it in a thread. The call returns a coroutine, which is then awaited on the worker's event loop for async tasks.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ _AWAITER: ContextVar[Awaiter] = ContextVar("relet_wait")
 
 
 def is_async(fn: Callable[..., Any]) -> bool:
-    """Return whether `fn` must be called on an event loop.
+    """Return whether the function `fn` must be called on an event loop.
 
-    That is the case if it, or its `__call__` method, is `async def`. It is also the case if its return hint is an
-    asyncio future, which can only be created on a loop.
+    That is true if the function or its `__call__` method is `async def`. It is also true if the function is annotated
+    to return an asyncio future, because a future can only be created on a loop.
     """
     while isinstance(fn, functools.partial):
         fn = cast("functools.partial[Any]", fn).func
@@ -55,9 +55,10 @@ def is_async(fn: Callable[..., Any]) -> bool:
 
 
 def with_awaited_result(fn: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a synchronous function so that an awaitable that it returns is awaited.
+    """Wrap a synchronous task function. If the function returns an awaitable, the wrapper awaits it and returns the
+    value.
 
-    The wrapper raises Reject if the result is a generator.
+    If the result is a generator, the wrapper raises Reject, which fails the job without a retry.
     """
 
     @functools.wraps(fn)
@@ -69,9 +70,9 @@ def with_awaited_result(fn: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def with_awaited_result_async(fn: Callable[..., Awaitable[Any]]) -> Callable[..., Coroutine[Any, Any, Any]]:
-    """Wrap an async function so that an awaitable that it returns is awaited too.
+    """Wrap an async task function. If its result is another awaitable, the wrapper awaits that too.
 
-    The wrapper raises Reject if the result is a generator.
+    If the result is a generator, the wrapper raises Reject, which fails the job without a retry.
     """
 
     async def call(*args: Any, **kwargs: Any) -> Any:
@@ -82,9 +83,9 @@ def with_awaited_result_async(fn: Callable[..., Awaitable[Any]]) -> Callable[...
 
 
 async def await_result(value: Any) -> Any:
-    """Await `value` until it is no longer awaitable, and return the result.
+    """Await `value` repeatedly until the result is not awaitable, and return that result.
 
-    Raises Reject if the result is a generator.
+    If the result is a generator, this raises Reject, which fails the job without a retry.
     """
     while inspect.isawaitable(value):
         value = await value
@@ -92,9 +93,9 @@ async def await_result(value: Any) -> Any:
 
 
 def set_result_awaiter(wait: Awaiter) -> None:
-    """Set the function that is used to wait for an awaitable that a synchronous task returns.
+    """Choose how to wait when a synchronous task returns an awaitable: the function `wait` is called to get the result.
 
-    The setting applies to the current `contextvars` context.
+    The choice applies only to the current `contextvars` context.
     """
     _AWAITER.set(wait)
 

@@ -33,8 +33,9 @@ from relet.records.jobs import BatchInfo
 
 _CALLBACK_TRIGGERS = {"on_complete": ParentEnd.END, "on_success": ParentEnd.SUCCESS, "on_failure": ParentEnd.FAILURE}
 _POINTLESS_OPTIONS = {"on_complete": "hold", "on_success": "run", "on_failure": "hold"}
-"""For each kind of batch callback, the value of the option `on_dep_failure` that is rejected. That value would
-contradict the condition under which the callback runs.
+"""For each kind of batch callback, the value of the option `on_dep_failure` that the user may not set.
+
+For example, `on_success` runs only if no job fails, so "run" (run even after a failure) would contradict it.
 """
 
 
@@ -75,10 +76,10 @@ class Batch:
         self._calls: list[Call[Any]] = []
         self._is_enqueued = written
         self.jobs: list[Job[Any]] = []
-        """The batch's jobs in the order in which they were added. Empty until this handle has enqueued them.
+        """The batch's jobs, in the order in which they were added. Empty until this `Batch` object has enqueued them.
 
-        If a call's unique key was already taken, its entry is the existing job (`created` is False), which does not
-        count towards the batch.
+        A call creates no job if an existing job has the same unique key. The list then has that existing job, with
+        `created` set to False. The existing job is not a member of the batch.
         """
 
     @property
@@ -98,9 +99,11 @@ class Batch:
         self._calls.extend(calls)
 
     def enqueue(self, *, tx: object | None = None) -> Batch:
-        """Write the batch, its jobs and its callbacks, all or none, in one transaction. Returns itself.
+        """Enqueue the batch's jobs and callbacks in one transaction, so that all or none are written. Returns the
+        batch.
 
-        Raises what `app.enqueue_many` raises."""
+        Raises the same errors as `app.enqueue_many`.
+        """
         self._mark_enqueued(self._app.submit_batch(*self._build_batch(), tx))
         return self
 

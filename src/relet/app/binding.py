@@ -30,8 +30,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 class BoundTransaction:
     """The database transaction that enqueues use inside an `app.bind` or `app.transaction` block.
 
-    Async tasks and threads that were started in the block may outlive it, so the flag `over` is set when the block
-    ends.
+    An async task or thread that was started in the block may still run after the block has ended. The attribute `over`
+    is therefore set at the end of the block, so that such code stops using the transaction.
     """
 
     __slots__ = ("_pid", "over", "own", "tx")
@@ -39,8 +39,9 @@ class BoundTransaction:
     def __init__(self, tx: object | None, *, own: bool = False) -> None:
         self.tx = tx
         self.own = own
-        """True if Relet opened the transaction, in `app.transaction()`. The app's own connection is then already in it,
-        so enqueues need no `tx` argument. False if the caller opened the transaction.
+        """True if Relet opened the transaction in `app.transaction()`, and False if the caller opened it.
+
+        A transaction that Relet opened is on the app's own connection, so enqueues join it without a `tx` argument.
         """
         self.over = False
         self._pid = os.getpid()
@@ -59,9 +60,10 @@ Binding = ContextVar[BoundTransaction | None]
 
 @contextmanager
 def bind_transaction(binding: Binding, new: BoundTransaction) -> Generator[None]:
-    """Make the enqueues inside this block use the transaction `new`, by storing it in the context variable `binding`.
+    """Make the enqueues inside this `with` block use the database transaction `new`.
 
-    Raises UsageError if the enqueuing code runs in another `contextvars` context and would not see the transaction.
+    The transaction is stored in the context variable `binding`. Raises UsageError if the enqueuing code would not see
+    that variable, because it runs in another thread or asyncio task.
     """
     _raise_if_in_pooled_generator(sys._getframe())  # pyright: ignore[reportPrivateUsage]  the only way to inspect the caller
     token = binding.set(new)
@@ -87,10 +89,10 @@ _THREAD_POOL_PACKAGES = ("anyio", "asgiref", "concurrent", "threading")
 
 
 def _raise_if_in_pooled_generator(frame: FrameType | None) -> None:
-    """Raise UsageError if the caller is a generator that a thread pool runs, as FastAPI does for sync dependencies.
+    """Raise UsageError if the caller is a generator that is running in a thread pool.
 
-    FastAPI runs the request handler in another `contextvars` context. The handler would therefore not see a transaction
-    that such a dependency binds.
+    FastAPI runs a dependency that way if it is written with `def`. The request handler then has different context
+    variables. So if the dependency called `app.bind(tx)`, the handler's enqueues would not use that transaction.
     """
     in_generator = False
     while frame is not None and (_is_generator(frame) or frame.f_globals.get("__name__") == "contextlib"):
@@ -125,10 +127,10 @@ class AppTransaction(ContextDecorator):
         return type(self)(self._app, self._binding, self._after_commit)
 
     def __call__(self, func: F) -> F:
-        """Decorate `func` to run in a transaction.
+        """Decorate `func` so that each call runs in a transaction.
 
-        For an `async def` function, the transaction is open while the coroutine is awaited, because the call itself
-        runs none of its code.
+        Calling an `async def` function runs none of its code. For such a function, the transaction is therefore opened
+        when the coroutine is awaited.
         """
         if not inspect.iscoroutinefunction(func):
             return super().__call__(func)
@@ -161,9 +163,10 @@ class AppTransaction(ContextDecorator):
         await end_in_own_thread(lambda: self._end(error))
 
     def _begin(self, thread: int) -> StoreTransaction:
-        """Begin the transaction on a connection of its own, or nest it in the transaction that is already open.
+        """Begin the transaction on a separate connection. If a transaction is already open, begin a savepoint in it
+        instead.
 
-        `thread` is the id of the thread that will commit it or roll it back.
+        `thread` is the id of the thread that will commit or roll back.
         """
         outer = self._app.shared.transaction
         with ExitStack() as closing:

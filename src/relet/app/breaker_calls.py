@@ -1,9 +1,10 @@
-"""The client side of circuit breakers around calls (`with app.breaker(…)`): decide whether a call may proceed, and
-report its outcome to the store.
+"""Implement `with app.breaker(…)`: decide whether the protected call may proceed, and save whether it succeeded.
 
-The caller may be inside its own transaction, which on SQLite blocks all other writers. So nothing here waits for a
-write to the store, except briefly to request a probe (a trial call). Outcomes are written by a background thread that
-runs only while it has work.
+The calling code may be inside a database transaction, which on SQLite blocks all other writers. Waiting for a write
+could then hang, so a background thread saves the successes and failures. That thread runs only while it has work.
+
+The caller waits for a write in only one case, and only briefly: to get permission for a trial call (a probe) that tests
+whether the service has recovered.
 """
 
 from __future__ import annotations
@@ -39,7 +40,10 @@ entries in that buffer.
 """
 
 WRITER_TIMEOUT_S = 2.0
-"""The seconds to wait for the background thread to write call outcomes, or to get permission for a trial call."""
+"""How many seconds a caller waits for the circuit breakers' background thread.
+
+That thread saves the successes and failures of calls, and requests permission for trial calls.
+"""
 
 LINGER_S = 0.2
 """The seconds for which the background thread waits for more work before it exits."""
@@ -95,10 +99,10 @@ class BackgroundWriter:
 
 
 class BreakerCalls:
-    """This process's view of one circuit breaker: its cached state, and the outcomes of calls that are not yet
-    reported.
+    """Keeps one circuit breaker's state in this process, and buffers call successes and failures until they are saved.
 
-    While the store is unavailable, the last known state applies, and local outcomes continue to update it.
+    While the database is unreachable, the breaker uses its last known state. The successes and failures of this
+    process's calls still update that state.
     """
 
     def __init__(self, app: AdminApp, name: str, writer: BackgroundWriter) -> None:
@@ -122,13 +126,14 @@ class BreakerCalls:
     # ── before and after a call ───────────────────────────────────────────────────────────────────────────────────
     @property
     def can_enter_without_store(self) -> bool:
-        """Whether `enter` can allow or refuse a call from the breaker's cached state, without contacting the store."""
+        """Whether the circuit breaker's cached state is recent and closed, so that `enter` needs no database access."""
         return self._is_cache_fresh() and self._status.opened_at is None
 
     def enter(self) -> bytes | None:
-        """Admit a call, or raise BreakerOpen.
+        """Let a call pass through the circuit breaker, or raise BreakerOpen.
 
-        Returns a token if the call is a probe (a trial call of a half-open breaker), and otherwise None.
+        A half-open breaker allows trial calls (probes), which test whether the service has recovered. Returns a token
+        that identifies the call if it is such a trial, and otherwise None.
         """
         if not self._is_cache_fresh():
             self.refresh()
@@ -142,9 +147,10 @@ class BreakerCalls:
         return token
 
     def record_outcome(self, token: bytes | None, error: BaseException | None) -> None:
-        """Record the outcome of a call.
+        """Record whether a call through the circuit breaker succeeded.
 
-        `token` is the value that `enter` returned, and `error` is None if the call succeeded.
+        `error` is the call's exception, or None if it succeeded. `token` is the value that `enter` returned for this
+        call, which is None unless the call was a trial of a half-open breaker.
         """
         passed = error is None
         if error is not None and not self._is_failure(error):
@@ -176,8 +182,8 @@ class BreakerCalls:
     def _is_failure(self, error: BaseException) -> bool:
         """Return whether the error counts as a failure of the service that the circuit breaker protects.
 
-        Exceptions that a task raises to control its job, such as `Snooze`, are not failures. `RetryLater` is the only
-        one of them that the breaker's rule can count.
+        A task raises some exceptions, such as `Snooze`, only to control its job. Those never count, except for
+        `RetryLater`. For `RetryLater` and for ordinary errors, the breaker's configuration decides.
         """
         verdict = verdict_in(error)
         return (
@@ -194,7 +200,7 @@ class BreakerCalls:
     def refresh(self) -> None:
         """Read the breaker's state from the store. If the store is unavailable, keep the cached state."""
         if self._row is not None:
-            # Other threads use the cached state while this one reads the store.
+            # Mark the cache as fresh now, so that other threads keep using it while this thread reads the database.
             self._refreshed_at = self._app.clock.steady()
         with suppress(StoreError):
             with self._app.shared.use() as store:
@@ -211,7 +217,7 @@ class BreakerCalls:
         out.
         """
         with suppress(StoreError, FutureTimeout):
-            # Wait twice, because more calls may finish while the first results are being written to the store.
+            # Wait twice. Calls that finish during the first database write are saved in a second write.
             for _ in range(2):
                 if self._writer.busy:
                     self._writer.submit(_do_nothing).result(WRITER_TIMEOUT_S)
@@ -232,9 +238,10 @@ class BreakerCalls:
         return token if granted else None
 
     def _send_unreported(self) -> None:
-        """Send the buffered successes and failures of calls to the store. The caller must hold this object's lock.
+        """Pass the buffered successes and failures of calls to the background thread, which saves them.
 
-        If an earlier write is still in progress, they stay buffered for a later one.
+        If an earlier write is still in progress, they stay in the buffer for now. The caller must hold this object's
+        lock.
         """
         if not self._in_flight:
             self._send(tuple(self._unreported))
@@ -267,8 +274,9 @@ class BreakerCalls:
                 self._send_unreported()
 
     def _update_cache(self, row: BreakerRow | None, now: int) -> None:
-        """Update the breaker's cached state from the store's row, then apply the call outcomes that are not
-        stored yet.
+        """Replace the circuit breaker's cached state with the database row `row`.
+
+        The row does not yet include this process's unsaved successes and failures, so those are applied on top.
         """
         with self._lock.here():
             self._clock_offset = now - self._app.clock.steady()
@@ -304,7 +312,8 @@ def _do_nothing(_: Store) -> None:
 
 
 ACTIVE_CALL_TOKENS: ContextVar[tuple[bytes | None, ...]] = ContextVar("relet_passes", default=())
-"""One entry for each `with breaker:` block that encloses the current code, the innermost last.
+"""A stack with one entry for each `with breaker:` block that the current code is inside. The innermost is last.
 
-An entry is a token if the block is a trial call through a half-open breaker, and None for an ordinary call.
+The entry is None for an ordinary call. For a trial call, which tests whether the service has recovered, the entry is
+the token that identifies the trial.
 """

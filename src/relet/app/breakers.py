@@ -105,9 +105,10 @@ class Circuit:
         self._calls.refresh()
 
     def _run_operation(self, operation: Operation[BreakerStatus], by: str = "", **given: Any) -> BreakerStatus:
-        """Run an administrative operation, such as open or close, on this circuit breaker.
+        """Run an administrative command, such as open or close, on this circuit breaker, and return the breaker's
+        status.
 
-        The successes and failures that this process has buffered are written to the store first.
+        This process's buffered call successes and failures are saved first.
         """
         self._calls.flush()
         return run_operation(self._app, operation, by, name=self.name, **given)

@@ -26,8 +26,9 @@ class Budget(Handle):
     def set(self, amount: str | None = None, *, by: str = "", **given: Any) -> None:
         """Change or create the budget for all workers, overriding its declaration in code: `set("30 USD/day")`.
 
-        This takes the options of `app.budget`, and omitted options keep their values. If the budget was used up and had
-        stopped queues or shared limits, they are reopened until it is used up again. Raises UsageError.
+        This takes the options of `app.budget`, and omitted options keep their values. A used-up budget stops jobs,
+        either by queue or by the `Limit` that they share. After this call those jobs may run again, until the changed
+        budget is used up. Raises UsageError.
         """
         check_option_names("set()", BudgetOptions, given)
         if (closes := given.get("closes")) is not None:
@@ -35,7 +36,7 @@ class Budget(Handle):
         run_operation(self._app, budgets.change, by, name=self.name, amount=amount, **given)
 
     def forget(self, *, by: str = "") -> bool:
-        """Remove the budget, and reopen the queues and limits that it had stopped.
+        """Remove the budget. If it was used up, the jobs that it was holding back may run again.
 
         If the budget is declared in code, the next worker that starts creates it again. Returns False if there was no
         such budget.
@@ -48,8 +49,8 @@ class Budget(Handle):
     def lift(self, key: str = "", *, by: str = "") -> bool:
         """Let jobs run again although this budget is used up. They may overspend until the budget's period ends.
 
-        For a per-tenant budget, pass the tenant as `key`. Returns False if the budget had not stopped any queue or
-        shared limit. Raises NotFound if the budget does not exist.
+        For a per-tenant budget, pass the tenant as `key`. Returns False if the budget was not blocking any queue or
+        `Limit`. Raises NotFound if the budget does not exist.
         """
         return bool(run_and_count(self._app, budgets.lift, by, name=self.name, key=key))
 
@@ -65,9 +66,9 @@ class Budget(Handle):
         return run_operation(self._app, budgets.show, name=self.name, key=key, limit=1).budget.use
 
     def keys(self, *, after: str | None = None, limit: int = 50) -> list[BudgetUse]:
-        """Return a page of the spending of each tenant in the current period, starting after the tenant `after`.
+        """Return a page of tenants with their spending in the budget's current period.
 
-        Raises NotFound.
+        For the next page, pass the last tenant as `after`. Raises NotFound if the budget does not exist.
         """
         details = run_operation(self._app, budgets.show, name=self.name, after=after, limit=page_size(limit))
         overall = [details.budget] if after is None and details.budget.spent else []

@@ -49,11 +49,13 @@ class _Composition(ChainAdvice):
 
 
 class Chain(_Composition):
-    """Steps that each run after the previous one has succeeded. Iterate over it to get the calls."""
+    """Task calls that run in sequence, each after the previous one has succeeded. Iterate over the chain to get the
+    calls.
+    """
 
 
 class Group(_Composition):
-    """Steps that run side by side. Iterate over it to get the calls."""
+    """Task calls that run in parallel. Iterate over the group to get the calls."""
 
 
 Step = Call[Any] | Chain | Group
@@ -62,9 +64,10 @@ Step = Call[Any] | Chain | Group
 def chain(*calls: Step) -> Chain:
     """Run calls, groups and chains in sequence: `chain(fetch.call(1), clean.partial()).enqueue()`.
 
-    A `task.partial(…)` gets the previous step's result as its first argument, and a `task.call(…)` does not. If a job
-    dies or is cancelled, the later ones are cancelled, unless their `on_dep_failure` is "run" or "hold". Raises
-    UsageError if there are no steps.
+    A step written as `task.partial(…)` gets the previous step's result as its first argument. A step written as
+    `task.call(…)` does not. If a job fails permanently or is cancelled, the later jobs are cancelled. To prevent that,
+    set their option `on_dep_failure` to "run" (run anyway) or "hold" (wait until the failed job is retried and
+    succeeds). Raises UsageError if there are no steps.
     """
     if not calls:
         raise UsageError("chain(…) takes calls of tasks: chain(fetch.call(1), store.partial()).")
@@ -74,10 +77,12 @@ def chain(*calls: Step) -> Chain:
 
 
 def group(*steps: Step | Iterable[Step]) -> Group:
-    """Run calls and chains side by side: `group(fetch.call(page) for page in pages)`. Takes steps, or iterables of them.
+    """Run calls and chains in parallel: `group(fetch.call(page) for page in pages)`. Pass them one by one, or as
+    iterables.
 
-    In a chain, the next step waits for all of them, and a `task.partial(…)` gets the list of their results. A group
-    inside a group adds its members to that list.
+    If the group is part of a chain, the chain's next step waits for every member of the group. If that step is a
+    `task.partial(…)`, it gets the list of the members' results. A group inside a group is flattened, so its members'
+    results are in the same list.
     """
     given = [member for step in steps for member in _as_iterable(step)]
     return Group(member for step in given for member in (step.steps if isinstance(step, Group) else (step,)))
@@ -91,12 +96,13 @@ def _as_iterable(step: Any) -> Iterable[Any]:
 def _link(
     step: Step, parents: tuple[Call[Any], ...], results: CallResults | None
 ) -> tuple[tuple[Call[Any], ...], CallResults | None]:
-    """Connect a step of a chain to the previous step, so that it waits for `parents` and receives `results`.
+    """Make a step of a chain depend on the step before it.
 
-    Returns the `parents` and `results` for the next step.
+    `parents` are the calls that this step must wait for. `results` names the calls whose results become its first
+    argument. Returns the same two values for the step that follows.
     """
     if isinstance(step, Call):
-        linked = set(step.parents)  # A nested chain has linked its own steps already.
+        linked = set(step.parents)  # Skip existing dependencies: a nested chain linked its steps when it was created.
         step.after(*(parent for parent in parents if parent not in linked))
         if isinstance(step, PartialCall) and results is not None:
             step.input = results

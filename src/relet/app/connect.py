@@ -48,9 +48,9 @@ class ConnectionMixin:
     """
 
     patience: Clock
-    """The real clock, which measures the timeouts of waits.
+    """The real system clock, used for timeouts such as that of `job.result(timeout)`.
 
-    Waits take real time even if a test gives the store a manual clock.
+    These timeouts pass in real time even if a test gives the app a manual clock.
     """
 
     def __init__(self, url: str | None, settings: Settings | None, clock: Clock | None, ids: Ids | None) -> None:
@@ -62,7 +62,9 @@ class ConnectionMixin:
         )
         """Whether the store's URL was passed by a test, rather than by the program's own code or settings."""
         self._configured_url = ""
-        """The store URL in the program's own settings. Empty before they are loaded, or if a test passed the URL."""
+        """The database URL from the program's own settings. Empty until the settings are loaded, or if a test passed
+        the URL.
+        """
         self._settings = settings
         self._folder: Path | None = None
         """The working directory at the time the settings were read.
@@ -104,12 +106,15 @@ class ConnectionMixin:
         return Settings.load(code={"url": self._url})
 
     def _create_shared_store(self) -> SharedStore:
-        """Create the store connection that all threads share. It holds only a weak reference to the app."""
+        """Create the store connection that all threads share. It refers to the app weakly, so the app can be
+        garbage-collected.
+        """
         # This weak proxy is safe: only the app uses the connection, so the app is alive whenever it is used.
         weak_app = weakref.proxy(self)
 
         def open_app_store() -> Store:
-            # Passing the bound method `weak_app.open_store` instead would keep the app alive.
+            # Use a wrapper function, because the bound method `weak_app.open_store` would hold a strong reference to
+            # the app.
             return weak_app.open_store()
 
         return SharedStore(open_app_store, lambda: weak_app.url)
@@ -136,8 +141,11 @@ class ConnectionMixin:
         )
 
     def cluster_health(self) -> ClusterHealth:
-        """Return which cluster nodes answer, which is the leader, and how many more may fail. It also works when no node
-        answers."""
+        """Return which nodes of the database cluster respond, which is the leader, and how many more failures it can
+        survive.
+
+        This works even if no node responds.
+        """
         from relet.operations.cluster import health_at
 
         return health_at(self.settings.url)
@@ -201,14 +209,16 @@ class StoreOverrideMixin(ConnectionMixin):
         """The URL of the program's real store while the app is switched to a test store. Empty otherwise."""
         self._override_lock = ProcessLock()
         self._memory_store_stack = ExitStack()
-        """Holds the automatic in-memory store open until the tests have finished."""
+        """Keeps the in-memory database open until the tests have finished. The app uses it for tests that chose no
+        database.
+        """
 
     @property
     def _uses_override_store(self) -> bool:
-        """Whether the app is still using the temporary test store that `App.moved` switched it to.
+        """Whether the app is currently using the temporary test database that `App.moved` switched it to.
 
-        False if a test has since set a store URL of its own. Enqueues then join the caller's database transaction, as
-        they do in production.
+        This becomes False if a test then sets its own database URL. In that case, enqueues join the caller's database
+        transaction, as they do in production.
         """
         return self._is_overridden and self.url == self._override_url
 
@@ -218,9 +228,9 @@ class StoreOverrideMixin(ConnectionMixin):
         return super().open_store()
 
     def rehearse(self) -> None:
-        """Switch to an in-memory store because a test is running that has not chosen a store.
+        """Switch to an in-memory database if the running test has not chosen a database for its jobs.
 
-        This keeps the test's jobs out of the program's real store.
+        This keeps the test's jobs out of the program's real database.
         """
         with self._override_lock.here():
             settings = self.settings
@@ -237,8 +247,8 @@ class StoreOverrideMixin(ConnectionMixin):
             moved = self.moved(url, self.clock, mocks=False)
             previous_shared = self.shared
             self._memory_store_stack.enter_context(moved)
-            # Another thread may be opening the in-memory test database through the app's old connection.
-            # So close the old connection too when the test database is closed.
+            # Another thread may still be opening the in-memory test database through the connection that the app used
+            # before the switch. So close that previous connection too when the tests end.
             self._memory_store_stack.callback(previous_shared.close)
             # An in-memory database disappears with its last connection, so keep one open.
             keep_alive = self.open_store()
@@ -254,13 +264,14 @@ class StoreOverrideMixin(ConnectionMixin):
 
     @contextmanager
     def moved(self, url: str, clock: Clock, *, mocks: bool = True) -> Generator[None]:
-        """For tests: switch the app to the store at `url` and to this clock within the block.
+        """For tests: make the app use the database at `url` and the given clock until the `with` block ends.
 
-        If `mocks` is true, the stand-ins of `app.mock` are turned on, unless the `mock` setting was given explicitly.
+        If `mocks` is true, functions decorated with `app.mock` are replaced by their mocks. An explicit `mock` setting
+        takes precedence.
 
-        Within the block, jobs are not written in the caller's database transaction. There are two exceptions: a running
-        job's `ctx.transaction()` still applies, and rolling back a Django transaction removes the jobs that were
-        enqueued in it.
+        Within the block, an enqueue does not join the caller's database transaction. There are two exceptions. A
+        running job's `ctx.transaction()` still applies. And rolling back a Django transaction still removes the jobs
+        that were enqueued in it.
         """
         settings = self.settings
         previous_clock = self.clock
@@ -286,10 +297,10 @@ class StoreOverrideMixin(ConnectionMixin):
             self._on_settings_changed(settings)
 
     def follow(self, answers: Sequence[Enqueued]) -> None:
-        """Arrange for these newly enqueued jobs to be removed from the test store if Django's transaction is rolled
-        back.
+        """In a test, register newly enqueued jobs for removal in case the open Django transaction is rolled back.
 
-        In production the rollback itself would remove them, but the test store is separate from Django's database.
+        In production, the jobs are part of that transaction, so the rollback removes them. In a test they are in a
+        separate database, so Relet must remove them itself. `answers` holds the results of the enqueue.
         """
         connection = find_django_transaction(lambda: StoreLocation(self._program_url), in_test=True)
         if connection is not None:

@@ -42,9 +42,9 @@ class Costs(AdminNamespace):
         - `until`: the end of the period. The default is now.
         - `task`, `queue`, `model`, `tenant`: count only the costs that match these values.
 
-        Relet keeps hourly cost totals for 35 days, and daily totals for 400 days. The period that you ask for is
-        therefore widened to whole days in UTC. Whole hours are used instead if you group by "hour", or if `since` is at
-        most two days ago.
+        Relet stores costs as totals per hour (kept for 35 days) and per day (kept for 400 days), so `since` and `until`
+        are rounded outwards. They are rounded to whole hours if you group by "hour", or if `since` is at most two days
+        ago. Otherwise they are rounded to whole days in UTC.
 
         Returns at most 10,000 rows, sorted by time and name. Raises UsageError for an invalid argument.
         """

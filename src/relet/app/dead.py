@@ -36,16 +36,23 @@ _LOG = get_logger("relet.on_dead")
 
 
 class DeadConditions(TypedDict, total=False):
-    """A dead letter must match all filters that are given. By default only unresolved ones match."""
+    """The filters for dead letters (permanently failed jobs). A dead letter must match all filters that you give.
+
+    By default, dead letters that are marked as resolved are left out.
+    """
 
     task: AnyTask | str
     """Select the dead letters of this task. Pass the task or its name."""
     queue: str
     """Select the dead letters of this queue."""
     reason: str
-    """Why the job failed for good: "attempts", "permanent", "rejected", "poison" (it crashed workers) or "deadline"."""
+    """Select by why the job failed permanently.
+
+    The reasons are "attempts" (none were left), "permanent" (the error is not retried), "rejected", "poison" (the job
+    crashed workers) and "deadline".
+    """
     error: str
-    """Part of the error's text; not case-sensitive."""
+    """Select the dead letters whose error contains this text, ignoring case."""
     cause: str
     """Select one group of dead letters with the same task and error, by its key from `app.dead.causes()`."""
     since: datetime | Duration
@@ -81,9 +88,11 @@ class Dead(AdminNamespace):
         return iterate_items(self._app, dead.ls, lambda page: page.dead, counted=False, **_filter_arguments(query))
 
     def undo(self, job_id: UUID | str, *, by: str = "") -> UUID:
-        """Abandon a durable flow that has failed permanently, and run its steps' compensating `undo` functions.
+        """Give up on a flow (a durable workflow) that has failed permanently, and roll back its finished steps.
 
-        Returns the id of the job that runs them. Raises NotFound, and Refused if there is nothing to undo.
+        Relet enqueues a job that calls each step's `undo` task, such as a refund for a charge. Returns that job's id.
+
+        Raises NotFound, and Refused if there is nothing to undo.
         """
         from relet.operations import flows
 
@@ -120,9 +129,9 @@ class Dead(AdminNamespace):
           with its key in brackets if it has one: "download" or "mail[ann]".
         - `dry_run`: if True, only return the labels, and change nothing.
 
-        Raises Refused if the retry would repeat a child job that has not finished. It also refuses to repeat a step
-        that has an `undo` task and may have done its work. For example, the first of two charges could never be
-        refunded.
+        Raises Refused if the retry would repeat a child job that has not finished. It is also raised if the retry would
+        repeat a step that has an `undo` task and may already have taken effect. For example, if a charge ran twice,
+        Relet could refund only the second one.
 
         Raises NotFound if the dead flow or the step does not exist, and UniqueConflict if another job has the flow's
         unique key.
@@ -212,17 +221,22 @@ class Dead(AdminNamespace):
         return run_operation(self._app, causes.mute, by, causes=[cause], note=note).jobs
 
     def note(self, cause: str, note: str, *, by: str = "") -> None:
-        """Attach a note to a cause (a group of dead letters with the same task and error).
+        """Attach a note to a group of dead letters that have the same task and error.
 
-        The note is kept, and shown again if the error recurs later. Raises NotFound.
+        `cause` is the group's key, from `app.dead.causes()`. The note is kept, and shown again if the error recurs
+        later.
+
+        Raises NotFound.
         """
         run_operation(self._app, causes.note, by, cause=cause, note=note)
 
     def unmute(self, cause: str, *, reopen: bool = False, by: str = "") -> bool:
-        """Stop automatically resolving new dead letters of a cause (a group with the same task and error).
+        """Reverse `mute`: new dead letters with this task and error are no longer marked as resolved automatically.
 
-        With `reopen`, the dead letters that `mute` resolved become unresolved again. Returns False if the cause was not
-        muted.
+        `cause` is the key of that group of failures. With `reopen=True`, the dead letters that `mute` resolved become
+        unresolved again.
+
+        Returns False if the error was not muted.
         """
         return bool(run_and_count(self._app, causes.unmute, by, causes=[cause], reopen=reopen))
 
@@ -313,9 +327,9 @@ class DeadHooks:
             _LOG.exception("the hooks failed for dead job %s", job_id)
 
     def _call_queued_hooks(self) -> None:
-        """Call the hooks for the queued jobs until none is left.
+        """Call the `on_dead` hooks for each permanently failed job in the backlog, until the backlog is empty.
 
-        This thread is not a daemon, so an exiting worker waits for its hooks to return.
+        This runs in a non-daemon thread, so an exiting worker waits for the hooks to return.
         """
         while True:
             while self._waiting:

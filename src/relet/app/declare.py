@@ -34,8 +34,9 @@ R = TypeVar("R")
 class TaskDecorator(Protocol):
     """The type of the decorator that `app.task(queue=…)` returns.
 
-    The first two overloads drop a leading `Flow` or `AsyncFlow` parameter from the task's signature, because the worker
-    supplies it. They also match a leading `Context`, which is the base class of both.
+    If a task's first parameter is a `Context`, `Flow` or `AsyncFlow`, the worker supplies it and callers do not. The
+    first two overloads remove that parameter from the task's signature. They name only `Flow` and `AsyncFlow`, but also
+    match `Context`, which is the base class of both.
     """
 
     @overload
@@ -62,13 +63,14 @@ class TaskMixin(Producer):
         self.queue_limits_of_code: dict[str, QueueRule] = {}
         """The queue limits that are declared in code, by queue name. See `App.queue`."""
         self.limits_of_code: dict[str, QueueRule] = {}
-        """The concurrency and rate of each shared `Limit` that a task declares, by the limit's name.
+        """The concurrency and rate of each `Limit` that the app's tasks use, by the limit's name.
 
-        Workers write them to the store when they start.
+        A worker saves these limits in the database when it starts.
         """
         self.weights_of_code: dict[str, Mapping[str, int]] = {}
-        """Each tenant's relative share of a queue, as declared with `app.queue(shares=…)`, by queue name and then by
-        tenant.
+        """The tenant weights from `app.queue(shares=…)`, as {queue: {tenant: weight}}.
+
+        A tenant with a higher weight gets more of its jobs started in that queue.
         """
         self.breakers_of_code: dict[str, Breaker] = {}
         """The circuit breakers that are declared in code, by name.
@@ -112,8 +114,9 @@ class TaskMixin(Producer):
     ) -> Any:
         """Declare a function as a task: `@app.task`, or `@app.task(queue="billing", timeout="2m")`.
 
-        If the first parameter is annotated as `Context`, the worker fills it in; `Flow` or `AsyncFlow` makes the task a durable
-        flow. Raises DefinitionError for invalid options and type hints, and TypeError for an unknown option.
+        If the first parameter is annotated as `Context`, the worker passes the running job's context. If it is
+        annotated as `Flow` or `AsyncFlow`, the task is a durable flow, which saves each step's result and resumes after
+        a crash. Raises DefinitionError for invalid options and type hints, and TypeError for an unknown option.
         """
         check_option_names("app.task()", TaskOptions, given)
 
@@ -127,18 +130,21 @@ class TaskMixin(Producer):
     @overload
     def around_run(self, hook: AroundRun, /) -> AroundRun: ...
     def around_run(self, *given: Any) -> Any:
-        """Register middleware: a generator that wraps each run of all tasks, or of some:
-        `@app.around_run(charge, refund)`.
+        """Register middleware: a generator function that wraps each run of a task.
+
+        It applies to all tasks, unless you name some, as in `@app.around_run(charge, refund)`.
 
             @app.around_run
             def tenant(ctx: Context) -> Iterator[None]:
                 with database.tenant(ctx.tags["tenant"]):
                     yield                               # the function runs here; what it raises is raised here
 
-        If the hook raises before the `yield`, the task is not called, and the run fails. Exceptions that the hook
-        raises after the `yield` are only logged, unless they set the job's outcome, as `RetryLater` and `Reject` do.
+        If the hook raises before the `yield`, the task is not called, and the run fails. An exception that the hook
+        raises after the `yield` is only logged. The exceptions that control a job, such as `RetryLater` and `Reject`,
+        still take effect there.
 
-        An `async` hook is for async tasks. The hook that was declared first is the outermost. Raises DefinitionError.
+        An `async` hook can wrap only async tasks. The hook that was declared first is the outermost. Raises
+        DefinitionError.
         """
         if len(given) == 1 and not isinstance(given[0], (Task, str)):
             self.around.runs.append(Hook(given[0], "run"))
@@ -175,8 +181,8 @@ class TaskMixin(Producer):
                 async with create_pool(DSN) as shop.pool:
                     yield
 
-        If the hook raises before the `yield`, the worker does not start. An `async` hook runs on the event loop of the async
-        tasks, a plain one in its own thread. Raises DefinitionError.
+        If the hook raises before the `yield`, the worker does not start. An `async` hook runs on the same event loop as
+        the async tasks. A synchronous hook runs in a thread of its own. Raises DefinitionError.
         """
         self.around.workers.append(Hook(hook, "worker"))
         return hook

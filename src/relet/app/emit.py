@@ -17,12 +17,14 @@ class EventMixin(EnqueueMixin):
     def emit(self, event: str, value: object = True, *, tx: object | None = None, by: str = "") -> int:
         """Send an event, such as an approval, to the flows (durable workflows) that wait for it in `flow.wait_for`.
 
-        - `event`: the event's name. A flow that is already enqueued gets the event even if it calls `wait_for` later.
+        - `event`: the event's name. The event is stored, so a flow that is already enqueued gets it even if the flow
+          calls `wait_for` later.
         - `value`: the value that `wait_for` returns, True by default.
         - `tx`: your database connection or session. The event then takes effect when your transaction commits.
 
         Returns how many `wait_for` calls the event woke up. That is 0 if no flow is waiting yet, or if an earlier event
-        has already ended the wait. Inside a transaction, it returns how many calls are waiting now.
+        has already ended the wait. Inside a transaction, nothing wakes up before the commit, so the result is the
+        number of calls that are waiting now.
 
         Raises PayloadError, UsageError and StoreError.
         """

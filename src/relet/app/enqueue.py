@@ -50,7 +50,7 @@ from relet.store.port.values import Enqueued
 
 R = TypeVar("R")
 Callbacks = Sequence[tuple[Call[Any], After]]
-"""The callbacks of a batch. Each is a call, paired with its dependency on the batch."""
+"""The callbacks of a batch. Each is a task call, paired with the condition on the batch that triggers the call."""
 
 
 class EnqueueMixin(TaskMixin, StoreOverrideMixin):
@@ -140,9 +140,9 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         return run_detached(task.fn, task.takes_context, task.codec, encoded, detached)
 
     def context_of(self, task: str) -> Context:
-        """Return the context of the job that is calling this code.
+        """Return the `Context` of the job that is calling this code.
 
-        Outside a job, return a stand-in context that stores nothing.
+        Outside a job, return a dummy context, which writes nothing to the database.
         """
         try:
             return current()
@@ -161,16 +161,17 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         return bind_transaction(self._binding, BoundTransaction(tx))
 
     def transaction(self) -> AppTransaction:
-        """Open a transaction on the store's database, outside any job, to write your own tables and enqueue jobs atomically.
+        """Open a transaction on the store's database, outside any job, to write your own tables and enqueue jobs
+        atomically.
 
             with app.transaction() as db:           # async with, in async code
                 db.execute("insert into orders …")
                 ship.enqueue(7)                     # written in the same transaction
 
-        `db` is the driver's connection, as in `ctx.transaction()`. The transaction commits at the end of the block, and rolls
-        back if the block raises. It includes everything done through this app in the block, such as enqueues, cancels and pauses.
-        Inside another transaction, or that of a task, it becomes part of that one. On SQLite it blocks all other writers, so keep
-        it short.
+        `db` is the driver's connection, as in `ctx.transaction()`. The transaction commits at the end of the block, and
+        rolls back if the block raises. It includes everything done through this app in the block, such as enqueues,
+        cancels and pauses. Inside another `app.transaction()` or a task's `ctx.transaction()`, the block joins that
+        outer transaction. On SQLite, an open transaction blocks all other writers, so keep the block short.
         """
         return AppTransaction(self, self._binding, lambda: self._after_write([]))
 
@@ -200,11 +201,13 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         return self._make_job_handles(calls, await self._awrite_jobs(jobs, tx, (batch,) if batch else ()), tx)
 
     def _build_jobs(self, calls: Sequence[Call[Any]], batch: NewBatch | None, callbacks: Callbacks) -> list[NewJob]:
-        """Build the job for each call.
+        """Build the job for each task call, without writing anything.
 
-        When a batch is enqueued, `calls` must list the batch's members first and the calls in `callbacks` last.
+        For a batch, `calls` must list the batch's own calls first, followed by its callback calls (those in
+        `callbacks`).
         """
-        _ = self.settings  # Reading the settings applies `max_payload`, the size limit for arguments, to the tasks.
+        # Force the settings to load. Loading them gives each task its size limit for arguments (`max_payload`).
+        _ = self.settings
         if len(calls) == 1 and not calls[0].parents and not takes_input(calls[0]):
             call = calls[0]
             jobs = [call.task.new_job(self.ids.job(), call.args, call.kwargs)]
@@ -248,9 +251,11 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         return [self._parent_result(row) for row in rows]
 
     def stored_parent_results(self, job_id: bytes) -> list[str]:
-        """Return the JSON results of this job's parents, which are the jobs that it depends on.
+        """Return the JSON results of the jobs that this job depends on (its parents).
 
-        A parent that did not succeed gives null. If a successful parent has been deleted, the list stops before it.
+        The result is null for a parent that did not succeed. If a parent succeeded but has since been deleted, its
+        result is unknown. The list then ends early, before that parent.
+
         Raises Refused and StoreError.
         """
         with self.shared.use() as store:
@@ -306,23 +311,23 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         try:
             if tx is not None:
                 return await self.transactions.aenqueue(tx, jobs, batches)
-            # Queue the jobs for writing before waiting for a free thread.
-            # The first free thread can then write the jobs of all concurrent callers in one commit.
+            # Add the jobs to the connection's write buffer before waiting for a pool thread. The first thread that
+            # becomes free can then write the buffered jobs of all concurrent callers in one commit.
             pending = self.shared.leave(jobs, batches)
             try:
                 return self._after_write(await self.threads.run(pending.wait_for_commit))
             except BaseException:
-                # The caller was cancelled, so jobs whose write has not begun must not be written later.
+                # The caller was cancelled. Take its jobs out of the write buffer, unless their write has already begun.
                 pending.withdraw()
                 raise
         except UniqueConflict as error:
             raise add_call_position(error, jobs) from None
 
     def _after_write(self, answers: list[Enqueued]) -> list[Enqueued]:
-        """Run the test-only steps that follow an enqueue, and return the enqueue results `answers` unchanged.
+        """Do the extra work that tests need after an enqueue, and return the enqueue's results (`answers`) unchanged.
 
-        With a test store, the new jobs are registered for removal if Django's transaction is rolled back. Under
-        `app.inline()`, they are run immediately.
+        If the app uses a test database, the new jobs are registered for removal in case Django's transaction is rolled
+        back. Under `app.inline()`, the new jobs are run immediately.
         """
         if self._is_overridden and answers:
             self.follow(answers)
@@ -352,11 +357,11 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         return transactions
 
     def _resolve_transaction(self, given: object | None) -> object | None:
-        """Return the caller's transaction in which to write the jobs, or None if there is none.
+        """Return the caller's database transaction in which to write the jobs, or None to use the app's own connection.
 
-        That is `given`, or else the one from `app.bind`, or else the Django transaction that is open in this thread.
-        Inside `app.transaction()` the result is also None, because the app's own connection is already in that
-        transaction.
+        The first choice is the explicit argument `given`. Next comes the transaction from `app.bind`, and then the
+        Django transaction that is open in this thread. Inside `app.transaction()` the result is None, because the app's
+        own connection is already in that transaction.
         """
         if not self._is_overridden and is_test_running():
             self.rehearse()
@@ -373,15 +378,19 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             return given if kind_of(given) == "apsw" else None
         if given is not None:
             return given
-        # Relet's own CLI commands and HTTP handlers ignore a Django connection that only has autocommit off.
-        # They use their own store connection, and nothing would commit Django's connection afterwards.
+        # A Django connection with autocommit off normally counts as an open transaction, even outside atomic(). Relet's
+        # own CLI commands and HTTP handlers must not join it. They bring their own database connection, and nothing
+        # would commit Django's connection afterwards.
         joined = find_django_transaction(lambda: self.transactions.location, manual=not self.shared.is_brought)
         if joined is None and store_tx is None and not self._warned_in_atomic and not self.shared.is_brought:
             self._warn_in_atomic_block()
         return joined
 
     def _warn_in_atomic_block(self) -> None:
-        """Warn, once per app, if a job is enqueued in a Django `atomic()` block but cannot be part of that transaction."""
+        """Warn if a job is enqueued in a Django `atomic()` block, but Relet cannot write it in that transaction.
+
+        Each app warns only once.
+        """
         if (alias := open_atomic_block()) is None:
             return
         self._warned_in_atomic = True
@@ -397,7 +406,8 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
     async def _should_join_django_transaction(self, given: object | None) -> bool:
         """Return whether an async enqueue should write its jobs in an open Django transaction.
 
-        This needs a separate check, because Django keeps the transaction in the ORM's thread, not in the event loop's.
+        Async code needs its own check. Django runs ORM calls in a separate thread, so the event loop's thread cannot
+        see the transaction.
         """
         if given is not None or not has_django():
             return False
@@ -407,7 +417,8 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         if (binding is not None and binding.is_active) or self.shared.is_brought:
             return False
         location = StoreLocation(self._program_url or self.url) if self._is_overridden else self.transactions.location
-        # If jobs cannot be written in Django's transaction, use the ORM's thread once anyway, to warn about that.
+        # Look in the ORM's thread even if jobs are stored in another database and cannot join Django's transaction.
+        # That lets Relet warn the user, which it does only once.
         may_warn = not (self._warned_in_atomic or self._is_overridden)
         return await has_orm_transaction(
             location, self._orm_connections, in_test=self._is_overridden, anywhere=may_warn

@@ -1,7 +1,7 @@
 """Hooks that wrap each enqueue (`app.around_enqueue`), and store the caller's context with the new jobs."""
 
 # pyright: reportPrivateUsage=false
-# The functions here use attributes of `Enqueue` that are hidden only from users' hooks.
+# This module uses private attributes of `Enqueue`. They are private only to hide them from users' hooks.
 
 from __future__ import annotations
 
@@ -33,7 +33,11 @@ class OutgoingJob(NamedTuple):
     task: str
     queue: str
     created: bool
-    """Whether the enqueue has created the job. It is False before the hook's `yield`, and for a duplicate."""
+    """Whether this enqueue created a new job.
+
+    It is False before the hook's `yield`, when nothing is written yet. It stays False if the job duplicates an existing
+    one.
+    """
 
 
 class Enqueue:
@@ -78,7 +82,10 @@ def run_enqueue_hooks(hooks: Sequence[Hook], jobs: Sequence[NewJob]) -> Generato
 
 
 def set_tracing(around: Around, tracing: Tracing | None) -> None:
-    """Replace an app's tracer. Its `around_enqueue` and `around_step` become hooks, if it has these methods."""
+    """Set or replace the app's tracer, and register its hooks in `around`, the app's collection of hooks.
+
+    The tracer's methods `around_enqueue` and `around_step` are registered as hooks, if the tracer has them.
+    """
     around.tracing = tracing
     around.enqueues[:] = [hook for hook in around.enqueues if hook.name != _TRACING]
     around.steps.pop(_TRACING, None)
@@ -120,7 +127,7 @@ def _check_size(headers: Mapping[str, str]) -> None:
 def _with_context(jobs: Sequence[NewJob], headers: dict[str, str], trace: Mapping[str, str]) -> Sequence[NewJob]:
     """Return copies of the jobs with these headers and this trace context added.
 
-    A job that repeats an earlier job keeps that job's headers, just as it keeps its arguments.
+    A job that is enqueued as a copy of an earlier job already has that job's headers, and keeps them.
     """
     if not headers and not trace:
         return jobs

@@ -51,9 +51,9 @@ class FigureInfo(msgspec.Struct, frozen=True):
     cancelled: int
     snoozed: int
     released: int
-    """Runs that were requeued unfinished, because their worker was stopping or lost its lease."""
+    """The number of runs that were interrupted and requeued, because their worker was stopping or lost its lease."""
     failure_rate: float
-    """(failed + dead) / (failed + dead + succeeded), from 0 to 1."""
+    """The fraction of runs that failed, from 0 to 1: (failed + dead) / (failed + dead + succeeded)."""
     wait: Spread
     """How long the jobs waited between becoming ready and being picked up by a worker."""
     run: Spread
@@ -86,9 +86,9 @@ class DepthInfo(msgspec.Struct, frozen=True):
     scheduled: int
     waiting: int
     dead: int
-    """Unresolved dead letters."""
+    """The number of permanently failed jobs (dead letters) that are not marked as resolved."""
     oldest: timedelta
-    """How long the oldest ready job had been ready."""
+    """The longest time for which any ready job had been waiting when the sample was taken."""
 
     @classmethod
     def of(cls, row: DepthRow) -> DepthInfo:

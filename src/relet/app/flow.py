@@ -1,4 +1,6 @@
-"""Durable flows. A task whose first parameter is a `Flow` or an `AsyncFlow` has its steps recorded.
+"""Durable flows: tasks that save the result of each step, so that they can resume after a crash or a long wait.
+
+A task is a flow if its first parameter is a `Flow` or an `AsyncFlow`.
 
     @app.task
     def order(flow: Flow, order_id: int) -> str:
@@ -8,7 +10,8 @@
         return receipt.id
 
 Each time the flow resumes, its function runs again from the start. A step that is already recorded returns its stored
-result instead of running again. Records are found by name and key, so a name that is used twice needs a `key`.
+result instead of running again. Saved results are looked up by the step's name and its `key` argument. So if a flow
+uses the same step name twice, each use needs its own `key`.
 """
 
 from __future__ import annotations
@@ -39,7 +42,8 @@ K = TypeVar("K", bound=Key)
 class FlowRunMethods(Protocol):
     """The worker's implementation of `flow.step`, `flow.sleep` and the other `Flow` methods, for one run of a flow.
 
-    For a synchronous flow, these coroutines block instead of suspending, so they need no event loop.
+    The methods are coroutines, so that sync and async flows can share them. In a synchronous flow they block and never
+    suspend, so they need no event loop.
     """
 
     def step(
@@ -89,11 +93,11 @@ class FlowContext(Context):
 
     @property
     def idempotency_key(self) -> str:
-        """A key to pass to services that must act only once for this flow. It stays the same across retries and
-        resumes, and changes when the flow restarts itself with `flow.again`.
+        """A key to pass to services that must act only once for this flow. The idempotency key stays the same when the
+        flow is retried or resumes. It changes when the flow restarts itself with `flow.again`.
 
-        The flow's idempotency key is the same in all steps. For a key that is unique to one step, use that step's
-        `Context` or `relet.current()`.
+        All steps of the flow see the same `flow.idempotency_key`. For a key that is unique to one step, read
+        `idempotency_key` from that step's `Context`, which `relet.current()` also returns.
         """
         self._methods.note_key_read()
         return str(self.job_id if self._round == 1 else uuid5(self.job_id, f"round {self._round}"))
@@ -106,17 +110,21 @@ class FlowContext(Context):
         return from_at(self._created_at)
 
     def under(self, key: Key) -> Self:
-        """Return a view of this flow that prefixes the identifier of each step with `key`.
+        """Return a copy of this `Flow` object that adds the prefix `key` to the identifier of every step.
 
-        Pass it to a helper function that is called more than once. Each call then stores its own step results, instead
-        of reusing those of the first call.
+        A flow finds a step's saved result by that identifier. If you call a helper function with steps several times,
+        pass it `flow.under(…)` with a different key each time. Each call then saves its own results, instead of reusing
+        those of the first call.
         """
         scoped = copy.copy(self)
         scoped._prefix = self._full_key(key)
         return scoped
 
     def _turns(self, key: Key | None) -> Iterator[Self]:
-        """Return `flow.under(n)` for each event of a `flow.each` loop, so that each iteration saves its own steps."""
+        """Yield one `Flow` object for each iteration of a `flow.each` loop: `flow.under(1)`, `flow.under(2)` and so on.
+
+        The number prefixes the identifiers of that iteration's steps, so that each iteration saves its own results.
+        """
         return map((self if key is None else self.under(key)).under, count(1))
 
     def _full_key(self, key: object) -> str:
@@ -150,8 +158,11 @@ def _prefixed_key(prefix: str, key: object) -> str:
 
 
 class Flow(FlowContext):
-    """The context of a durable flow: a task whose steps are recorded, so that it resumes where it was after a crash or a wait.
-    Call its methods from the function's own thread."""
+    """The context of a durable flow. A flow is a task that saves each step's result, so it can resume after a crash or
+    a wait.
+
+    Call these methods only from the thread in which the flow's function runs.
+    """
 
     def step(
         self,
@@ -245,9 +256,9 @@ class Flow(FlowContext):
     def start(self, call: Call[Any], /, *, key: Key | None = None, name: str | None = None) -> UUID:
         """Enqueue `call` exactly once, and return the job's id without waiting for the job.
 
-        The started job is independent of the flow, which never cancels it or reverses its effects. If another job has
-        the same unique key, the option `on_conflict` applies. The call may then return that job's id or raise
-        UniqueConflict.
+        The started job is independent of the flow, which never cancels it or reverses its effects. If an existing job
+        has the same unique key as `call`, the task's option `on_conflict` decides what happens. `flow.start` may then
+        return the existing job's id, or raise UniqueConflict.
         """
         return run_synchronously(self._methods.start(call, name, self._full_key(key)))
 
@@ -281,9 +292,10 @@ class Flow(FlowContext):
     def first(
         self, events: Mapping[str, Any], /, *, timeout: datetime | Duration | None = None, key: Key | None = None
     ) -> tuple[str, Any] | None:
-        """Wait for the earliest of several events, and return its name and value, or None after `timeout`.
+        """Wait for the first of several events, and return its name and value. Returns None if `timeout` passes first.
 
-        `events` maps each name to the type of its value. The winner is recorded, so a later event cannot replace it.
+        `events` maps each event's name to the type of its value. Relet saves which event came first, so the flow gets
+        the same answer whenever it resumes.
         """
         return run_synchronously(self._methods.first(events, timeout, self._full_key(key)))
 
@@ -300,9 +312,9 @@ class Flow(FlowContext):
     ) -> Iterator[tuple[Self, Any]]:
         """Handle a stream of events in a loop: `for turn, value in flow.each("message")`.
 
-        Each iteration yields `turn`, a view of the flow for that iteration, and the event's value. In the loop, write
-        `turn.step(…)` instead of `flow.step(…)`, so that each iteration saves its own results. For the n-th event,
-        `turn` is `flow.under(n)`.
+        Each iteration yields a `Flow` object for that iteration (`turn` in the example) and the event's value. In the
+        loop, write `turn.step(…)` instead of `flow.step(…)`, so that each iteration saves its own results. For the n-th
+        event, that object is `flow.under(n)`.
 
         - `event`: the event's name. The loop gets every such event since the flow was enqueued, in order.
         - `type_`: the expected type of the value. An event that does not fit is skipped, and noted in the job's log.
@@ -326,18 +338,18 @@ class Flow(FlowContext):
         assert_never(run_synchronously(self._methods.again(args, kwargs)))
 
     def now(self, *, key: Key | None = None) -> datetime:
-        """Return the store's time (UTC) at which the flow first reached this call.
+        """Return the time at which the flow first reached this call, in UTC, by the database's clock.
 
-        The value is stored, so the flow gets the same time whenever it resumes.
+        The value is saved, so the flow gets the same time whenever it resumes.
         """
         return run_synchronously(self._methods.now(self._full_key(key)))
 
 
 class AsyncFlow(FlowContext):
-    """The context of an `async def` flow. It has the methods of `Flow`, which you await.
+    """The context of an `async def` flow. It has the same methods as `Flow`, but you await them.
 
-    You can run them concurrently with `asyncio.gather` or a `TaskGroup`. The flow frees its worker when all of these
-    concurrent calls are waiting, for example in `flow.sleep`.
+    You can run several of these calls concurrently with `asyncio.gather` or a `TaskGroup`. When all of them are
+    waiting, for example in `flow.sleep`, the flow is suspended and no longer occupies a worker.
     """
 
     @overload
@@ -479,8 +491,8 @@ class AsyncFlow(FlowContext):
 class _Mailbox(AsyncIterator[tuple[R, Any]]):
     """The async iterator over events that `AsyncFlow.each` returns.
 
-    An async generator is not used, because asyncio would start an extra task to close it if the flow left the loop
-    early.
+    This is a class and not an async generator. If the flow left its loop early, asyncio would start an extra task to
+    close a generator.
     """
 
     def __init__(self, turns: Iterator[R], receive: Callable[[R], Awaitable[tuple[str, Any] | None]]) -> None:

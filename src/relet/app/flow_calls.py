@@ -12,8 +12,9 @@ Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
 def must_be_awaited(method: Method) -> Method:
-    """Decorate an `AsyncFlow` method to catch a forgotten `await`. Using its coroutine as a condition then raises an
-    error instead of always being true.
+    """Decorate an `AsyncFlow` method to catch a forgotten `await`, as in `if flow.wait_for("approved"):`.
+
+    A coroutine object is always truthy. The decorated method returns one that raises an error in a condition instead.
     """
 
     @wraps(method)

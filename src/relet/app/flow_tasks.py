@@ -1,5 +1,7 @@
-"""Validate a task that is declared as a durable flow, and create its undo task. The undo task compensates for the
-finished steps of an abandoned flow, for example with a refund.
+"""Validate a task that is declared as a durable flow, and create the task that rolls the flow back.
+
+That second task runs when the flow is abandoned. It reverses the flow's finished steps, for example by refunding a
+charge.
 """
 
 from __future__ import annotations
@@ -19,10 +21,10 @@ from relet.job.steps import UNDO_SUFFIX
 
 
 def declare_flow(task: AnyTask, context: type) -> list[AnyTask]:
-    """Mark the task as a durable flow if `context`, the type of its first parameter, is `Flow` or `AsyncFlow`.
+    """Mark the task as a durable flow if its first parameter's type (`context`) is `Flow` or `AsyncFlow`.
 
-    Returns a list with the companion task that undoes the flow's steps, or an empty list for an ordinary task. Raises
-    DefinitionError.
+    Returns the extra tasks to register. For a flow, that is one task, which rolls back the flow's steps. For an
+    ordinary task, the list is empty. Raises DefinitionError.
     """
     if not issubclass(context, FlowContext):
         return []
@@ -49,10 +51,10 @@ def declare_flow(task: AnyTask, context: type) -> list[AnyTask]:
 
 
 def _undo_function(flow: AnyTask) -> Callable[[], Any]:
-    """Return a placeholder function for the task that undoes the flow's steps. The worker does the undoing itself.
+    """Return an empty function for the task that rolls back a flow's steps.
 
-    The placeholder is async if the flow is, so that the same `around_run` hooks apply. It has the flow's module and
-    name, so that a child process can find it.
+    Every task needs a function, but the worker does the rollback itself. The function is async if the flow is, so that
+    the same `around_run` hooks apply. It copies the flow's module and name, so that a child process can find the task.
     """
 
     def undo() -> None:

@@ -38,7 +38,11 @@ class Flows:
         return [*iterate_items(self._app, flows.ls, lambda page: page.flows, before=before, limit=limit, **filters)]
 
     def show(self, job_id: UUID | str) -> FlowSteps:
-        """Return a durable flow with its steps, and any undo steps that compensate for them. Raises NotFound."""
+        """Return a durable flow with its steps. If the flow was rolled back, the steps that reversed its work are
+        included.
+
+        Raises NotFound.
+        """
         return run_operation(self._app, flows.steps, id=job_id)
 
     def skip(self, job_id: UUID | str, step: str, *, by: str = "") -> None:

@@ -36,9 +36,15 @@ R_co = TypeVar("R_co", covariant=True)
 Numbered = TypeVar("Numbered", LogLine, JobUsage)
 
 REREAD_INTERVAL_US = 2 * SECOND
-"""How often a caller that waits for a job polls it directly, in case the shared `EndWatcher` misses the job's end."""
+"""How often a caller that waits for a job reads the job's state itself.
+
+This is a fallback. Normally one shared thread (`EndWatcher`) notices that the job has ended, and wakes the caller.
+"""
 OWN_POLL_SLOWDOWN = 25
-"""The factor by which polling backs off faster when a caller must poll its job without the shared `EndWatcher`."""
+"""Makes the polling interval grow this many times faster when a caller polls for a job's end by itself.
+
+Normally one shared thread (`EndWatcher`) polls for all callers.
+"""
 MAX_DEPENDENCIES = 1_000
 
 
@@ -50,9 +56,9 @@ class Progress(NamedTuple):
 
 
 class AwaitedJob(NamedTuple):
-    """The result of one poll of a job that is being waited for.
+    """The job's database row, as read by one poll while a caller waits for the job's result.
 
-    If the job is dead, `stack` is the traceback of its last attempt.
+    If the job has failed permanently, `stack` is the traceback of its last attempt.
     """
 
     row: JobRow
@@ -84,9 +90,9 @@ class HandleApp(OperationApp, Protocol):
 
     @property
     def patience(self) -> Clock:
-        """The real clock, which measures the timeouts of waits.
+        """The real system clock, used for timeouts such as that of `job.result(timeout)`.
 
-        Waits take real time even if a test gives the store a manual clock.
+        These timeouts pass in real time even if a test gives the app a manual clock.
         """
         ...
 
@@ -118,10 +124,9 @@ class Job(JobAdvice, Generic[R_co]):
         self.task = task
         """The job's task, if this handle knows it."""
         self.created = created
-        """True if the enqueue created a new job. False if this handle refers to an existing job with the same unique
-        key.
+        """True if the enqueue created a new job, and False if it returned an existing job with the same unique key.
 
-        The existing job keeps its arguments, unless the option `debounce` or `rerun` replaces them with the new ones.
+        The existing job keeps its own arguments. Only the options `debounce` and `rerun` give it those of the new call.
         """
         self.in_transaction = in_transaction
         """True if the job was written in the caller's transaction, so that it exists only after that commits."""
@@ -139,9 +144,9 @@ class Job(JobAdvice, Generic[R_co]):
 
     @property
     def progress(self) -> Progress | None:
-        """The percentage and message that the running job last gave to `ctx.progress`, or None.
+        """The percentage and message that the running job last passed to `ctx.progress`, or None.
 
-        A flow keeps its progress while it waits. Raises NotFound.
+        A flow (a durable workflow) keeps its last progress while it is suspended in a wait. Raises NotFound.
         """
         self._app.warn_on_loop("job.progress", "job.ainfo()", 3)
         row = self._read_row()
@@ -231,8 +236,8 @@ class Job(JobAdvice, Generic[R_co]):
         The store is polled every 100 ms, so a state or progress value that lasts less than that may be missed. Log
         lines are never missed. For a flow, each change of a step is also an event.
 
-        To resume, pass the cursor of an earlier event as `after`. The events of a flow's steps may then be repeated,
-        starting with its first unfinished step.
+        To continue an interrupted stream, pass the `cursor` of the last event that you received as `after`. For a flow,
+        you may then get some step events a second time, starting with the first unfinished step.
         """
         from asyncio import sleep
 
@@ -367,17 +372,18 @@ def poll_until_ended(
     has_ended: Callable[[Polled], bool],
     timeout_message: Callable[[Polled, str], str],
 ) -> Waiting[Polled, Polled]:
-    """Wait until a job or batch has finished. Raises ResultTimeout.
+    """Poll until a job or batch has finished. Raises ResultTimeout.
 
-    If the caller is itself a running job, the worker may use that job's slot to run another job during the wait.
+    The caller may itself be a running job. While it waits, it does not count towards its worker's concurrency, so the
+    worker may run another job.
     """
     clock = app.patience
     began = clock.steady()
     deadline = FAR_FUTURE if timeout is None else began + to_us(timeout, name="timeout")
     polled = yield Pause()
     if not has_ended(polled) and app.when_enqueued is not None and app.shared.transaction is None:
-        # In tests under `app.inline()` there is no worker, and jobs run only when something is enqueued.
-        # A job that was triggered or retried would never start, so run the due jobs here.
+        # Tests under `app.inline()` have no worker, and run jobs only when something is enqueued. A job that was
+        # started another way, such as a manual trigger or retry, would never run. So run the due jobs now.
         app.when_enqueued()
         polled = yield Pause()
     if has_ended(polled):
@@ -388,7 +394,8 @@ def poll_until_ended(
             now = clock.steady()
             if now >= deadline:
                 raise ResultTimeout(timeout_message(polled, format_us(deadline - began)))
-            # The thread that watches for finished jobs has its own connection, which may not see the caller's writes.
+            # Normally a shared thread watches for the job's end. Here the caller brought its own database connection,
+            # whose writes that thread may not see, so poll directly.
             if app.shared.is_brought:
                 polled = yield Pause(min(deadline - now, poll_interval_us(OWN_POLL_SLOWDOWN * (now - began))))
             else:

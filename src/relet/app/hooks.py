@@ -1,9 +1,10 @@
 """Hooks that wrap each run (`app.around_run`), enqueue (`app.around_enqueue`) or worker process (`app.around_worker`).
 
-A hook is a generator function with one `yield`. The code before the `yield` runs before the work, and the code after it
-runs afterwards. Both run in the same context as the work, so the task sees context variables that the hook sets.
+A hook is a generator function with one `yield`. The wrapped code runs at the `yield`, as with `@contextmanager`. The
+hook runs in the same `contextvars` context as the wrapped code, so a task sees the context variables that its hook
+sets.
 
-This module also has the wrapper behind `app.mock`, which calls a stand-in instead of a function.
+This module also has the wrapper behind `app.mock`, which replaces a function with its mock.
 """
 
 from __future__ import annotations
@@ -54,10 +55,10 @@ class Hook:
     __slots__ = ("_fn", "_takes_argument", "is_async", "kind", "name", "tasks")
 
     def __init__(self, fn: Callable[..., Any], kind: HookKind, tasks: Collection[str] = ()) -> None:
-        """Check the hook's function. Raises DefinitionError.
+        """Validate the hook's generator function `fn`. Raises DefinitionError.
 
-        `tasks` holds the names of the tasks to wrap, and is empty for all tasks. The function may have one
-        parameter, unless it wraps a worker.
+        `tasks` names the tasks to wrap. If it is empty, the hook wraps all tasks. An `around_worker` hook takes no
+        parameters, and the other kinds may take one.
         """
         self.kind = kind
         self.name = getattr(fn, "__qualname__", None) or repr(fn)
@@ -88,7 +89,10 @@ class Hook:
         self.tasks = frozenset(tasks)
 
     def begin(self, argument: object = None) -> Any:
-        """Call the hook's function and return its generator. The default argument is the current run's context."""
+        """Call the hook's function and return its generator.
+
+        If the function takes a parameter, it gets `argument`, or the running job's `Context` if `argument` is None.
+        """
         if not self._takes_argument:
             return self._fn()
         return self._fn(current() if argument is None else argument)
@@ -142,13 +146,16 @@ class Around:
         self.steps: dict[str, StepHook] = {}
         """The hooks around each try of a flow step, by the name of the integration that registered them."""
         self.tracing: Tracing | None = None
-        """The tracer that wraps each run and each request to the HTTP API. `set_tracing` also gives it the enqueues."""
+        """The app's tracer, which wraps each job run and each request to the HTTP API.
+
+        The function `set_tracing` also registers it as a hook around enqueues.
+        """
 
     def integrate(self, name: str, enqueue: Callable[..., Any], run: Callable[..., Any], step: StepHook) -> None:
-        """Register the hooks of an integration such as Sentry, replacing its earlier ones.
+        """Register the hooks of an integration such as Sentry. They replace the hooks that it registered earlier.
 
-        An integration's hooks wrap the app's own hooks. They can then see when an app's hook fails or turns an error
-        into a `Snooze`.
+        An integration's hooks are placed outside the user's hooks. The integration therefore sees when a user's hook
+        fails, or turns an error into a `Snooze`.
         """
         for hooks, hook in ((self.enqueues, Hook(enqueue, "enqueue")), (self.runs, Hook(run, "run"))):
             hooks[:] = [hook, *(other for other in hooks if other.name != hook.name)]
@@ -174,8 +181,8 @@ def wrap_in_hooks(fn: Callable[..., Any], hooks: Iterable[Hook], *, is_async: bo
 class HookScope:
     """A context manager that runs a hook once. Use `with` for a synchronous hook and `async with` for an async one.
 
-    An exception from the wrapped code propagates even if the hook catches it. The hook can only replace it with an
-    exception that sets the job's outcome, such as `Snooze`.
+    A hook cannot suppress an exception from the wrapped code, even by catching it. The hook can only replace that
+    exception with one that controls the job, such as `Snooze`.
     """
 
     __slots__ = ("_generator", "_hook")
@@ -229,8 +236,9 @@ class HookScope:
 def _handle_hook_error(hook: Hook, error: BaseException | None, hook_error: BaseException) -> None:
     """Handle `hook_error`, an exception that a hook raised after its `yield`.
 
-    It is ignored if it is the wrapped code's own `error`, which propagates anyway. It is raised if it sets the job's
-    outcome (like `Snooze`) or is an interruption (like KeyboardInterrupt). Any other exception is only logged.
+    - If the hook only re-raised the wrapped code's exception (`error`), do nothing, because that propagates anyway.
+    - If `hook_error` controls the job (like `Snooze`) or is an interruption (like KeyboardInterrupt), raise it.
+    - Otherwise, only log it.
     """
     if hook_error is error or (
         isinstance(error, (StopIteration, StopAsyncIteration)) and hook_error.__cause__ is error

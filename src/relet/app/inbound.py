@@ -39,15 +39,16 @@ class Received(msgspec.Struct, frozen=True):
     def data(self) -> Any:
         """The decoded request body, as `json()` returns it.
 
-        Task options that build a key from the arguments can refer to it: `order="account:{event.data.account}"`.
+        This is a property so that templates in task options can use it. For example,
+        `order="account:{event.data.account}"` runs the events of each account in order.
         """
         return self.json()
 
     def json(self) -> Any:
-        """Decode the body as JSON. Raises ValueError.
+        """Decode the request body as JSON. Raises ValueError.
 
-        If the body is a form with a field `payload`, which is GitHub's default, that field is decoded as JSON. For any
-        other form, its fields are returned as a dictionary.
+        By default, GitHub sends an HTML form with the JSON in the field `payload`. For such a form, that field is
+        decoded. Any other form is returned as a dictionary of its fields.
         """
         if self.headers.get("content-type", "").partition(";")[0].strip().lower() != _FORM:
             return msgspec.json.decode(self.raw)

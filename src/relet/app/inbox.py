@@ -1,4 +1,7 @@
-"""Build jobs from rows of the inbox table, through which programs enqueue with a plain SQL INSERT. Does no I/O."""
+"""Build jobs from the rows of the inbox table. This module does no I/O.
+
+A program without a Relet client enqueues a job by inserting a row into that table with SQL.
+"""
 
 from __future__ import annotations
 
@@ -21,17 +24,21 @@ from relet.runtime.clock import Clock, Ids
 from relet.store.port.inbox import InboxRejection, InboxRow
 
 UNREADABLE_ARGS = "unreadable_args"
-"""The name of the argument that preserves invalid input when a job is enqueued by SQL.
+"""The argument name under which Relet keeps the raw text of invalid arguments, for a job that was enqueued by SQL.
 
-If the row's `args` column is not a JSON object, the job becomes a dead letter with the raw text in this argument. The
-task has no such parameter, so a retry cannot run it with its default arguments by mistake.
+If the inserted `args` column is not a JSON object, the job fails permanently, and this is its only argument. No task
+has a parameter of this name. So a retry fails too, instead of silently running with default arguments.
 """
 _NOT_OPTIONS = ("task", "args", "by_name")
 _MAX_OPTIONS_SHOWN = 2000
 
 
 class InboxJobs:
-    """Converts rows that were enqueued by SQL INSERT into jobs, as `app.enqueue_by_name` would. See `InboxJobBuilder`."""
+    """Builds jobs from the rows that programs insert with SQL to enqueue them, checking them as `app.enqueue_by_name`
+    does.
+
+    This implements the protocol `InboxJobBuilder`.
+    """
 
     def __init__(self, tasks: Mapping[str, AnyTask], ids: Ids, clock: Clock) -> None:
         self._tasks = tasks
@@ -56,7 +63,10 @@ class InboxJobs:
         return InboxRejection(self._build_dead_job(row), f"invalid inbox row: {problem}", details)
 
     def _build_dead_job(self, row: InboxRow) -> NewJob:
-        """Build a job that keeps as much of an invalid row as possible, so that an operator can correct and retry it."""
+        """Build a job from an invalid row that a program inserted with SQL to enqueue it.
+
+        The job keeps as much of the row's data as possible, so that an operator can correct and retry it.
+        """
         task = self._tasks[row.task]
         job_id = self._ids.job()
         try:
@@ -67,7 +77,8 @@ class InboxJobs:
             encoded = msgspec.json.encode(arguments).decode()
         with suppress(Exception):
             task = task.options(**_parse_options(row, self._clock.now()))
-        # Building the job's keys, such as its unique key, fails if an argument is missing or invalid.
+        # `job_of` fills the arguments into templates such as the unique key. That fails if an argument is missing or
+        # invalid, and the job is then built without them.
         with suppress(Exception):
             return task.job_of(job_id, encoded, lambda: arguments)
         return NewJob(job_id, task.name, task.spec.queue, task.spec.priority, encoded, needs=task.spec.needs)

@@ -31,7 +31,7 @@ JobRef = Job[Any] | UUID | str
 
 
 class JobConditions(TypedDict, total=False):
-    """A job must match all filters that are given."""
+    """The filters that select jobs in `app.jobs`. A job must match all filters that you give."""
 
     state: State | str
     """Select jobs in this state, such as "ready" or "dead"."""
@@ -58,9 +58,10 @@ class JobConditions(TypedDict, total=False):
     error: str
     """Select jobs whose last error contains this text."""
     causes: Sequence[str]
-    """Select the dead jobs in these groups of similar failures. Pass the groups' keys from `app.dead.causes()`."""
+    """Select permanently failed jobs by their group of similar errors. Pass the groups' keys, from `app.dead.causes()`.
+    """
     resolved: bool
-    """Select dead jobs that are marked as resolved (True), or that are not (False)."""
+    """Select permanently failed jobs by whether an operator has marked them as resolved."""
     ended_since: datetime | Duration
     """Select jobs that ended at this moment or later. A duration counts back from now."""
     ended_until: datetime | Duration
@@ -242,8 +243,8 @@ class Jobs(AdminNamespace):
         """Take a hung job from its worker and requeue it, without stopping the worker. This does not count as a failed
         attempt.
 
-        The store rejects further writes from the old run. That run's code may still continue, so the job's side effects
-        may happen twice. Raises NotFound, and Refused if the job is not running.
+        The hung code is not stopped, so the job's side effects may happen twice. If that code continues, the database
+        rejects its writes. Raises NotFound, and Refused if the job is not running.
         """
         _raise_if_unchanged(run_operation(self._app, reorder.release, by, id=as_uuid(job_id)))
 
@@ -273,9 +274,11 @@ def _chunks(ids: Sequence[T]) -> Iterator[Sequence[T]]:
 def _parse_cancel_arguments(
     which: JobRef | Iterable[JobRef] | None, reason: str, query: JobConditions, *, everything: bool
 ) -> tuple[list[UUID] | None, str]:
-    """Interpret the arguments of `app.jobs.cancel`, and return the job ids and the reason.
+    """Interpret the arguments of `app.jobs.cancel`, and return the ids of the jobs to cancel and the reason for
+    cancelling.
 
-    The ids are None if filters or `all` select the jobs. Raises UsageError if the arguments are ambiguous.
+    None is returned instead of the ids if the jobs are selected by filters or by `all=True`. Raises UsageError if the
+    arguments are ambiguous.
     """
     method = "app.jobs.cancel()"
     check_option_names(method, JobConditions, query)

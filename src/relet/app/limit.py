@@ -1,9 +1,9 @@
-"""`Limit`: a concurrency or rate limit that jobs share across tasks and queues, counted separately for each key.
+"""`Limit`: a concurrency or rate limit that jobs share across tasks and queues, optionally counted per customer or
+other key.
 
 stripe = Limit("stripe", rate="100/min", concurrency=10, per="{customer_id}")
 
-@app.task(limits=[stripe])
-def charge(customer_id: int, order_id: int): ...
+@app.task(limits=[stripe]) def charge(customer_id: int, order_id: int): ...
 
 app.limits["stripe"].set(rate="300/min")
 """
@@ -36,11 +36,12 @@ class Limit:
     - `units`: how much of the rate one job uses, 1 by default. To limit tokens instead of jobs, for example, name an
       argument: `"{n_tokens}"`.
 
-    A job over the limit waits without blocking other jobs. The oldest waiting job goes first. For each level of higher
-    priority, a job is treated as ten minutes older.
+    A job over the limit waits without blocking other jobs. The job that has waited longest starts first. Priority gives
+    a head start: each level counts as ten more minutes of waiting.
 
-    Relet enforces a limit by counting the ready and running jobs that it has let through. Competing workers therefore
-    cannot exceed the limit, and a crash cannot leak capacity.
+    Relet enforces a limit by counting, in the database, the ready and running jobs that have passed it. Workers
+    therefore cannot exceed the limit by racing each other, and a crashed worker cannot use up part of the limit for
+    good.
 
     Raises UsageError for invalid values, or if you pass neither `rate` nor `concurrency`.
     """
@@ -70,8 +71,10 @@ class Limit:
 
 
 class TaskLimit(msgspec.Struct, frozen=True):
-    """A shared `Limit` as one task uses it, with its `per` and `units` templates checked against the task's
-    parameters.
+    """A shared `Limit` bound to one task.
+
+    The limit's options `per` and `units` can be templates such as "{customer_id}". Here they have been checked against
+    the task's parameters.
     """
 
     limit: Limit
@@ -79,10 +82,11 @@ class TaskLimit(msgspec.Struct, frozen=True):
     units: KeyTemplate | None
 
     def gate(self, arguments: Mapping[str, Any], hash_key: HashKey) -> tuple[str, str, int]:
-        """Return (limit name, key, units) for a job with these arguments. Raises UsageError.
+        """Return how a job with these arguments counts against the limit, as (limit name, key, units). Raises
+        UsageError.
 
-        The key, such as a customer id, comes from the limit's `per` template. The units are how much of the rate limit
-        the job uses.
+        `key` is the value, such as a customer id, by which the limit counts jobs separately. `units` is how much of the
+        rate limit the job uses.
         """
         limit = self.limit
         key = "" if self.per is None else self.per.render(arguments, hash_key)

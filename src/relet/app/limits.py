@@ -27,8 +27,8 @@ class SharedLimit(Handle):
         - `concurrency`: how many jobs may run at once.
         - `rate`: how often jobs may start, such as "50/min".
 
-        Omit a value to keep it, or pass None to remove it. Jobs that were already cleared to start under the old limit
-        still start.
+        Omit a value to keep it, or pass None to remove it. Jobs that have already passed the old limit and are waiting
+        for a worker still start.
 
         Raises UsageError for an invalid name or value, or if you pass neither value.
         """
@@ -44,7 +44,7 @@ class SharedLimit(Handle):
     def forget(self, *, by: str = "") -> bool:
         """Remove the limit. If it is declared in code, the next worker that starts creates it again.
 
-        Returns False if the limit already restricted nothing. Raises NotFound.
+        Returns False if the limit had neither a concurrency nor a rate set. Raises NotFound.
         """
         return bool(run_and_count(self._app, limits.forget, by, name=self.name))
 
@@ -53,7 +53,7 @@ class SharedLimit(Handle):
     ) -> None:
         """Pause the jobs that use this shared limit, for example while the API that they call is down.
 
-        Running jobs continue. Jobs that the limit had already cleared to start also still run.
+        Running jobs continue. Jobs that have already passed the limit and are waiting for a worker still start.
 
         - `key`: pause only the jobs with this key. For a limit with `per="{customer_id}"`, the key is a customer id. By
           default, all of the limit's jobs are paused.

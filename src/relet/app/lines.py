@@ -16,11 +16,13 @@ from relet.store.port.page import page_size
 
 
 class OrderLine:
-    """A group of unfinished jobs that run one at a time, in order: `app.lines["account:7"]`. The task option `order`
-    gives them all the same key.
+    """A group of unfinished jobs that run one at a time, in order: `app.lines["account:7"]`.
 
-    Each method raises NotFound if no unfinished job has this `order` key. To avoid acting on the wrong job, pass the id
-    of the job that you expect to be first as `head`. The method raises Refused if another job is first.
+    The jobs form a group because the task option `order` gives them the same key, here "account:7". Each method raises
+    NotFound if no unfinished job has that key.
+
+    `retry`, `skip` and `release` act on the group's first job, which may have changed since you looked. To be safe,
+    pass the id of the job that you expect as `head`. The method then raises Refused if another job is first.
     """
 
     def __init__(self, app: OperationApp, key: str) -> None:
@@ -28,7 +30,7 @@ class OrderLine:
         self.key = key
 
     def status(self) -> LineInfo:
-        """Return the first unfinished job in this group of jobs that run in order, and how many wait behind it."""
+        """Return the first of the unfinished jobs that share this `order` key, and how many jobs wait behind it."""
         return run_operation(self._app, lines.show, key=self.key, limit=1).line
 
     def waiting(self, *, limit: int = 50) -> list[JobInfo]:
@@ -36,8 +38,10 @@ class OrderLine:
         return run_operation(self._app, lines.show, key=self.key, limit=page_size(limit)).jobs
 
     def retry(self, *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Retry the first job in this group of jobs that run in order. It runs now, and stays ahead of the others.
-        Raises Refused unless the job is dead or scheduled.
+        """Retry the first of the jobs that run in order under this `order` key. It runs now, and the others still wait
+        for it.
+
+        Raises Refused unless that job has failed permanently or is scheduled for later.
         """
         return run_operation(self._app, lines.retry, by, key=self.key, head=head)
 
@@ -49,8 +53,8 @@ class OrderLine:
         return run_operation(self._app, lines.skip, by, key=self.key, head=head, reason=reason)
 
     def release(self, *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Unblock a group of jobs that run in order, by letting the others go ahead of the first job. The first job is
-        not cancelled or changed, so it may run at the same time as the others, or after them.
+        """Unblock a group of jobs that run in order: the remaining jobs stop waiting for the first one. The first job
+        is not cancelled or changed, so it may run at the same time as the others, or after them.
         """
         return run_operation(self._app, lines.release, by, key=self.key, head=head)
 

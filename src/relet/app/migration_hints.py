@@ -43,8 +43,8 @@ _JOB_ADVICE = {
 }
 _CHAIN_ADVICE = {"delay apply_async": ".enqueue(), which returns a list of the jobs"}
 _OPTION_ADVICE = (
-    # Each row is (option names in other job queues, the equivalent Relet option, the advice to show).
-    # A row's advice is shown only by functions that accept its Relet option.
+    # Each row is (an option's names in other job queues, the equivalent Relet option, the advice to show). The advice
+    # is shown only if the function that the user called accepts that Relet option.
     ("countdown _defer_by", "delay", "delay=…"),
     ("eta _defer_until", "at", "at=…"),
     ("queue_name _queue_name routing_key", "queue", "queue=…"),
@@ -74,9 +74,10 @@ _OPTION_ADVICE = (
 
 
 def advice_for_option(name: str, known: Container[str]) -> str | None:
-    """Return advice on what to write instead of another job queue's option, or None.
+    """Return advice for a user who passed another job queue's option, such as Celery's `countdown`. None if there is
+    none.
 
-    `known` holds the options that are valid in this place.
+    `known` holds the Relet options that the called function accepts.
     """
     return next((advice for names, ours, advice in _OPTION_ADVICE if name in names.split() and ours in known), None)
 
@@ -97,9 +98,10 @@ class _Missing:
 
 
 class _AdviceBase:
-    """A base class that adds a `_Missing` descriptor for each name in `table`.
+    """A base class that makes method names from other job queues raise an AttributeError with advice.
 
-    Type checkers, `hasattr` and `dir` do not see these names.
+    A subclass passes `table`, which maps those names to the advice. Type checkers, `hasattr` and `dir` do not see the
+    names.
     """
 
     __slots__ = ()

@@ -27,9 +27,8 @@ _CALL_TYPES: tuple[type[object], ...] = (Call, PartialCall)
 
 
 def build_jobs(calls: Sequence[Call[Any]], ids: Sequence[bytes]) -> list[NewJob]:
-    """Build one job for each call, in order.
-
-    An error is raised with the call's position as a prefix, such as "call 17:".
+    """Build one job for each task call, in order. If a call is invalid, the error starts with its index, as in "call
+    17:".
     """
     jobs: list[NewJob] = []
     add = jobs.append
@@ -50,7 +49,7 @@ def takes_input(call: Call[Any]) -> TypeGuard[PartialCall[Any]]:
 def link_dependencies(calls: Sequence[Call[Any]], jobs: Sequence[NewJob]) -> list[NewJob]:
     """Return the jobs with the dependencies that `call.after(…)` declared.
 
-    Raises UsageError if a parent call is not among `calls`.
+    Raises UsageError if a call depends on another call that is not in `calls`.
     """
     by_call = {id(call): job for call, job in zip(calls, jobs, strict=True)}
     linked_jobs: list[NewJob] = []
@@ -68,9 +67,9 @@ def link_dependencies(calls: Sequence[Call[Any]], jobs: Sequence[NewJob]) -> lis
 
 
 def _with_input(job: NewJob, source: CallResults | None, by_call: Mapping[int, NewJob]) -> NewJob:
-    """Return the job, set up to receive the results of the chain's previous step as its first argument.
+    """Return a copy of a chain's job that will receive the previous step's results as its first argument.
 
-    The jobs of that step are listed first among its dependencies.
+    `source` holds the calls of that previous step. Their jobs are moved to the front of this job's dependencies.
     """
     positions: dict[bytes, int] = {}
     unique_keys: dict[tuple[str, str], bytes] = {}
@@ -89,7 +88,7 @@ def _with_input(job: NewJob, source: CallResults | None, by_call: Mapping[int, N
 
     options = replace(job.options, input=shape_of(source))
     after = sorted(job.after, key=lambda dependency: positions.get(dependency.parent_id, len(positions)))
-    # A worker of an older version would run the job without its first argument.
+    # Require a worker that supports chain results. An older worker would run the job without its first argument.
     return replace(job, options=options, after=tuple(after), needs=tuple(sorted({*job.needs, CURRENT_FLOWS})))
 
 
@@ -115,7 +114,7 @@ def _raise_with_call_position(error: UsageError, position: int) -> NoReturn:
 
 
 def add_call_position(error: UniqueConflict, jobs: Sequence[NewJob]) -> UniqueConflict:
-    """Prefix a unique-key conflict with the index of the call that caused it, if several jobs were enqueued
+    """Add the index of the offending call to a UniqueConflict error, as in "call 17:", if several jobs were enqueued
     together.
     """
     conflicting = (n for n, job in enumerate(jobs) if job.options.unique == error.key and job.on_conflict == "raise")
@@ -150,9 +149,10 @@ def build_job_by_name(
 
 
 def link_to_batch(jobs: Sequence[NewJob], batch: NewBatch, triggers: Sequence[After]) -> list[NewJob]:
-    """Return the jobs linked to the batch, as its members or as its callbacks.
+    """Return copies of the jobs that are linked to the batch.
 
-    The last `len(triggers)` jobs are the callbacks. `triggers` gives each one's dependency on the batch.
+    `jobs` lists the batch's members first and its callbacks last. `triggers` has one entry for each callback: the
+    condition on the batch that makes the callback run.
     """
     member_count = len(jobs) - len(triggers)
     name = batch.id.hex()

@@ -53,9 +53,10 @@ _ON_CONFLICT = ("existing", "raise", "replace", "debounce")
 
 
 class TaskSpec(msgspec.Struct, frozen=True):
-    """The validated options of a task.
+    """The validated options of a task, from `@app.task(…)`.
 
-    They stay in the process that declares the task, whereas the options of a call are stored with its job.
+    They exist only in the process that declares the task. By contrast, options from `task.options(…)` are stored with
+    each job.
     """
 
     queue: str = "default"
@@ -71,16 +72,19 @@ class TaskSpec(msgspec.Struct, frozen=True):
     on_conflict: OnConflict = "existing"
     debounce_us: int = 0
     max_wait_us: int | None = None
-    """The longest time that further calls can postpone a debounced job. None means ten times the debounce window."""
+    """The longest total time by which repeated enqueues can postpone a debounced job. None means ten times `debounce`.
+    """
     rerun: bool | None = None
-    """Whether to run the job once more if it is enqueued again, with the same unique key, while it is running.
+    """Whether to run a job once more if an enqueue with the same unique key arrives while the job is running.
 
-    None means True for debounced enqueues and False for all others.
+    None selects the default, which is True with `debounce` and False without it.
     """
     limits: tuple[TaskLimit, ...] = ()
-    """The shared concurrency and rate limits that each job of the task must pass before it becomes ready."""
+    """The concurrency and rate limits (`Limit`) that the task shares with other tasks. A job waits until all of them
+    allow it.
+    """
     fair_by: KeyTemplate | None = None
-    """The template that builds a job's tenant from its arguments. Tenants get fair shares of the queue."""
+    """A template such as "{customer_id}" that gives a job's tenant. Workers divide a queue fairly among its tenants."""
     needs: tuple[str, ...] = ()
     executor: Executor = "auto"
     """Where the function runs.
@@ -98,7 +102,9 @@ class TaskSpec(msgspec.Struct, frozen=True):
     Otherwise None.
     """
     flow: Literal["", "flow", "undo"] = ""
-    """"flow" for a durable flow, "undo" for the task that undoes a flow's steps, and "" for an ordinary task."""
+    """The kind of task: "flow" for a durable workflow, "undo" for the task that rolls back a workflow's steps, or else
+    "".
+    """
     order: KeyTemplate | None = None
     order_on_dead: OrderOnDead = "hold"
     searchable: tuple[str, ...] = ()
@@ -122,20 +128,25 @@ class TaskOptions(TypedDict, total=False):
     unique: str
     """A key built from the arguments, such as "order:{order_id}". The task has at most one unfinished job per key."""
     on_conflict: OnConflict
-    """The action if an unfinished job has the same unique key: "existing" (return that job, the default), "raise",
-    "replace" or "debounce".
+    """What an enqueue does if an unfinished job has the same unique key.
+
+    "existing" (the default) returns that job. The other choices are "raise", "replace" and "debounce".
     """
     debounce: Duration
-    """Start the job this long after the last call with the same unique key, with that call's arguments."""
+    """Merge repeated enqueues with the same unique key into one job, which starts this long after the last of them.
+
+    The job gets the arguments of that last enqueue.
+    """
     max_wait: Duration
     """The longest that repeated enqueues can postpone a debounced job, counted from the first one.
 
     The default is ten times `debounce`.
     """
     rerun: bool
-    """Run the job once more if it is enqueued again, with the same unique key, while it is running.
+    """Run a job once more if an enqueue with the same unique key arrives while the job is running.
 
-    If it has not started yet, it gets the new arguments instead. With `debounce` this is the default.
+    If the existing job has not started yet, it takes the new enqueue's arguments and runs only once. With `debounce`,
+    this option is on by default.
     """
     order: str
     """A key such as "account:{account_id}".
@@ -143,19 +154,29 @@ class TaskOptions(TypedDict, total=False):
     Jobs with the same key run one at a time, in the order in which their enqueues were committed.
     """
     order_on_dead: OrderOnDead
-    """The action when a job fails permanently while later jobs with the same `order` key wait for it. With "hold" (the
-    default), they wait for an operator. With "continue", they run.
+    """What happens if a job fails permanently while later jobs with the same `order` key are waiting for it.
+
+    With "hold" (the default), the later jobs wait until an operator steps in. With "continue", they run.
     """
     searchable: Sequence[str]
-    """Arguments that stay searchable when arguments are encrypted: ["user.id"]."""
+    """The arguments that you can still search for when job arguments are stored encrypted, such as ["user.id"]."""
     limits: Sequence[Limit]
     """Concurrency and rate limits (`Limit`) that the task shares with other tasks."""
     fair_by: str
-    """The job's tenant, such as "{customer_id}". Tenants take turns in the queue, however many jobs each has enqueued."""
+    """A template for the job's tenant, such as "{customer_id}".
+
+    Workers alternate between the tenants of a queue, so a tenant with many jobs cannot starve the others.
+    """
     requires: Mapping[str, Scalar]
-    """Run only on workers whose setting `offers` has these values: {"gpu": "a100"}."""
+    """Run the task only on workers that offer these values, such as {"gpu": "a100"}. A worker lists them in its setting
+    `offers`.
+    """
     executor: Executor
-    """Where it runs: "auto" (async on the event loop, else in a thread), "thread", "process", or "remote" (an HTTP worker)."""
+    """Where the task's function runs: "auto", "thread", "process" (a child process) or "remote" (a worker that uses
+    HTTP).
+
+    With "auto", an async function runs on the event loop, and any other function runs in a thread.
+    """
     memory: int | str
     """The memory limit of the child process with `executor="process"`, in bytes or as "2G"."""
     cpu: Duration
@@ -183,20 +204,24 @@ class CallOptions(TypedDict, total=False):
     unique: str | Literal[False] | None
     """A template for the unique key, or False to enqueue without the task's unique key."""
     on_conflict: OnConflict | None
-    """The action if an unfinished job has the same unique key: "existing" (return that job), "raise", "replace" or
-    "debounce".
+    """What the enqueue does if an unfinished job has the same unique key.
+
+    "existing" returns that job. The other choices are "raise", "replace" and "debounce".
     """
     debounce: Duration | None
-    """Start the job this long after the last call with the same unique key, with that call's arguments."""
+    """Merge repeated enqueues with the same unique key into one job, which starts this long after the last of them.
+
+    The job gets the arguments of that last enqueue.
+    """
     max_wait: Duration | None
     """The longest that repeated enqueues can postpone a debounced job, counted from the first one.
 
     The default is ten times `debounce`.
     """
     rerun: bool | None
-    """Run the job once more if it is enqueued again, with the same unique key, while it is running.
+    """Run a job once more if an enqueue with the same unique key arrives while the job is running.
 
-    If it has not started yet, it gets the new arguments instead.
+    If the existing job has not started yet, it takes the new enqueue's arguments and runs only once.
     """
     tx: object | None
     """Your database connection or session. The job is committed, or rolled back, with its transaction."""
@@ -209,7 +234,10 @@ class CallOptions(TypedDict, total=False):
     """String labels that are stored with the job. The task reads them in `ctx.tags`."""
     requires: Mapping[str, Scalar] | None
     fair_by: str | Literal[False] | None
-    """A template for the job's tenant, or False to enqueue without a tenant even if the task has `fair_by`."""
+    """A template for the job's tenant, such as "{customer_id}". Workers divide a queue fairly among its tenants.
+
+    False enqueues the job without a tenant, even if the task has the option `fair_by`.
+    """
     order: str | Literal[False] | None
     """A key such as "account:{account_id}". Jobs with the same key run one at a time, in order. False turns off the
     task's `order` option for this job.
@@ -220,8 +248,11 @@ class CallOptions(TypedDict, total=False):
     after: Parent | Iterable[Parent] | None
     """Jobs and batches that must have ended before this job is ready."""
     on_dep_failure: OnDepFailure | None
-    """If a job in `after` does not succeed: "skip" (the default) cancels this job, "run" runs it anyway, and "hold" keeps it
-    waiting until the dead job has been retried and has succeeded."""
+    """What happens to this job if a job that it depends on (the option `after`) does not succeed.
+
+    "skip" (the default) cancels this job, and "run" runs it anyway. "hold" keeps this job waiting until the failed job
+    has been retried and has succeeded.
+    """
 
 
 class CallSpec(msgspec.Struct, frozen=True):
@@ -325,7 +356,10 @@ def _check_task_spec(task: str, spec: TaskSpec) -> None:
 
 
 def apply_call_options(before: CallSpec, task: str, signature: inspect.Signature, given: CallOptions) -> CallSpec:
-    """Validate the call options in `given`, and return `before` with them applied. Raises UsageError."""
+    """Validate the arguments of `task.options(…)` (`given`), and merge them into the earlier options (`before`).
+
+    Returns the merged options. Raises UsageError.
+    """
     queue = given.get("queue")
     priority = given.get("priority")
     unique = given.get("unique")
@@ -359,7 +393,10 @@ def apply_call_options(before: CallSpec, task: str, signature: inspect.Signature
 
 
 def _apply_order_options(spec: Spec, task: str, signature: inspect.Signature, given: Mapping[str, object]) -> Spec:
-    """Return the task or call spec with the options `order` and `order_on_dead` applied. Raises UsageError."""
+    """Return a copy of `spec`, the options of a task or call, with `order` and `order_on_dead` taken from `given`.
+
+    These two options make jobs with the same key run one after another. Raises UsageError.
+    """
     order = given.get("order")
     on_dead = given.get("order_on_dead")
     if isinstance(order, str):
@@ -376,7 +413,8 @@ def _apply_order_options(spec: Spec, task: str, signature: inspect.Signature, gi
 def check_order_conflict(order: KeyTemplate | None, on_conflict: OnConflict, rerun: bool | None) -> None:
     """Raise UsageError if the option `order` is combined with `debounce`, `rerun` or `on_conflict="replace"`.
 
-    Those options would let a later enqueue change a job whose position in the order is already fixed.
+    With `order`, jobs run in the sequence in which they were enqueued. The other three options let a later enqueue
+    change an earlier job, which would break that sequence.
     """
     if order and (rerun or on_conflict in ("replace", "debounce")):
         raise UsageError(
@@ -409,10 +447,9 @@ def _check_on_dep_failure(given: OnDepFailure | None) -> OnDepFailure | None:
 
 
 def _apply_job_options(before: Options, delay_us: int, given: CallOptions) -> Options:
-    """Return the `Options` that are stored with a job: `before`, updated from the `task.options(…)` arguments in
-    `given`.
+    """Merge the arguments of `task.options(…)` (`given`) into a job's stored options (`before`), and return the result.
 
-    Arguments that do not belong in `Options` are ignored here. Raises UsageError.
+    Only arguments that have a field in `Options`, such as `timeout` and `tags`, are handled here. Raises UsageError.
     """
     max_attempts = given.get("max_attempts")
     notify = given.get("notify")

@@ -27,11 +27,14 @@ class Queue(Handle):
         run_operation(self._app, queues.pause, by, name=self.name, reason=reason, until=until)
 
     def resume(self, *, by: str = "") -> bool:
-        """Let a paused queue start jobs again, or a drained queue accept new ones. Returns False if it was neither."""
+        """Undo `pause` or `close`: the queue starts jobs and accepts new ones again.
+
+        Returns False if the queue was neither paused nor closed (drained).
+        """
         return bool(run_and_count(self._app, queues.resume, by, name=self.name))
 
     def close(self, reason: str = "", *, by: str = "") -> None:
-        """Drain the queue: it refuses new jobs, and those in it still run."""
+        """Drain the queue: refuse new jobs, but still run the jobs that are already in it."""
         run_operation(self._app, queues.drain, by, name=self.name, reason=reason)
 
     drain = close
@@ -61,9 +64,10 @@ class Queue(Handle):
         run_operation(self._app, queues.limit, by, name=self.name, **parts)
 
     def unlimit(self, *, forget: bool = False, by: str = "") -> None:
-        """Remove the queue's limits, including limits that are declared in code.
+        """Remove the queue's concurrency and rate limits, including those that are declared in code.
 
-        With `forget`, the limits that are declared in code apply again when the next worker starts.
+        With `forget=True`, the removal is not remembered, so the next worker that starts restores the limits from the
+        code.
         """
         run_operation(self._app, queues.unlimit, by, name=self.name, forget=forget)
 
@@ -80,15 +84,17 @@ class Queue(Handle):
         run_operation(self._app, queues.share, by, name=self.name, tenant=tenant, weight=weight)
 
     def unshare(self, tenant: str, *, by: str = "") -> bool:
-        """Reset a tenant's weight (its relative share of the queue) to 1.
+        """Reset a tenant's weight to the default of 1. The weight sets the tenant's share of the queue's job starts.
 
-        A weight that is declared in code applies again when the next worker starts. Returns False if the tenant had no
-        weight set.
+        If the code declares a weight for the tenant, the next worker that starts restores it. Returns False if the
+        tenant had no weight set.
         """
         return bool(run_and_count(self._app, queues.unshare, by, name=self.name, tenant=tenant))
 
     def shares(self) -> list[ShareInfo]:
-        """List the queue's tenants with their ready jobs, the busiest first."""
+        """List the tenants (such as customers) that share this queue, with the number of ready jobs of each, the
+        busiest first.
+        """
         return run_operation(self._app, queues.shares, name=self.name).shares
 
     def purge(self, *, by: str = "") -> int:

@@ -29,8 +29,8 @@ MAX_FAILURES = 5
 
 
 class WhenOptions(TypedDict, total=False):
-    """The timing options of `@app.routine` and `app.schedules.upsert`: when a run is due, and what may delay or skip
-    it.
+    """The timing options of `@app.routine` and `app.schedules.upsert`. They set when a run is due, and what delays or
+    skips it.
     """
 
     every: Duration
@@ -40,24 +40,26 @@ class WhenOptions(TypedDict, total=False):
     tz: str
     """The time zone of `cron`, such as "Europe/Oslo". The default is UTC, or in Django the setting `cron_tz`."""
     catchup: Catchup
-    """What to do about due times that were missed because no worker was running: "skip" them, run the "latest" (the
-    default), or run the latest n.
+    """What to do about scheduled runs that were missed because no worker was running.
+
+    "latest" (the default) runs only the most recent one, and "skip" runs none. A number n runs the most recent n.
     """
     overlap: Overlap
-    """What to do if a run is due while the previous one is unfinished: "skip" it (the default), "queue" it behind that
-    run, or "allow" both.
+    """What to do if a run is due while the previous run has not finished.
+
+    "skip" (the default) drops the new run. "queue" starts it after the previous run. "allow" lets both run at once.
     """
     jitter: Duration
     """The maximum pseudo-random delay before each run starts. All hosts compute the same delay for the same run."""
     depends_on: Sequence[str]
-    """The names of other periodic tasks that must each have succeeded since this task's last run started.
+    """The names of other periodic tasks that must run first.
 
-    A run that is due waits until they have.
+    A run that is due waits until each of those tasks has succeeded since this task's previous run started.
     """
     enabled: bool
-    """Whether the periodic job starts out enabled.
+    """Whether the periodic job is enabled at first.
 
-    This applies only when it is first stored, and operators control it afterwards.
+    This applies only when the job is first saved in the database. After that, operators enable and disable it.
     """
 
 
@@ -70,9 +72,10 @@ def rule_options(given: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def build_schedule(job: NewJob, name: str, kind: ScheduleKind, mode: Mode, given: WhenOptions, **more: Any) -> Schedule:
-    """Build a `Schedule` that creates copies of `job` at the times that the options specify.
+    """Build the `Schedule` of a periodic job, which enqueues a copy of `job` whenever the timing options (`given`) say
+    so.
 
-    `more` holds further fields of the `Schedule`. Raises UsageError.
+    Extra keyword arguments are passed to `Schedule`. Raises UsageError.
     """
     return Schedule(
         name=name,
@@ -116,15 +119,17 @@ class RoutineOptions(WhenOptions, total=False):
     """
 
     continuous: bool
-    """One worker calls the function again and again; if that worker exits or dies, another one takes over."""
+    """If True, one worker calls the function in an endless loop. If that worker exits or dies, another worker takes
+    over.
+    """
     idle: Duration
     """With `continuous=True`: the pause between two calls of the function. The default is 1 second."""
     replicas: int
     """With `continuous=True`: how many copies of the loop run at the same time. The default is 1."""
     standby: int
-    """With `continuous=True`: how many spare workers should be available to take over if the active one dies.
+    """With `continuous=True`: how many spare workers should be ready to take over the loop if its worker dies.
 
-    `status().standing_by` is the actual number.
+    To see how many actually are, read `standing_by` in the periodic task's `status()`.
     """
     blocks: Sequence[str]
     """The names of other periodic tasks that must never run at the same time as this one, on any worker."""
@@ -132,7 +137,8 @@ class RoutineOptions(WhenOptions, total=False):
     """Disable the periodic task after this many of its jobs in a row have failed permanently. None means never.
 
     If you set a number, the disabled task stays off until you enable it. If you omit the option, the task is disabled
-    after 5 failures. It then still tries at least once an hour, and resumes when a run succeeds.
+    after 5 failures. In that default case, Relet still tries the task at least once an hour, and enables it again when
+    a run succeeds.
     """
     queue: str
     priority: Priority

@@ -43,7 +43,7 @@ __all__ = ["Backfill", "FiringInfo", "RoutineHandle", "RoutineStatus", "Routines
 class RoutineHandle(Handle):
     """A handle to one periodic task (`@app.routine`).
 
-    All methods raise NotFound until a worker has written it to the store.
+    A worker saves the task in the database when it starts. Until then, all methods raise NotFound.
     """
 
     kind = ScheduleKind.ROUTINE
@@ -81,7 +81,9 @@ class RoutineHandle(Handle):
         triggered_id: UUID = run_operation(
             self._app, self._operations.trigger, by, name=self.name, force=force, job_id=job_id
         ).job_id
-        if job_id is None:  # With a `job_id`, an earlier call may already have created and committed the job.
+        # Inside a transaction, mark the new job as uncommitted, so that waiting for it raises instead of hanging.
+        # Skip that with a `job_id`, because an earlier call may already have committed the job.
+        if job_id is None:
             self._app.shared.note_written(triggered_id.bytes)
         return triggered_id
 
@@ -109,7 +111,8 @@ class RoutineHandle(Handle):
         return bool(run_and_count(self._app, self._operations.enable, by, name=self.name))
 
     def disable(self, reason: str = "", *, by: str = "") -> None:
-        """Disable the periodic task, so that not even manual triggers start it until `enable`.
+        """Disable the periodic task until you call `enable`. It then starts neither on schedule nor by a manual
+        trigger.
 
         Running jobs continue.
         """
@@ -129,7 +132,7 @@ class RoutineHandle(Handle):
     def delete(self, *, by: str = "") -> None:
         """Delete a periodic task that was removed from the code. Its jobs are kept.
 
-        Raises Refused while a live worker still has the task, because that worker would declare it again.
+        Raises Refused if a running worker still has the task in its code, because that worker would create it again.
         """
         run_operation(self._app, self._operations.delete, by, name=self.name)
 
@@ -147,7 +150,7 @@ class Routines(Handles[RoutineHandle]):
 class ScheduleOptions(WhenOptions, total=False):
     """The options of `app.schedules.upsert`.
 
-    Either `every` or `cron` is required, and the names in `depends_on` must already be in the store.
+    Either `every` or `cron` is required. The periodic jobs that `depends_on` names must already exist in the database.
     """
 
     max_consecutive_failures: int | None
@@ -178,7 +181,7 @@ class ScheduleHandle(RoutineHandle):
 
 
 class _DefinitionInput(Input):
-    """The input of the `_PUT` operation: a schedule definition that was built in Python."""
+    """The input for saving a schedule that was already built in Python: its name and its definition. See `_PUT`."""
 
     name: str
     definition: Definition
@@ -189,9 +192,9 @@ def _write_definition(call: Invocation, given: _DefinitionInput) -> ScheduleStat
 
 
 _PUT = replace(schedules.put, run=_write_definition)
-"""A variant of the operation that saves a schedule (`schedules.put`), for callers that have already built the schedule.
+"""The command that saves a schedule whose definition the caller has already built.
 
-The original operation takes a task name and options instead.
+It is a copy of `schedules.put`, which instead takes a task name and options and builds the definition itself.
 """
 
 
@@ -205,8 +208,8 @@ class Schedules(Handles[ScheduleHandle]):
         """Create or replace a schedule: `upsert("report-7", report.call(7), cron="0 6 * * *", tz="Europe/Oslo")`.
 
         The timing, the call and all options are replaced. The schedule keeps its history, and stays paused or disabled
-        if it was. If the interval is unchanged, so are the next run times. Queue, priority and timeout come from the
-        call (`report.options(queue="slow").call(7)`).
+        if it was. If you do not change the interval, the times of the next runs stay the same. Queue, priority and
+        timeout come from the call (`report.options(queue="slow").call(7)`).
 
         Raises UsageError and PayloadError for invalid values, and Refused if an `@app.routine` has this name.
         """

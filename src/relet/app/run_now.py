@@ -1,7 +1,7 @@
 """`task.run_now`: run one call immediately and without a store, for unit tests.
 
-Arguments and results pass through the task's codec, and the context records the progress, logs and usage that the
-function reports.
+Arguments and results are converted to JSON and back, as for a real job. The task's `Context` records the progress, logs
+and usage that the function reports.
 """
 
 from __future__ import annotations
@@ -102,29 +102,35 @@ class DetachedRun:
 
     @property
     def transaction(self) -> SharedConnection | None:
-        """The transaction of the running job that called this task directly, or None if there is no such
-        transaction.
+        """The database transaction of the running job that called this task as an ordinary function. None if there is
+        none.
         """
         return None if self._enclosing_run is None else self._enclosing_run.transaction
 
     @property
     def flow_claim(self) -> Claim | None:
-        """If a running flow called this task as a plain function, the worker's claim on its job. Otherwise None."""
+        """The job record (`Claim`) of the running flow that called this task as an ordinary function.
+
+        None if the caller is not a flow (a durable workflow).
+        """
         return None if self._enclosing_run is None else self._enclosing_run.flow_claim
 
     @property
     def between_steps(self) -> ReplayedCode | None:
-        """The running flow that called this task as a plain function outside any step, or None."""
+        """The running flow, if it called this task as an ordinary function and outside `flow.step`. Otherwise None.
+
+        Code outside a step runs again each time the flow resumes.
+        """
         return None if self._enclosing_run is None else self._enclosing_run.between_steps
 
     def wait_for(self, job_id: bytes) -> None:
-        """Do nothing. A real job would free its worker slot while it waits for another job, but this call
-        has no slot.
+        """Do nothing. When a real job waits for another job, this lets its worker run more jobs, but there is no worker
+        here.
         """
 
     def stop_waiting_for(self, job_id: bytes) -> None:
-        """Do nothing. A real job would take its worker slot back after waiting for another job, but this call has no
-        slot.
+        """Do nothing. A real job tells its worker here that it has stopped waiting for another job, but there is no
+        worker.
         """
 
 

@@ -1,7 +1,7 @@
-"""Guard against two risks of calling `task.enqueue` inside a durable flow.
+"""Handle two risks of calling `task.enqueue` inside a durable flow.
 
-The enqueue may be repeated each time the flow resumes. A job with the flow's own unique key may also be dropped as a
-duplicate of the flow.
+First, a flow's code runs again each time it resumes, so the enqueue may be repeated. Second, a flow may enqueue a new
+job of its own task with the same unique key. That job would be dropped as a duplicate of the running flow.
 """
 
 from __future__ import annotations
@@ -15,10 +15,12 @@ from relet.store.connections.current import RUNNING
 
 
 def after_running_flow(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
-    """Keep the jobs that a flow enqueues from being dropped as duplicates of the flow itself.
+    """Return the jobs to enqueue, adjusted if the caller is a running flow (a durable workflow).
 
-    Returns the jobs. A job with the flow's unique key but different arguments gets the option `rerun`, so that it runs
-    after the flow. An enqueue outside a step also adds a warning to the flow's log.
+    A new job with the flow's own task and unique key would be dropped as a duplicate. If its arguments differ from the
+    flow's, it gets the option `rerun`, which makes it run after the flow has ended.
+
+    An enqueue outside `flow.step` is repeated whenever the flow resumes, so it also adds a warning to the flow's log.
     """
     run = RUNNING.get(None)
     if run is not None and run.between_steps is not None and jobs:

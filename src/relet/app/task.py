@@ -54,9 +54,9 @@ R_co = TypeVar("R_co", covariant=True)
 Arguments = Callable[[], Mapping[str, Any]]
 
 DEFAULT_MAX_WAIT_WINDOWS = 10
-"""The default `max_wait` of a debounced job, as a multiple of its debounce window.
+"""By default, repeated enqueues can postpone a debounced job by at most this many times its `debounce` duration.
 
-Without such a limit, a steady stream of calls would postpone the job forever.
+Without such a limit (the option `max_wait`), a steady stream of enqueues would postpone the job forever.
 """
 
 
@@ -91,7 +91,7 @@ class Call(Generic[R_co]):
 
 
 CallResults = Call[Any] | list[Any]
-"""The source of a chain step's input: the previous call, or a list of sources if the previous step is a group."""
+"""Where a step of a chain gets its first argument from: the previous call, or a nested list of calls after a group."""
 
 
 class PartialCall(Call[R_co]):
@@ -204,7 +204,7 @@ class Task(TaskAdvice, Generic[P, R]):
         """Call the function directly, without creating a job.
 
         If the function takes a `Context` and the caller passes none, it receives the context of the running job.
-        Outside a job, it receives a stand-in context that stores nothing.
+        Outside a job, it receives a dummy context, which writes nothing to the database.
         """
         return self.fn(*self._with_context(args), **kwargs)
 
@@ -213,9 +213,10 @@ class Task(TaskAdvice, Generic[P, R]):
         return Call(self, args, kwargs)
 
     def partial(self, *args: Any, **kwargs: Any) -> Call[R]:
-        """Return a `Call` for a chain, which passes the previous step's result before these arguments, as Celery's `s` does.
+        """Return a `Call` for use in a chain, like Celery's `s()`.
 
-        In the first step of a chain, or outside a chain, it is the same as `call`.
+        The task gets the previous step's result as its first argument, followed by these arguments. In the first step
+        of a chain, or outside a chain, this is the same as `call`.
         """
         return PartialCall(self, args, kwargs)
 
@@ -258,9 +259,9 @@ class Task(TaskAdvice, Generic[P, R]):
         return self.app.try_out(Call(self, args, kwargs))
 
     def spares(self, queue: str, error: BaseException) -> tuple[str, ...]:
-        """Return the names of the circuit breakers that ignore `error` instead of counting it as a failure.
+        """Return the names of the circuit breakers that are configured not to count `error` as a failure.
 
-        Only the task's own breaker and the breaker of `queue` are considered.
+        Two breakers are checked: that of this task, and that of the queue `queue`.
         """
         declared = self.app.breakers_of_code
         names = (task_breaker(self.name), queue_breaker(queue))
@@ -278,8 +279,9 @@ class Task(TaskAdvice, Generic[P, R]):
         self.app.keep_at(url)
 
     def bonds(self, parents: Iterable[bytes]) -> tuple[After, ...]:
-        """Return the jobs and batches that a new job must wait for: the ids in `options(after=…)`, followed by
-        `parents`.
+        """Return the dependencies of a new job, which are the jobs and batches that it must wait for.
+
+        The ids from `task.options(after=…)` come first, followed by the ids in `parents`.
         """
         return build_dependencies((*self._call_options.after, *parents), self._call_options)
 
@@ -333,8 +335,8 @@ class Task(TaskAdvice, Generic[P, R]):
     def job_of(self, job_id: bytes, encoded: str, arguments: Callable[[], Mapping[str, Any]]) -> NewJob:
         """Build a job from arguments that are already encoded.
 
-        `arguments` is a function that returns them by name. It is called only to fill in a template such as
-        `unique="order:{order_id}"`.
+        `arguments` is a function that returns the decoded arguments by name. It is called only if a template such as
+        `unique="order:{order_id}"` needs their values.
         """
         return build_job(job_id, self.name, self.spec, self._call_options, encoded, arguments, self.app.hash_key)
 
@@ -353,9 +355,8 @@ class Task(TaskAdvice, Generic[P, R]):
             )
 
     def _arguments_by_name(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Return the arguments by parameter name.
-
-        They are known to fit the signature, because they have already been encoded.
+        """Return the call's arguments by parameter name. They need no validation, because encoding them has already
+        checked them.
         """
         if self._parameter_names is None:
             return self.codec.signature.bind(*args, **kwargs).arguments
@@ -402,9 +403,10 @@ AnyTask = Task[..., Any]
 
 
 class _ArgumentsWithoutInput(Mapping[str, Any]):
-    """A chain step's arguments, for filling in templates such as `unique="{order_id}"`.
+    """The arguments of a call in a chain, for filling in templates such as `order="{order_id}"`.
 
-    Reading the first parameter raises an error, because the previous step has not produced its value yet.
+    The first argument will be the result of the chain's previous step, which has not run yet. Reading that argument
+    therefore raises UsageError.
     """
 
     def __init__(self, task: str, missing: str, values: Mapping[str, Any]) -> None:
@@ -435,7 +437,10 @@ def _render_key_templates(
     arguments: Mapping[str, Any],
     hash_key: HashKey,
 ) -> Options:
-    """Fill the call's arguments into the `unique`, `fair_by` and limit templates, and return the updated `options`."""
+    """Fill the call's arguments into the templates for its unique key, its tenant and its limits.
+
+    A template is a string such as "order:{order_id}". Returns a copy of `options` with the resulting values.
+    """
     return replace(
         options,
         unique=None if key is None else key.render(arguments, hash_key),
@@ -445,19 +450,25 @@ def _render_key_templates(
 
 
 def unique_key_template(spec: TaskSpec, call_options: CallSpec) -> KeyTemplate | None:
-    """Return the template of the call's unique key, or None if it has none. A call option overrides the task's."""
+    """Return the template for the job's unique key, or None if there is none.
+
+    A value from `task.options(…)` overrides the one from `@app.task(…)`.
+    """
     return spec.unique if call_options.unique is None else call_options.unique or None
 
 
 def conflict_action(spec: TaskSpec, call_options: CallSpec) -> OnConflict:
-    """Return what to do when another job holds the call's unique key. A call option overrides the task's."""
+    """Return the call's `on_conflict` action, which applies if another job has the same unique key.
+
+    A value from `task.options(…)` overrides the one from `@app.task(…)`.
+    """
     return spec.on_conflict if call_options.on_conflict is None else call_options.on_conflict
 
 
 def tenant_template(spec: TaskSpec, call_options: CallSpec) -> KeyTemplate | None:
-    """Return the template of the call's tenant (`fair_by`), or None if it has none.
+    """Return the template that gives the job's tenant (the option `fair_by`), or None if there is none.
 
-    A call option overrides the task's.
+    A value from `task.options(…)` overrides the one from `@app.task(…)`.
     """
     return spec.fair_by if call_options.fair_by is None else call_options.fair_by or None
 
@@ -473,7 +484,8 @@ def build_job(
 ) -> NewJob:
     """Build a job from the task's options (`spec`), the call's options and the encoded arguments.
 
-    `arguments` returns the arguments by name. It is called only if a unique key, tenant, order key or limit needs them.
+    `arguments` is a function that returns the decoded arguments by name. It is called only if a template such as
+    `unique="order:{order_id}"` needs their values.
     """
     key = unique_key_template(spec, call_options)
     tenant = tenant_template(spec, call_options)
@@ -509,9 +521,10 @@ def build_job(
 
 
 def _with_conflict_policy(job: NewJob, spec: TaskSpec, call_options: CallSpec) -> NewJob:
-    """Return the job with the settings that apply when its unique key is already taken by another job.
+    """Return a copy of the new job with the settings that matter if an existing job has the same unique key.
 
-    These are `rerun`, the maximum debounce delay, and the task's expiry and deadline.
+    These are the option `rerun` (run the existing job once more), the longest delay by debouncing, and the task's
+    `expires` and `deadline`.
     """
     debounces = job.on_conflict == "debounce"
     rerun = spec.rerun if call_options.rerun is None else call_options.rerun

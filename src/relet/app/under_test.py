@@ -27,7 +27,7 @@ _RUNNERS = ("unittest", "_pytest")
 _UNITTEST = ("unittest.case", "unittest.suite")
 """The modules of `unittest` that call user code.
 
-The first calls tests, and the second calls the setup and teardown of their classes and modules.
+`unittest.case` calls the tests. `unittest.suite` calls the setup and teardown of test classes and modules.
 """
 _LOADER = "unittest.loader"
 _TEST_CALLERS = (*_UNITTEST, "_pytest.python")
@@ -85,9 +85,10 @@ def _stack_includes(frame: FrameType | None, modules: Sequence[str]) -> bool:
 
 
 def is_chosen_by_test(url_or_settings: object) -> bool:
-    """Return whether a test, or a test's helper, is passing this store URL or these settings to the app.
+    """Return whether this database URL or `Settings` object was given to the app by a test or a test's helper.
 
-    A URL that is a literal in the program's own code does not count, even if a test calls that code.
+    The answer comes from the call stack. A URL that is written literally in the program's own code counts as the
+    program's choice, even if a test called that code.
     """
     if not any(runner in sys.modules for runner in _RUNNERS):
         return False
@@ -95,7 +96,8 @@ def is_chosen_by_test(url_or_settings: object) -> bool:
     while frame is not None and frame.f_globals.get("__name__") in _APP_MODULES:
         frame = frame.f_back
     if frame is not None and _package(frame) == "relet":
-        # Relet itself is creating this app, for example for a CLI command, so its store must not be replaced.
+        # Relet itself is creating this app, for example for a CLI command. Treat the URL as chosen on purpose, so that
+        # it is not replaced by an in-memory database.
         return True
     is_literal = frame is not None and url_or_settings in frame.f_code.co_consts
     while frame is not None and _package(frame) not in ("importlib", "_frozen_importlib", *_RUNNERS):
@@ -125,16 +127,17 @@ def _is_test(frame: FrameType) -> bool:
 
 
 def is_program_store(url: str, source: str, folder: Path | None) -> bool:
-    """Return whether `url`, which comes from the settings, is the program's real store, which tests must not write to.
+    """Return whether `url` is the program's real database, which tests must not write to.
 
-    `source` is the origin of the URL setting, and `folder` is the working directory in which it was read. Returns False
-    if the tests have selected another store since pytest started, by setting RELET_URL or by changing to a directory in
-    which a relative path means another file.
+    `source` says where the URL setting came from, and `folder` is the working directory at the time it was read.
+
+    Returns False if the tests have selected another database since pytest started. They can do so by setting RELET_URL,
+    or by changing directory so that a relative path points to another file.
     """
     scheme, _, path = url.partition(":///")
     if path.startswith(":memory:"):
-        # An in-memory store holds no real jobs, so tests may use it directly.
-        # Django's tests are the exception, because their jobs must roll back with the test's transaction.
+        # An in-memory database has no real jobs, so tests may use it as it is. Django's tests still get a separate test
+        # database, so that their jobs are removed when the test's transaction rolls back.
         return _is_django_in_tests()
     plugin = sys.modules.get(_PLUGIN)
     if plugin is None or plugin.url_and_cwd() == plugin.AT_START:
@@ -154,8 +157,8 @@ def is_program_store(url: str, source: str, folder: Path | None) -> bool:
 def _is_in_env_file(url: str, start: Path) -> bool:
     """Return whether the project's `.env` file sets RELET_URL to `url`.
 
-    Programs load that file on import, after pytest has started. Without this check, the program's real URL would be
-    mistaken for one that a test has set.
+    Programs load that file when they are imported, which is after pytest has started. So RELET_URL changes during the
+    test run, and it would look as if a test had set it. This check recognizes it as the program's real URL.
     """
     from relet.settings.envfile import read_env_file
 
@@ -187,9 +190,10 @@ class StoreUnderTest(SharedStore):
         return super()._process_connection() if self._next is None else self._next._process_connection()
 
     def close(self, *, patience: float = -1) -> None:
-        """Close the current connection.
+        """Close the current connection without switching databases.
 
-        Other methods first switch back to the program's real store if the tests have finished. This method does not.
+        The other methods first check whether the tests have finished, and then switch back to the program's real
+        database.
         """
         (super() if self._next is None else self._next)._process_connection().close(patience)
         self._close_pool()
@@ -200,7 +204,7 @@ def remove_rolled_back_jobs(store: Store, job_ids: Sequence[bytes]) -> None:
     for job_id in reversed(job_ids):
         store.cancel(job_id, "its transaction was rolled back", "test", 0)
     for job_id in reversed(job_ids):
-        with suppress(Refused):  # A job from outside the transaction may still need this one.
+        with suppress(Refused):  # The deletion is refused if a job from outside the transaction still needs this job.
             if store.delete_job(job_id) is State.DEAD:
                 store.delete_dead(job_id)
 

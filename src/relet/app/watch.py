@@ -20,7 +20,10 @@ if TYPE_CHECKING:
 LOG_PAGE = 500
 POLL_INTERVAL_US = 100_000
 POLL_INTERVAL_PER_STEP_US = 500
-"""The extra polling delay for each step of a flow. Every poll reads all steps, so a large flow is polled less often."""
+"""How much the polling interval of `job.events()` grows for each step of a flow, in microseconds.
+
+Every poll reads all of the flow's steps, so a large flow is polled less often.
+"""
 
 _CURSOR = re.compile(r"(\d{1,9}):(-?\d{1,9})(?:\.(\d{1,9})\.(\d{1,10}))?:(\w*):(.*)", re.DOTALL)
 
@@ -34,7 +37,9 @@ class JobEvent:
     state: State
     percent: float | None
     message: str
-    """The text of the log line or of the progress report. For a change of state, the job's error if it is dead."""
+    """The text of the log line or of the progress report. If the event says that the job has failed permanently, its
+    error.
+    """
     level: str
     """The level of the log line. Empty for other kinds of events."""
     cursor: str
@@ -58,9 +63,9 @@ class JobWatcher:
         self._progress = progress
         self._steps: set[str] = set()
         self._finished_steps = (0, 0)
-        """The number and checksum of the flow's leading steps that are finished and already reported.
+        """How many of the flow's first steps are finished and already reported, and a checksum of those steps.
 
-        The resume cursor stores only these two numbers, because a list of all reported steps would be too long.
+        An event's cursor stores only these two numbers, because a list of all reported steps would be too long.
         """
 
     @classmethod
@@ -79,7 +84,7 @@ class JobWatcher:
 
     @property
     def cursor(self) -> str:
-        """The current position, in the form that `parse` reads.
+        """A string that records which events have been reported, from which `parse` can resume.
 
         It contains no text from the job, so it is safe in an HTTP header.
         """
@@ -109,7 +114,8 @@ class JobWatcher:
             repr((step.round, step.name, step.key, step.state, step.failed_tries, step.due_at)) for step in steps
         ]
         count, checksum = self._finished_steps
-        # If the checksum differs, a retry of the flow has changed a finished step, so reset the count.
+        # A different checksum means that a retry of the flow has changed a step that was already reported as finished.
+        # Count the finished steps from zero again.
         if crc32("".join(fingerprints[:count]).encode()) != checksum:
             count, checksum = self._finished_steps = (0, 0)
         reported, self._steps = self._steps.union(fingerprints[:count]), set(fingerprints)

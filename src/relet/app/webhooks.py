@@ -27,8 +27,10 @@ class AddedWebhook(msgspec.Struct, frozen=True):
 
     name: str
     secret: str | None
-    """The secret with which the receiver verifies signatures, shown only this once. None if an existing webhook kept its
-    secret."""
+    """The secret with which the receiver verifies signatures. Save it, because you cannot read it again later.
+
+    None if the call changed an existing webhook and left its secret as it was.
+    """
 
 
 class WebhookHandle(Handle):
@@ -134,8 +136,8 @@ class Webhooks(Handles[WebhookHandle]):
     def redeliver(self, delivery_id: UUID | str, *, job_id: UUID | None = None) -> UUID:
         """Send a webhook message again with the same id and body, and return the id of the job that sends it.
 
-        Pass `job_id` to make a repeated call safe: one id creates one job. Raises NotFound, and Refused if the
-        message is still being sent or its webhook is disabled.
+        `job_id` is an id for that job, which makes the call safe to repeat. The same id never creates a second job.
+        Raises NotFound, and Refused if the message is still being sent or its webhook is disabled.
         """
         sender_id = UUID(bytes=self._app.ids.job()) if job_id is None else job_id
         return UUID(run_idempotent(self._app, webhooks.redeliver, sender_id, id=delivery_id).job_id)

@@ -49,17 +49,18 @@ class Workers(AdminNamespace):
         return run_operation(self._app, workers.stop, by, worker=worker).sessions
 
     def promote(self, worker: UUID | str, *, by: str = "") -> UUID:
-        """Make a standby worker the active one, as in a manual failover.
+        """Make a spare (standby) worker the active one, as in a manual failover.
 
-        Among workers with the same `seat` setting, one is active and the others are on standby. The previously active
-        worker takes no new jobs, and finishes its running ones. Raises NotFound, and Refused if the worker is not on
-        standby.
+        Workers with the same `seat` setting form a failover group, in which only one worker runs jobs. The worker that
+        was active until now finishes its running jobs, and takes no new ones.
+
+        Raises NotFound, and Refused if the given worker is not a standby.
         """
         return run_operation(self._app, workers.promote, by, worker=worker).sessions[0]
 
 
 class Leases(AdminNamespace):
-    """`app.leases`: the running jobs, with the workers that hold them."""
+    """`app.leases`: the jobs that are running now, each with the worker that runs it."""
 
     def list(self, limit: int = 1000) -> list[LeaseInfo]:
         """List the running jobs with their workers, the longest-running first."""

@@ -24,9 +24,9 @@ from relet.job.textsafe import clip
 
 EXIT_BAD_INPUT = 65
 EXIT_RUN_LATER = 75
-"""The exit status with which a WebAssembly module asks to run later (EX_TEMPFAIL in sysexits.h).
+"""The exit status with which a WebAssembly module asks to be run again later (EX_TEMPFAIL in sysexits.h).
 
-A module rejects its input with `EXIT_BAD_INPUT` (EX_DATAERR).
+To reject its input instead, a module exits with `EXIT_BAD_INPUT` (EX_DATAERR).
 """
 DEFAULT_DELAY = "1m"
 

@@ -29,11 +29,11 @@ BUILD_ADVICE = (
     "component that exports wasi:cli/run."
 )
 RUN_INTERFACE = "wasi:cli/run@0.2.0"
-"""The export through which a component is started. wasmtime finds every 0.2 version of it under this name."""
+"""The name of the export that starts a WebAssembly component. wasmtime matches any version 0.2.x under this name."""
 KEEP_SECONDS = 30 * 86_400
 
 Program = wasmtime.Module | Component
-"""A compiled WASI preview 1 module or WASI 0.2 component."""
+"""Compiled WebAssembly code: either a module (WASI preview 1) or a component (WASI 0.2)."""
 
 
 def new_engine() -> wasmtime.Engine:

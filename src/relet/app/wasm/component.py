@@ -1,7 +1,8 @@
-"""Run a WASI 0.2 command component under the same limits as a module.
+"""Run a WebAssembly component (WASI 0.2) with the same resource limits as an ordinary WebAssembly module.
 
-wasmtime implements the WASI interfaces, except for waiting. Its own `poll` blocks the thread, and neither a timeout nor
-a cancel could end it. So Relet defines the resource `pollable`, and every function that creates or waits for one.
+wasmtime implements all WASI interfaces except those for waiting. Its own `poll` function would block the thread, so a
+job's timeout or cancellation could not interrupt it. Relet therefore implements `pollable`, WASI's object to wait on,
+and every function that creates or waits for one.
 """
 
 from __future__ import annotations
@@ -26,22 +27,23 @@ from relet.runtime.clock import SystemClock
 
 MAX_POLLABLES = 10_000
 _POLLABLE = 1
-"""The number that identifies Relet's resource type `pollable` to wasmtime."""
+"""The id under which Relet registers its own implementation of the WASI type `pollable` with wasmtime."""
 _ALWAYS_READY = {
     "io/streams": ("input-stream", "output-stream"),
     "sockets/tcp": ("tcp-socket",),
     "sockets/udp": ("udp-socket", "incoming-datagram-stream", "outgoing-datagram-stream"),
     "sockets/ip-name-lookup": ("resolve-address-stream",),
 }
-"""The WASI resources that a component can poll, but that are always ready. Streams are in memory and sockets are
-refused, so neither can block.
+"""The WASI resources for which a WebAssembly component never has to wait, by interface.
+
+Relet keeps streams in memory and denies all socket access, so polling these always reports them as ready.
 """
 
 
 class ComponentSandbox(Sandbox):
     """One run of a component, which has no access to files, the network or environment variables."""
 
-    # A toolchain links a component from many core modules, which share one memory.
+    # Allow many instances, because compilers build one WebAssembly component from many modules that share one memory.
     max_instances = 1_000
 
     def __init__(
@@ -86,7 +88,8 @@ class ComponentSandbox(Sandbox):
             return function(*arguments)
         except Exception as error:  # noqa: BLE001  raised in the caller's thread
             self.abort(error)
-        # wasmtime's Python binding passes all other exception types through a global variable, so use this type.
+        # Raise WasmtimeError, because wasmtime's Python binding would pass any other exception through a global
+        # variable.
         raise wasmtime.WasmtimeError("the WebAssembly component was stopped, because its job was aborted")
 
     def _start(self, store: wasmtime.Store, linker: Any) -> int:
@@ -171,9 +174,10 @@ class _Pollables:
 
 
 def _set_stdin(wasi: wasmtime.WasiConfig, data: bytes) -> None:
-    """Give the run its stdin from memory.
+    """Supply the WebAssembly component's stdin from memory.
 
-    The Python binding offers only a file, which would put decrypted arguments on the disk, so this calls the C API.
+    wasmtime's Python binding can only read stdin from a file, which would put the job's decrypted arguments on disk. So
+    this calls wasmtime's C API directly.
     """
     vector = c_api.wasm_byte_vec_t()
     c_api.wasm_byte_vec_new(ctypes.byref(vector), len(data), (ctypes.c_ubyte * len(data)).from_buffer_copy(data))
@@ -182,10 +186,10 @@ def _set_stdin(wasi: wasmtime.WasiConfig, data: bytes) -> None:
 
 @cache
 def _wasi_version() -> str:
-    """Return the version under which wasmtime defines its WASI 0.2 interfaces, such as "0.2.12".
+    """Return the exact version of wasmtime's WASI 0.2 interfaces, such as "0.2.12".
 
-    A function replaces wasmtime's only under that exact version. wasmtime does not report it, but it refuses to define
-    the same function twice.
+    Relet needs the version to override wasmtime's functions, but wasmtime does not report it. So this tries to define
+    `poll` under each version. wasmtime refuses under its own version, where that function already exists.
     """
     with new_engine() as engine, Linker(engine) as linker:
         linker.add_wasip2()

@@ -1,8 +1,8 @@
 """Run a WebAssembly module as a durable flow.
 
 The module imports one function, `relet.call(request, length, answer, capacity) -> length`, which takes and returns
-JSON. Each request calls one method of `Flow` in the flow's own thread. Any exception from that method ends the module's
-run, including the one that suspends the flow for a wait.
+JSON. Each request calls one method of `Flow`, in the thread that runs the flow's job. If that method raises an
+exception, the module is stopped. This includes the exception with which Relet suspends a flow that has to wait.
 """
 
 from __future__ import annotations
@@ -36,7 +36,9 @@ MAX_MESSAGE_BYTES = 32 * 2**20
 class _Request(msgspec.Struct, tag_field="verb", forbid_unknown_fields=True, kw_only=True):
     key: str = ""
     catch: bool = False
-    """If true, a failed step or job is returned to the module as an error instead of ending the flow."""
+    """If true, the error of a failed step or child job is returned to the WebAssembly module. If false, it ends the
+    flow.
+    """
 
 
 class _Call(msgspec.Struct, forbid_unknown_fields=True):
@@ -83,8 +85,8 @@ _DECODER = msgspec.json.Decoder(_FlowRequest)
 class DurableCommand(ModuleCommand):
     """A WebAssembly module that implements a flow. It may call only the tasks in `tasks`."""
 
-    # For a crash of the module, raise ModuleFailed, because Reject would undo the flow's finished steps.
-    # A bug in the module must not trigger undo actions such as refunds.
+    # If the WebAssembly module crashes, raise ModuleFailed and not Reject. Reject would roll back the flow's finished
+    # steps, and a bug in the module must not trigger actions such as refunds.
     defect_error = ModuleFailed
 
     def __init__(self, path: Path, limits: Limits, codec: Codec, tasks: Mapping[str, AnyTask]) -> None:
@@ -125,10 +127,10 @@ class _FlowHost:
 
     def __init__(self, flow: Flow, sandbox: Sandbox, tasks: Mapping[str, AnyTask]) -> None:
         self._time: datetime = flow.enqueued_at
-        """The wall-clock time that the module sees.
+        """The wall-clock time that the WebAssembly module sees.
 
-        It advances only when the module calls the flow's `now` method, so that a resumed flow sees the same times
-        again.
+        It advances only when the module calls `flow.now`. A flow runs again from the start when it resumes, and must
+        then see the same times.
         """
         self._flow = flow
         self._sandbox = sandbox
@@ -152,10 +154,10 @@ class _FlowHost:
         return SUCCESS
 
     def call(self, memory: Memory, request: int, length: int, answer: int, capacity: int) -> int:
-        """Handle one `relet.call` request from the module, and return the length of the response.
+        """Handle one `relet.call` request from the WebAssembly module, and return the length of the response.
 
-        If the response does not fit the module's buffer of `capacity` bytes, it is kept until the module fetches it
-        with an empty request.
+        The module provides a buffer of `capacity` bytes for the response. If the response is larger, Relet keeps it,
+        and the module fetches it by sending an empty request.
         """
         if length > MAX_MESSAGE_BYTES:
             raise Trapped(f"the WebAssembly module made a request of more than {MAX_MESSAGE_BYTES:,} bytes")

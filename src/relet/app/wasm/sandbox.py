@@ -1,7 +1,7 @@
 """Run a WebAssembly module once, with limits on its memory and on the number of instructions (fuel).
 
-The module runs in its own thread. The caller's thread stays in Python, where it notices a cancel, a timeout or Ctrl-C,
-and handles the module's requests.
+The module runs in its own thread. Meanwhile the calling thread keeps running Python code, so that it can react to a
+cancellation, a timeout or Ctrl-C. It also handles the module's requests to Relet.
 """
 
 from __future__ import annotations
@@ -63,9 +63,9 @@ class Memory:
 
 
 class HostFunction(NamedTuple):
-    """A Python function that a module can import.
+    """A Python function that a WebAssembly module can import.
 
-    It is called with the `Memory` and unsigned integers, and returns an i32.
+    It is called with the module's `Memory`, followed by the module's arguments as unsigned integers. It returns an i32.
     """
 
     call: Callable[..., int]
@@ -83,9 +83,8 @@ class Sandbox:
     def __init__(self, name: str, engine: wasmtime.Engine, program: Program, limits: Limits) -> None:
         self.name = name
         self.aborted = threading.Event()
-        """Set when the module's run is aborted.
-
-        A Python function that blocks for the module must wake up on this event.
+        """Set when the WebAssembly module is aborted. A Python function that the module calls must stop blocking when
+        this is set.
         """
         self._limits = limits
         self._engine = engine
@@ -96,9 +95,10 @@ class Sandbox:
         self._error: Exception | None = None
 
     def run(self, imports: Imports, check: Callable[[], None]) -> int:
-        """Run the module and return its exit status. `check` is called every 20 ms; what it raises ends the run.
+        """Run the WebAssembly module and return its exit status.
 
-        Raises Trapped and ModuleFailed. The module has stopped when this returns or raises.
+        The function `check` is called every 20 ms. If it raises, the module is stopped and the exception propagates.
+        Also raises Trapped and ModuleFailed. In every case, the module has stopped when this method ends.
         """
         with self._engine, self._program, self._new_store() as store, self._new_linker(imports) as linker:
             thread = threading.Thread(target=self._execute, args=(store, linker), name="relet-wasm", daemon=True)
@@ -114,10 +114,10 @@ class Sandbox:
         return self._status
 
     def run_in_caller_thread(self, request: Callable[[], bytes]) -> bytes:
-        """Call `request` in the thread that is waiting in `Sandbox.run`, and return its result.
+        """Run the function `request` in the thread that started the WebAssembly module, and return its result.
 
-        This is for Python functions that the WebAssembly module calls from its own thread. An exception from `request`
-        is raised in the waiting thread.
+        The module has its own thread, so the Python functions that it imports use this to get back to the original one.
+        If `request` raises, the exception comes out of `Sandbox.run` in that original thread.
         """
         self._requests.put(request)
         answer = self._answers.get()
@@ -185,7 +185,9 @@ class Sandbox:
             self._requests.put(None)
 
     def _start(self, store: wasmtime.Store, linker: Any) -> int:
-        """Run the program in this thread, and return its exit status unless it calls `exit`."""
+        """Run the WebAssembly module in this thread, and return its exit status. If the module calls `exit`, this
+        raises instead.
+        """
         self._instantiate(store, linker).exports(store)["_start"](store)
         return 0
 
@@ -207,8 +209,8 @@ class Sandbox:
         _, is_trap, cause = last_line.rpartition("wasm trap: ")
         if "GC heap out of memory" in cause:
             return Trapped(f"its objects need more than {self._limits.memory_bytes:,} bytes; see memory=")
-        # Not every failure is a WebAssembly trap (a crash). For example, WASI rejects the status in exit(-1).
-        # The binding raises a component's trap as a plain WasmtimeError.
+        # Some failures are not crashes (WebAssembly traps). For example, WASI rejects the status in exit(-1). The
+        # error's text is checked too, because wasmtime reports a component's trap as an ordinary WasmtimeError.
         if not is_trap and not isinstance(error, wasmtime.Trap):
             return ModuleFailed(f"{self.name} failed: {cause}")
         if "fuel" in cause:

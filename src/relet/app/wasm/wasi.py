@@ -81,8 +81,8 @@ class Streams:
 
 
 def _buffers(memory: Memory, vectors: int, count: int) -> list[memoryview]:
-    # Copy the list of buffers to bytes, so that no traceback can keep an iterator over a memoryview alive.
-    # CPython crashes when its garbage collector clears a memoryview that is still in use.
+    # Copy the table of buffer addresses to bytes before iterating over it. Otherwise a traceback could keep an iterator
+    # over a memoryview alive, and CPython crashes if its garbage collector clears a memoryview that is in use.
     table = bytes(memory.at(vectors, 8 * min(count, MAX_VECTORS)))
     return [memory.at(*each) for each in struct.iter_unpack("<II", table)]
 
@@ -133,7 +133,7 @@ class Timers:
         return SUCCESS
 
     def _wait_ns(self, subscription: _Subscription) -> int:
-        # The module's poll only has to wait for timers, because the in-memory stdin and stdout never block.
+        # Only timers need a wait. The module's stdin and stdout are in memory, so they are always ready.
         if subscription.kind != CLOCK_EVENT:
             return 0
         return max(
