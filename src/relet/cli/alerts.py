@@ -1,4 +1,4 @@
-"""`relet alerts`: manage the channels that are told when a problem begins and ends."""
+"""`relet alerts`: manage the chat, e-mail and PagerDuty channels that are notified when a problem begins and ends."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ from relet.records.formatting import plural
 
 DELIMITERS = (",", ";", "\t", "|")
 MAX_TITLE_LINES = 20
-"""The number of lines that are searched for the header of a CSV file."""
+"""How many lines at the start of a CSV file are searched for its header row."""
 
 _BOOLEANS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 _INTEGER = re.compile(r"[+-]?[0-9]{1,19}")
@@ -38,9 +38,12 @@ class Row(NamedTuple):
 def read_rows(
     text: str, signature: Signature | None, ignored: Collection[str], note: Callable[[str], object]
 ) -> Iterator[Row]:
-    """Yield the rows of JSON Lines text, or of CSV text with a header, without the `ignored` columns.
+    """Yield the job arguments in each row of the text, which is JSON Lines or CSV with a header.
 
-    `signature` is None if the task's code is not loaded. `note` receives a message about lines that are skipped.
+    - `signature`: the task's signature, or None if its code is not loaded.
+    - `ignored`: the columns to leave out.
+    - `note`: a function that is called with a message about skipped lines.
+
     Raises UsageError if the text as a whole cannot be read.
     """
     start = text.lstrip()[:1]
@@ -94,10 +97,10 @@ class _CsvFile:
                 yield Row(line, {}, str(error))
 
     def _find_header(self) -> tuple[int, str]:
-        """Find the CSV header, and return its line index and delimiter.
+        """Find the header row of the CSV file, and return its line index and its delimiter.
 
-        The header is the first line with the most parameter names of the task. If no line has any, it is the first
-        non-empty line other than Excel's `sep=;`.
+        The header is the line that contains the most of the task's parameter names. If no line contains any, it is the
+        first non-empty line. The line `sep=;`, which Excel may write, is ignored.
         """
         candidates = [
             (index, delimiter)
@@ -114,7 +117,7 @@ class _CsvFile:
         return max(candidates, key=score, default=(0, ","))
 
     def _records(self) -> Iterator[tuple[int, list[str]]]:
-        """Yield the header and each row that has text, with the line on which it begins."""
+        """Yield the CSV header and each non-empty row, each with the number of the line on which it begins."""
         lines = self._lines[self._title_lines :]
         reader = csv.reader(lines, delimiter=self._delimiter, skipinitialspace=True, strict=True)
         line = self._title_lines + 1
@@ -127,7 +130,9 @@ class _CsvFile:
             raise UsageError(f"Line {line} is not valid CSV: {error}. Check its quotes.") from None
 
     def _argument_names(self, header: Sequence[str], line: int) -> list[str | None]:
-        """Return the parameter of each column, or None for a column that is ignored or has no title."""
+        """Return the name of the task parameter that each CSV column fills. It is None for an ignored or untitled
+        column.
+        """
         names: list[str | None] = []
         for title in map(str.strip, header):
             if not title or _fold(title) in self._ignored:
@@ -160,8 +165,9 @@ class _CsvFile:
         return arguments
 
     def _empty_cell(self, name: str) -> dict[str, Any]:
-        """Return the task argument for an empty CSV cell. An omitted argument gets its default, or is reported as
-        missing.
+        """Return the task argument for an empty CSV cell, as {name: value}, or {} to omit the argument.
+
+        An omitted argument gets its default value, or is later reported as missing.
         """
         if name not in self._parameters or self._parameters[name].default is not Parameter.empty:
             return {}
@@ -184,7 +190,7 @@ class _CsvFile:
     def _number(self, name: str, text: str, types: set[Any]) -> object:
         if _INTEGER.fullmatch(text):
             return int(text)
-        # A semicolon delimiter suggests a locale in which 1.000 means one thousand.
+        # A CSV file with semicolons probably comes from a locale in which "1.000" means one thousand.
         if _MAY_BE_THOUSANDS.fullmatch(text) and ("," in text or self._delimiter == ";" or types == {int}):
             raise UsageError(
                 f"{name}: {text} may or may not have a thousands separator. Write {text[:-4]}{text[-3:]} or "

@@ -20,7 +20,7 @@ from relet.settings import Settings
 from relet.store.backup import BACKUP_ACTION, backup, backup_suffix
 
 OUT_OF_DATE = 1
-"""The exit status if the backup may be stale, because its cluster node could not reach a majority of the nodes."""
+"""The exit status if the backup may lack recent writes, because the local cluster node could not reach a quorum."""
 
 _BACKUP_NAME = re.compile(r"relet-\d{8}T\d{6}Z\.(db|dump)")
 
@@ -40,8 +40,8 @@ def run(host: CommandHost, args: Namespace, out: Output) -> int:
     folder = Path(args.folder)
     clock = SystemClock()
     while True:
-        # Wait until the next backup is due, also right after the start.
-        # Otherwise a restart loop would write many backups quickly, and `--keep` would delete all older ones.
+        # Wait until the next backup is due, even if this command has only just started. Otherwise a command that keeps
+        # restarting would write many backups quickly, and `--keep` would delete all older ones.
         if every_us and (backups := _list_backups(folder)):
             pause(max(0, int(backups[-1].stat().st_mtime * SECOND) + every_us - clock.now()))
         written, is_current = _write_backup(settings, folder, out)
@@ -56,9 +56,10 @@ def run(host: CommandHost, args: Namespace, out: Output) -> int:
 
 
 def _write_backup(settings: Settings, folder: Path, out: Output) -> tuple[Path, bool]:
-    """Write a backup, and return its path and whether it is up to date.
+    """Write a backup, and return its path and whether it is known to contain the latest writes.
 
-    The file gets its final name only when it is complete. Only an up-to-date backup is recorded in the audit log.
+    The file gets its final name only when it is complete. A backup that may lack recent writes is not recorded in the
+    audit log.
     """
     clock = SystemClock()
     name = f"relet-{datetime.fromtimestamp(clock.now() // SECOND, UTC):%Y%m%dT%H%M%SZ}{backup_suffix(settings.url)}"

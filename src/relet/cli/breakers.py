@@ -95,7 +95,7 @@ def _detail_lines(out: Output, breaker: BreakerStatus, now: int) -> Iterator[str
 def run_action(
     past_tense: str, operation: Operation[BreakerStatus], host: CommandHost, args: Namespace, out: Output
 ) -> None:
-    """Apply the operation to each named breaker. If any name is unknown, nothing is changed."""
+    """Run a command, such as open, on each named circuit breaker. If any name is unknown, nothing is changed."""
     for name in args.names:
         host.perform(breakers.show, name=name)
     statuses = [host.perform_with_args(operation, name=name) for name in args.names]

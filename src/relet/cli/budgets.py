@@ -1,4 +1,4 @@
-"""`relet budgets`: list, show, set, lift and remove budgets, which limit spending per period."""
+"""`relet budgets`: list, show, set, lift (suspend) and remove budgets, which limit spending per period."""
 
 from __future__ import annotations
 

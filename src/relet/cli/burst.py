@@ -52,7 +52,7 @@ def _summarize(app: App, burst: Burst, workers: Sequence[Worker], took_us: int) 
             for queue in store.insights.queues()
             if queue.name != WEBHOOK_QUEUE and (not wanted or "*" in wanted or queue.name in wanted)
         ]
-        # A flow that waits without a timeout is scheduled for the far future.
+        # Ignore start times in the far future. They only mark a flow that waits for an event without a timeout.
         never = store.now() + FOREVER_US // 2
         due_times = [at for at in (store.next_start(), store.next_firing()) if at is not None and at < never]
     return BurstSummary(

@@ -1,6 +1,6 @@
 """`relet import celery`: convert Celery's `beat_schedule` to Python source that creates the same schedules in Relet.
 
-An entry that would behave differently is rejected or gets a comment.
+If an entry would behave differently in Relet, it is either rejected or converted with a warning comment.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ from relet.job.textsafe import describe
 from relet.records.output import safe_text
 
 _DAYS_BY_WEEK = {n: set(range(7 * n - 6, min(7 * n, 31) + 1)) for n in range(1, 6)}
-"""For each n, the days of the month on which a weekday can occur for the n-th time."""
+"""Maps n to the days of the month on which a weekday can occur for the n-th time. For example, 2 maps to days 8 to 14.
+"""
 
 _SUPPORTED_OPTIONS = ("queue", "expires", "time_limit")
 

@@ -25,23 +25,24 @@ from relet.records.jobs import Change
 from relet.store.port.store import Store
 
 _COPY_ID = " as "
-"""The text that precedes the id of a copy in an outcome, as in "re-enqueued as ID"."""
+"""The separator in a result text such as "re-enqueued as ID". It is followed by the id of the job's new copy."""
 
 MAX_IDS_PER_CALL = 500
-"""The maximum number of ids in one call of a bulk operation."""
+"""The most job ids that are sent in one bulk request."""
 
 JSON_OUTCOMES = {"deleted": "removed", "given another priority": "prioritized"}
-"""Maps the HTTP API's name for the result of an action on a job to the name in the CLI's JSON output, where they
-differ.
+"""Renames what an action did to a job, such as "deleted", from the HTTP API's wording to that of the CLI's JSON output.
 
-Users' scripts depend on both spellings.
+The two cannot be unified, because users' scripts depend on both.
 """
 TEXT_OUTCOMES = {"enqueued anew": "re-enqueued", "put off": "snoozed", "taken back": "released"}
-"""Clearer names for some job outcomes, used in text output only."""
+"""Clearer words for what an action did to a job. They are used only in text output, not in JSON."""
 
 SingleAction = Operation[Change] | Callable[[CommandHost, str], Change]
-"""An action, such as cancel, on one job: an `Operation` that returns a `Change`, or a function that wraps
-another one.
+"""An action on one job, such as cancel.
+
+It is either an `Operation` that returns a `Change`, or a function that calls some other operation and builds the
+`Change`.
 """
 
 
@@ -57,10 +58,12 @@ class JobAction:
     resolve_id: Callable[[Store, str], str]
     """A function that resolves an id prefix to the full id."""
     read_filter: Callable[[Namespace], Mapping[str, Any]]
-    """A function that converts the filter flags to input for the bulk operation. An empty result means no filter."""
+    """A function that converts the command's filter flags to the arguments of the bulk action. It returns {} if none is
+    set.
+    """
     noun: str = "job"
     single_inputs: Mapping[str, Any] = field(default_factory=dict[str, Any])
-    """Extra arguments for the operation that changes one job, which is used when the user gives exactly one id."""
+    """Extra arguments for the action's single-job form, which is used when the user gives exactly one id."""
     bulk_inputs: Mapping[str, Any] = field(default_factory=dict[str, Any])
 
 
@@ -113,7 +116,10 @@ def _print_preview(out: Output, action: JobAction, preview: Sequence[Change]) ->
 
 
 def _report(out: Output, action: JobAction, changes: list[Change]) -> tuple[int, list[Change]]:
-    """Print each outcome and a summary. Return the changes with the exit status, which is REFUSED if any failed."""
+    """Print what happened to each job, and a summary.
+
+    Returns the exit status and the changes. The status is REFUSED if the action was refused for any job.
+    """
     if not changes:
         raise nothing_matches(action.noun)
     changes = [replace(change, did=JSON_OUTCOMES.get(change.did, change.did)) for change in changes]

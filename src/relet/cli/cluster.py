@@ -181,7 +181,8 @@ def run_node(args: Namespace, out: Output) -> None:
     stop = Event()
 
     def on_signal(*_: object) -> None:
-        # Call `stop.set` in a new thread, because the interrupted code may hold the Event's internal lock.
+        # Call `stop.set` in a new thread. This signal handler may have interrupted code that holds the Event's internal
+        # lock, so a direct call could deadlock.
         Thread(target=stop.set).start()
 
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -193,9 +194,9 @@ def run_node(args: Namespace, out: Output) -> None:
 
 
 def _await_eof(stop: Event) -> None:
-    """Set `stop` 3 seconds after stdin closes, which means that the parent process has exited.
+    """Wait until stdin closes, which means that the parent process has exited. Set the event `stop` 3 seconds later.
 
-    The delay lets the parent's workers requeue their jobs while this cluster node is still running.
+    The delay keeps this database node running while the parent's workers requeue their jobs.
     """
     with suppress(OSError):
         os.read(0, 1)

@@ -4,10 +4,10 @@ from typing import NamedTuple
 
 
 class CommandEntry(NamedTuple):
-    """A top-level command.
+    """One top-level command of `relet`.
 
-    `module` names the module in `relet.cli` whose `configure` function adds the arguments. Write `module:function` to
-    use another function.
+    `module` names the module in `relet.cli` that implements the command. Its function `configure` adds the command's
+    arguments to the parser. To use another function, write `module:function`.
     """
 
     name: str

@@ -77,7 +77,7 @@ def run_ls(host: CommandHost, args: Namespace, out: Output) -> None:
 
 
 def _filter_values(args: Namespace) -> dict[str, Any]:
-    """Convert the filter flags to input for the dead letter operations."""
+    """Convert the filter flags to the arguments that select dead letters."""
     values = {name: getattr(args, name, None) for name in dead.DeadQuery.__struct_fields__}
     values |= {"causes": [args.cause] if args.cause else None, "resolved": values["resolved"] or None}
     return {name: value for name, value in values.items() if value is not None}
@@ -183,7 +183,9 @@ def run_undo(host: CommandHost, args: Namespace, out: Output) -> None:
 
 
 def _configure_causes(subcommands: Subcommands) -> None:
-    """Add the subcommands that act on causes, which are groups of dead letters with the same task and error."""
+    """Add the subcommands that act on a whole group of dead letters with the same task and error. Such a group is a
+    "cause".
+    """
     causes = subcommands.add("causes", "group the newest 10,000 dead letters by task and error", run_causes)
     causes.add_argument("--task", default="", help="only jobs of this task (its full name)")
     causes.add_argument("--queue", default="", help="only jobs of this queue")
@@ -266,7 +268,9 @@ def _add_argument_flags(parser: Parser) -> None:
 
 
 def new_arguments(args: Namespace) -> dict[str, Any]:
-    """Convert `--args`, `--set` and `--unset` to input for the retry operation. Raises UsageError if they conflict."""
+    """Convert `--args`, `--set` and `--unset` to the new task arguments for a retry. Raises UsageError if they
+    conflict.
+    """
     if args.args is None:
         return {"unset": args.unset, **_parse_assignments(args.set)} if args.set or args.unset else {}
     if len(args.ids) != 1:
@@ -279,9 +283,10 @@ def new_arguments(args: Namespace) -> dict[str, Any]:
 
 
 def _parse_assignments(assignments: list[str]) -> dict[str, dict[str, Any]]:
-    """Parse `--set` values.
+    """Parse the values of `--set`, which change a job's arguments for a retry.
 
-    `name=value` is converted later to the parameter's type, and `name:=value` is parsed as JSON.
+    The value of `name:=value` is parsed as JSON. The value of `name=value` stays text here, and is converted to the
+    parameter's type later.
     """
     words = dict[str, str]()
     patch = dict[str, Any]()
@@ -300,7 +305,7 @@ def _parse_assignments(assignments: list[str]) -> dict[str, dict[str, Any]]:
 
 
 def _cause_columns(now: int) -> list[Column]:
-    """Return the columns that all tables of dead letters grouped by task and error have in common."""
+    """Return the columns that are shared by all tables that group dead letters by task and error."""
     return [
         Column("cause", lambda cause: cause.key),
         Column("jobs", lambda cause: f"{cause.jobs:,}", right=True),

@@ -100,10 +100,10 @@ def _settings(args: Namespace, out: Output) -> Settings:
 
 
 def _check_app(settings: Settings) -> tuple[list[Finding], dict[str, AnyTask]]:
-    """Check the configured App, and return the findings and its tasks.
+    """Check the user's App, and return the findings and the App's tasks.
 
-    The App is imported only if the user named it explicitly. A module that was found by guessing could be an unrelated
-    program, which importing would run.
+    The App is imported only if the user named it explicitly. A guessed module could be an unrelated program, and
+    importing it would run that program.
     """
     if not settings.app:
         return [], {}

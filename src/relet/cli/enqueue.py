@@ -98,7 +98,8 @@ def run(host: CommandHost, args: Namespace, out: Output) -> None:
     host.app, host.settings = find_optional_app(args, out)
     call = parse_task_call(host.app, args, out)
     options: dict[str, Any] = {"rerun": args.rerun or None, "tags": _parse_tags(args)}
-    options["timeout"] = None  # --timeout limits --wait, not the job
+    # On the command line, --timeout limits how long --wait waits. It is not the job's timeout.
+    options["timeout"] = None
     options["after"] = [_resolve_parent_id(host.store, text) for text in args.after] or None
     if args.file is not None:
         _enqueue_file(host, args, out, call | options)
@@ -148,7 +149,7 @@ def find_optional_app(args: Namespace, out: Output) -> tuple[App | None, Setting
 
 
 def parse_task_call(app: App | None, args: Namespace, out: Output) -> dict[str, Any]:
-    """Return the task's full name and its parsed arguments, as input for an operation.
+    """Parse the task and its arguments from the command line, and return the task's full name and the arguments.
 
     Raises NotFound and UsageError.
     """

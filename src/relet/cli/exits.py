@@ -29,7 +29,7 @@ class Exit(IntEnum):
     """The configuration of `relet up` is invalid."""
     TIMED_OUT = 124
     FORCED = 130
-    """The command was interrupted by force. A worker has requeued its running jobs."""
+    """The user forced the command to stop. If it was a worker, its running jobs were requeued."""
 
 
 class CommandError(Exception):
@@ -63,7 +63,10 @@ _SENTENCE_END = re.compile(r"(?<=[.!?])\s+(?=[A-Z`'\"])")
 
 
 def to_command_error(error: errors.ReletError) -> CommandError:
-    """Convert a library error to a CommandError: its first sentence, its remaining text, and a suggested command."""
+    """Convert a Relet exception to a CommandError for the terminal.
+
+    The lines of the result are the message's first sentence, the rest of the message, and a suggested next command.
+    """
     status = next((status for kind, status in _EXIT_BY_ERROR if isinstance(error, kind)), Exit.JOB_FAILED)
     text = str(error)
     parts = text.split("\n") if "\n" in text else _SENTENCE_END.split(text, maxsplit=1)

@@ -57,7 +57,7 @@ def add_dead_filter(group: FlagGroup) -> None:
 
 
 def job_filter_values(args: Namespace, *more: str) -> dict[str, Any]:
-    """Return the job filter flags that were given, plus the flags named in `more`, as input for an operation."""
+    """Return the values of the job filter flags that the user gave, by name. `more` names further flags to include."""
     names = (*JobQuery.__struct_fields__, *more)
     return {name: value for name in names if (value := getattr(args, name, None)) not in (None, False)}
 

@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
 PROGRESS_EVERY = 1_000
 _VARIABLE_PARTS = re.compile(r"\[.*?\]|:\S+|\d+")
-"""Matches the text that varies between flows in a check's message: step keys, ids in event names, and numbers.
+"""Matches the parts of a check's message that differ between flows: step keys, ids in event names, and numbers.
 
-That text is ignored when similar messages are grouped.
+These parts are ignored when similar messages are grouped.
 """
 
 

@@ -40,9 +40,9 @@ T = TypeVar("T")
 
 
 class CommandHost(ExitStack):
-    """The context in which a command runs operations: its store, its settings and the calling user.
+    """The environment in which a CLI command runs: its database connection, its settings and the calling user.
 
-    The store is opened on first use, and closed when the command ends.
+    The database is opened on first use, and closed when the command ends.
     """
 
     creates_store = False
@@ -51,10 +51,7 @@ class CommandHost(ExitStack):
     def __init__(self, args: Namespace, out: Output) -> None:
         super().__init__()
         self._active_app: App | None = None
-        """The user's App, once `use_app` has been called.
-
-        Operations then run against it instead of this CommandHost.
-        """
+        """The user's App, once `use_app` has been called. Commands then use that App's store and settings."""
         self._args = args
         self._out = out
         self._time_announced = False
@@ -80,15 +77,15 @@ class CommandHost(ExitStack):
         return self.store.now()
 
     def use_app(self, app: App) -> None:
-        """Switch to this App's store and settings, for operations that need the App's code."""
+        """Switch to this App's store and settings. Commands that need the user's task code call this."""
         self.callback(app.close)
         self._active_app, self.settings, self.store = app, app.settings, self.enter_context(app.shared.use())
 
     @cached_property
     def app(self) -> App | None:
-        """The App that is configured, or the only App in the current directory.
+        """The user's App: the one that the settings name, or else the only App in the current directory.
 
-        This is None if there is no App here, or if it cannot be loaded and was not requested with `-A`.
+        None if there is no App. An App that fails to load also gives None, unless the user named it with `-A`.
         """
         from relet.cli.lookup import find_app
 
@@ -109,7 +106,11 @@ class CommandHost(ExitStack):
         return {} if self.app is None else self.app.tasks
 
     def _loaded_tasks(self) -> Mapping[str, Any]:
-        """Return the App's tasks if the App was already imported to get the store URL, or else an empty mapping."""
+        """Return the App's tasks, but only if that needs no extra import of the user's code. Otherwise return an empty
+        mapping.
+
+        The App is already imported if the command needed it to find the database URL.
+        """
         if self._active_app is not None:
             return self._active_app.tasks
         args = self._args
@@ -118,7 +119,7 @@ class CommandHost(ExitStack):
 
     @property
     def schedules_of_code(self) -> Mapping[str, object]:
-        """The routines that the App declares, or an empty mapping if there is no App."""
+        """The periodic tasks that the App declares with `@app.routine`, or an empty mapping if there is no App."""
         return {} if self.app is None else self.app.schedules_of_code
 
     @property
@@ -139,7 +140,10 @@ class CommandHost(ExitStack):
             return app.write_jobs(jobs)
 
     def producer(self) -> App:
-        """Return the user's App, or else an empty one, connected to the command's store."""
+        """Return an App through which to enqueue jobs in the command's database.
+
+        This is the user's App if there is one, and otherwise an App without tasks.
+        """
         from relet.app import App
 
         app = self.app or App(settings=self.settings)
@@ -153,48 +157,54 @@ class CommandHost(ExitStack):
         return Visitor(current_user(), Role.ADMIN, "cli")
 
     def print_store_url(self) -> None:
-        """Print the URL of the store that the command used.
+        """Print the URL of the database that the command used.
 
-        A URL that was set in the App's code is skipped, because it was printed when the App was loaded.
+        Nothing is printed if the URL comes from the App's code, because it was already printed when the App was loaded.
         """
         if self.settings.source("url") != "code":
             self._out.info(f"store {self.settings.whole_url}")
 
     def perform(self, operation: Operation[T], /, **inputs: Any) -> T:
-        """Perform an operation and return its result. Inputs that are None are omitted."""
+        """Run an operation (a query or action, such as `jobs.cancel`) and return its result. Inputs that are None are
+        omitted.
+        """
         return self._invoke(operation, inputs)[0]
 
     def perform_with_args(self, operation: Operation[T], /, **inputs: Any) -> T:
-        """Perform an operation, taking its inputs from the command-line arguments of the same name.
+        """Run an operation (a query or action, such as `jobs.cancel`) with inputs from the command line.
 
-        Keyword arguments override the command-line arguments.
+        Each input is taken from the command-line argument of the same name, unless you pass it as a keyword argument.
         """
         return self.perform_traced(operation, **inputs)[0]
 
     def perform_traced(self, operation: Operation[T], /, **inputs: Any) -> tuple[T, AuditDetails]:
-        """Like `perform_with_args`, but also return the details of the change that are written to the audit log."""
+        """Run an operation as `perform_with_args` does. Return its result, and the details that it wrote to the audit
+        log.
+        """
         fields = operation.input_type.__struct_fields__
         flags = vars(self._args)
-        # Reject a `--for` value that is not a duration. It is passed on as `until`, which also accepts timestamps.
+        # `--for` is passed on as the input `until`, which accepts both durations and timestamps. Check here that it is
+        # a duration.
         if flags.get("span") is not None:
             to_us(flags["span"], name="--for")
             inputs["until"] = flags["span"]
         return self._invoke(operation, {name: flags[name] for name in fields if name in flags} | inputs)
 
     def perform_with_progress(self, operation: Operation[T], progress: Callable[[Any], object], /, **inputs: Any) -> T:
-        """Perform an operation that calls `progress` after each step."""
+        """Run a long operation, such as rotating encryption keys, and call `progress` after each part of its work."""
         return self._invoke(operation, inputs, progress)[0]
 
     def collect_pages(self, operation: Operation[P], items: Callable[[P], Sequence[T]], /, **inputs: Any) -> list[T]:
-        """Fetch the pages of a list operation, and return the first `limit` items."""
+        """Run a paginated query, such as listing jobs, page by page. Return the first `limit` items."""
         return list(paginate(partial(self.perform, operation), items, **inputs))
 
     def perform_bulk(
         self, operation: Operation[Any], confirmed_ids: Container[str] | None = None, /, **inputs: Any
     ) -> list[Any]:
-        """Perform a bulk operation, and return the outcome for each item (a preview, with `dry_run`).
+        """Run an action on many jobs or other items, and return what happened to each. With `dry_run`, nothing is
+        changed.
 
-        If `confirmed_ids` is given, only these items are changed.
+        If `confirmed_ids` is given, only the items with those ids are changed.
         """
         changes: list[Any] = []
         self._invoke(operation, inputs, changes.append, confirmed_ids)
@@ -223,7 +233,10 @@ class CommandHost(ExitStack):
         return perform(call, operation, convert_input(present, operation.input_type)), call.audit
 
     def _announce_time(self, field: str, text: str) -> None:
-        """Print, once, the exact date and time that a time flag was parsed as. Raises UsageError if it is in the past."""
+        """Show the user the exact date and time that a flag such as `--until 2h` was understood as.
+
+        It is printed only once per command. Raises UsageError if the time is in the past.
+        """
         if not (self._time_announced or is_now(text)):
             now = self.now
             self._out.info(f"{field} {time_ahead(require_future(text, now, name=f'--{field}'), now)}")

@@ -58,7 +58,7 @@ def run(args: Namespace, out: Output) -> None:
     tasks = folder / "tasks.py"
     toml = folder / "relet.toml"
     is_new = _create_file(tasks, _TASKS)
-    # If tasks.py already exists, its App's name and store are unknown, so comment out those settings.
+    # An existing tasks.py has an unknown App name and database. So write the settings `app` and `url` as comments.
     settings = _TOML if is_new else _TOML.replace("\nurl = ", "\n# url = ").replace("\napp = ", "\n# app = ")
     done = {tasks: is_new, toml: _create_file(toml, settings)}
     written = [str(file) for file, was_written in done.items() if was_written]

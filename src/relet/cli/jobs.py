@@ -48,8 +48,9 @@ ACTIONS = {
 }
 """The actions on jobs, by subcommand name."""
 _ACTION_FLAGS = {"reason": "reason", "grace": "grace", "to": "priority", "due": "due"}
-"""Maps the flags that only some `relet jobs` subcommands have to the argument names of the operations that
-they call.
+"""Maps flags of `relet jobs` subcommands, such as `--to`, to the names of the action's parameters, such as `priority`.
+
+Each subcommand has only some of these flags.
 """
 
 
@@ -69,7 +70,10 @@ def run_action(name: str, host: CommandHost, args: Namespace, out: Output) -> in
 
 
 def _point_to_skip(host: CommandHost, out: Output, changes: Sequence[Change]) -> None:
-    """If one of these jobs is a sleeping flow, tell the user that rescheduling it does not end its `flow.sleep`."""
+    """After a snooze, warn the user if one of the jobs is a sleeping flow.
+
+    Changing the job's start time does not end its `flow.sleep`, so the warning shows the command that does.
+    """
     for job_id in (change.id for change in changes if change.done):
         rows = host.store.insights.steps(as_uuid(job_id).bytes, only_open=True)
         if timed := [row for row in rows if row.kind in (StepKind.SLEEP, StepKind.WAIT) and row.due_at is not None]:
@@ -212,7 +216,8 @@ def _attempt_lines(attempts: list[AttemptInfo], usage: list[UsageEntry]) -> list
         head = f"{attempt.claim}: {attempt.outcome} on {attempt.worker or '?'} after {took}"
         spent = _spent(use for use in usage if use.claim == attempt.claim)
         head += f", {spent}" if spent else ""
-        # Put ";" after amounts such as "5 tokens", because redaction would hide any word that follows "tokens:".
+        # After an amount such as "5 tokens", use ";" and not ":". Secret redaction would treat "tokens:" as a label,
+        # and hide the next word.
         separator = ";" if spent else ":"
         lines.append(f"{head}{separator} {attempt.error}" if attempt.error else head)
         lines += [f"    {line}" for line in attempt.stack.splitlines()]

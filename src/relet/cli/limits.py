@@ -70,7 +70,7 @@ def _columns(now: int) -> list[Column]:
 
 
 def _format_count(count: int) -> str:
-    """Format a count, with a "+" if it has reached the cap at which the store stops counting."""
+    """Format a count. Add "+" if the count has reached the maximum at which the database query stops counting."""
     return f"{count:,}+" if count >= 10_000 else f"{count:,}"
 
 
@@ -109,7 +109,7 @@ def _key_line(key: KeyInfo, now: int) -> str:
 
 
 def run_set(host: CommandHost, args: Namespace, out: Output) -> None:
-    """Change the named limits. An omitted flag keeps its value, and "none" removes it."""
+    """Change the named limits. A setting whose flag is omitted stays as it is. The value "none" removes a setting."""
     for name in args.names:
         # Validate every name first, so that an invalid one changes nothing.
         limits.validate_limit_name(host.store, name)
@@ -129,7 +129,7 @@ def _typo_hint(name: str, suggestion: str | None) -> str:
 def run_action(
     past_tense: str, operation: Operation[LimitInfo], host: CommandHost, args: Namespace, out: Output
 ) -> None:
-    """Apply the operation to each named limit. If any name is unknown, nothing is changed."""
+    """Run a command, such as pause, on each named limit. If any name is unknown, nothing is changed."""
     for name in args.names:
         host.perform(limits.show, name=name, limit=1)
     done = sum(host.perform_traced(operation, name=name)[1].done or 0 for name in args.names)

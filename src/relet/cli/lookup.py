@@ -29,7 +29,9 @@ if TYPE_CHECKING:
 
 PACKAGE = Path(relet.__file__).parent
 DEFAULT_MODULES = ("app", "tasks", "main")
-"""The modules in the current directory that are searched for an App, before the `tasks` module of each package."""
+"""The modules in the current directory that are searched for an App first. Next comes the `tasks` module of each
+package.
+"""
 
 
 class FoundApp(msgspec.Struct, frozen=True):
@@ -45,10 +47,12 @@ def find_app(settings: Settings, *, required: Literal[True] = True) -> FoundApp:
 @overload
 def find_app(settings: Settings, *, required: bool) -> FoundApp | None: ...
 def find_app(settings: Settings, *, required: bool = True) -> FoundApp | None:
-    """Return the App that the settings name, or else the only App in the default modules.
+    """Return the App that the settings name. If they name none, look for a single App in modules such as `tasks.py`.
 
-    The current directory is added to `sys.path`. Raises CommandError if the App cannot be loaded, if its code and the
-    settings name different stores, or if an App is `required` and none or several are found.
+    The current directory is added to `sys.path`.
+
+    Raises CommandError if the App cannot be loaded, or if its code and the settings name different databases. With
+    `required`, it is also raised if no App or several Apps are found.
     """
     cwd = os.fspath(Path.cwd())
     if cwd not in sys.path:
@@ -64,9 +68,10 @@ def find_app(settings: Settings, *, required: bool = True) -> FoundApp | None:
 
 
 def _require_same_store(found: FoundApp, settings: Settings) -> FoundApp:
-    """Return `found`, or raise CommandError if its code and the settings name different stores.
+    """Check that the App's code and the settings name the same database, and return `found`. Raises CommandError.
 
-    Otherwise a worker would use one store while `relet status`, which does not load the code, would show another.
+    With two different URLs, a worker would use the one in the code. But commands that do not load the code, such as
+    `relet status`, would use the other.
     """
     source = settings.source("url")
     app_settings = found.app.settings
@@ -142,7 +147,9 @@ def _default_modules() -> list[str]:
 
 
 def _mentions_relet(file: Path) -> bool:
-    """Whether the file mentions Relet. An unrelated program's main.py must not be imported."""
+    """Return whether the file's text contains "relet". This keeps the search for an App from importing an unrelated
+    program.
+    """
     return b"relet" in file.read_bytes()
 
 

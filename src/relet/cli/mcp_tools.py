@@ -1,5 +1,6 @@
-"""Expose operations as Model Context Protocol (MCP) tools, with the same roles, scopes and audit log as the
-HTTP API.
+"""Offer Relet's queries and actions, such as listing or retrying jobs, as Model Context Protocol (MCP) tools.
+
+The same roles, scopes and audit log apply as in the HTTP API.
 """
 
 from __future__ import annotations
@@ -39,10 +40,10 @@ DEFAULT_OPERATIONS = (
     *("queues.list", "routines.list", "schedules.list"),
     *("dead.retry", "dead.resolve", "jobs.cancel", "queues.pause", "queues.resume"),
 )
-"""The operations that are offered as tools if no `--scope` is given.
+"""The queries and actions that an AI assistant gets as tools if no `--scope` is given.
 
-Offering all operations would fill the model's context window. None of these deletes anything, and those that write
-change only one object, such as a job, per call.
+Offering all of them would fill the model's context window. None of these deletes anything, and each call changes at
+most one object, such as a job.
 """
 
 INSTRUCTIONS = (
@@ -55,7 +56,7 @@ DEFAULT_PAGE_SIZE = 20
 MAX_PAGE_CHARS = 100_000
 """The maximum size of one page of a list, in characters."""
 BULK_TIME_LIMIT_US = 20 * SECOND
-"""The time limit for one call of a bulk operation."""
+"""The time limit for one tool call that changes many jobs."""
 REASON_ARGUMENT = "audit_reason"
 
 
@@ -63,10 +64,12 @@ class Tools:
     """The Relet operations, such as listing or retrying jobs, that one AI assistant may call as MCP tools."""
 
     def __init__(self, app: App, name: str, role: Role, scopes: Sequence[str] = (), token: str = "") -> None:
-        """Select the tools that this role and these scopes (patterns of operation names) allow.
+        """Select the tools that the assistant may use, according to its role and its `scopes` (name patterns such as
+        "jobs.*").
 
-        An API `token` can restrict them further, and supplies the caller's name. Raises UsageError for an invalid scope
-        or if no tool remains, and Refused for an invalid token.
+        An API `token` can restrict the tools further, and supplies the caller's name.
+
+        Raises UsageError for an invalid scope or if no tool remains, and Refused for an invalid token.
         """
         for scope in scopes:
             _check_scope(scope, role)
@@ -85,7 +88,10 @@ class Tools:
             if requested.may(operation.name, operation.role) and visitor.may(operation.name, operation.role)
         ]
         self.by_name = {operation.name.replace(".", "_").replace("-", "_"): operation for operation in offered}
-        """The offered operations by tool name. Tool names use only characters that all model providers accept."""
+        """The queries and actions that are offered, by tool name.
+
+        Tool names have "_" instead of "." and "-", so that all model providers accept them.
+        """
         if not offered:
             raise UsageError("RELET_TOKEN does not permit any of the tools that --role and --scope select.")
 

@@ -1,4 +1,4 @@
-"""`relet move`: move a store to another database, and close the old one."""
+"""`relet move`: move all of Relet's data to another database, and close the old database."""
 
 from __future__ import annotations
 

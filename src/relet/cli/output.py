@@ -58,9 +58,10 @@ class Output(msgspec.Struct, frozen=True):
     def records(
         self, key: str, records: Sequence[Record], columns: Sequence[Column], empty: str = "", **more: Any
     ) -> None:
-        """Print a list of records as a table, as the JSON object `{key: [...], **more}`, or as JSON lines.
+        """Print a list of records as a table, as one JSON object, or as JSON lines.
 
-        In text format, the message `empty` is printed on stderr if there are no records.
+        The JSON object has the list under the name `key`, and any extra keyword arguments as further fields. In text
+        format, the message `empty` is printed on stderr if there are no records.
         """
         if self.form == "json":
             self.line(_to_json(to_output({key: records, **more}), indent=2))
@@ -83,7 +84,9 @@ class Output(msgspec.Struct, frozen=True):
             self.info(f"there may be more: --before {before}")
 
     def record(self, record: Record, lines: Callable[[], Iterable[str]]) -> None:
-        """Print one record as a JSON object or, in text format, as the lines that `lines` returns."""
+        """Print one record. In JSON format it is printed as an object. In text format, the function `lines` supplies
+        the lines.
+        """
         if self.form == "text":
             for line in lines():
                 self.line(line)
@@ -157,7 +160,9 @@ class Output(msgspec.Struct, frozen=True):
 
 
 def _to_json(value: object, indent: int | None = None) -> str:
-    """Encode a value as ASCII-only JSON, so that untrusted text cannot move the terminal's cursor or reverse the text
+    """Encode a value as JSON with only ASCII characters.
+
+    Untrusted text then cannot use Unicode control characters to move the terminal's cursor or reverse the text
     direction.
     """
     return json.dumps(value, indent=indent, ensure_ascii=True)

@@ -84,9 +84,10 @@ class Parser(argparse.ArgumentParser):
         return self
 
     def set_store_handler(self, run: StoreHandler) -> Parser:
-        """Set `run` as the handler of a command that opens the store and prints data.
+        """Set `run` as the handler of a command that opens the database and prints data.
 
-        The store flags and output flags are added later, after the command's own flags.
+        Such a command also gets shared flags such as `--url` and `--json`. `add_shared_flags` adds them later, so that
+        they come after the command's own flags.
         """
         self.has_host = True
         self.set_defaults(run=run, leaf=self)
@@ -104,9 +105,9 @@ class Parser(argparse.ArgumentParser):
             subparser.add_shared_flags()
 
     def inherit_defaults(self, parent: Parser) -> None:
-        """Remove this subcommand's defaults for flags that its parent parser also has.
+        """For flags that both this subcommand and its parent command have, remove the subcommand's default value.
 
-        Otherwise a default would overwrite a value that the user gave before the subcommand's name.
+        Otherwise argparse would overwrite a value that the user gave before the subcommand's name with that default.
         """
         shared = {action.dest for action in parent._actions}
         for action in self._actions:
@@ -140,7 +141,10 @@ class Parser(argparse.ArgumentParser):
         self.usage_error(f"there is no flag {flag!r}", closest_match(flag.partition("=")[0], flags))
 
     def usage_error(self, message: str, suggestion: str | None, fallback_hint: str = "") -> NoReturn:
-        """Print a usage error and exit with status 2. The `fallback_hint` is shown if there is no suggestion."""
+        """Print a usage error and exit with status 2.
+
+        The error includes "Did you mean …?" if there is a `suggestion`, and otherwise the text `fallback_hint`.
+        """
         hint = f"Did you mean {suggestion!r}?" if suggestion else fallback_hint
         lines = (f"relet: {printable(message)}", *([hint] if hint else []), f"See: {self.prog} --help")
         self.exit(2, "\n  ".join(lines) + "\n")
@@ -173,7 +177,8 @@ _SYNONYMS = {
 
 def _formatter(prog: str) -> argparse.HelpFormatter:
     """Create a help formatter that keeps epilogs verbatim, and fits the longest command beside its summary."""
-    # Pass the width explicitly: argparse creates a formatter for every flag, and would import shutil to find it.
+    # Pass the width explicitly to start faster. Otherwise argparse imports shutil to find it, even when no help is
+    # shown, because it creates a formatter for every flag.
     return argparse.RawDescriptionHelpFormatter(
         prog, max_help_position=30, width=(terminal_width(sys.stdout) or 80) - 2
     )
@@ -194,7 +199,7 @@ class Subcommands:
         added = self._action.add_parser(
             name, aliases=aliases, help=summary, summary=summary[:1].upper() + summary[1:] + "."
         )
-        # List a subcommand as `ls`, without its alias as in `ls (list)`, because programs parse the help text.
+        # Show the subcommand in the help as `ls` and not as `ls (list)`, because programs parse the help text.
         self._action._choices_actions[-1].metavar = name  # pyright: ignore[reportPrivateUsage]  argparse has no other way
         self._parser.subcommands.append(added)
         return added if run is None else added.set_store_handler(run)
@@ -213,7 +218,7 @@ def closest_match(word: str, known: Iterable[str]) -> str | None:
 
 
 def _suggest_choice(word: str, known: list[str]) -> str | None:
-    """Return the choice that is spelled like `word`, or that has the same meaning."""
+    """Return the choice that the user probably meant by `word`: one with a similar spelling, or a known synonym."""
     from relet.job.state import STATE_SYNONYMS
 
     synonyms = (*_SYNONYMS.get(word, ()), STATE_SYNONYMS.get(word.lower()))

@@ -16,9 +16,10 @@ from relet.store.connections.current import unless_replayed
 
 @contextmanager
 def logging_to(settings: Settings, out: Output, worker: str = "") -> Generator[Emitter]:
-    """Send log lines to stderr within the block, and yield an emitter that logs events.
+    """Send log lines to stderr within the block, and yield a callback that logs Relet's events.
 
-    In JSON format every line names the `worker`. In text format the name appears only in the first line.
+    `worker` is the worker's name. In JSON format, it is included in every line. In text format, it appears only in the
+    first line.
     """
     worker_fields = {"worker": worker} if worker and settings.log_format == "json" else {}
     writer = set_up(

@@ -26,10 +26,10 @@ exit status:
 
 
 def build(wanted: str | None = None) -> Parser:
-    """Build the argument parser.
+    """Build the argument parser, importing as few command modules as possible.
 
-    If `wanted` names a command, only that command is imported and added. With "*", all commands are. Otherwise the
-    parser gets only the name and summary of each command, which is enough for help and for typo suggestions.
+    If `wanted` is a command's name, only that command is imported and added. If it is "*", all commands are. For any
+    other value, the parser gets only each command's name and summary, which is enough for help and typo suggestions.
     """
     parser = Parser("relet", _DESCRIPTION, epilog=_EPILOG)
     parser.add_argument("--version", action="store_true", help="print the version")
@@ -82,7 +82,8 @@ def run(argv: Sequence[str] | None) -> int:
             if argv is None:
                 _freeze_imported_modules()
         status = _run_command(args)
-        # Skip `gc.freeze` if the user's code was imported, so that its objects are finalized at exit as usual.
+        # `gc.freeze` makes the exit faster, but frozen objects are not collected. So skip it if the user's App was
+        # imported, whose objects must be finalized as usual.
         if argv is None and "relet.app.app" not in sys.modules:
             _freeze_imported_modules()
         return status
@@ -91,9 +92,9 @@ def run(argv: Sequence[str] | None) -> int:
 
 
 def _print_uncaught(_kind: type[BaseException], error: BaseException, _traceback: object) -> None:
-    """Print an uncaught error with secrets redacted.
+    """Print an uncaught exception with secrets redacted.
 
-    Python's default report could write secrets to the log of a worker that cannot start.
+    If a worker fails to start, Python's default traceback could otherwise put secrets into its log.
     """
     from relet.job.redacted_error import print_redacted
 
@@ -136,7 +137,8 @@ def _run_command(args: Namespace) -> int:
     out = Output.for_process(args)
     try:
         with warnings.catch_warnings():
-            # Hide the warning about a buggy SQLite version, which `worker`, `status` and `doctor` print themselves.
+            # Hide the warning that this SQLite version can corrupt files. The commands `worker`, `status` and `doctor`
+            # report that themselves.
             warnings.filterwarnings("ignore", "SQLite .* can corrupt", ReletWarning)
             status = _call_handler(args, out) or Exit.OK
         out.flush()

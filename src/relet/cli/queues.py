@@ -84,7 +84,7 @@ def run_ls(host: CommandHost, _args: Namespace, out: Output) -> None:
 
 
 def columns(now: int, breakers: Iterable[BreakerStatus] = ()) -> list[Column]:
-    """Return the columns of a table of queues. `breakers` are the circuit breakers that are not closed."""
+    """Return the columns of a table of queues. `breakers` are the open and half-open circuit breakers."""
     states = {breaker.name: breaker.state for breaker in breakers}
     return [
         Column("queue", lambda queue: queue.name, flexible=True),
@@ -100,7 +100,7 @@ def columns(now: int, breakers: Iterable[BreakerStatus] = ()) -> list[Column]:
 
 
 def format_count(count: int) -> str:
-    """Format a count, with a "+" if it has reached the cap at which the store stops counting."""
+    """Format a count. Add "+" if the count has reached the maximum at which the database query stops counting."""
     return f"{CAP:,}+" if count >= CAP else f"{count:,}"
 
 
@@ -127,10 +127,10 @@ def run_resume(host: CommandHost, args: Namespace, out: Output) -> None:
 def _apply_to_queues(
     past_tense: str, operation: Operation[Any], undo: str | None, host: CommandHost, args: Namespace, out: Output
 ) -> None:
-    """Apply the operation, such as pause, to each named queue.
+    """Run a command, such as pause, on each named queue.
 
-    An unknown queue name is accepted with a warning, because it could be a typo. The warning suggests the subcommand
-    named in `undo` to revert the change.
+    An unknown queue name is accepted, but causes a warning because it could be a typo. `undo` names the subcommand that
+    reverts the change, which the warning suggests.
     """
     names = [queue_name(queue) for queue in args.queues]
     known = _queues_in_use(host.store)
@@ -157,17 +157,18 @@ def _typo_hint(suggestion: str | None, undo: str | None) -> str:
 
 
 def _queues_in_use(store: Store) -> set[str]:
-    """Return the names of queues that have jobs or a setting, or that a live worker is explicitly
-    configured to serve.
+    """Return the names of the queues that are in use.
+
+    A queue is in use if it has jobs or a setting, or if a live worker lists it by name.
     """
     named = {name for row in store.insights.sessions() for name in WorkerInfo.of(row).queues}
     return {row.name for row in store.insights.queues(1)} | named - {"*"}
 
 
 def run_limit(host: CommandHost, args: Namespace, out: Output) -> None:
-    """Change the limits of queues.
+    """Change the limits of queues, or show them if no flag is given.
 
-    An omitted flag keeps its value, and "none" removes it. Without flags, show the limits.
+    If a flag is omitted, that limit stays as it is. The value "none" removes the limit.
     """
     flags = {"concurrency": args.concurrency, "rate": args.rate, "per_worker": args.per_worker}
     parse_partial_rule(**flags)

@@ -1,6 +1,7 @@
-"""`relet routines`, and the subcommands that `relet schedules` shares with it.
+"""The command `relet routines`, which manages periodic tasks that are declared in code.
 
-They are ls, show, history, trigger, backfill, enable, disable, pause, resume and delete.
+`relet schedules` shares these subcommands with it: ls, show, history, trigger, backfill, enable, disable, pause, resume
+and delete.
 """
 
 from __future__ import annotations
@@ -128,7 +129,10 @@ def columns(now: int, noun: str = "routine") -> list[Column]:
 
 
 def _next_due_text(routine: RoutineStatus, now: int) -> str:
-    """Format the next due time, such as "in 3m", or "3m ago" if it has passed and no worker has created the job yet."""
+    """Format when a periodic task is next due, such as "in 3m".
+
+    The result is "3m ago" if that time has passed but no worker has created the job yet.
+    """
     due_at = routine.next_due_at or (routine.next_trial_at if routine.mode != "triggered" else None)
     return ago(due_at, now) + (" ago" if due_at is not None and to_epoch_us(due_at) <= now else "")
 
@@ -281,7 +285,7 @@ def run_delete(host: CommandHost, args: Namespace, out: Output) -> None:
 def _apply_to_all(
     past_tense: str, operation: Operation[RoutineStatus], host: CommandHost, args: Namespace, out: Output
 ) -> None:
-    """Apply the operation, such as pause, to each named periodic task. If any name is unknown, nothing is changed."""
+    """Run a command, such as pause, on each named periodic task. If any name is unknown, nothing is changed."""
     kind: ScheduleKind = args.kind
     for name in args.names:
         host.perform(schedules.operations_for(kind).show, name=name)

@@ -73,7 +73,9 @@ class Column(msgspec.Struct, frozen=True):
     flexible: bool = False
     """Whether the cells may be truncated on a narrow screen."""
     optional: bool = False
-    """Whether the column may be dropped if truncating is not enough. The last optional column is dropped first."""
+    """Whether this column may be dropped if the table is still too wide after truncating cells. The rightmost goes
+    first.
+    """
     state: bool = False
     """Whether the cells are state names, which get a glyph and a colour."""
 
@@ -99,7 +101,11 @@ def _cell(column: Column, record: Any, style: Style) -> str:
 
 
 def _fit_columns(columns: Sequence[Column], widths: list[int], width: int) -> list[int]:
-    """Return the indexes of the columns that fit the screen, and narrow the flexible columns in `widths` in place."""
+    """Fit the table into `width` characters, and return the indexes of the columns to show.
+
+    Optional columns are dropped if necessary. Columns that may be truncated are narrowed, by changing the list
+    `widths`.
+    """
     shown = list(range(len(columns)))
 
     def excess() -> int:

@@ -20,9 +20,10 @@ if TYPE_CHECKING:
 
 @contextmanager
 def open_target_store(settings: Settings, out: Output, *, create: bool = False) -> Generator[Store]:
-    """Open the store that the settings name, and close it when the block ends.
+    """Open the database that the settings name, and close it when the block ends.
 
-    A missing SQLite file is created only with `create`, because a mistyped path must not look like an empty store.
+    A missing SQLite file is an error unless `create` is true. Otherwise a mistyped path would look like an empty
+    database.
     """
     if not create:
         _refuse_missing_file(settings)
@@ -33,9 +34,10 @@ def open_target_store(settings: Settings, out: Output, *, create: bool = False) 
 
 
 def resolve_settings(args: Namespace, out: Output) -> Settings:
-    """Load the settings of a command that does not need the App's code.
+    """Load the settings for a command that can run without importing the user's App.
 
-    Flags, environment and files come first. If they name no store and an App is found, its settings are used.
+    They come from flags, environment variables and files. Only if those name no database is the App looked for, and its
+    settings are then used.
     """
     settings = Settings.load({"url": args.url, "app": args.app})
     if store_is_configured(args, settings):

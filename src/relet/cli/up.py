@@ -188,13 +188,15 @@ def _supervise(args: Namespace, read: Callable[[], list[Program]], settings: Set
     with ExitStack() as stack:
         printer = stack.enter_context(closing(ConsolePrinter(console, logs)))
         emit = stack.enter_context(logging_to(settings, replace(out, stderr=printer.supervisor_stream)))
-        # Recognize a cluster by its URL prefix, because the supervisor must not import the store package.
+        # Detect a cluster from the URL's prefix here, because the supervisor process must not import Relet's database
+        # code.
         if settings.url.startswith("cluster:"):
             from relet.cli.up_node import keep_node_running, wait_until_joined
 
             if not args.no_node:
                 stack.enter_context(keep_node_running(settings.url, printer))
-            # With `--daemon`, wait only briefly for the cluster, because the launching command has its own timeout.
+            # With `--daemon`, limit the wait for the other cluster nodes. The command that launched this daemon waits
+            # only `DAEMON_START_TIMEOUT_US` for it to start.
             wait_until_joined(settings.url, out, DAEMON_START_TIMEOUT_US // 2 if out.quiet else None)
         supervisor = Supervisor(read, state_dir, printer, emit, patient=args.dev)
         if args.dev:

@@ -18,7 +18,7 @@ ENV_FILES = (".env", ".env.local")
 """The environment files, lowest precedence first. Variables that were already set at startup override both."""
 POLL_INTERVAL_US = 300 * MS
 IDLE_FACTOR = 30
-"""The file watcher waits at least this many times the duration of a scan before it scans again.
+"""Between scans, the file watcher sleeps at least this many times as long as the last scan took.
 
 This limits its CPU use in large projects.
 """
@@ -88,10 +88,10 @@ class AutoReloader:
 
 
 def watch_changes(folder: Path, stop: Event, clock: Clock, others: Collection[str] = ()) -> Iterator[str]:
-    """Yield the name of one changed file after each scan that finds changes, until `stop` is set.
+    """Watch the folder until `stop` is set. Whenever a scan finds changes, yield the name of one of the changed files.
 
-    `others` names files to watch in addition to source and settings files. Polling is used because it also works on
-    mounted file systems.
+    Source and settings files are watched, as well as the files named in `others`. This polls, because polling also
+    works on mounted file systems.
     """
     before = scan_mtimes(folder, others)
     took_us = 0

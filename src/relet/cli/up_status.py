@@ -78,7 +78,10 @@ def run_status(args: Namespace, out: Output) -> int:
 
 
 def _all_ready(slots: Iterable[SlotInfo]) -> bool:
-    """Return whether at least one supervised process is up, and none is launching, waiting or errored."""
+    """Return whether `relet up` has finished starting its processes.
+
+    At least one process must be up, and none may be launching, waiting to restart, or errored.
+    """
     states = {slot.state for slot in slots}
     return not states & {"launching", "waiting", "errored"} and bool(states & {"online", "standby"})
 

@@ -16,11 +16,11 @@ WEB_PACKAGES = ("starlette", "uvicorn", "jinja2", "prometheus_client")
 GC_THRESHOLDS = (20_000, 1, 50)
 """Garbage collector thresholds for the web server, as passed to `gc.set_threshold`.
 
-The first is high because a remote worker's request for jobs creates thousands of small objects. With the default of
-700, they would be scanned several times.
+The first value is high, because each request for jobs from a remote worker creates thousands of small objects. With the
+default of 700, those objects would be scanned several times.
 
-The second is 1 so that generation 1 stays small. With the default of 10, collecting that generation delayed a page
-response by 100 ms.
+The second value is 1, so that generation 1 is collected often and stays small. With the default of 10, one such
+collection delayed a page by 100 ms.
 """
 
 AUTH_AUTO_BANNER = "requests from this host are admins without sign-in; behind a proxy or tunnel, start with --auth on"

@@ -57,9 +57,9 @@ def _explain_schedule(store: Store, name: str) -> Mapping[str, Any] | None:
 
 
 def _explain_name(host: CommandHost, name: str) -> Mapping[str, Any] | None:
-    """Explain why the jobs of a queue or task are not running, using the newest job in each unfinished state.
+    """Explain why the jobs of a queue or task are not running. Returns None if no queue or task has this name.
 
-    Returns None if no queue or task has this name.
+    The explanation uses examples: the newest ready, waiting, scheduled and running job.
     """
     if (short := ShortId.parse(name)) and len(short.digits) >= SHOWN_DIGITS:
         return None

@@ -43,10 +43,10 @@ interval.
 """
 
 GC_THRESHOLDS = (20_000, 20, 50)
-"""Garbage collector thresholds for a worker.
+"""Garbage collector thresholds for a worker, as passed to `gc.set_threshold`.
 
-Claiming 500 jobs creates thousands of small objects that live until the next claim. Scanning them at the default
-threshold of 700 took a fifth of the worker's time.
+Fetching 500 jobs creates thousands of small objects that live until the next fetch. With the default threshold of 700,
+scanning those objects took a fifth of the worker's time.
 """
 
 RETRY_US = 2 * SECOND
@@ -145,9 +145,10 @@ def _connect_to_supervisor() -> SupervisedWorker:
 
 
 def _await_store(app: App, timeout_us: int, out: Output) -> None:
-    """Wait until the database is reachable. Raise StoreUnavailable if that takes longer than `timeout_us`.
+    """At startup, wait until the database is reachable. Raise StoreUnavailable if that takes longer than `timeout_us`.
 
-    A running worker would wait indefinitely. At startup there is a time limit, because the likely cause is a wrong URL.
+    A worker that is already running waits for the database indefinitely. At startup there is a limit, because the
+    likely cause is a wrong URL.
     """
     clock = SystemClock()
     deadline = clock.steady() + timeout_us
@@ -213,9 +214,10 @@ def _note_continuous_routines(app: App, out: Output) -> None:
 def _install_signal_handlers(lifecycle: WorkerLifecycle, *, supervised: bool) -> None:
     """Install the worker's signal handlers.
 
-    By default, Ctrl-Z would suspend the worker and a log rotation tool's signal would kill it. It would then stop
-    renewing its lease, and other workers would take over its jobs. A worker under `relet up` ignores Ctrl-Z, and pauses
-    only at its supervisor's request.
+    Without them, Ctrl-Z would suspend the worker, and a signal from a log rotation tool would kill it. The worker would
+    stop renewing its lease, and other workers would take over its jobs.
+
+    A worker under `relet up` ignores Ctrl-Z, and pauses only at its supervisor's request.
     """
     lifecycle.install_handlers({"SIGTERM": lifecycle.end, "SIGINT": lifecycle.end, "SIGBREAK": lifecycle.end})
     on_suspend, on_continue = (None, None) if supervised else (lifecycle.pause, lifecycle.resume)

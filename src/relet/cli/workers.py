@@ -1,6 +1,6 @@
 """The commands `relet workers`, `relet leases` and `relet recover`.
 
-They manage workers, list the jobs that workers hold, and requeue the jobs of workers whose lease has expired.
+They manage workers, list the jobs that workers are running, and requeue the jobs of workers whose lease has expired.
 """
 
 from __future__ import annotations

@@ -46,7 +46,9 @@ class ContextBackend(Protocol):
         ...
 
     def note(self, note: JobUpdate) -> None:
-        """Buffer a job update, such as progress or a log line, to be saved later. Never waits for the database."""
+        """Buffer an update from the task, such as progress or a log line, to be saved later. Never waits for the
+        database.
+        """
         ...
 
     def stop_reason(self) -> str | None:
@@ -56,7 +58,8 @@ class ContextBackend(Protocol):
     def stopping(self) -> str | None:
         """Return the reason why the run should stop, or None if it may continue.
 
-        Unlike `stop_reason`, this includes a graceful shutdown, in which the run may finish its current piece of work.
+        `stop_reason` gives only the reasons to stop immediately. This method also reports a graceful shutdown of the
+        worker, during which the task may finish its current piece of work.
         """
         ...
 
@@ -85,7 +88,7 @@ class ContextBackend(Protocol):
         ...
 
     def drop_effects(self, error: BaseException) -> None:
-        """Roll back the task's writes in `ctx.transaction()` after it raised `error`.
+        """Roll back what the task wrote in `ctx.transaction()`, because the task raised `error`.
 
         The next `ctx.transaction()` block opens a new transaction.
         """
@@ -101,8 +104,8 @@ class Lease:
         self.token = token
         """The fencing token: a number that rises each time a worker claims the job.
 
-        Send it with writes to an external system. If that system refuses tokens below the highest that it has seen, a
-        run that has lost its lease cannot overwrite newer data.
+        Send the token with your writes to an external system, and make that system reject any token lower than the
+        highest that it has seen. An old run that has lost its lease then cannot overwrite the data of a newer run.
         """
         self.worker_id = worker_id
         """The name of the worker that holds the lease."""
@@ -119,7 +122,10 @@ class Lease:
         return datetime.fromtimestamp(self._backend.now() / 1e6 + self.remaining, UTC)
 
     def check(self) -> None:
-        """Raise LeaseLost if another worker may have the job now. It is cheap, so call it before each side effect."""
+        """Raise LeaseLost if the lease has expired or was revoked, so that another worker may be running the job.
+
+        The check is cheap, so call it before each side effect.
+        """
         if self._backend.lost() or self._backend.lease_left_us() <= 0:
             raise LeaseLost(
                 "This run no longer holds its job, because the lease has lapsed or was revoked. Another worker may run "
@@ -162,8 +168,11 @@ class Transaction:
 
 
 class Context:
-    """The current run of a job, which a task gets if its first parameter is annotated as `Context`. Its methods are
-    thread-safe."""
+    """Gives a running task its job's details, and methods to report progress, logs and costs. The methods are
+    thread-safe.
+
+    A task gets its `Context` if its first parameter is annotated with this class.
+    """
 
     def __init__(self, facts: RunInfo, line: ContextBackend) -> None:
         self._info = facts
@@ -199,7 +208,10 @@ class Context:
 
     @property
     def crashes(self) -> int:
-        """The number of times that this job has crashed its process while no other job ran there."""
+        """The number of times that this job has crashed the process that ran it.
+
+        A crash counts only if no other job was running in that process, so that this job must be the cause.
+        """
         return self._info.crashes
 
     @property
@@ -224,8 +236,10 @@ class Context:
 
     @property
     def fire(self) -> Fire | None:
-        """The schedule that created this job, and the time for which it was due. None for a job without a schedule. It
-        is also set for a periodic task (`@app.routine`), even if the run was triggered manually.
+        """The schedule that created this job, and the time for which the job was scheduled. None if no schedule created
+        it.
+
+        A job of a periodic task (`@app.routine`) always has this value, even if it was triggered manually.
         """
         fired = self._info.fired
         return None if fired is None else Fire.of(fired)
@@ -259,7 +273,7 @@ class Context:
     def cancelled(self) -> bool:
         """True if this run should end now, because the job was cancelled, it timed out, or the worker must exit.
 
-        An async task is cancelled automatically; a plain function has to check this.
+        An async task is cancelled automatically. A synchronous task must check `ctx.cancelled` and stop by itself.
         """
         return self._backend.stop_reason() is not None
 
@@ -268,7 +282,7 @@ class Context:
         """True if the worker is shutting down, or `cancelled` is true. The task should finish its current piece of work
         and return.
 
-        A run that continues is cancelled when the worker's grace period is over.
+        If the task is still running when the worker's shutdown grace period ends, it is cancelled.
         """
         return self._backend.stopping() is not None
 
@@ -359,9 +373,9 @@ class Context:
             reply = client.messages.create(…)
             ctx.llm(reply.model, input_tokens=reply.usage.input_tokens, output_tokens=reply.usage.output_tokens)
 
-        `input_tokens` includes tokens read from or written to the cache. The price comes from `app.prices`, and is
-        stored with the cost. If the model has no price, its tokens are still counted, and are also added to a total
-        named "unpriced tokens". Raises UsageError.
+        `input_tokens` must include the tokens that were read from or written to the provider's prompt cache. The price
+        comes from `app.prices`, and is stored with the cost. If the model has no price, its tokens are still counted.
+        Cost reports then also list them under the unit "unpriced tokens". Raises UsageError.
         """
         tokens = tokens_of(input_tokens, output_tokens, cache_read_tokens, cache_write_tokens)
         return self._spending.model(model, provider, tokens, self._backend.now(), details)
@@ -423,5 +437,5 @@ def current() -> Context:
 
 
 def enter(running: Running) -> Token[Running]:
-    """Set the context variable from which `relet.current()` finds the running job. Return the token that resets it."""
+    """Make `running` the job that `relet.current()` finds. Returns the `ContextVar` token that undoes this."""
     return RUNNING.set(running)

@@ -21,9 +21,12 @@ class PassedLimit:
     def __init__(self, name: str, key: str, units: int, note: Callable[[JobUpdate], None]) -> None:
         self.name = name
         self.key = key
-        """The key under which the limit counts this job, such as a customer id, or "" if all jobs share one key."""
+        """The value, such as a customer id, by which the limit counts this job separately. "" if it counts all jobs
+        together.
+        """
         self.units = units
-        """The number of units that this job consumes from the rate limit, which allows a set number per time window."""
+        """How much of the rate limit this job uses. For example, a job with 5 units uses a tenth of the rate "50/min".
+        """
         self._note = note
 
     def pause(self, until: datetime | Duration) -> None:
@@ -32,8 +35,8 @@ class PassedLimit:
 
             ctx.limits["stripe"].pause(until=response.headers["Retry-After"])      # then raise RetryLater(…), or return
 
-        If the limit is counted per key, such as a customer id, only the running job's key is paused. Jobs that the
-        limit has already admitted continue.
+        If the limit is counted separately for each customer or other key, only jobs with the same key as the running
+        job are paused. Jobs that have already passed the limit still run.
 
         `until` is a datetime, a duration from now (also a number of seconds), or an HTTP date. The pause applies to all
         workers, and takes effect when this worker next writes to the database. It never shortens an existing pause.

@@ -1,5 +1,6 @@
-"""`app.prices`: the prices of language models, from the app's own table or else from genai-prices, if that is
-installed.
+"""`app.prices`: the token prices of language models.
+
+A price comes from the app's own table, or else from the optional package genai-prices.
 
     app.prices["claude-3-haiku*"] = Price("0.25", "1.25")        # per million tokens, in USD
 """
@@ -90,7 +91,7 @@ def list_price(model: str, provider: str, tokens: Tokens, now: int) -> Priced | 
 def _format_rate(price: Any) -> str:
     """Format a model's price per million tokens, including any price tiers.
 
-    For example, "1.25, above 200000 2.5" means 1.25 for up to 200,000 tokens and 2.5 beyond that.
+    For example, "1.25, above 200000 2.5" means a price of 1.25 up to 200,000 tokens, and of 2.5 above that.
     """
     tiers = "".join(f", above {tier.start} {tier.price}" for tier in getattr(price, "tiers", ()))
     return f"{getattr(price, 'base', price)}{tiers}"

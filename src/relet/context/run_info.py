@@ -20,7 +20,9 @@ from relet.job.moment import from_at
 
 @dataclass(frozen=True, slots=True)
 class Fire:
-    """Details of why and for which time a schedule created the running job. A task reads them as `ctx.fire`."""
+    """Describes the schedule that created the running job: why it did so, and for which time. A task reads this as
+    `ctx.fire`.
+    """
 
     at: datetime
     """The time in UTC for which the job was scheduled, unaffected by jitter, delays and retries.
@@ -32,10 +34,12 @@ class Fire:
     missed: int = 0
     """The number of scheduled runs that were skipped between the previous run and this one."""
     cause: str = "due"
-    """The reason why the schedule created this job.
+    """Why the schedule created this job.
 
-    It is "due" (a due time arrived), "kept up" (an always-running routine needed a new run), "triggered by …" (a manual
-    trigger) or "made up for by …" (a backfill of a past due time).
+    - "due": a scheduled time arrived.
+    - "kept up": a task that must always be running (`continuous=True`) needed a new job.
+    - "triggered by …": a user started it manually.
+    - "made up for by …": a user requested a backfill of missed runs.
     """
     schedule: str = ""
     """The name of the schedule or routine (scheduled task) that created the job."""
@@ -50,8 +54,8 @@ class Fire:
 class RunInfo(msgspec.Struct):
     """The details of the running job that a task reads through its `Context`.
 
-    They normally stay the same during a run. The exception is an always-running task (a continuous routine), whose
-    function is called repeatedly within one run. Each successful call then resets `attempt` and `crashes`.
+    They normally do not change while the job runs. The exception is a task with `continuous=True`, whose function is
+    called in a loop by one job. There, each successful call resets `attempt` and `crashes`.
     """
 
     job_id: bytes
@@ -68,7 +72,7 @@ class RunInfo(msgspec.Struct):
     prices: Prices = msgspec.field(default_factory=Prices)
     headers: Mapping[str, str] = msgspec.field(default_factory=dict[str, str])
     lines: Iterator[int] = msgspec.field(default_factory=count)
-    """Sequence numbers for the run's log lines, so that a line that is sent twice is stored only once."""
+    """The counter that numbers this run's log lines. The numbers let the database ignore a line that is sent twice."""
     entries: Iterator[int] = msgspec.field(default_factory=count)
 
 
@@ -80,10 +84,14 @@ class ParentResult:
     def __init__(self, parent_id: UUID, task: str | None, outcome: str, decode: Callable[[], Any] | None) -> None:
         self.id = parent_id
         self.task = task
-        """The parent's task name, or None if the parent is a batch or has been deleted."""
+        """The task name of the job that the running job depends on. None if that parent is a batch, or has been
+        deleted.
+        """
         self.outcome = outcome
-        """"succeeded", "dead" or "cancelled" for a job, "succeeded" or "failed" for a batch, or "gone" if the parent
-        was deleted.
+        """How the job or batch that the running job depends on has ended.
+
+        For a job, this is "succeeded", "dead" or "cancelled". For a batch, it is "succeeded" or "failed". It is "gone"
+        if the job or batch was deleted.
         """
         self._decode = decode
 

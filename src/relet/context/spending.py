@@ -67,13 +67,14 @@ class Spending:
         details: Mapping[str, object],
         extra: Mapping[str, object] | None = None,
     ) -> None:
-        """Queue one usage entry for the store.
+        """Buffer one amount of usage or cost, to be written to the database later.
 
-        `details` and `extra` are stored together as JSON. If they exceed the size limit, `extra` is left out.
+        The mappings `details` and `extra` are stored with it as one JSON object. If that object is too large, `extra`
+        is left out.
         """
         info = self._info
         fields = storable_fields({**(extra or {}), **details}, FIELDS_CHARS)
-        # If the JSON was too long and lost the model name when it was truncated, store only `details`.
+        # Oversized JSON is truncated, which can drop the model's name. In that case, leave out `extra` to make room.
         if extra and not model_of(fields):
             fields = storable_fields(details, FIELDS_CHARS)
         self._note(

@@ -10,9 +10,9 @@ from relet.job.job import NewJob
 
 
 class Tracing(Protocol):
-    """The tracing hooks of an app, set by an integration such as `relet.contrib.otel`.
+    """The hooks through which an integration such as `relet.contrib.otel` traces an app's jobs.
 
-    They must not raise errors of their own.
+    A hook must not fail. It may only pass on the exceptions of the code that it wraps.
     """
 
     def sending(self, jobs: Sequence[NewJob]) -> AbstractContextManager[Sequence[NewJob]]:

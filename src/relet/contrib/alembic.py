@@ -56,10 +56,10 @@ def include_name(
 
 
 def _is_forbidden_store(connection: Connection, schema: str) -> bool:
-    """Return whether the schema holds Relet's tables but Alembic's database role may not access it.
+    """Return whether the schema contains Relet's tables, and Alembic's database role has no access to it.
 
-    Alembic must then skip the whole schema. Excluding every table would not work, because SQLAlchemy treats an empty
-    table list as "all tables". It would try to read them, which PostgreSQL denies.
+    Alembic must then skip the whole schema. Excluding its tables one by one would leave an empty list, which SQLAlchemy
+    takes to mean "all tables". SQLAlchemy would then try to read them, and PostgreSQL would deny that.
     """
     if connection.dialect.name != "postgresql":
         return False
@@ -79,9 +79,9 @@ def _is_relet_table_on_sqlite(connection: Connection, name: str) -> bool:
 
 
 def _is_relet_table_on_postgres(connection: Connection, name: str, schema: str | None) -> bool:
-    """Return whether the table belongs to a Relet store on PostgreSQL.
+    """Return whether this PostgreSQL table is one of Relet's.
 
-    The server is queried for the table's schema, because Alembic reports no schema for any table on the search path.
+    Alembic passes no schema for a table on the search path, so this asks the server which schema the table is in.
     """
     statements = _statements("postgres")
     row = connection.execute(text(statements["catalog_locate_table"]), {"name": name, "schema": schema}).first()

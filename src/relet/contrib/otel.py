@@ -56,7 +56,10 @@ CONSUMED = "messaging.client.consumed.messages"
 DURATION = "messaging.process.duration"
 
 DURATION_BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10, 30, 60, 300, 900, 3600)
-"""Bucket boundaries in seconds: those of the semantic conventions, which end at 10, and five more for long jobs."""
+"""The histogram buckets for run durations, in seconds.
+
+OpenTelemetry's semantic conventions give the buckets up to 10 seconds. Relet adds five more for long jobs.
+"""
 
 
 class Traced(Protocol):
@@ -73,9 +76,9 @@ def instrument(
 ) -> None:
     """Record traces and metrics for the jobs that this app enqueues and runs. Call it before a worker starts.
 
-    A job's first run continues the trace of the code that enqueued it. A delayed job or a repeated run starts a new
-    trace with a link to the original one. Otherwise a trace would last as long as the job waits. Every run receives
-    the baggage of the code that enqueued the job. Calling this again replaces the providers.
+    A job's first run continues the trace of the code that enqueued it. A delayed job or a retry starts a new trace
+    instead, with a link to the original trace. This keeps a trace from lasting as long as the job waits. Every run
+    receives the OpenTelemetry baggage of the code that enqueued the job. Calling this again replaces the providers.
     """
     app.tracing = OpenTelemetry(tracer_provider, meter_provider)
 
@@ -169,7 +172,7 @@ class OpenTelemetry:
 
 
 def _create_duration_histogram(meter: Meter) -> Histogram:
-    # OpenTelemetry accepts bucket boundaries from an instrumentation since version 1.30.
+    # The option that sets a histogram's buckets exists only since OpenTelemetry 1.30.
     option = "explicit_bucket_boundaries_advisory"
     accepts_buckets = option in inspect.signature(meter.create_histogram).parameters
     options: dict[str, Any] = {option: DURATION_BUCKETS} if accepts_buckets else {}
@@ -197,9 +200,10 @@ def _attached(context: TraceContext) -> Generator[None]:
 
 
 def _is_failure(ctx: Context, error: BaseException) -> bool:
-    """Return whether the error marks a span as failed.
+    """Return whether the error should mark a span as failed.
 
-    A task raises `Snooze`, `Reject` and the like on purpose. They count only if they make the job a dead letter.
+    A task raises exceptions such as `Snooze` and `Reject` on purpose, to control its job. Those count only if they make
+    the job fail permanently.
     """
     return verdict_in(error) is None or ctx.is_final(error)
 
@@ -215,10 +219,10 @@ def _record_error(span: Span, error: BaseException) -> None:
 
 
 def _parent_and_links(ctx: Context) -> tuple[TraceContext, list[Link]]:
-    """Return the context in which a run's span starts, which holds the caller's baggage, and the span's links.
+    """Return the parent context and the links for the span of a job's run.
 
-    The first run of a job without a delay continues the trace that enqueued it. Any other run starts a new trace that
-    links to that one.
+    The first run of a job without a delay continues the trace that enqueued the job. Any other run starts a new trace,
+    with a link to the enqueuing span. In both cases, the context has the baggage of the enqueuing code.
     """
     carrier = decode_trace(ctx.trace)
     origin = propagate.extract(carrier, TraceContext())

@@ -9,8 +9,8 @@ becomes a step.
     async def answer(flow: AsyncFlow, question: str) -> str:
         return (await agent.run(question)).output
 
-A step is identified by its position in the agent's run, not by its prompt. Deploying new instructions therefore does
-not repeat any tool call.
+Relet finds a step's saved result by the step's position in the agent's run, not by its prompt. So if you deploy new
+instructions, a flow that resumes does not repeat its earlier tool calls.
 """
 
 from __future__ import annotations
@@ -47,9 +47,9 @@ __all__ = ["ReletDurability"]
 
 _DEFAULT_RETRY = Retry(outage=OUTAGE_ATTEMPTS)
 _ESCAPED = "$escaped"
-"""The dictionary key that wraps a step result containing a NUL character, as text from a PDF can.
+"""The dictionary key under which a step's result is saved if it contains a NUL character, as text from a PDF can.
 
-Relet cannot store a raw NUL, so such a result is saved under this key as JSON text, in which the NUL is escaped.
+Relet cannot store a raw NUL. Such a result is therefore converted to JSON text, which escapes the NUL.
 """
 _LONGEST_REQUESTED_WAIT_US = DAY
 _PERMANENT_ERRORS = (*durable.NON_RETRYABLE_ERRORS, exceptions.ModelRequestRejectedError)
@@ -60,8 +60,9 @@ class ReletDurability(durable.BaseDurabilityCapability[Any]):
 
     In any job, it also reports token usage to `ctx.llm`. Outside of jobs it does nothing.
 
-    `model_retry` and `tool_retry` are the retry policies of the steps, and default to a task's default policy. The
-    other arguments are the same as for every durability capability of pydantic-ai.
+    `model_retry` is the retry policy for model requests, and `tool_retry` the one for tool calls. Both default to
+    Relet's default policy for tasks. The other arguments are the same as for pydantic-ai's other durability
+    capabilities.
     """
 
     engine_spec: ClassVar = durable.DurabilityEngineSpec(
@@ -108,8 +109,8 @@ class ReletDurability(durable.BaseDurabilityCapability[Any]):
         return None if flow is None else await flow.now(key=f"{self.name}/{run_id}")
 
     async def wrap_run(self, ctx: RunContext[Any], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
-        # pydantic-ai runs this hook in an extra asyncio task that only waits for the agent to finish.
-        # Exclude that asyncio task from the flow's active work, or the flow could never be suspended while it waits.
+        # A flow is suspended only when all its asyncio tasks are waiting in Relet. pydantic-ai runs this hook in an
+        # extra asyncio task that merely waits for the agent. Exclude that task, or the flow could never be suspended.
         mark_as_helper_task()
         return await super().wrap_run(ctx, handler=handler)
 
@@ -120,7 +121,8 @@ class ReletDurability(durable.BaseDurabilityCapability[Any]):
         request_context: ModelRequestContext,  # noqa: ARG002  pydantic-ai passes it by this name
         response: ModelResponse,
     ) -> ModelResponse:
-        # In a flow, the model request's step reports the tokens, so that a resumed flow does not count them twice.
+        # Report the tokens here only outside a flow. In a flow, the step that makes the model request reports them, so
+        # that they are not counted again when the flow resumes.
         if _current_flow() is None:
             _report_usage(response)
         return response
@@ -132,9 +134,10 @@ class ReletDurability(durable.BaseDurabilityCapability[Any]):
 
 
 class _Numbering:
-    """Assigns sequence numbers to a flow's repeated agent runs, model requests and tool calls.
+    """Numbers the agent runs, model requests and tool calls that occur more than once in a flow.
 
-    A resumed flow runs its code from the start and gets the same numbers, so that it finds the stored results.
+    The numbers identify their saved results. A resumed flow runs its code from the start, gets the same numbers, and so
+    finds those results.
     """
 
     def __init__(self) -> None:
@@ -150,8 +153,8 @@ class _Numbering:
     def next_run_number(self, flow: AsyncFlow, agent: str) -> int:
         """Return a sequence number for the agent's next run in this flow.
 
-        Raises UsageError if agents run in several concurrent asyncio tasks. Their order, and so their numbers, could
-        differ when the flow is replayed.
+        Raises UsageError if agents run in several concurrent asyncio tasks. When the flow resumes, those tasks could
+        start in another order and get different numbers.
         """
         task = asyncio.current_task()
         branch = f"{id(task)} {task and task.get_name()}"
@@ -241,10 +244,10 @@ class _StepBackend(durable.JournalCallableOperationBackend[Retry]):
 
 
 def _position_key(operation: durable.DurableOperationId, inputs: tuple[object, ...]) -> str:
-    """Return a key that identifies a model request or tool call by its position in the agent's run.
+    """Return the key under which the result of a model request or tool call is saved.
 
-    The position consists of the agent run, the step within that run, and the tool call. If these do not identify the
-    operation, a digest of its inputs is included too.
+    The key consists of the id of the agent's run, the step number within that run, and the tool call's id. If those are
+    not enough to identify the request or call, a hash of its inputs is added.
     """
     runs = [cast("RunContext[Any]", value) for value in inputs if isinstance(value, RunContext)]
     parts = [part for run in runs for part in (str(run.run_id), str(run.run_step))]
@@ -255,12 +258,13 @@ def _position_key(operation: durable.DurableOperationId, inputs: tuple[object, .
 
 
 def _describe_deps(inputs: tuple[object, ...]) -> str:
-    """Return a text that changes when the `deps` of the agent's run are modified. It is only compared, never logged.
+    """Return a fingerprint text of the agent's dependencies (`deps`), to detect whether they were modified.
 
-    It uses `repr`, because serializing the dependencies could consume an iterator among them.
+    The text is only compared, never logged. It is built with `repr`, because serializing the dependencies could consume
+    an iterator among them.
     """
     all_deps = [cast("RunContext[Any]", value).deps for value in inputs if isinstance(value, RunContext)]
-    with suppress(Exception):  # `repr` calls the user's own classes.
+    with suppress(Exception):  # `repr` runs the user's own code, which may raise anything.
         return repr([getattr(deps, "__dict__", None) or deps for deps in all_deps])
     return ""
 
@@ -296,7 +300,7 @@ def _current_context() -> Context | None:
 
 
 def _current_flow() -> AsyncFlow | None:
-    """Return the async flow whose code is running, or None outside of a flow and inside a step."""
+    """Return the async flow that is calling this code. Returns None outside a flow, and inside a flow's step."""
     context = _current_context()
     if isinstance(context, Flow):
         raise UsageError(

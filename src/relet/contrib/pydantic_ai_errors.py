@@ -1,8 +1,8 @@
-"""Store a model provider's error with its flow step, and rebuild it for the agent.
+"""Save the details of a model provider's error with the flow step that failed, and rebuild the error from them.
 
-A failed step stores only the class name, message and traceback of its error. pydantic-ai and the flow's code need the
-real class and attributes such as `status_code`, in every run of the flow. They are therefore added to the error as a
-note, which becomes the last line of the stored traceback.
+Relet saves only the class name, message and traceback of a step's error. But pydantic-ai and the flow's code need the
+real exception, with attributes such as `status_code`, each time the flow resumes. The class and attributes are
+therefore added to the error as an exception note, which becomes the last line of the saved traceback.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from relet.job.textsafe import clip
 
 _NOTE = "Provider error: "
 _NOTE_CHARS = 12_000
-"""The size limit for the error details that are appended to a traceback.
+"""The size limit, in characters, for the error details that are appended to a traceback.
 
-They must fit into its last 16,000 characters, which are kept when a long traceback is shortened.
+Relet keeps only the last 16,000 characters of a long traceback, and the details must fit into those.
 """
 _KEPT_HEADERS = ("retry", "ratelimit", "request-id")
 """A response header is stored only if its name contains one of these. Other headers may hold cookies or account ids."""
@@ -59,7 +59,8 @@ def rebuild(failed: StepFailed, model_name: str | None) -> Exception | None:
     if (details := _read_details(failed)) is not None:
         members = [_decode(member) for member in details["errors"]]
         return members[0] if details["group"] is None else FallbackExceptionGroup(details["group"], members)
-    # Steps saved by older Relet versions have no error details, but must still raise the same error on each resume.
+    # This step has no error details, because an older Relet version saved it. Rebuild the error from its class name, so
+    # that the flow still gets the same error each time it resumes.
     if model_name is not None and issubclass(error_class, ModelAPIError):
         base_class = next(cls for cls in error_class.__mro__ if cls.__init__ is ModelAPIError.__init__)
         return base_class(model_name, failed.error)
@@ -98,7 +99,8 @@ def _fits(value: object, limit: int) -> bool:
 
 
 def _decode(stored: dict[str, Any]) -> ModelAPIError:
-    # Match by public base classes, because some pydantic-ai HTTP errors have a private class that combines two.
+    # Choose the class by its public base classes and not by name. Some pydantic-ai HTTP errors have a private class
+    # that inherits from two public ones.
     known = [cls for cls in vars(exceptions).values() if isinstance(cls, type) and issubclass(cls, ModelAPIError)]
     names = set(stored["classes"])
     fitting = [cls for cls in known if names.issuperset(_public_classes(cls))]

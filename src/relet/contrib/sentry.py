@@ -6,11 +6,13 @@
 An exception in a task is sent to Sentry from the process that raised it. A note is then added to its stored traceback
 to mark it as reported.
 
-A job can also fail permanently without such an exception: through a timeout, a killed child process, or arguments that
-no longer match the function. Its dead letter lacks the note, and is sent to Sentry as a message.
+A job can also fail permanently without an exception from the task, for example through a timeout, a killed child
+process, or arguments that no longer match the function. Its traceback then has no such note, so Relet sends the failure
+to Sentry as a message.
 
-The exception of a flow step is held back until it is known whether the flow handles it. If the flow dies of it, Sentry
-gets the step's exception instead of the flow's `StepFailed`, which has none of the step's frames.
+When a step of a flow fails, Relet waits to see whether the flow handles the failure. If the flow fails permanently
+because of it, Sentry gets the step's original exception. The flow's own `StepFailed` would be less useful, because it
+has none of the step's stack frames.
 """
 
 from __future__ import annotations
@@ -124,13 +126,14 @@ class _SentryHooks:
         if failed_step is None:
             _capture(error, handled=not is_final)
             return
-        if _CAPTURED_NOTE in failed_step.stack:  # The step's error was sent when it was raised.
+        if _CAPTURED_NOTE in failed_step.stack:  # Sentry already got the step's error when it was raised.
             return
         tags = {"relet.step": failed_step.step}
         if (step_error := step_errors.get(failed_step.step)) is not None:
             _capture(step_error, annotate=error, tags=tags)
         else:
-            # The step failed in an earlier run of the flow, or timed out, so only its stored traceback is left.
+            # The step's exception object is not available, because the step timed out or failed before the flow last
+            # resumed. Send the saved traceback instead.
             _capture(error, tags=tags, contexts={"relet_step": {"stack": redact_value(failed_step.stack)}})
 
 
@@ -141,7 +144,10 @@ def _tag_scope(scope: sentry_sdk.Scope, task: str, **tags: object) -> None:
 
 
 def _redact_event(event: Event, _hint: Hint) -> Event:
-    """Hide secrets in an event that is sent during a run: in its messages, breadcrumbs, source lines and local variables."""
+    """Hide secrets in a Sentry event that is sent while a job runs.
+
+    This covers the event's messages, breadcrumbs, source lines and local variables.
+    """
     data = cast("dict[str, Any]", event)
     _redact_keys(data, "message", "logentry")
     for breadcrumb in data.get("breadcrumbs", {}).get("values", ()):
@@ -151,7 +157,8 @@ def _redact_event(event: Event, _hint: Hint) -> Event:
             _redact_keys(entry, "value")
             for frame in entry.get("stacktrace", {}).get("frames", ()):
                 if (frame.get("module") or "").startswith("relet."):
-                    # Drop the variables of Relet's frames, where job arguments lack the names that redaction needs.
+                    # Drop the local variables of Relet's own frames. Redaction recognizes secrets by name, and those
+                    # variables hold job arguments without their names.
                     frame.pop("vars", None)
                 _redact_keys(frame, "vars", "pre_context", "context_line", "post_context")
     return event
@@ -189,9 +196,10 @@ def _is_error(error: BaseException) -> bool:
 def _capture(
     error: BaseException, *, handled: bool = False, annotate: BaseException | None = None, **scope_fields: Any
 ) -> None:
-    """Send the error to Sentry, and mark it as reported with an exception note.
+    """Send the error to Sentry, and add an exception note that marks it as reported.
 
-    Pass `annotate` to mark another exception instead. `handled` is False if the error makes the job fail permanently.
+    If `annotate` is given, that exception gets the note instead. `handled` is False if the error makes the job fail
+    permanently.
     """
     # Sentry has no DSN, or `sentry_sdk.init` was not called in this process.
     if sentry_sdk.get_client().transport is None:
@@ -207,7 +215,8 @@ def _capture(
         event_id = sentry_sdk.capture_exception(error, **scope_fields)
     annotated = error if annotate is None else annotate
     annotated.add_note(f"{_CAPTURED_NOTE} as event {event_id}." if event_id else f"{_CAPTURED_NOTE}.")
-    # Only a child process runs jobs in its main thread. It may be killed soon, so flush the Sentry event now.
+    # If a job runs in the main thread, this is a child process, which may be killed soon. So flush the Sentry event
+    # now.
     if current_thread() is main_thread():
         sentry_sdk.flush()
 
@@ -228,8 +237,9 @@ def _report_dead(app: App, letter: DeadJob) -> None:
 def _filter_log_events(app: App) -> None:
     """Filter the events that Sentry creates from log records, to remove duplicates and hide secrets.
 
-    Records about a dead job, and records relayed from a child process, are dropped because Sentry already has them.
-    Relet's other records are redacted, because Sentry adds source lines and variables to them.
+    Two kinds of record are dropped, because Sentry already has their errors: records about a permanently failed job,
+    and records forwarded from a child process. Relet's other records are redacted again, because Sentry adds source
+    lines and variables to them.
     """
 
     def process(event: Event, hint: Hint) -> Event | None:
@@ -242,8 +252,8 @@ def _filter_log_events(app: App) -> None:
         return _omit_thread_stack(_redact_event(event, hint), hint) if is_ours else event
 
     sentry_sdk.get_global_scope().add_event_processor(process)
-    # In a Django project, make Sentry ignore Django's task loggers, instead of dropping their events later.
-    # Sentry remembers the exception of a dropped event as already sent, and would skip Relet's report of it.
+    # In a Django project, Django also logs a failed task's exception. Make Sentry ignore those loggers. Dropping their
+    # events later would not work: Sentry would remember the exception as sent, and skip Relet's own report.
     if hasattr(app, "adopted"):
         # Version 3 of the Sentry SDK renamed `ignore_logger` to `ignore_logger_for_events`.
         ignore = getattr(sentry_logging, "ignore_logger_for_events", sentry_logging.ignore_logger)

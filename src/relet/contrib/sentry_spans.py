@@ -14,7 +14,7 @@ from relet.job.trace import decode_trace
 
 _TRACE = "sentry-trace"
 _BAGGAGE = "sentry-baggage"
-"""The stored name of Sentry's `baggage` header. OpenTelemetry stores its own baggage under the plain name."""
+"""The key under which Sentry's `baggage` header is stored with a job. The key "baggage" is taken by OpenTelemetry."""
 _ORIGIN = "auto.queue.relet"
 _HAS_TRANSACTIONS = sentry_sdk.VERSION.startswith("2.")
 
@@ -38,7 +38,8 @@ def run_span(ctx: Context) -> Generator[None]:
         "messaging.message.id": str(ctx.job_id),
         "messaging.message.retry.count": ctx.attempt - 1,
     }
-    # Without this, jobs that carry no trace would all share the trace of the worker's thread.
+    # Start a fresh trace context. Otherwise all jobs that were enqueued without a trace would share that of the
+    # worker's thread.
     for scope in (sentry_sdk.get_isolation_scope(), sentry_sdk.get_current_scope()):
         scope.set_new_propagation_context()
     if _HAS_TRANSACTIONS:

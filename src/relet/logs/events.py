@@ -21,27 +21,27 @@ from relet.runtime.clock import SECOND, Clock
 from relet.runtime.forksafe import ProcessLock
 
 BURST = 20
-"""The maximum number of log lines per second for an event type that is about one job, worker slot or cluster node.
+"""The most log lines per second for a type of event that is about one object, such as a job, a process or a cluster
+node.
 
-Every other event type is limited to one line per second.
+Every other type of event is limited to one line per second.
 """
 FULL_TRACEBACK_EVERY_US = 600 * SECOND
-"""A repeating error is logged with its full traceback again after this time, so that a traceback is never far away in
-the log.
-"""
+"""How often the full traceback of a repeating error is logged. In between, the log has a shortened one."""
 MAX_CAUSES = 1_000
 HANDLER_WAIT_SECONDS = 1
 
 _SUBJECT_FIELDS = frozenset(("job", "slot", "node", "item", "summary"))
-"""The fields that show that an event is about one specific object, such as a job.
+"""An event with one of these fields is about one specific object, such as a job.
 
-Log lines about different objects are not repeats, so such an event may log `BURST` lines per second instead of one.
+Many such events in a second are usually about different objects, so they are not mere repeats. Their rate limit is
+therefore `BURST` lines per second instead of one.
 """
 _FAILURE_EVENTS = frozenset(("job.failed", "job.dead", "step.failed"))
 _IMPLIED_FIELDS = frozenset(("ended", "dead_reason", "attempt", "max_attempts", "crashes", "max_crashes"))
-"""The event fields that the message for a failure already mentions where they are relevant.
+"""The event fields that are not appended as `name=value` to the log line of a failure.
 
-They are therefore not appended to its log line as `name=value`.
+The failure's message already mentions them when they matter.
 """
 _NEW_CAUSES = "new causes"
 
@@ -89,7 +89,8 @@ class EventLogger:
         error = RedactedError(str_of(fields.get("error", "")), stack)
         frames = error.frames
         with self._lock.here():
-            # Errors not seen recently have a separate rate limit, so that a flood of one error cannot hide another.
+            # An error that was not seen recently counts against a separate rate limit. That way, a flood of one error
+            # cannot push a new error out of the log.
             is_new = bool(stack or event in _FAILURE_EVENTS) and self._admit_cause(
                 _cause_of(event, fields, stack, frames)
             )
@@ -108,11 +109,13 @@ class EventLogger:
             self._logger.handle(record)
 
     def _handle_in_own_thread(self, event: str, record: logging.LogRecord) -> None:
-        """Pass a log record to the handlers in a new thread, and wait briefly for them.
+        """Pass a log record to the logging handlers in a new thread, and wait briefly for that thread.
 
-        This keeps a slow handler from blocking the worker. It also keeps secrets away from error trackers, which attach
-        the current call stack and its variables to a record that has no exception. A worker's stack holds unredacted
-        job arguments and errors, but the new thread's stack is empty.
+        This keeps a slow handler from blocking the worker.
+
+        It also keeps secrets away from error trackers such as Sentry. They attach the current call stack and its
+        variables to a record that has no exception. The worker's stack holds unredacted job arguments and errors, but a
+        new thread's stack does not.
         """
         handle = _errors_reported(event)(self._logger.handle)
         # Not a daemon, so that the process does not exit before a slow handler has finished with the record.
@@ -151,7 +154,8 @@ class EventLogger:
         values = _TemplateValues(fields)
         sentence = template_for(event, fields).format_map(values)
         remaining = values.unused(_IMPLIED_FIELDS if event in _FAILURE_EVENTS else frozenset())
-        # Redact before escaping line breaks. Otherwise `\npassword=…` would look like one word and be missed.
+        # Redact first, and escape line breaks afterwards. After escaping, `\npassword=…` would read as the word
+        # "npassword", and redaction would miss it.
         message = one_line(redact(sentence + format_fields(remaining)))
         extra = {"relet": {"event": event, **fields}, "relet_message": sentence}
         return self._logger.makeRecord(self._logger.name, level, __file__, 0, message, (), None, event, extra)
@@ -159,8 +163,9 @@ class EventLogger:
 
 @contextmanager
 def _errors_reported(event: str) -> Generator[None]:
-    """Catch and print any exception from a log handler, so that it cannot crash the thread that claims jobs or renews
-    leases.
+    """Catch and print any exception from a logging handler.
+
+    Otherwise a faulty handler could crash the worker thread that logs, such as the one that renews the lease.
     """
     try:
         yield
@@ -210,10 +215,10 @@ class _TemplateValues:
         return self._fields.get(name, "?")
 
     def unused(self, implied: frozenset[str]) -> dict[str, Any]:
-        """Return the fields to append to the log message as `name=value`.
+        """Return the event's fields that the log message does not show yet, to be appended as `name=value`.
 
-        A field is left out if it is in `implied`, or if the message template has already used it or another field with
-        the same text.
+        A field is left out if the message template used it, or used another field with the same text. The fields named
+        in `implied` are left out too.
         """
         used_texts = [value for name in self._used if isinstance(value := self._fields.get(name), str)]
         return {

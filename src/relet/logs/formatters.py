@@ -1,7 +1,6 @@
 """The two log formats: `pretty` for reading, and `json` for programs.
 
-Both redact secrets from every record, because records from the application's own loggers bypass Relet's redaction
-filter.
+Both formats redact secrets from every record. Relet's loggers already do so, but the application's own loggers do not.
 """
 
 from __future__ import annotations
@@ -41,7 +40,8 @@ class PrettyFormatter(logging.Formatter):
         self._colour = colour
 
     def format(self, record: logging.LogRecord) -> str:
-        event_fields = getattr(record, "relet", {})  # The log message already contains the fields of the Relet event.
+        # Do not print these fields of a Relet event again, because the log message already contains them.
+        event_fields = getattr(record, "relet", {})
         fields = {name: value for name, value in _fields_of(record, self._context).items() if name not in event_fields}
         fields.pop("event", None)
         message = record.getMessage() if event_fields else f"{record.name}: {record.getMessage()}"
@@ -77,8 +77,10 @@ class JsonFormatter(logging.Formatter):
 
 
 def _fields_of(record: logging.LogRecord, context: JobContext) -> dict[str, object]:
-    """Return the fields to print with a log record: those of the current job, the record's `extra` values, and those of
-    its Relet event.
+    """Return the fields to print with a log record.
+
+    They come from three places: the running job, the record's `extra` values, and the Relet event that the record
+    reports.
     """
     extra = {name: value for name, value in vars(record).items() if name not in _NOT_FIELDS}
     return {**context(), **extra, **getattr(record, "relet", {})}

@@ -25,7 +25,9 @@ MAX_QUEUED_LINES = 10_000
 Line = TypeVar("Line")
 
 Gate = Callable[[Callable[[], object]], object]
-"""A function that decides whether and when a line is written. It receives the function that writes the line."""
+"""A wrapper around the writing of one log line. It gets a function that writes the line, and may call, delay or skip
+it.
+"""
 
 
 def set_up(
@@ -39,11 +41,14 @@ def set_up(
     colour: bool = False,
     root: logging.Logger | None = None,
 ) -> logging.Handler | None:
-    """Send the log lines of this process to `stream`, and return the handler, which must be closed at the end.
+    """Send this process's log lines to `stream`, and return the handler. The caller must close the handler at the end.
 
-    Returns None if the application has set up logging itself. `form` is "pretty" or "json". `root` is the logger that
-    gets the handler, by default the root logger. If `level_is_default` is true, `level` does not override a level that
-    the application has set on the logger `relet`. The application's own lines pass through `gate`.
+    Returns None if the application has set up logging itself.
+
+    - `form`: "pretty" or "json".
+    - `root`: the logger that gets the handler, by default the root logger.
+    - `level_is_default`: if True, keep any level that the application has set on the logger `relet`.
+    - `gate`: a wrapper that may delay or skip the writing of each line from the application's own loggers.
     """
     root = root or logging.root
     logger = get_logger()

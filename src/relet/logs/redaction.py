@@ -1,4 +1,7 @@
-"""The filter that hides secrets in a log record. It runs on the logger, so it also protects the application's own handlers."""
+"""The logging filter that hides secrets in a log record.
+
+It is installed on Relet's loggers and not on a handler, so the application's own handlers get redacted records too.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,10 @@ from relet.job.textsafe import str_of
 
 
 def redact_record(record: LogRecord) -> bool:
-    """Redact the message, the event's fields and the exception of a record in place. Always lets the record pass."""
+    """Redact a log record in place: its message, its exception and its Relet event fields.
+
+    This is a logging filter that always returns True, so no record is dropped.
+    """
     attributes = vars(record)
     try:
         record.msg = redact(record.getMessage())
@@ -22,7 +28,7 @@ def redact_record(record: LogRecord) -> bool:
     if "relet_message" in attributes:
         attributes["relet_message"] = redact(attributes["relet_message"])
         attributes["relet"] = {name: _redact_field(value) for name, value in attributes["relet"].items()}
-    # If `exc_text` is set, `attach_error` has already given the record a redacted exception.
+    # Skip a record that has `exc_text`. That means that `attach_error` has already given it a redacted exception.
     if record.exc_info and record.exc_info[1] is not None and record.exc_text is None:
         attach_error(record, RedactedError.of(record.exc_info[1]))
     return True

@@ -17,7 +17,7 @@ class TokenInfo(Record, frozen=True):
     name: str
     role: str
     scopes: tuple[str, ...]
-    """Patterns for the operations that the token allows, such as "jobs.*"."""
+    """Name patterns for the API calls that the token may make, such as "jobs.*"."""
     created_by: str
     created_at: datetime
     expires_at: datetime | None
@@ -40,14 +40,14 @@ class AuditEntry(Record, frozen=True):
     who: RedactedText
     role: str
     via: str
-    """The way in which the user was identified: token, browser, open (no sign-in required), python, cli or mcp."""
+    """How the user was identified: "token", "browser", "open" (sign-in is turned off), "python", "cli" or "mcp"."""
     act: str
     subject: str
     asked: Value
-    """The parameters that the user passed to the audited operation."""
+    """The parameters of the command or API call that this entry records."""
     reason: RedactedText
     done: int | None
-    """The number of items that were changed."""
+    """The number of items, such as jobs, that the recorded action changed."""
     was: Value
     became: Value
     outcome: RedactedText | None
@@ -74,9 +74,10 @@ class EncryptionKey(Record, frozen=True):
 
 
 class KeyReport(Record, frozen=True):
-    """The number of stored values per encryption key.
+    """The number of stored values that are encrypted with each key.
 
-    A request that reaches its time limit counts only the values scanned so far.
+    The count needs a scan of all values. If the request reaches its time limit, it covers only the values scanned so
+    far.
     """
 
     keys: list[EncryptionKey]

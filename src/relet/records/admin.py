@@ -26,11 +26,11 @@ class BulkAction(Record, frozen=True):
     """The action's state: "selecting", "running", "done", "stopped", "undoing" or "undone"."""
     selected: int
     done: int
-    """The number of jobs that were changed, including any whose change was undone later."""
+    """The number of jobs that the bulk action changed. A job still counts if its change was undone later."""
     skipped: int
     undone: int
     kept: int
-    """The number of jobs whose change could not be undone."""
+    """If the bulk action was undone, the number of jobs whose change could not be reversed."""
     undoable: bool
     created_by: RedactedText
     created_at: datetime
@@ -42,7 +42,7 @@ class BulkPreview(Record, frozen=True):
 
     matched: int
     more: bool
-    """Whether counting stopped at its time limit. If so, `matched` is a lower bound."""
+    """Whether counting the jobs took too long and was stopped. If so, more jobs may match than `matched` says."""
     examples: list[JobInfo]
     """Up to three of the matching jobs."""
     undoable: bool
@@ -60,14 +60,16 @@ class BulkJob(Record, frozen=True):
     why: RedactedText
     """The reason why the job was skipped, or why its change could not be undone."""
     job: JobInfo | None
-    """The job in its current state, or its copy if the action made one. None if the job has been deleted."""
+    """The job in its current state, or None if it has been deleted. If the bulk action enqueued a copy, this is the
+    copy.
+    """
 
 
 class HoldInfo(Record, frozen=True):
     """A pause or throttle on the jobs of one customer, also called a hold."""
 
     field: str
-    """The field that identifies the customer: "customer", "tenant", or an argument such as "args.shop"."""
+    """Where jobs carry the customer's id: "customer", "tenant", or the path of a task argument, such as "args.shop"."""
     value: RedactedText
     rate: str | None
     """The rate at which the customer's jobs may start, or None if they are paused."""
@@ -89,7 +91,7 @@ class HoldChange(HoldInfo, frozen=True):
     jobs: int = 0
     """The number of the customer's jobs that are ready, scheduled or waiting."""
     more: bool = False
-    """Whether counting stopped at its time limit. If so, `jobs` is a lower bound."""
+    """Whether counting the customer's jobs took too long and was stopped. If so, there may be more than `jobs` says."""
     suggestion: RedactedText | None = None
     """A similar customer name to suggest ("did you mean …?") when a new pause or throttle matches no job."""
 
@@ -103,10 +105,7 @@ class HoldChange(HoldInfo, frozen=True):
 
 
 class CustomerInfo(Record, frozen=True):
-    """The job counts and costs of one customer.
-
-    `value` identifies the customer, for example by a tenant name or an argument's value.
-    """
+    """The job counts and costs of one customer. The field `value` holds the customer's id, such as a tenant name."""
 
     value: RedactedText
     waiting: int
@@ -115,17 +114,16 @@ class CustomerInfo(Record, frozen=True):
     dead: int
     """The number of unresolved dead letters."""
     cause: str | None
-    """The key that identifies the most common combination of task and error among the customer's dead letters."""
+    """The most common failure among the customer's dead letters, as the key of its group (same task and error)."""
     error: RedactedText | None
-    """The first line of the most common error among the customer's dead letters, taken from one example."""
+    """The most common error among the customer's dead letters. This is the first line of one job's error."""
     costs: list[Cost]
     hold: HoldInfo | None
 
 
 class TaskStats(Record, frozen=True):
-    """Statistics for the attempts of one task that finished in a period.
-
-    Times are in seconds, estimated from histograms.
+    """Statistics of one task's attempts that finished in a given period. Times are in seconds, and estimated from
+    histograms.
     """
 
     task: str

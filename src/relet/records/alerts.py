@@ -21,7 +21,7 @@ class AlertChannel(Record, frozen=True):
     severity: Severity
     """The minimum severity that a problem must have to be sent to this channel."""
     dashboard: str
-    """The address of the web server, which alerts link to."""
+    """The URL of the Relet dashboard, used for the links in alerts."""
     delivered_at: datetime | None
     """The time of the last successful delivery."""
     failing_since: datetime | None

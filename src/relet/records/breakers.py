@@ -16,7 +16,9 @@ class BreakerStatus(Record, frozen=True):
     name: str
     """The breaker's name. A task's breaker starts with "task:", and a queue's with "queue:"."""
     state: BreakerState
-    """The state: closed (everything runs), open (nothing runs), or half-open (only trial runs)."""
+    """The breaker's state: closed (jobs and calls run), open (none run), or half-open (a few run, to test for
+    recovery).
+    """
     rule: str
     """A readable description of when the breaker opens and how it recovers."""
     failures: int
@@ -25,9 +27,9 @@ class BreakerStatus(Record, frozen=True):
     """The number of times that the breaker has opened automatically."""
     opened_at: datetime | None
     probe_at: datetime | None
-    """The time at which trial runs may begin.
+    """The time at which the open breaker starts to allow trial runs, which test whether the service has recovered.
 
-    None if the breaker is closed, or stays open until it is closed manually.
+    None if the breaker is closed, or if it stays open until an operator closes it.
     """
     probes_out: int
     because: RedactedText

@@ -1,4 +1,4 @@
-"""Records for the nodes of a store: the leader, the lag of each replica, and how many nodes may still fail."""
+"""Records for the nodes of a replicated database: the leader, each replica's lag, and how many more nodes may fail."""
 
 from __future__ import annotations
 
@@ -16,19 +16,27 @@ class NodeInfo(Record, frozen=True):
     """The node's number, starting at 1, in the order of `cluster.toml` or of the URL."""
     address: str
     role: NodeRole
-    """The node's role: "leader" (the primary), "follower" (a standby), "stale" (a replaced primary that still runs) or
-    "down" (not responding, or a cluster node without a working etcd).
+    """The database node's role.
+
+    - "leader": the primary.
+    - "follower": a standby replica.
+    - "stale": a former primary that was replaced, but is still running.
+    - "down": the node does not respond, or its etcd does not work.
     """
     position: int | None
-    """The position in the replication log that the node has written to disk, in log entries or, on PostgreSQL, in bytes
-    of WAL.
+    """How far this node has written the replication log to disk.
+
+    The unit is log entries in a Relet cluster, and bytes of WAL on PostgreSQL.
     """
     lag: int | None
-    """The node's replication lag behind the latest write, in log entries or, on PostgreSQL, in bytes of WAL."""
+    """How far this node is behind the latest write. The unit is log entries in a Relet cluster, and WAL bytes on
+    PostgreSQL.
+    """
     timeline: int | None
     """The PostgreSQL timeline, which increases with each promotion."""
     synchronous: bool | None
-    """Whether commits wait for this PostgreSQL standby. This is visible only to members of the role `pg_monitor`."""
+    """Whether commits wait for this PostgreSQL standby. Unknown unless Relet's database user has the role `pg_monitor`.
+    """
     clock_offset_seconds: float | None
     """The number of seconds by which the node's clock is ahead of the requesting host's clock."""
     version: str
@@ -36,8 +44,9 @@ class NodeInfo(Record, frozen=True):
     workers: int | None
     """The number of live workers on this cluster node."""
     jobs_last_minute: int | None
-    """The number of jobs that the node's workers finished in the last minute, counted among the store's newest 100,000
-    jobs.
+    """The number of jobs that the workers on this node finished in the last minute.
+
+    Only the newest 100,000 jobs in the database are examined.
     """
     problem: RedactedText
     """A description of the node's problem, or empty if it has none."""
@@ -46,7 +55,9 @@ class NodeInfo(Record, frozen=True):
 
     @classmethod
     def of(cls, row: NodeRow, head: int | None) -> NodeInfo:
-        """Build the record from a node's status. `head` is the position of the latest write."""
+        """Build the record from a node's status. `head` is the replication log position of the latest write, for
+        computing the lag.
+        """
         lag = None if head is None or row.position is None or row.role == "stale" else max(0, head - row.position)
         offset = None if row.clock_offset_us is None else row.clock_offset_us / SECOND
         return cls._from(row, lag=lag, clock_offset_seconds=offset)
@@ -56,7 +67,10 @@ class ClusterHealth(Record, frozen=True):
     """The current health of a store's nodes."""
 
     is_healthy: bool
-    """Whether the store can commit writes. A cluster with two of three nodes up still can, so also check `may_fail`."""
+    """Whether the database can commit writes.
+
+    A cluster can still write with one of its three nodes down. To detect that, also check `may_fail`.
+    """
     node_count: int
     """The number of nodes that are not down."""
     has_leader: bool

@@ -23,12 +23,14 @@ TIME_GROUPS = ("day", "hour")
 class Cost(Record, frozen=True):
     """A sum of costs or usage in one unit, as shown by `relet costs`.
 
-    Fields that the sum is not grouped by are null.
+    Fields such as `task` and `model` are set only if the sums were grouped by them, and are null otherwise.
     """
 
     unit: str
-    """The unit: a currency such as "USD", "tokens", "unpriced tokens", or the name of usage that was reported without a
-    unit, such as "pages".
+    """The unit of the amount, such as "USD" or "tokens".
+
+    "unpriced tokens" are those of an AI model with no known price. Usage that was reported without a unit has its name
+    as the unit, such as "pages".
     """
     amount: Amount
     """The sum, as a decimal number so that money is exact."""
@@ -44,7 +46,9 @@ class Cost(Record, frozen=True):
 
     @classmethod
     def of(cls, row: CostRow, by: Collection[str]) -> Cost:
-        """Build the record from a store row, setting only the grouping fields in `by`."""
+        """Build the record from a database row. `by` names the fields that the sum is grouped by, and the others stay
+        None.
+        """
         names: dict[str, Any] = {name: getattr(row, name) for name in GROUP_FIELDS if name in by}
         at = from_at(row.at) if any(name in TIME_GROUPS for name in by) else None
         return cls(row.unit, decimal_of(row.total), at, **names)
@@ -63,7 +67,7 @@ class BudgetUse(Record, frozen=True):
     exceeded: bool
     """Whether the budget is used up."""
     lifted: bool
-    """Whether an operator has suspended enforcement of the budget for the rest of this period."""
+    """Whether an operator has allowed overspending for the rest of this period, so that the budget stops no jobs."""
 
     @classmethod
     def of(cls, key: str, use: BudgetUsage) -> BudgetUse:
@@ -105,7 +109,7 @@ class BudgetInfo(Record, frozen=True):
     """The tenant whose costs count against the budget, or empty for all tenants."""
     per: str
     closes: tuple[str, ...]
-    """The queues that are stopped when the budget is used up."""
+    """The queues that are paused, or refuse new jobs, when the budget is used up."""
     limit: str
     warn: Amount
     on_exceeded: str
@@ -130,7 +134,9 @@ class BudgetInfo(Record, frozen=True):
 
     @classmethod
     def of(cls, row: BudgetRow, key: str, use: BudgetUsage) -> BudgetInfo:
-        """Build the record from a budget's row and the spending of the tenant `key`."""
+        """Build the record from a budget's database row and its spending (`use`). `key` is the tenant, or "" for all
+        tenants.
+        """
         rule_fields = msgspec.structs.asdict(row.rule)
         rule_fields["amount"], rule_fields["warn"] = Decimal(row.rule.amount), Decimal(row.rule.warn)
         spent = BudgetUse.of(key, use)

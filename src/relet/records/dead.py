@@ -22,8 +22,10 @@ class DeadJob(Record, frozen=True):
     queue: str
     args: Data
     reason: str
-    """The reason why the job died: "attempts" (none left), "permanent", "rejected", "poison" (it kept crashing workers)
-    or "deadline".
+    """Why the job failed permanently.
+
+    The reasons are "attempts" (none were left), "permanent" (the error is not retried), "rejected", "poison" (the job
+    kept crashing workers) and "deadline".
     """
     error: RedactedText
     stack: RedactedText
@@ -59,8 +61,9 @@ class DeadStats(Record, frozen=True):
 
 
 class CauseInfo(Record, frozen=True):
-    """A group of dead letters with the same cause: the same task and the same first line of the error, ignoring ids and
-    other values.
+    """A group of dead letters (permanently failed jobs) that have the same task and a similar error.
+
+    Errors are similar if their first lines are equal, apart from ids and other values.
     """
 
     key: str
@@ -73,12 +76,13 @@ class CauseInfo(Record, frozen=True):
     first_at: datetime
     last_at: datetime
     first_seen_at: datetime | None = None
-    """The time at which a job first died of this error, even if that job has since been resolved, retried
-    or deleted.
+    """The time at which a job first failed permanently with this error. It is kept even after that job is resolved or
+    gone.
     """
     returned_at: datetime | None = None
-    """The time at which this error recurred, after all earlier dead letters with it had been resolved, retried or
-    deleted.
+    """The time at which this error came back after it seemed fixed.
+
+    The error seemed fixed when all jobs that had failed with it were resolved, retried or deleted.
     """
     note: RedactedText = ""
     noted_by: RedactedText = ""

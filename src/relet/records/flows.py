@@ -19,7 +19,9 @@ from relet.records.record import Record, decode_value
 from relet.store.port.flows import FlowRow
 
 MAX_FAN_OUT_ROWS = 10
-"""If one `run_all` call in a flow starts more child jobs than this, they are displayed as a single row."""
+"""The most child jobs of one `flow.run_all` call that are listed separately. A larger number is shown as one summary
+row.
+"""
 _ACTIVITY_BY_STEP_KIND = {
     "wait": "waiting for event",
     "step": "retrying",
@@ -44,7 +46,7 @@ class StepInfo(Record, frozen=True):
     flow ended.
     """
     detail: RedactedText
-    """A description of what the step is waiting for, or of who emitted its event or skipped it."""
+    """What the step is waiting for. For a wait that has ended, who sent the event or skipped the wait."""
     started_at: datetime
     ended_at: datetime | None
     due_at: datetime | None
@@ -55,7 +57,7 @@ class StepInfo(Record, frozen=True):
     """The last error, even if a later try succeeded."""
     stack: RedactedText
     undo: str | None
-    """The name of the step's undo task, which compensates for it if the flow is abandoned, such as a refund."""
+    """The name of the task that reverses this step if the flow is rolled back, such as a refund for a charge."""
     child_id: UUID | None
     batch_id: UUID | None
     """The id of the batch that groups the child jobs started by one `run_all` call."""
@@ -107,7 +109,7 @@ def _state(row: StepRow, flow: FlowRow) -> str:
 
 def _schema(row: StepRow) -> Any:
     schema = decode_value(row.args) if row.kind is StepKind.WAIT else None
-    # If the caller cannot decrypt the stored JSON Schema, return an empty one, which accepts any value.
+    # If the event's JSON Schema is encrypted and cannot be read, return an empty schema, which accepts any value.
     return {} if schema and "$encrypted" in schema else schema
 
 
@@ -118,8 +120,8 @@ def _uuid(raw: bytes | None) -> UUID | None:
 def collapse_fan_outs(steps: Sequence[StepInfo]) -> list[StepInfo]:
     """Shorten a flow's list of steps for display.
 
-    The child jobs of each large `run_all` call are replaced by one row with counts, followed by the first few that
-    failed.
+    One `flow.run_all` call can start many child jobs. Their rows are replaced by one row with counts, followed by the
+    first few children that failed.
     """
     groups: dict[object, list[StepInfo]] = defaultdict(list)
     for n, step in enumerate(steps):
@@ -148,7 +150,10 @@ def _fan_out_rows(jobs: Sequence[StepInfo]) -> list[StepInfo]:
 
 
 class FlowInfo(Record, frozen=True):
-    """A flow that has recorded at least one step, wait or child job. Its id is the id of its job."""
+    """The status of a flow (a durable workflow), which has the same id as its job.
+
+    A flow has this record only after it has saved at least one step, wait or child job.
+    """
 
     id: UUID
     task: str
@@ -167,13 +172,16 @@ class FlowInfo(Record, frozen=True):
     """
     undo_id: UUID | None
     undo_state: State | None
-    """The state of the undo job, which compensates for the flow's finished steps. `waiting` means that the undo job
-    will run only if the flow is abandoned.
+    """The state of the job that rolls back the flow's finished steps.
+
+    `waiting` means that no rollback has begun. That job runs only if the flow is abandoned.
     """
 
     @property
     def activity(self) -> str:
-        """The reason why the flow is idle, such as "sleeping" or "waiting for event", or else its job's state."""
+        """A word for what the flow is doing. For a suspended flow it is the reason, such as "sleeping". Otherwise it is
+        the job's state.
+        """
         kinds = {step.kind for step in self.open_steps} if self.state is State.SCHEDULED else set[str]()
         return next((text for kind, text in _ACTIVITY_BY_STEP_KIND.items() if kind in kinds), self.state.value)
 
@@ -205,7 +213,7 @@ class FlowSteps(Record, frozen=True):
     """The flow, or None if the job is not a flow or has not saved any step yet."""
     steps: list[StepInfo]
     undo_steps: list[StepInfo]
-    """The steps of the undo job, which compensates for this flow's finished steps."""
+    """The steps that roll this flow back, each of which reverses one of its finished steps."""
 
     def span_of(self, step: StepInfo, now: datetime) -> tuple[datetime, datetime]:
         """Return the start and the end of a step's bar on a timeline."""
@@ -214,9 +222,10 @@ class FlowSteps(Record, frozen=True):
 
 
 class FlowCheck(Record, frozen=True):
-    """The result of checking whether an unfinished flow's stored steps still match the current code.
+    """The result of checking whether an unfinished flow can resume under the current code.
 
-    Steps are identified by their labels.
+    The check compares the steps that the flow has saved with those that the code now calls. It matches them by label,
+    such as `mail[ann]`.
     """
 
     id: UUID
@@ -227,20 +236,25 @@ class FlowCheck(Record, frozen=True):
     unused: tuple[RedactedText, ...]
     """The steps that the flow has stored from earlier runs, but that the current code no longer calls."""
     inserted: tuple[RedactedText, ...]
-    """The steps that are new in the code and come before steps that have already finished, so they would run out of
-    order.
+    """The steps that the new code adds before steps that this flow has already finished. They would run out of order.
     """
     unknown_tasks: tuple[str, ...]
     error: RedactedText
     stranded: tuple[RedactedText, ...] = ()
-    """The waits, sleeps and child jobs that the flow is still suspended on, but that the new code no longer calls."""
+    """The waits, sleeps and child jobs that the flow is waiting for now, but that the new code no longer has."""
     replaced: tuple[RedactedText, ...] = ()
-    """The finished waits, sleeps and `flow.now()` calls that would run again, because their name or key has changed."""
+    """The waits, sleeps and `flow.now()` calls that the flow has finished, but would repeat under the new code.
+
+    The new code gives them another name or key, so their saved results are not found.
+    """
     unfit: tuple[RedactedText, ...] = ()
-    """A description of each saved step result that has the wrong type for the new code. It no longer matches the task's
-    return type, or the parameter of the step's compensating `undo` task.
+    """A description of each saved step result that has the wrong type for the new code.
+
+    The result no longer matches the return type of the step's task, or the parameter of the `undo` task that reverses
+    the step.
     """
     reordered: tuple[RedactedText, ...] = ()
-    """The concurrent steps whose saved results would arrive later under the new code. A different step could then
-    appear to have finished first.
+    """The concurrent steps that would seem to finish in another order if the flow resumed under the new code.
+
+    Their saved results would be returned later than before, so a different step could appear to have finished first.
     """

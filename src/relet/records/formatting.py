@@ -125,8 +125,10 @@ def parse_due_time(text: str | float, now: int, *, name: str) -> int | None:
 
 
 def parse_point_in_time(text: str, now: int, *, name: str, future: bool) -> datetime:
-    """Parse a time, but reject a bare number. The user more likely meant a year or a Unix time than a number of
-    seconds. Raises UsageError.
+    """Parse a time that a user typed. Raises UsageError.
+
+    A bare number is rejected. It would be read as a number of seconds, but the user more likely meant a year or a Unix
+    time.
     """
     at = None if text.strip().replace(".", "").isdecimal() else parse_time(text, now, future=future)
     if at is None:

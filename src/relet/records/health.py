@@ -84,9 +84,8 @@ class ScaleHint(Record, frozen=True):
     slots: int
     """The number of jobs that each worker runs at once."""
     ready: int
-    """The number of jobs that are waiting only for a free slot.
-
-    Jobs held back by a pause or a limit are not counted.
+    """The number of jobs that could start as soon as a worker has capacity. Jobs blocked by a pause or a limit do not
+    count.
     """
     running: int
     oldest_seconds: float
@@ -108,7 +107,10 @@ class Span(Record, frozen=True):
     since: datetime | None
     """The start of the period, or the time at which uptime monitoring began if that is later."""
     paused_seconds: float
-    """The time for which the queue was paused with a reason or an end time. This does not count as downtime."""
+    """The time for which the queue was deliberately paused, which does not count as downtime.
+
+    A pause is deliberate if it was given a reason or an end time.
+    """
 
     @classmethod
     def of(cls, uptime: Uptime) -> Span:
@@ -133,17 +135,17 @@ class QueueUptime(Record, frozen=True):
     served: bool
     """Whether the queue has a functioning worker now."""
     because: RedactedText
-    """The reason for the queue's current or most recent outage."""
+    """The reason why the queue is without a functioning worker, or why it last was."""
     down_at: datetime | None
-    """The start of the current or most recent outage, or None if there was none in the last 30 days."""
+    """The time at which the queue's current or most recent downtime began. None if it had none in the last 30 days."""
     day: Span
     week: Span
     month: Span
     down: bool
-    """Whether the queue is in an outage that counts as downtime.
+    """Whether the queue has no functioning worker now, and this counts as downtime.
 
-    A pause with a reason or an end time does not count. Nor does a clean shutdown of the workers while no jobs are
-    waiting.
+    Two cases do not count. One is a pause that was given a reason or an end time. The other is a clean shutdown of the
+    workers while no jobs are waiting.
     """
 
 

@@ -1,5 +1,6 @@
-"""Records for jobs, their attempts, logs, usage and dependencies, for batches and order keys, and for the results of
-actions.
+"""Records for jobs and their attempts, logs, usage and dependencies.
+
+This module also has the records for batches, for groups of jobs that run in order, and for the results of actions.
 """
 
 from __future__ import annotations
@@ -42,9 +43,9 @@ class JobInfo(Record, frozen=True):
     started_at: datetime | None
     ended_at: datetime | None
     claims: int
-    """The number of times that workers have claimed the job.
+    """The number of times that a worker has picked up the job.
 
-    The store also uses this number as a fencing token, to reject writes from an earlier run.
+    The database also uses this number as a fencing token: it rejects writes from a run with a lower number.
     """
     attempts: int = field(name="failed_attempts")
     """The number of runs that have failed."""
@@ -56,13 +57,15 @@ class JobInfo(Record, frozen=True):
     message: RedactedText | None
     error: RedactedText | None
     cancel_asked: RedactedText | None
-    """The reason given for cancelling the job, if cancellation was requested while it was running and it has not
-    stopped yet.
+    """The reason for a pending cancellation. It is set while a running job has been asked to stop, but has not stopped
+    yet.
     """
     needs: list[str] = field(default_factory=list[str])
     """The capabilities that a worker must offer to run the job."""
     suspicions: int = 0
-    """The number of times that the job was running when its worker was killed or lost."""
+    """The number of times that a worker died while it was running this job. A high number suggests that the job is the
+    cause.
+    """
     result: Value = None
     """The return value as JSON. `Job.result()` decodes it into the task's return type."""
     order: RedactedText | None = None
@@ -91,10 +94,10 @@ class JobInfo(Record, frozen=True):
 
 
 class BondInfo(Record, frozen=True):
-    """A dependency between a job and another job or batch.
+    """One dependency of a job. The record describes the job or batch at the other end.
 
-    In a list of a job's parents, it describes what the job waits for. In a list of its children, it describes a job
-    that waits for it.
+    In a job's list of parents, that is a job or batch that it waits for. In its list of children, that is a job that
+    waits for it.
     """
 
     id: UUID
@@ -107,19 +110,20 @@ class BondInfo(Record, frozen=True):
     state: str | None
     """The state of the job at the other end of the dependency. For a batch, it is open, succeeded or failed."""
     on_failure: str
-    """The action for the dependent job if its parent does not succeed: "skip" it, "run" it anyway, or "hold" it until
-    the parent is retried.
+    """What happens to the waiting job if the job that it depends on does not succeed.
+
+    "skip" cancels the waiting job, and "run" runs it anyway. "hold" keeps it waiting until the failed job is retried.
     """
     outcome: str | None
-    """The outcome of the job that was waited for, as recorded for this dependency, or None if that job has not
-    finished.
+    """How the job that is waited for (the parent) has ended, as recorded for this dependency. None if it has not ended.
     """
 
     @classmethod
     def of(cls, row: EdgeRow, *, parent: bool) -> BondInfo:
-        """Build the record from a dependency row.
+        """Build the record from a dependency's database row.
 
-        It describes the parent if `parent` is true, and otherwise the child.
+        If `parent` is true, the record describes the job or batch that is waited for. Otherwise it describes the
+        waiting job.
         """
         on_failure = "hold" if row.hold else "skip" if row.need == "success" else "run"
         other = row.parent_id if parent else row.child_id
@@ -198,7 +202,7 @@ class BatchInfo(Record, frozen=True):
     cancelled: int
     created_at: datetime
     ended_at: datetime | None
-    """The first time at which all jobs of the batch had finished."""
+    """The time at which the batch's last job finished. It does not change if a job is retried afterwards."""
     percent: float = 0.0
     """The percentage of the batch's jobs that have finished."""
 
@@ -242,9 +246,9 @@ class Change(Record, frozen=True):
     id: str
     done: bool
     did: str
-    """The change that was made, such as "cancelled", or "asked to cancel" for a running job that has yet to stop.
+    """What the action did, such as "cancelled". Empty if it did nothing.
 
-    Empty if nothing was done.
+    For a running job that has not stopped yet, the value is "asked to cancel".
     """
     state: str | None
     """The state that the object had before the action."""
@@ -261,12 +265,18 @@ class WhyJob(Record, frozen=True):
 
 
 def _waits_without_timeout(row: JobRow) -> bool:
-    """Return whether the job is a flow that waits without a timeout. Such a job is stored as due in a hundred years."""
+    """Return whether the job is a flow that waits for an event without a timeout.
+
+    Such a job is recognized by its start time, which is stored as a hundred years in the future.
+    """
     return row.epoch > 0 and 0.99 < ((row.run_at or 0) - row.created_at) / FOREVER_US < 1.2
 
 
 class LineInfo(Record, frozen=True):
-    """The unfinished jobs that share an order key and therefore run one at a time. Such a group is called a line."""
+    """A group of unfinished jobs that run one at a time, because the task option `order` gives them the same key.
+
+    Relet calls such a group a line.
+    """
 
     key: RedactedText
     head: JobInfo

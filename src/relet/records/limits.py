@@ -16,7 +16,9 @@ from relet.store.port.rows import GateRow, LimitRow
 
 
 class KeyInfo(Record, frozen=True):
-    """The usage of a named limit for one key, such as one customer."""
+    """The current usage of a shared concurrency or rate limit by one customer, or by another value that it counts
+    separately.
+    """
 
     key: RedactedText
     """The value, such as a customer id, for which the limit is counted separately.
@@ -24,13 +26,13 @@ class KeyInfo(Record, frozen=True):
     It is empty if all jobs of the limit count together.
     """
     passed: int
-    """The number of jobs that the limit has let through and that are now ready or running."""
+    """The number of jobs that this limit has allowed to start, and that are now running or waiting for a worker."""
     waiting: int
     """The number of jobs that are waiting for the limit to let them through."""
     used: tuple[int, ...] = msgspec.field(name="rate_used")
-    """The current usage of each rate of this limit. For example, 3 means that 3 of "50/min" are used."""
+    """How much of each of the limit's rates is used now. For example, with the rate "50/min", 3 means 3 of the 50."""
     opens_at: datetime | None
-    """The time at which the limit will let the next job through, if it is currently paused or its rate is used up."""
+    """If the limit is paused or its rate is used up, the time at which it will allow the next job to start."""
     paused: bool
     """Whether the limit is paused, either for this key (such as one customer) or entirely."""
     paused_until: datetime | None
@@ -63,13 +65,13 @@ class LimitInfo(Record, frozen=True):
     origin: str
     """The source of the limit's last change: "code" (the app's declaration) or "person" (an operator).
 
-    Empty if jobs refer to the limit but it has not been declared yet.
+    Empty if jobs use this limit, but no worker has saved its definition yet.
     """
     changed_by: RedactedText
     changed_at: datetime
     keys: int
     passed: int
-    """The number of jobs that the limit has let through and that are now ready or running."""
+    """The number of jobs that this limit has allowed to start, and that are now running or waiting for a worker."""
     waiting: int
     """The number of jobs that are waiting for the limit to let them through."""
     pause_reason: RedactedText | None = None

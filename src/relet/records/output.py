@@ -26,7 +26,8 @@ if TYPE_CHECKING:
     Data = dict[str, Any]
     """A mapping of names to JSON values, such as a job's arguments. Secrets in it are redacted on output."""
 else:
-    # At run time `Data` must allow any type, because an oversized dict is output as a truncated string.
+    # Type checkers see `Data` as a dict. At run time it must allow any type, because an oversized dict is output as a
+    # truncated string.
     Data = Annotated[Any, msgspec.Meta(extra={_HIDES: "data"})]
 Value = Annotated[Any, msgspec.Meta(extra={_HIDES: "data"})]
 """A JSON value of any type, such as a result. It is redacted on output."""
@@ -105,7 +106,9 @@ def _redact_fields(redactors: list[tuple[str, Redactor]], record: dict[str, Any]
 
 
 def _without_exponent(amount: str) -> str:
-    """Write an amount without an exponent, as the store does. Extremely small amounts keep their exponent."""
+    """Format a decimal string without an exponent, as the database stores it. Extremely small amounts keep their
+    exponent.
+    """
     return amount if "E" not in amount or Decimal(amount).adjusted() <= -30 else format(Decimal(amount), "f")
 
 

@@ -39,7 +39,9 @@ class QueueInfo(Record, frozen=True):
     rate: str | None = None
     """The limit on job starts, such as "50/min"."""
     rate_used: tuple[int, ...] = ()
-    """For each of the queue's rate limits, the number of job starts that currently count against it."""
+    """For each of the queue's rate limits, such as "50/min", the number of jobs that started within its current time
+    window.
+    """
     next_start_at: datetime | None = None
     """The time at which the next job may start, if the rate limit currently allows none."""
     limited_by: RedactedText | None = None
@@ -65,7 +67,10 @@ class QueueInfo(Record, frozen=True):
 
 
 class ShareInfo(Record, frozen=True):
-    """A tenant of a queue. A tenant is listed if it has jobs in the queue, had some recently, or has a weight."""
+    """One tenant (such as a customer) among those that share a queue.
+
+    A tenant is listed if it has jobs in the queue, had some recently, or was given a weight that sets its share.
+    """
 
     tenant: RedactedText
     """The tenant's name, from the jobs' `fair_by` option. It is "" for jobs without a tenant."""

@@ -74,19 +74,20 @@ name.
 
 
 class Record(msgspec.Struct, frozen=True):
-    """A read-only snapshot of one object. It has the same content in Python, with `--json` and over HTTP.
+    """A read-only snapshot of one object, such as a job. Python, the CLI's `--json` and the HTTP API return the same
+    content.
 
-    Ids are UUIDs, and times are UTC datetimes. A count that has reached its cap means "at least". Later versions may
-    add fields, but never remove one or change its meaning. A field with a different name in JSON declares it with
-    `field(name=…)`.
+    Ids are UUIDs, and times are UTC datetimes. Some counts stop at a maximum, and that value then means "this many or
+    more". Later versions may add fields, but never remove one or change its meaning. A field with a different name in
+    JSON declares it with `field(name=…)`.
     """
 
     @classmethod
     def _from(cls, /, *rows: object, **values: Any) -> Self:
-        """Build the record from store rows and explicit `values`.
+        """Build the record by copying attributes from database rows. Keyword arguments set fields explicitly.
 
-        A field that is not in `values` is copied from the first row that has an attribute of that name. Stored times
-        and ids become datetimes and UUIDs. A field found in neither place keeps its default.
+        Every other field is copied from the first row that has an attribute of the same name, or else keeps its
+        default. Stored times and ids are converted to datetimes and UUIDs.
         """
         for row in rows:
             for name, convert in _fields(cls):

@@ -1,5 +1,6 @@
-"""Identify the tasks that run on remote workers (over HTTP), so that troubleshooting advice for their jobs does not
-suggest `relet worker`.
+"""Find out which tasks run on remote workers, which connect over HTTP.
+
+When such a task's jobs are stuck, Relet must not advise the user to start `relet worker`.
 """
 
 from __future__ import annotations
@@ -17,10 +18,10 @@ RECENT_SESSIONS_US = 7 * DAY
 
 
 class RemoteTasks:
-    """The set of task names that run on remote workers (over HTTP).
+    """The names of the tasks that run on remote workers, which connect over HTTP.
 
-    A task in `declared` is remote if it is declared with `executor="remote"`. Any other task is remote if the most
-    recent worker that could run it was a remote worker.
+    `declared` holds the tasks whose code is loaded. Those are remote if they have `executor="remote"`. For any other
+    task, Relet looks up the most recent worker that could run it, and checks whether that worker was remote.
     """
 
     def __init__(self, insights: Insights, declared: Mapping[str, Any] | None = None) -> None:

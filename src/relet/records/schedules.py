@@ -18,12 +18,12 @@ from relet.store.port.values import BackfillPreview, BackfillResult
 
 
 class RoutineStatus(Record, frozen=True):
-    """A snapshot of the status of one routine, which is a task that is scheduled in code."""
+    """The status of one periodic task that is declared in code with `@app.routine`."""
 
     name: str
     mode: str
-    """The way in which the routine runs: "scheduled" (at set times), "triggered" (on request) or "continuous" (in an
-    endless loop).
+    """How the periodic task runs: "scheduled" (at set times), "triggered" (on request) or "continuous" (in an endless
+    loop).
     """
     task: str
     rule: str
@@ -41,16 +41,19 @@ class RoutineStatus(Record, frozen=True):
     running: tuple[UUID, ...]
     """The ids of the periodic task's running jobs."""
     queued: tuple[UUID, ...]
-    """The ids of the routine's jobs that are waiting for a worker, for free capacity, or for their next attempt."""
+    """The ids of the periodic task's jobs that are waiting for a worker, for free capacity, or for their next attempt.
+    """
     blocks: tuple[str, ...]
-    """The names of the routines that must not run at the same time as this one, from its `blocks` option.
+    """The names of the periodic tasks that must not run at the same time as this one, from this task's `blocks` option.
 
-    Routines that name this one in their own `blocks` are not included.
+    Another task can also exclude this one through its own `blocks` option. Such a task is not listed here.
     """
     waits_for: tuple[str, ...]
-    """The dependencies (other routines or schedules) that have not succeeded since this routine last created a job."""
+    """The periodic tasks that this one depends on and still waits for. Each must succeed once after this task's last
+    run was created.
+    """
     due_since: datetime | None
-    """The time since which the periodic task has been due, but waiting for the tasks that it depends on."""
+    """If a run is due but waits for the periodic tasks that it depends on, the time at which the run became due."""
     next_due_at: datetime | None
     consecutive_failures: int
     successes: int
@@ -61,27 +64,29 @@ class RoutineStatus(Record, frozen=True):
     last_failure_at: datetime | None
     last_error: RedactedText | None
     replicas: int = 1
-    """The number of jobs that should run in parallel for a continuous (endlessly looping) routine."""
+    """For a task that runs in an endless loop (`continuous=True`), how many copies of the loop should run at once."""
     standby: int = 0
-    """The number of spare workers that should be available to take over a continuous (endlessly looping) routine."""
+    """For a task that runs in an endless loop (`continuous=True`), how many spare workers should be ready to take over.
+    """
     standing_by: int | None = None
-    """The number of workers that could take over this routine if its worker fails, or None if it requires no spare
-    workers.
+    """The number of spare workers that could take over this looping task if its worker fails. None if it asks for none.
     """
     catchup: str | int | None = None
-    """The policy for runs that were missed while no worker was running: "latest" (run only the last), "skip", or the
-    number of them to run.
+    """What happens to scheduled runs that were missed while no worker was running.
 
-    None if the routine does not run at set times.
+    "latest" runs only the most recent one, and "skip" runs none. A number n runs the most recent n. None if the task
+    does not run at set times.
     """
     overlap: str = "skip"
-    """The policy if the routine is due while its previous run is unfinished: "skip" the new run, "allow" both, or
-    "queue" the new run.
+    """What happens if a run is due while the previous run has not finished.
+
+    "skip" drops the new run. "queue" starts it after the previous run. "allow" lets both run at once.
     """
     next_trial_at: datetime | None = None
-    """The time at which a periodic task tries again after repeated failures have disabled it.
+    """If repeated failures have disabled this periodic task, the time at which Relet will try it again.
 
-    This applies only with the default failure limit. A task without a schedule accepts manual triggers from then on.
+    Relet does so only if `max_consecutive_failures` was left at its default. If the task has no schedule, this is the
+    time from which it can be triggered manually again.
     """
 
     @classmethod
@@ -128,11 +133,12 @@ class ScheduleStatus(RoutineStatus, frozen=True, kw_only=True):
 
 
 class FiringInfo(Record, frozen=True):
-    """One entry in the history of a routine or schedule: a time at which it was due, and the outcome."""
+    """One entry in a periodic task's history: a time at which the task was due, and what happened then."""
 
     due_at: datetime
     job_id: UUID | None
-    """The id of the job that was created, or None if the due time was skipped. `cause` then gives the reason."""
+    """The id of the job that was created for this run. None if the run was skipped, and `cause` then gives the reason.
+    """
     cause: RedactedText
     """The reason for this history entry: "due" for a regular run, the user's name for a manual run, or else why the run
     was skipped.
@@ -149,20 +155,23 @@ class FiringInfo(Record, frozen=True):
 
 
 class Backfill(Record, frozen=True):
-    """The runs that a backfill created for a schedule's past due times, or would create in a dry run."""
+    """The result of a backfill, which creates jobs for the past runs that a periodic task has missed.
+
+    For a dry run, it describes the jobs that would be created.
+    """
 
     jobs: tuple[UUID, ...]
     """The ids of the new jobs, in the order of their due times. Empty for a dry run."""
     due_times: tuple[datetime, ...]
     """The past due times for which the backfill created a job, or would create one in a dry run."""
     had: int
-    """The number of due times in the period that were not backfilled because they already had a run."""
+    """The number of scheduled times in the period that needed no backfill, because they already had a run."""
     next_at: datetime | None = field(name="next")
-    """The time to continue from, if the backfill reached its limit before the end of the period."""
+    """If the backfill reached its limit of runs before the end of the period, the start time for the next backfill."""
     name: str = ""
 
     def __add__(self, more: BackfillResult | BackfillPreview) -> Backfill:
-        """Combine this result with `more`, the result of the request that continued the same backfill."""
+        """Merge the results of a backfill that takes several requests. `more` is the result of the next request."""
         fired = more.fired if isinstance(more, BackfillResult) else ()
         due = more.due_times if isinstance(more, BackfillPreview) else [firing.due_at for firing in fired]
         return Backfill(

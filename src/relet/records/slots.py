@@ -21,20 +21,22 @@ class SlotInfo(Record, frozen=True):
     restarts: int
     """The number of automatic restarts since the supervisor started."""
     recent_ends: int
-    """The number of recent exits that count against the restart limit. After too many, the state becomes "errored"."""
+    """How often the process has exited recently. After too many exits, it is no longer restarted and its state is
+    "errored".
+    """
     running: int
     """The number of running jobs, if the process is a worker."""
     done: int
     failed: int
     lag_seconds: float | None
-    """For a worker, how long its most recently claimed job had waited in the queue after it became ready.
+    """For a worker, how long the last job that it picked up had been ready and waiting.
 
-    The value is 0 if the worker has since found no job to claim.
+    The value is 0 if the worker has found no job to run since then.
     """
     lease_age_seconds: float | None
     """The time since the worker's lease was last renewed, or null if it has no lease."""
     draining: int
-    """The number of old processes that are still finishing their jobs after this process replaced them."""
+    """The number of old processes that this process has replaced, but that are still finishing their jobs."""
     cpu_percent: float | None
     """The CPU usage of the process and its descendants, in percent of one core."""
     rss_bytes: int | None
@@ -43,9 +45,9 @@ class SlotInfo(Record, frozen=True):
     (its event loop is blocked) or "thread" (an internal thread has died).
     """
     trouble: RedactedText
-    """The reason why the process is in the state "errored". In other states, a description of its last exit."""
+    """If the state is "errored", the reason. In any other state, a description of how the process last exited."""
     session: str
-    """For a worker, its session id, which identifies this run of the process in the store."""
+    """For a worker, the id under which this process is registered in the database. It changes with each restart."""
     queues: list[str]
     """The queues that a worker serves. An empty list means all queues."""
     version: str

@@ -20,7 +20,7 @@ class ProblemInfo(Record, frozen=True):
     next: str
     """The command or the advice that fixes the problem."""
     key: str = ""
-    """The text that identifies the problem for as long as it lasts, such as "breaker_open:stripe"."""
+    """An identifier that stays the same for as long as the problem lasts, such as "breaker_open:stripe"."""
     kind: str = ""
     """The kind of problem, such as "breaker_open"."""
     severity: Severity = "warning"
@@ -33,9 +33,9 @@ class ProblemInfo(Record, frozen=True):
 
 
 class ScheduleCounts(Record, frozen=True):
-    """The numbers of scheduled tasks, both those declared in code (routines) and those added at run time (schedules).
+    """Counts of periodic tasks, both those declared in code and those added at run time.
 
-    A disabled one is not also counted as paused.
+    A task that is both disabled and paused counts only as disabled.
     """
 
     total: int
@@ -46,7 +46,9 @@ class ScheduleCounts(Record, frozen=True):
 
 
 class Status(Record, frozen=True):
-    """An overview of the store. It lists only the circuit breakers that are not closed."""
+    """An overview of the jobs, queues, workers and problems. Circuit breakers are listed only if they are open or
+    half-open.
+    """
 
     url: str
     now: datetime
@@ -70,7 +72,9 @@ class Finding(Record, frozen=True):
     next: str
     """The suggested next step."""
     problem: str = ""
-    """The identifier of the same problem in `relet status`. Empty if the finding is only about the setup."""
+    """If `relet status` reports this finding as a problem too, that problem's key. Empty if the finding is only about
+    the setup.
+    """
     since: datetime | None = None
     """The time at which the problem that this finding reports began."""
 

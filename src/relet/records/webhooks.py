@@ -52,7 +52,9 @@ class Delivery(Record, frozen=True):
     message: str
     """The `webhook-id` header of the message, which is the same for every attempt."""
     webhook: str
-    """The webhook's name. It is empty if the message goes to a URL that the job itself specified with `notify`."""
+    """The webhook's name. Empty if the message goes to a URL from the job's own `notify` option instead of to a
+    webhook.
+    """
     event: str
     job_id: UUID | None
     """The id of the job that the event is about."""

@@ -17,19 +17,23 @@ from relet.store.port.rows import LeaseRow, SessionRow
 from relet.store.port.values import Reclaimed
 
 NO_PID = 0
-"""The pid stored for a remote worker, which connects over HTTP. Its `host` is the server at which it registered."""
+"""The placeholder process id that is stored for a remote worker, which connects over HTTP.
+
+Such a worker's `host` field names the Relet server at which it registered.
+"""
 
 _STATE_BY_REQUEST = {"drain": "draining", "stop": "stopping"}
 
 
 class WorkerInfo(Record, frozen=True):
-    """One worker process, running or exited, identified by its session id."""
+    """One worker process, running or exited. Each start of a worker gets a new id, which is called its session id."""
 
     id: UUID = field(name="session")
     name: str = field(name="worker")
     host: str
     pid: int
-    """The process id. It is 0 for a remote worker, whose `host` is the server at which it registered."""
+    """The process id. It is 0 for a remote worker, which connects over HTTP. `host` then names the server that it uses.
+    """
     queues: tuple[str, ...]
     """The queues that the worker serves. Empty means all queues."""
     tasks: tuple[str, ...]
@@ -38,29 +42,29 @@ class WorkerInfo(Record, frozen=True):
     """The maximum number of jobs that the worker runs at once."""
     tier: int
     seat: str
-    """The name of the worker's standby group, in which one worker is active and the others stand by.
+    """The name of the worker's failover group, or empty if it has none.
 
-    Empty if it has none.
+    Only one worker of a group runs jobs. The others stand by to take over.
     """
     seat_rank: int
     seat_holder: str
-    """The worker that is currently active in this worker's standby group while the others stand by, or empty if none
-    is.
+    """The name of the active worker in this worker's failover group, or empty if there is none.
+
+    Only the active worker runs jobs. The others stand by to take over.
     """
     standby: bool
-    """Whether the worker is on standby.
-
-    It then claims no jobs, because another worker of its standby group is active.
+    """Whether this worker is a spare that runs no jobs, because another worker of its failover group is the active one.
     """
     version: str
     live: bool
-    """Whether the worker has not ended and its lease has not expired, according to the store's clock."""
+    """Whether the worker is alive: it has not exited, and it has renewed its lease in time by the database's clock."""
     held: int = field(name="running")
-    """The number of jobs that the worker currently holds."""
+    """The number of jobs that the worker is running now."""
     done: int
     """The number of job runs that the worker has completed since it started.
 
-    This count and `failed` are at most a second old. `rss_bytes` is updated only when the lease is renewed.
+    This count and `failed` are at most a second old. The memory use (`rss_bytes`) can be older, because it is updated
+    only with each heartbeat.
     """
     failed: int
     rss_bytes: int
@@ -111,7 +115,7 @@ def _state(row: SessionRow) -> str:
 
 
 class LeaseInfo(Record, frozen=True):
-    """A job that a worker currently holds, with its lease."""
+    """A job that a worker is running now, with the details of its lease (the worker's time-limited right to run it)."""
 
     job_id: UUID = field(name="id")
     task: str
@@ -124,7 +128,7 @@ class LeaseInfo(Record, frozen=True):
     progress: float | None = field(name="percent")
     message: RedactedText | None
     session: UUID | None = None
-    """The session id of the worker that holds the job."""
+    """The id of the worker process that is running the job."""
     attempts: int = field(default=0, name="failed_attempts")
 
     @classmethod
@@ -141,7 +145,10 @@ class LeaseInfo(Record, frozen=True):
 
 
 class RecoveredWorker(Record, frozen=True):
-    """A worker whose lease had lapsed, with the numbers of its jobs that were requeued, declared dead or cancelled."""
+    """A worker that stopped renewing its lease, and whose running jobs were taken back.
+
+    The counts say how many of those jobs were requeued, failed permanently or were cancelled.
+    """
 
     id: UUID = field(name="session")
     worker: str
@@ -156,7 +163,9 @@ class RecoveredWorker(Record, frozen=True):
 
 
 class BurstSummary(Record, frozen=True):
-    """The final report of `relet worker --burst`, which exits when no job is due: the jobs run, and the jobs left."""
+    """The final report of `relet worker --burst`, which exits when no job is due. It counts the jobs run and the jobs
+    left.
+    """
 
     complete: bool
     """False if a signal or a command stopped the worker before it had run everything that was due."""
@@ -172,9 +181,11 @@ class BurstSummary(Record, frozen=True):
     scheduled: int
     waiting: int
     running: int
-    """The number of jobs that other workers hold."""
+    """The number of jobs that other workers are running."""
     paused_queues: tuple[str, ...]
     """The paused queues that have ready jobs."""
     next_due_at: datetime | None
-    """The earliest time at which a job or periodic task is due, in any queue. It may have passed while the worker ran.
+    """The earliest time at which a job or periodic task is due, in any queue.
+
+    This time can be in the past, if it arrived while the worker was running.
     """

@@ -1,6 +1,6 @@
-"""Run a flow repeatedly, injecting a crash or a cancellation at a different point each time.
+"""Test a flow by running it repeatedly, with a simulated crash or cancellation at a different point each time.
 
-The points, called boundaries, are just before and just after each write of a flow's step to the store.
+The points are just before and just after each step is saved to the database. The code calls them boundaries.
 """
 
 from __future__ import annotations
@@ -19,9 +19,10 @@ R = TypeVar("R")
 MAX_WAITS = 10_000
 
 RecordHook = Callable[[StepRow, bool], bool]
-"""A callback `(step, written)` that is called before a flow's step is stored (False) and again afterwards (True).
+"""A callback `(step, written)` that decides whether to kill the test worker while it saves a flow's step.
 
-It returns False to kill the worker at that point.
+It is called before the save with `written=False`, and after the save with `written=True`. If it returns False, the
+worker is killed at that point.
 """
 
 
@@ -37,9 +38,11 @@ FAULTS = (Fault("a kill", True, False), Fault("a cancel", False, True), Fault("a
 
 
 class CrashTrials(Generic[R]):
-    """The implementation of `Harness.crash_everywhere`.
+    """The implementation of `Harness.crash_everywhere`, which runs a flow many times with one simulated fault in each
+    run.
 
-    It reruns a flow with each fault (a kill, a cancellation or both) just before and just after each step is stored.
+    A fault is a killed worker, a cancellation, or both. Each fault is tried just before and just after each step is
+    saved.
     """
 
     def __init__(
@@ -62,9 +65,10 @@ class CrashTrials(Generic[R]):
         """
 
     def run_all(self, reset: Callable[[], object], check: Callable[[Job[R]], object]) -> int:
-        """Run the flow once without a fault, then once for each fault just before and just after each step is stored.
+        """Run the flow without a fault first. Then run it once for each simulated fault at each point where a step is
+        saved.
 
-        Return the number of trials.
+        Returns the total number of times that the flow was run.
         """
         reset()
         check(first := self._run_trial(-1, FAULTS[0]))
@@ -134,8 +138,8 @@ class CrashTrials(Generic[R]):
     def _final_outcome(self, job: Job[R]) -> tuple[State, Any]:
         """Return the final state and result of a flow's job.
 
-        Raises AssertionError if the job that undoes the flow's steps failed permanently, or if the flow itself failed
-        permanently before its first step.
+        Raises AssertionError in two cases: the flow failed permanently before its first step, or the job that rolls
+        back the flow's steps failed permanently.
         """
         with self._app.shared.use() as store:
             row = store.insights.job(job.id.bytes)

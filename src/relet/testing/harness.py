@@ -44,12 +44,12 @@ class Harness:
     def __init__(self, app: App, *, offers: tuple[str, ...] | None = None, clock: ManualClock | None = None) -> None:
         """Switch the app to a new in-memory store until the harness is closed.
 
-        `offers` lists the test worker's capabilities as `key=value`. By default it offers everything that the app's
-        tasks require.
+        `offers` lists the test worker's capabilities as `key=value`, to match against the task option `requires`. By
+        default, the worker has every capability that the app's tasks require.
         """
         self.app = app
         self.clock = clock or ManualClock()
-        """The manual clock, which `advance` and `play` move."""
+        """The test's manual clock. It moves only when the test moves it, for example with `advance` or `play`."""
         self._ids = Ids(self.clock)
         self._offers = offers if offers is not None else _all_requirements(app)
         self._stack = ExitStack()
@@ -124,8 +124,8 @@ class Harness:
     def run_until_idle(self, *, skip_ahead: bool = False) -> int:
         """Run every job that is due, including the jobs that they enqueue, and return the number of runs.
 
-        With `skip_ahead`, the clock jumps to the next job that is due (a retry, a delayed job or a rate-limited job)
-        until no work is left.
+        With `skip_ahead=True`, jobs that are due later also run, such as retries, delayed jobs and rate-limited jobs.
+        The clock jumps to the start time of each, until no job is left.
         """
         runs = self._run_due_jobs({})
         while skip_ahead and (due := self._next_due()) is not None and runs < MAX_RUNS:
@@ -134,12 +134,12 @@ class Harness:
         return runs
 
     def fire(self) -> list[str]:
-        """Create the jobs of the scheduled tasks (routines and schedules) that are due now, and return the names of
-        those that fired.
+        """Enqueue a job for each periodic task or schedule that is due now, and return their names.
 
-        Call `run_until_idle` to run the jobs. A routine that depends on another routine fires only after that routine's
-        job has succeeded, so call this method again after running the jobs. A routine or schedule with an interval is
-        first due when the harness is created.
+        Call `run_until_idle` to run the jobs. A periodic task with `depends_on` gets its job only after the tasks that
+        it depends on have succeeded. So call `fire` again after running their jobs.
+
+        A periodic task or schedule with an interval (`every`) is first due at the moment when the harness is created.
         """
         self._correct_schedules()
         return self._fire_due()
@@ -172,7 +172,7 @@ class Harness:
         return runs
 
     def _fire_and_run(self, max_runs: int) -> int:
-        """Fire schedules and run jobs until nothing is due. Return the number of runs."""
+        """Enqueue the periodic jobs that are due and run all due jobs, until nothing is due. Return the run count."""
         runs = 0
         while True:
             fired = self._fire_due()
@@ -182,9 +182,10 @@ class Harness:
             runs += ran
 
     def _next_event(self) -> int:
-        """Return the time at which the next job or schedule is due.
+        """Return the time to which the test clock should jump next, which is when the next job or schedule is due.
 
-        If something is already due but cannot run in this test, it is checked again one second later.
+        If something is already due but cannot run in this test, return one second from now, so that the clock still
+        advances.
         """
         events = [at for at in (self._next_due(), self._store.next_firing()) if at is not None]
         soonest = min(events, default=FAR_FUTURE)
@@ -195,7 +196,7 @@ class Harness:
         """Return the earliest time at which a delayed, paused or rate-limited job may start, or None if there is no
         such job.
         """
-        # Ignore far-future due times, which only mark flows that wait without a timeout.
+        # Ignore start times in the far future. Such a time only marks a flow that waits for an event without a timeout.
         never = self.clock.now() + FOREVER_US // 2
         return min(
             (at for at in (self._store.next_start(), self._worker.opens_at) if at is not None and at < never),
@@ -207,7 +208,7 @@ class Harness:
         self._keep_alive()
 
     def run_at_most(self, most: Mapping[Task[..., Any], int]) -> int:
-        """Like `run_until_idle`, but run each task in `most` at most the given number of times.
+        """Run the due jobs as `run_until_idle` does, but limit how often some tasks run: `t.run_at_most({poll: 3})`.
 
         Use this for tasks that enqueue themselves again and would otherwise never stop.
         """
@@ -233,7 +234,10 @@ class Harness:
         )
 
     def _claim_startable(self, tasks: Sequence[str], worker: ManualWorker | None = None) -> Claim | None:
-        """Claim the next job of these tasks, after postponing the jobs of customers who are paused or throttled."""
+        """Take the next job of these tasks that may start, or return None if there is none.
+
+        A job of a paused or throttled customer is postponed instead, and the next job is tried.
+        """
         while True:
             self._run_maintenance()
             claimer = worker or self._worker
@@ -266,7 +270,8 @@ class Harness:
         while self._store.process_inbox(inbox_jobs, MAINTENANCE_BATCH_SIZE).rows:
             pass
         self._store.sweep_lines("", MAINTENANCE_BATCH_SIZE)
-        # Repeat, because a job that becomes first among ordered jobs gets its dependencies checked in the next pass.
+        # Resolving dependencies can take several passes. Among jobs that run in order, a job may move to the front in
+        # one pass, and its own dependencies are then checked in the next.
         for _ in range(MAX_RUNS):
             if not self._store.resolve_dependencies(MAINTENANCE_BATCH_SIZE):
                 break
@@ -365,10 +370,11 @@ class Harness:
         return due is not None
 
     def _work_with_faults(self, at_record: RecordHook, meanwhile: Callable[[], None]) -> int:
-        """Run all due jobs with fault injection, and return the number of runs.
+        """Run all due jobs while simulating faults, and return the number of runs.
 
-        `at_record` is called before and after a flow's step is stored, and may kill the worker. `meanwhile` is called
-        before each transaction that stores a step, and after each run.
+        The callback `at_record` is called before and after a flow's step is saved, and may kill the worker. The
+        callback `meanwhile` simulates outside activity. It is called before each transaction that saves a step, and
+        after each run.
         """
         for runs in range(MAX_RUNS):
             claim = self._claim_startable(list(self.app.tasks))
@@ -399,10 +405,11 @@ class Harness:
         return worker.killed
 
     def zombie(self, task: Task[..., R], for_: Duration = "3m") -> Job[R]:
-        """Simulate a worker that claims the task's next job and freezes for `for_`, while another worker runs the job.
+        """Simulate a worker that takes the task's next job and then freezes for so long that another worker runs the
+        job.
 
-        The frozen worker then wakes up and runs the function too. This method asserts that the store refuses its late
-        result.
+        `for_` is how long the worker is frozen. It then wakes up and runs the task's function too. This method asserts
+        that the database rejects the frozen worker's late result.
         """
         pause_us = to_us(for_, name="for_")
         zombie = self._new_worker(max(1, pause_us // 2))
@@ -445,8 +452,8 @@ def relet_test(app: App, *, offers: tuple[str, ...] | None = None) -> Harness:
 def inline(app: App) -> Generator[Harness]:
     """Run each job that is enqueued inside this block immediately, in the calling thread, until it finishes.
 
-    Retries and delayed jobs run at once too. The job still goes through the store and the codec, so its handle has a
-    state and a result.
+    Retries and delayed jobs run at once too. Each job is still encoded and saved in an in-memory database, so its `Job`
+    handle has a state and a result.
     """
     with Harness(app) as harness:
         previous = app.when_enqueued

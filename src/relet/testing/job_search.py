@@ -43,7 +43,7 @@ class Result(Generic[R_co]):
 
 
 def find_jobs(store: Store, task: Task[..., Any], partial: dict[str, Any]) -> Iterator[JobRow]:
-    """Yield the task's jobs whose arguments include those in `partial`, in any state, newest first."""
+    """Yield the task's jobs that have all the argument values in `partial`, newest first. Jobs in any state match."""
     before: bytes | None = None
     while page := store.insights.jobs(JobFilter(task=task.name, before=before, limit=PAGE_SIZE)):
         yield from (row for row in page if _matches(task, row, partial))

@@ -1,6 +1,7 @@
 """A simulated worker process for tests.
 
-It claims a job, runs it and stores its outcome only when the test calls it, and it can be killed at chosen points.
+It does nothing by itself. The test tells it when to take a job, run the job and save the outcome, and can kill it at
+chosen points.
 """
 
 from __future__ import annotations
@@ -44,8 +45,8 @@ class Killed(BaseException):
 class ManualWorker:
     """A simulated worker that a test drives step by step: claim a job, run it, store its outcome.
 
-    It has its own session in the store, and implements `RunHost`, the interface that a running job needs from its
-    worker.
+    It is registered in the database like a real worker. It implements `RunHost`, the interface that a running job needs
+    from its worker.
     """
 
     worker = "test"
@@ -81,7 +82,9 @@ class ManualWorker:
         self._updates_lock = Lock()
         self._flows: dict[ClaimKey, Run] = {}
         self.opens_at: int | None = None
-        """If a rate limit blocked the last claim, the time at which the next job may start. Otherwise None."""
+        """If a rate limit kept this worker's last poll from getting a job, the time when a job may start again.
+        Otherwise None.
+        """
         info = SessionInfo(session_id, self.worker, "test", 1, (), tuple(registry), offers)
         self._renewed_at = clock.steady()
         self._store.open_session(info, lease_us)
@@ -119,7 +122,8 @@ class ManualWorker:
             return run, run.admit() or run.decode() or self._execute(run)
         finally:
             if self._flows.pop(run.key, None) is not None:
-                # A flow does not wait for every write of its steps, so let the writer thread finish the pending ones.
+                # A flow saves some steps in the background, without waiting. Queue a no-op and wait for it, so that
+                # those writes have finished.
                 self._record_writer.submit(int).result()
 
     def _survives_record(self, row: StepRow, written: bool) -> bool:
@@ -130,10 +134,10 @@ class ManualWorker:
         return not self.killed
 
     def _write_record(self, record: StepRecord) -> None:
-        """Store a flow's step, together with the job updates (logs, progress, usage) that were buffered before it.
+        """Save a flow's step, together with the logs, progress and usage that the job buffered before it.
 
-        The write runs in another thread, because a concurrent step may need this thread's event loop to finish its own
-        transaction.
+        The write runs in another thread to avoid a deadlock. A concurrent step may have a transaction open, and need
+        this thread's event loop to finish it.
         """
         with self._updates_lock:
             updates = [
@@ -193,7 +197,9 @@ class ManualWorker:
         )
 
     def _timeout_outcome(self, run: Run, started_at: int, time_left: tuple[int, Any] | None) -> Outcome | None:
-        """Return a timeout outcome if the task moved the manual clock past its own time limit, otherwise None."""
+        """Return a timeout outcome if the task advanced the test's clock by more than the task's time limit. Otherwise
+        None.
+        """
         if time_left is None or self._clock.steady() - started_at <= time_left[0]:
             return None
         run.stop = RunStop(time_left[1], "ran into its timeout")
@@ -201,7 +207,10 @@ class ManualWorker:
 
     # ── lease ─────────────────────────────────────────────────────────────────────────────────────────────────────
     def renew(self) -> bool:
-        """Renew the lease, as a real worker's heartbeat does. Return False if the session has expired or ended."""
+        """Renew this worker's lease, as a real worker's heartbeat does.
+
+        Returns False if it is too late, because the lease has expired or the worker is recorded as ended.
+        """
         sent_at = self._clock.steady()
         live = self._store.renew(self.session_id, self.lease_us, SessionStats()).live
         self._renewed_at = sent_at if live else self._renewed_at
@@ -270,9 +279,10 @@ class HarnessLoop:
 
 
 def _run_with_django_orm(body: Coroutine[Any, Any, Any]) -> Any:
-    """Run the coroutine so that Django's ORM calls execute in the calling thread.
+    """Run the coroutine so that its Django ORM calls execute in the calling thread.
 
-    Only that thread's database connection can see the uncommitted rows of a test.
+    A Django test runs inside a transaction, and only the calling thread's database connection can see its uncommitted
+    rows.
     """
     from asgiref.sync import async_to_sync
 

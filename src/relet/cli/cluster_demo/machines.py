@@ -67,7 +67,8 @@ class DemoProcess:
 
     def kill(self) -> None:
         with self._process:
-            # This is safe after the command has exited, because its watchdog shell keeps the process group alive.
+            # This is safe even if the command has already exited. It runs under a watchdog shell, which keeps the
+            # process group in existence.
             os.killpg(self._process.pid, signal.SIGKILL)
             self._reader.join()
 
@@ -169,7 +170,7 @@ class Machines:
         )
 
     def until(self, description: str, poll: Callable[[], T | None]) -> T:
-        """Call `poll` until it returns a true value, ignoring outages, and return that value.
+        """Call `poll` until it returns a true value, and return that value. Database and network errors are ignored.
 
         Raises UsageError if a demo process exits, and StoreUnavailable on timeout.
         """

@@ -41,7 +41,9 @@ class ClusterProof(msgspec.Struct, frozen=True):
     succeeded: int
     """The number of jobs that have succeeded according to every replica."""
     lost: int
-    """The number of acknowledged jobs that are missing from at least one node's copy of the database."""
+    """The number of jobs whose enqueue was confirmed, but that are missing from at least one node's copy of the
+    database.
+    """
     run_again: int
     run_by: dict[str, int]
     copies_equal: bool
@@ -119,7 +121,7 @@ class ClusterScenario:
         self._form = form
         self._out = out
         self._sent: dict[UUID, int] = {}
-        """The node that acknowledged each submitted job."""
+        """For each submitted job, the number of the cluster node that accepted it."""
         self._ended: set[UUID] = set()
 
     def run(self) -> ClusterProof:

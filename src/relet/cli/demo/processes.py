@@ -52,7 +52,8 @@ LAPSE_TIMEOUT_US = 12 * SECOND
 This is four lease periods, so its lease has surely expired.
 """
 FENCED_EVENT = "job.fenced"
-"""The event that a worker emits when the store rejects its write because the worker's lease has expired."""
+"""The event that a worker emits when the database rejects its write for a job, because the worker's lease has expired.
+"""
 
 
 @dataclass
@@ -170,20 +171,20 @@ def _free_port() -> int:
 
 @dataclass
 class Kill:
-    """A worker that the demo killed while it was running jobs, and the first rerun of one of those jobs."""
+    """Records that the demo killed a busy worker, and when one of that worker's jobs first ran again."""
 
     at: int
     fences: dict[str, int]
-    """Maps the idempotency key of each job that the killed worker was running to that run's fencing token.
+    """The jobs that the killed worker was running, as {idempotency key: fencing token}.
 
-    The token grows with each run of a job, so a higher one identifies a rerun.
+    A job's fencing token grows each time the job is started. So a run with a higher token is a repeat after the kill.
     """
     rerun: Effect | None = None
 
     def find_rerun(self, ledger: list[Effect]) -> bool:
-        """Search the demo's log of runs (`ledger`) for the first rerun of a job that the killed worker was running.
+        """Look for the first job of the killed worker that has run again. `ledger` is the demo's log of job runs.
 
-        Save it in `self.rerun`, and return whether there is one.
+        Saves that run in `self.rerun`, and returns whether there is one.
         """
         reruns = [e for e in ledger if e.fence > self.fences.get(e.key, 2**62) and e.at >= self.at]
         self.rerun = min(reruns, key=lambda effect: effect.at, default=None)
@@ -191,7 +192,7 @@ class Kill:
 
     @property
     def seconds(self) -> float | None:
-        """The seconds from the kill to the first rerun, or None if there has been no rerun."""
+        """The seconds from killing the worker until one of its jobs ran again, or None if none has yet."""
         return None if self.rerun is None else (self.rerun.at - self.at) / SECOND
 
 
@@ -214,12 +215,13 @@ class FaultInjector:
         return self.store.insights.event_counts().get(FENCED_EVENT, 0)
 
     def kill(self) -> bool:
-        """Kill the busiest worker with SIGKILL. Return False if no worker holds a job right now."""
+        """Kill the busiest worker with SIGKILL. Return False if no worker is running a job right now."""
         busiest = self._busiest()
         if busiest is None:
             return False
         worker, pid, session_id = busiest
-        self._freeze(pid)  # Freeze it first, so that it still holds the same jobs when it is killed.
+        # Freeze the worker first, so that its set of running jobs cannot change between reading it and the kill.
+        self._freeze(pid)
         fences = {str(uuid_of(lease.job_id)): lease.epoch for lease in self._held(session_id)}
         if not fences:
             self.supervisor.resume(pid)
@@ -247,8 +249,8 @@ class FaultInjector:
         return self._resume_after_lapse(worker, pid, session_id)
 
     def _busiest(self) -> tuple[str, int, bytes] | None:
-        """Return the name, process id and session id of the worker that holds the most jobs, or None if all
-        are idle.
+        """Return the name, process id and database id of the worker that is running the most jobs, or None if all are
+        idle.
         """
         names = {slot.pid: slot.name for slot in self.supervisor.workers()}
         busy = [
@@ -306,9 +308,9 @@ class FaultInjector:
 
 
 def _wait_until_frozen(pid: int) -> bool:
-    """Wait until every thread of the process has stopped, and return False on timeout.
+    """Wait until every thread of a process has stopped after SIGSTOP. Return False on timeout.
 
-    A thread that is still inside the kernel could take a lock before it stops.
+    Threads do not stop instantly. One that is inside a system call could still acquire SQLite's write lock.
     """
     tasks = Path(f"/proc/{pid}/task")
     for _ in range(100):

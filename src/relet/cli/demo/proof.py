@@ -1,7 +1,7 @@
 """Verify that the demo lost no work and computed correct results.
 
-The store is compared with a file in which the jobs log their side effects (the ledger), and with results that are
-computed without a queue.
+The jobs in the database are compared with two independent sources. One is the ledger, a file in which the jobs log
+their side effects. The other is the results of the same work done without a queue.
 """
 
 from __future__ import annotations
@@ -45,10 +45,10 @@ class Proof:
     effects: int
     effects_distinct: int
     effects_repeated: int
-    """The number of side effects that happened again because a worker was killed or frozen before it saved the job's
-    result.
+    """The number of side effects that happened more than once.
 
-    A repeated effect is recognized by its idempotency key.
+    That occurs when a worker is killed or frozen before it saves a job's result, so that the job runs again. Repeats
+    are recognized by the job's idempotency key.
     """
     effects_contradicting: int
     """The number of repeated side effects in which two runs of a job gave different results.
@@ -62,7 +62,7 @@ class Proof:
     processes_killed: int
     processes_paused: int
     seconds_to_rerun: float | None
-    """The time from the kill to the first rerun of a job that the killed worker held."""
+    """The seconds from killing a worker until the first of its jobs ran again."""
     drained: bool
     """Whether all workers exited with status 0 after SIGTERM."""
 

@@ -42,7 +42,8 @@ def run_demo(args: Namespace, out: Output) -> int:
         folder.mkdir(parents=True, exist_ok=True)
         url = _absolute(args.url) if args.url else f"sqlite:///{folder / 'demo.db'}"
         os.environ["RELET_URL"] = url
-        # Relet never migrates a database server implicitly, but passing its URL to the demo implies consent.
+        # Relet normally migrates a database server only on request. Passing the server's URL to the demo counts as that
+        # request.
         bring_up_to_date(url)
         store = stack.enter_context(closing(open_store(url)))
         display = Display(out, live=out.form == "text" and sys.stderr.isatty() and out.style.colour)
@@ -123,8 +124,10 @@ class Scenario:
         return prove(self.store.insights, self.submitted, self._ledger(), direct, self._fault_stats(status))
 
     def submit(self, *, poison: bool) -> None:
-        """Enqueue a job for each standard library file, some jobs that fail at first and, with `poison`, one that kills
-        its worker.
+        """Enqueue the demo's jobs.
+
+        There is one job for each source file of the standard library, plus some jobs that fail at first. If `poison` is
+        true, one more job kills its worker each time it runs.
         """
         paths = [str(path) for path in workload.sources()]
         calls: list[Any] = [workload.measure.call(path) for path in paths]

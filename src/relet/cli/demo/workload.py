@@ -1,8 +1,8 @@
 """The demo's tasks: one measures a source file, one fails twice before it succeeds, and one always kills its process.
 
-Each run records its effect in a ledger file. A line is appended with a single system call, so neither a kill nor
-another process can corrupt it. The ledger represents the outside world: it is independent of the store, and keeps every
-line.
+Each run appends a line to a file called the ledger, which stands for side effects in the outside world. The ledger is
+independent of the database, and keeps every line. A line is written with a single system call, so neither a kill nor
+another process can corrupt it.
 """
 
 from __future__ import annotations

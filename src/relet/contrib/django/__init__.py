@@ -4,9 +4,9 @@
     TASKS = {"default": {"BACKEND": "relet.contrib.django.Backend", "QUEUES": []}}
     urlpatterns += [path("jobs/", include("relet.contrib.django.urls"))]
 
-Jobs are stored in the project's database, and an enqueue inside `transaction.atomic()` joins that transaction. `app` is
-the project's Relet App. An App of your own, `App(url("default"))`, also joins transactions and needs none of these
-settings.
+Jobs are stored in the project's database, and an enqueue inside `transaction.atomic()` joins that transaction. Import
+`app` from this package to get the project's Relet App. You can instead create your own with `App(url("default"))`. Its
+enqueues also join Django's transactions, and it needs none of the settings above.
 """
 
 from __future__ import annotations

@@ -81,7 +81,8 @@ def adopt(task: Any, sender: type, defaults: Mapping[str, Any]) -> None:
     function.__name__ = task.name
     function.__qualname__ = task.func.__qualname__
     function.__doc__ = task.func.__doc__
-    # Point `__module__` at the module with the Relet App, because a job's child process imports it to find the App.
+    # Set `__module__` to the module that has the Relet App. If the job runs in a child process, that process imports
+    # `__module__` to find the App.
     function.__module__ = "relet.contrib.django.jobs"
     # Default to one attempt, because Django has no retries and third-party tasks do not expect any.
     options: dict[str, Any] = {"retry": 1, **defaults, **getattr(task.func, _POLICY_ATTRIBUTE, {})}
@@ -90,9 +91,10 @@ def adopt(task: Any, sender: type, defaults: Mapping[str, Any]) -> None:
 
 
 def _signature(task: Any) -> inspect.Signature:
-    """Return the task's signature without the `context` parameter and without type hints.
+    """Return the Django task's signature without the `context` parameter and without type hints.
 
-    Hints are dropped because Django passes arguments as JSON values, and a hint may not be resolvable.
+    Relet would decode arguments according to the hints, but Django tasks expect raw JSON values. A hint may also be
+    impossible to resolve.
     """
     if sys.version_info >= (3, 14):
         from annotationlib import Format
@@ -119,13 +121,14 @@ def wrap_task(task: Any, sender: type) -> Callable[..., Any]:
             raise
 
     async def run_async(*args: Any, **kwargs: Any) -> Any:
-        # Signal receivers may use the ORM, which refuses to run on an event loop.
+        # Create the attempt in a thread, because that sends a signal. Receivers may use the ORM, which refuses to run
+        # on an event loop.
         attempt = await sync_to_async(Attempt)(task, sender, Arguments(args, kwargs))
         try:
             return await sync_to_async(attempt.returned)(await attempt.call())
         except BaseException as error:
-            # Send `task_finished` for a cancelled run from another thread.
-            # The run's own thread may still be stuck in a query that timed out.
+            # If the run was cancelled, its usual ORM thread may still be stuck in a query that timed out. So send the
+            # `task_finished` signal from another thread in that case.
             await sync_to_async(attempt.raised, thread_sensitive=isinstance(error, Exception))(error)
             raise
 
@@ -144,7 +147,7 @@ class Attempt:
         name = task.module_path
         now = from_at(app.clock.now())
         enqueued_at = now
-        # Take the queue, priority and times from the stored job. A direct call with `run_now` has no such job.
+        # Take the queue, priority and times from the stored job, if there is one. `task.run_now` runs without a job.
         if claim := getattr(RUNNING.get(), "claim", None):
             task = results.task_for_job(name, claim.queue, -claim.rank, ctx.tags)
             enqueued_at = from_at(claim.created_at)
@@ -157,7 +160,8 @@ class Attempt:
     def _earlier_attempts(self) -> list[AttemptInfo]:
         try:
             return app.job(self._context.job_id).attempts if self._context.epoch > 1 else []
-        # If the store cannot be read, postpone the job, because failing might use up its only attempt.
+        # The job's earlier attempts cannot be read from the database. Postpone the job instead of failing it, because a
+        # Django task has only one attempt by default.
         except StoreError as error:
             raise Snooze(1, describe(error)) from error
 
@@ -180,8 +184,9 @@ class Attempt:
         return value
 
     def raised(self, error: BaseException) -> None:
-        """Handle an error from the task: record it and send Django's `task_finished` signal, unless the job will run
-        again.
+        """Handle an exception from the task.
+
+        If the job will not run again, add the error to its `TaskResult` and send Django's `task_finished` signal.
         """
         if self._context.is_final(error) or (isinstance(error, Cancel) and not self._context.cancelled):
             path = f"{type(error).__module__}.{type(error).__qualname__}"

@@ -51,7 +51,10 @@ def check_worker(**_kwargs: Any) -> list[checks.CheckMessage]:
 
 
 def leave_real_store(**_kwargs: Any) -> None:
-    """In tests, close the app's connection, which import-time code may have opened on the non-test database."""
+    """In tests, close the app's database connection.
+
+    Code that ran at import time may have opened that connection on the real database instead of the test database.
+    """
     if is_test_running() and app.harness is None:
         app.shared.close()
 

@@ -116,10 +116,10 @@ class Backend(BaseTaskBackend):
 
 @dataclass(frozen=True)
 class UncommittedResult:
-    """Holds the `TaskResult` of a job that was enqueued in a transaction that has not committed yet.
+    """Keeps the `TaskResult` of a job whose enqueuing transaction has not committed yet.
 
-    It is registered as an `on_commit` callback only so that Django keeps it until the commit or rollback. Until then,
-    the backend's `get_result` finds the job in the connection's list of callbacks.
+    The backend's `get_result` cannot read such a job from the store. This object is therefore registered as an
+    `on_commit` callback, which Django keeps until the commit or rollback. `get_result` searches those callbacks.
     """
 
     result: Any

@@ -46,7 +46,8 @@ class Bridge:
             response = StreamingHttpResponse(exchange.achunks(), status=start["status"])
         elif headers_by_name.get("content-type", "").startswith("text/event-stream"):
             exchange.close()
-            # Under WSGI, an event stream would occupy a server thread. Status 204 stops browsers from reconnecting.
+            # Refuse server-sent events under WSGI, where each stream would occupy a server thread. Status 204 tells the
+            # browser not to reconnect.
             return HttpResponse(status=204)
         else:
             response = StreamingHttpResponse(exchange.chunks(), status=start["status"])
@@ -66,7 +67,8 @@ class Exchange:
         self._received: asyncio.Queue[Message] = asyncio.Queue()
         self._received.put_nowait({"type": "http.request", "body": body})
         self._sent: asyncio.Queue[Message | Exception] = asyncio.Queue(1)
-        # Run in an empty contextvars context, so that this thread does not share the request's database connections.
+        # Start with empty context variables. Otherwise the event loop's thread would share the Django request's
+        # database connections.
         self._running = Context().run(asyncio.run_coroutine_threadsafe, self._run(asgi, scope), loop)
 
     async def _run(self, asgi: ASGIApp, scope: Scope) -> None:

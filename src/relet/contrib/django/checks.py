@@ -63,7 +63,7 @@ def _check_sqlite(connection: Any) -> Iterator[checks.CheckMessage]:
 
 
 def check_pools(slots: int) -> Iterator[checks.CheckMessage]:
-    """Warn about each Django connection pool that is too small for a worker with this many slots."""
+    """Warn about each Django connection pool that is too small for a worker that runs `slots` jobs at once."""
     for alias, database in connections.settings.items():
         pool: Any = database.get("OPTIONS", {}).get("pool")
         if not pool or "postg" not in database["ENGINE"]:
@@ -80,7 +80,7 @@ def check_pools(slots: int) -> Iterator[checks.CheckMessage]:
 
 
 def check_cron_zones(routines: Collection[str]) -> Iterator[checks.CheckMessage]:
-    """Warn that these periodic tasks run on UTC cron schedules although the Django site uses another time zone."""
+    """Warn that the cron schedules of these periodic tasks use UTC, although the Django site uses another time zone."""
     if routines:
         yield checks.Warning(
             "The cron rules of these routines have no time zone, so they run in UTC and not in TIME_ZONE: "

@@ -55,9 +55,10 @@ def imports() -> Sequence[str]:
 
 
 def cron_zone() -> str | None:
-    """Return the default time zone for cron schedules, or None if the project still needs to configure one.
+    """Return the default time zone for cron schedules, from `RELET["cron_tz"]`.
 
-    Raises SettingsError if `settings.RELET` is invalid.
+    Without that setting, the result is "UTC" if the site uses UTC, and otherwise None. Raises SettingsError if
+    `settings.RELET` is invalid.
     """
     site_uses_utc = (settings.TIME_ZONE or "UTC").removeprefix("Etc/") in _UTC_NAMES
     return _read_relet_setting().get("cron_tz", "UTC" if site_uses_utc else None)

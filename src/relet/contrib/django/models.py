@@ -1,6 +1,7 @@
-"""A Django model without a table.
+"""A Django model that has no table.
 
-It provides the permissions and the admin entry, and makes Django send its migration signals for this app.
+It exists to define Relet's permissions and its entry in the admin site. Django also sends migration signals only for
+apps that have a model.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The Relet App of the Django project.
 
-There is one App per process, like `django.conf.settings`, whereas Django creates a task backend for each thread.
+Django creates a task backend for each thread, but all of them share this one App per process.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class ProjectApp(App):
         return zone or "UTC"
 
     def check_worker(self, slots: int) -> list[CheckMessage]:
-        """Return the system check warnings for a worker with this many slots."""
+        """Return the Django system check warnings for a worker that runs `slots` jobs at once."""
         messages = [*check_pools(slots), *check_cron_zones(self._routines_without_zone)]
         self._reported.update(message.msg for message in messages)
         return messages
@@ -85,7 +85,8 @@ class ProjectApp(App):
     def worker(self, **given: Any) -> Worker:
         self._refuse_async_tasks_under_gevent()
         worker = super().worker(**given)
-        # Check again, because Django's system checks can be skipped and do not see --slots or RELET["imports"].
+        # Repeat the system checks here. Django's own run of them can be skipped, and it does not see the flag --slots
+        # or the tasks from RELET["imports"].
         reported = set(self._reported)
         for message in self.check_worker(worker.settings.slots):
             if message.msg not in reported and not message.is_silenced():
@@ -126,7 +127,8 @@ class ProjectApp(App):
         if harness is not None:
             self.when_enqueued = None
             harness.close()
-            # Also close the app's shared connection, which a test opens on the test store if it reads first.
+            # Also close the app's own connection. If the test's first action was a read, that connection was opened on
+            # the test database.
             self.shared.close()
 
     def follow(self, answers: Sequence[Enqueued]) -> None:

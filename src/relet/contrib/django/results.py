@@ -21,16 +21,19 @@ from relet.records import AttemptInfo, JobInfo
 POSITIONAL_COUNT_TAG = "django.positional"
 """The job tag that records how many arguments the caller passed by position.
 
-It lets Relet restore the call's `args` and `kwargs`. The tag is set only if the caller used a keyword for an argument
-that could have been positional.
+Relet stores all arguments by name, and needs this number to split them into the original `args` and `kwargs`. The tag
+is omitted if the caller passed every argument by position that could be passed that way.
 """
 BACKEND_TAG = "django.backend"
-"""The job tag that holds the alias (in `settings.TASKS`) of the backend on which the job was enqueued.
+"""The job tag that holds the alias (in `settings.TASKS`) of the backend through which the job was enqueued.
 
-The tag is set only if this is not the backend that the task declares.
+The tag is omitted if that is the task's own backend.
 """
 RUN_AFTER_TAG = "django.run_after"
-"""The job tag that holds the task's `run_after` in ISO 8601. The job's own due time changes with each retry."""
+"""The job tag that holds the Django task's `run_after` time, in ISO 8601.
+
+The job's start time cannot be used for this, because each retry changes it.
+"""
 
 Status = base.TaskResultStatus
 
@@ -50,9 +53,9 @@ _ERROR_CLASSES: Mapping[str, str] = {
     Ended.REJECT: "relet.Reject",
     Ended.RETRY_LATER: "relet.RetryLater",
 }
-"""The exception class to report to Django when a run failed without an exception from the task, as in a crash.
+"""Maps each way in which a run can fail to the exception class that is reported to Django.
 
-The keys are the ways in which a run can fail.
+It is used when the task itself raised no exception, for example after a crash.
 """
 _EXCEPTION_NAME = re.compile(r"([\w.<>]+)(?::|$)")
 
@@ -88,9 +91,10 @@ def positional_names(name: str) -> list[str]:
 
 
 def original_arguments(name: str, decoded: Arguments, tags: Mapping[str, str]) -> Arguments:
-    """Restore a job's arguments to the `args` and `kwargs` that the caller passed.
+    """Split a job's arguments into the `args` and `kwargs` that the caller originally passed.
 
-    This is needed because Relet stores arguments by name, and decodes as many as possible as positional.
+    Relet stores all arguments by name. When it decodes them, it makes as many as possible positional, even those that
+    the caller passed by keyword.
     """
     if POSITIONAL_COUNT_TAG not in tags:
         return decoded
@@ -152,7 +156,8 @@ def mark_running(result: Any, worker: str, at: datetime | None) -> Any:
 def stored_result(job: JobInfo, attempts: Sequence[AttemptInfo]) -> Any:
     """Return the `TaskResult` for a job's current state in the store."""
     running = job.state is State.RUNNING
-    # Ignore attempts that finished after the job was read, so that the attempts match the job's state.
+    # The job and its attempts were read at different moments. Ignore attempts that finished after the job was read, so
+    # that the two agree.
     ended = [attempt for attempt in attempts if attempt.claim <= job.claims - running]
     result = ready_result(
         task_for_job(job.task, job.queue, job.priority, job.tags), job.id, job.created_at, _arguments(job), ended

@@ -83,5 +83,5 @@ def at_end_of_test(end: Callable[[], None]) -> None:
         post_migrate.disconnect(dispatch_uid=__name__)
         end()
 
-    # Outside of any test, the caller may be a data migration that enqueues a job. Clean up after the migrations.
+    # No test is running, so the job probably comes from a data migration. Call `end` when the migrations have finished.
     return post_migrate.connect(migrated, weak=False, dispatch_uid=__name__)

@@ -68,7 +68,8 @@ def _bridge(_pid: int) -> Bridge:
 def _site(_pid: int, _store: str) -> ASGIApp:
     """Build and cache the dashboard's ASGI application.
 
-    The arguments serve only as the cache key, so that a forked process or a test with its own store gets a new one.
+    The arguments are only the cache key. They make a forked process, or a test with its own database, build a new
+    application.
     """
     if not all(map(find_spec, ("starlette", "jinja2", "prometheus_client"))):
         raise ImproperlyConfigured("The dashboard needs more packages: pip install 'relet[web]'")
@@ -79,8 +80,8 @@ def _site(_pid: int, _store: str) -> ASGIApp:
     ).asgi
 
 
-# Exempt the view from ATOMIC_REQUESTS, because the dashboard uses its own database connections.
-# On SQLite, they would wait for the lock that the request's transaction holds.
+# Exempt the view from ATOMIC_REQUESTS. The dashboard uses its own database connections, and on SQLite they would be
+# blocked by the request's transaction.
 for _alias in connections:
     dashboard = transaction.non_atomic_requests(_alias)(dashboard)
 

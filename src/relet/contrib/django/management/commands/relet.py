@@ -64,7 +64,8 @@ def _run(arguments: Sequence[str]) -> int:
         app.rehearse()
         with _environment(RELET_APP=_APP, RELET_URL=app.url):
             return main(arguments)
-    # Pass sys.path on to the processes of `relet up`, because they skip manage.py, which may have extended it.
+    # Pass sys.path to child processes through PYTHONPATH. manage.py may have extended it, and the processes that `relet
+    # up` starts do not run manage.py.
     added = [folder for folder in sys.path if folder and not folder.startswith(_LIBRARY_DIRS)]
     with _environment(RELET_APP=_APP, PYTHONPATH=os.pathsep.join(added)):
         return main(arguments)
