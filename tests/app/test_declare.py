@@ -179,7 +179,7 @@ def test_setting_options_on_a_task_returns_a_copy_of_the_same_type_and_leaves_th
         ({"delay": "1h", "at": datetime(2030, 1, 1, tzinfo=UTC)}, "both"),
         ({"at": datetime(2030, 1, 1)}, "time zone"),  # noqa: DTZ001
         ({"delay": -1}, "negative"),
-        ({"delay": "1h", "expires": "30m"}, "end before it starts"),
+        ({"delay": "1h", "expires": "30m"}, "run out of time before it may start"),
         ({"max_attempts": 0}, "at least 1"),
         ({"queue": "*"}, "all queues"),
         ({"tags": {"a\n": "b"}}, "label"),

@@ -111,7 +111,7 @@ def test_setting_options_twice_keeps_the_later_values_but_merges_the_tags(app):
 def test_expiry_or_deadline_must_be_longer_than_the_delay_whichever_is_set_first(app, limit):
     job_with(app, {}, {"delay": "10s"}, {limit: "11s"})
     for calls in ([{"delay": "10s"}, {limit: "10s"}], [{limit: "10s"}, {"delay": "10s"}]):
-        with pytest.raises(UsageError, match="longer than the delay"):
+        with pytest.raises(UsageError, match="longer than the option delay"):
             job_with(app, {}, *calls)
 
 

@@ -46,7 +46,7 @@ def test_upsert_rejects_an_invalid_schedule_and_explains_what_is_wrong(cli: Cli,
     call = ("mail", "--by-name")
     assert "--every --cron is required" in cli("schedules", "upsert", "x", *call).err
     assert (
-        "not skip, latest or a number"
+        "Use skip, latest, or the number of missed runs"
         in cli("schedules", "upsert", "x", *call, "--every", "1h", "--catchup", "all").err
     )
     refused = cli("schedules", "upsert", "fetch", *call, "--every", "1h")

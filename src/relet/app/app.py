@@ -302,7 +302,7 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         check_option_names("app.inbound()", TaskOptions, given)
         make_hook = inbound_hook_factory(name, secret, style, header, known_by)
         if name in self.inbound_hooks:
-            raise DefinitionError(f"There are two hooks named {name!r}. Give one of them another name.")
+            raise DefinitionError(f"There are two incoming webhooks named {name!r}. Give one of them another name.")
 
         def declare(fn: Callable[..., R]) -> Task[[Received], R]:
             hook = self.inbound_hooks[name] = make_hook(self._declare(fn, None, given))

@@ -139,7 +139,8 @@ class Batch:
         """Iterate over the batch's jobs, oldest first; `state` may be "open", "succeeded", "dead" or "cancelled"."""
         if state not in ("", "open", "succeeded", "dead", "cancelled"):
             raise UsageError(
-                f"state={state!r} is not the state of a batch. Use 'open', 'succeeded', 'dead' or 'cancelled'."
+                f"state={state!r} is not a valid filter for a batch's jobs. "
+                "Use 'open', 'succeeded', 'dead' or 'cancelled'."
             )
         fetch_page = partial(run_operation, self._app, batches.members, id=self.id, state=state or None)
         return (Job(self._app, job_id.bytes, None) for job_id in paginate(fetch_page, lambda page: page.jobs, "after"))

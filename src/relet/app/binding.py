@@ -75,9 +75,9 @@ def bind_transaction(binding: Binding, new: BoundTransaction) -> Generator[None]
             binding.reset(token)
         except ValueError as error:
             raise UsageError(
-                "This block ended in a different context than it began in (another thread or asyncio task), so the "
-                "code that ran in between did not "
-                f"see the transaction. Any jobs that it enqueued were written outside the transaction. {_ADVICE}"
+                "This app.bind() or app.transaction() block began in one thread or asyncio task and ended in another, "
+                "as can happen in a FastAPI dependency or a pytest fixture. The code inside the block did not see the "
+                f"transaction, so any jobs that it enqueued were written outside the transaction. {_ADVICE}"
             ) from error
 
 

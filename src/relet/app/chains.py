@@ -70,7 +70,7 @@ def chain(*calls: Step) -> Chain:
     succeeds). Raises UsageError if there are no steps.
     """
     if not calls:
-        raise UsageError("chain(…) takes calls of tasks: chain(fetch.call(1), store.partial()).")
+        raise UsageError("chain() got no steps. It takes calls of tasks, as in chain(fetch.call(1), store.partial()).")
     linked = Chain(calls)
     _link(linked, (), None)
     return linked

@@ -151,8 +151,8 @@ class FlowContext(Context):
 def _prefixed_key(prefix: str, key: object) -> str:
     if not isinstance(key, Key):
         raise UsageError(
-            "A key must be the same in every run, because the flow uses it to find a step's saved result. Pass a "
-            f"str, an int or a UUID, not {shown(key)}."
+            f"A flow step's key must be a str, an int or a UUID, not {shown(key)}. The flow uses the key to find the "
+            "step's saved result when it resumes, so the key must be the same in every run."
         )
     return checked_name(f"{prefix}/{key}" if prefix else str(key), "A key")
 

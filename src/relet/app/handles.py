@@ -304,9 +304,10 @@ class Job(JobAdvice, Generic[R_co]):
         def ended(polled: AwaitedJob) -> bool:
             if timeout is None and polled.waits_for_caller:
                 raise UsageError(
-                    f"The calling job would wait for itself forever: {self._label(polled.row)} is that job, or depends "
-                    "on it. If a shared unique key caused this, give the call another key, or use "
-                    "options(unique=False)."
+                    "The calling job would wait for itself forever: it waits for the result of "
+                    f"{self._label(polled.row)}, which is either the calling job or a job that depends on it. "
+                    "An enqueue returns the calling job if both have the same unique key. In that case, give the new "
+                    "call another key, or use options(unique=False)."
                 )
             return polled.row.state.ended
 

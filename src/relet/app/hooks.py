@@ -83,7 +83,10 @@ class Hook:
         ]
         allowed = 0 if kind == "worker" else 1
         if len(required) > allowed or any(parameter.kind is parameter.KEYWORD_ONLY for parameter in required):
-            raise DefinitionError(f"hook {self.name!r} has parameters that Relet cannot fill: {_ARGUMENTS[kind]}.")
+            raise DefinitionError(
+                f"hook {self.name!r} has required parameters that Relet cannot fill: {_ARGUMENTS[kind]}. "
+                "Remove the other parameters, or give them defaults."
+            )
         self._fn = fn
         self._takes_argument = bool(required)
         self.tasks = frozenset(tasks)

@@ -82,15 +82,16 @@ def inbound_hook_factory(
     """
     if known_by not in ("body", "delivery") or (known_by == "delivery" and style != "github"):
         raise DefinitionError(
-            f'known_by={known_by!r} with style={style!r}: known_by must be "body" or "delivery", and only '
-            'style="github" has known_by="delivery".'
+            f'known_by={known_by!r} is not valid for a webhook with style={style!r}. Use known_by="body". '
+            'With style="github", you can also use known_by="delivery".'
         )
     if style not in STYLES:
-        raise DefinitionError(f"style={style!r} is not one of {', '.join(STYLES)}.")
+        raise DefinitionError(f"The webhook's signature format style={style!r} is not one of {', '.join(STYLES)}.")
     secrets = [secret] if isinstance(secret, str) else list(secret)
     if not secrets:
         raise DefinitionError(
-            f"Hook {name!r} has no secret, so any sender could enqueue its jobs. Pass the argument `secret`."
+            f"The incoming webhook {name!r} has no secret, so any sender could enqueue its jobs. "
+            "Pass the argument `secret`."
         )
     keys = tuple(key_of(each_secret, style) for each_secret in secrets)
     hook_name = label_name(name)

@@ -350,7 +350,7 @@ def _check_task_spec(task: str, spec: TaskSpec) -> None:
             f"task {task!r}: memory and cpu can only limit a separate process. Set executor='process' too."
         )
     if not isinstance(spec.breaker, Breaker | None):  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
-        raise DefinitionError(f"task {task!r}: breaker={spec.breaker!r} is not a Breaker(…).")
+        raise DefinitionError(f"task {task!r}: breaker={spec.breaker!r} is not valid. Pass a relet.Breaker object.")
     if spec.max_crashes < 1:
         raise DefinitionError(f"task {task!r}: max_crashes={spec.max_crashes} is too low. It must be at least 1.")
 
@@ -467,7 +467,10 @@ def _apply_job_options(before: Options, delay_us: int, given: CallOptions) -> Op
     )
     for name, end_us in (("expires", options.expires_us), ("deadline", options.deadline_us)):
         if end_us is not None and end_us <= delay_us:
-            raise UsageError(f"{name} must be longer than the delay, or the job would end before it starts.")
+            raise UsageError(
+                f"The option {name} must be longer than the option delay. Otherwise the job would run out of time "
+                "before it may start."
+            )
     return options
 
 

@@ -417,8 +417,9 @@ class _ArgumentsWithoutInput(Mapping[str, Any]):
     def __getitem__(self, name: str) -> Any:
         if name == self._missing:
             raise UsageError(
-                f"A key of {self._task} (order, fair_by or a limit) uses {name!r}, which is the previous result of the "
-                "chain and not known yet. Nothing was enqueued. Build the key from another parameter."
+                f"A template of {self._task} (in order, fair_by or a limit) uses the parameter {name!r}. That "
+                "parameter gets the previous result of the chain, which is not known yet. Nothing was enqueued. "
+                "Use another parameter in the template."
             )
         return self._values[name]
 

@@ -48,7 +48,7 @@ def read_rows(
     """
     start = text.lstrip()[:1]
     if not start:
-        raise UsageError("The file is empty.")
+        raise UsageError("The file is empty. Give a CSV or JSON Lines file with one row for each job.")
     if start == "[":
         raise UsageError("The file is a JSON array. Write one object on each line, for example with: jq -c '.[]' FILE")
     if start == "{":
@@ -153,7 +153,7 @@ class _CsvFile:
     def _arguments(self, header: Sequence[str], names: Sequence[str | None], cells: Sequence[str]) -> dict[str, Any]:
         if any(names[len(cells) :]) or any(cell.strip() for cell in cells[len(names) :]):
             raise UsageError(
-                f"it has {plural(len(cells), 'cell')}, but the header has {len(names)}. "
+                f"the row has {plural(len(cells), 'cell')}, but the header has {len(names)}. "
                 f"A value that contains {self._delimiter!r} needs double quotes."
             )
         arguments: dict[str, Any] = {}

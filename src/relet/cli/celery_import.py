@@ -92,7 +92,7 @@ def load(name: str) -> Any:
     """Load the app as `celery -A name` does, with its tasks and periodic tasks. Exceptions from its code propagate."""
     celery = import_module("celery.app.utils").find_app(name)
     if not isinstance(celery, import_module("celery").Celery):
-        raise TypeError(f"found {type(celery).__module__}.{type(celery).__name__}, not celery.Celery")
+        raise TypeError(f"expected a celery.Celery app, but found a {type(celery).__module__}.{type(celery).__name__}")
     celery.loader.import_default_modules()
     celery.finalize()
     return celery
@@ -202,5 +202,5 @@ def _options(celery: Any, entry: Mapping[str, Any]) -> dict[str, Any]:
 def _seconds(value: object) -> float:
     seconds = value.total_seconds() if isinstance(value, timedelta) else value
     if not isinstance(seconds, int | float):
-        raise UsageError(f"{value!r} is not a duration")
+        raise UsageError(f"the Celery option expires or time_limit is {value!r}, which is not a duration")
     return int(seconds) if seconds == int(seconds) else seconds

@@ -66,5 +66,7 @@ def _parse_catchup(text: str) -> str | int:
     if text in ("skip", "latest"):
         return text
     if not text.isdecimal() or len(text) > 6:
-        raise UsageError(f"--catchup: {text!r} is not skip, latest or a number.")
+        raise UsageError(
+            f"--catchup: {text!r} is not valid. Use skip, latest, or the number of missed runs to make up."
+        )
     return int(text)

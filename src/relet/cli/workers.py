@@ -84,7 +84,7 @@ def _request_shutdown(
     action: str, operation: Operation[Asked], host: CommandHost, args: Namespace, out: Output
 ) -> None:
     if bool(args.workers) == args.all:
-        raise UsageError("Name the workers, or give --all. Exactly one of the two is required.")
+        raise UsageError("Give either the names of workers or --all, but not both.")
     live = [str(worker.id) for worker in host.perform(workers.ls).workers if worker.live]
     if not (named := args.workers or live):
         out.records("workers", [], columns(host.now))

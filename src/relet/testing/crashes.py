@@ -147,9 +147,11 @@ class CrashTrials(Generic[R]):
             undo = store.insights.job(flow.undo_id) if flow and flow.undo_id else None
         assert row is not None, "A job that has just finished must still be in the store."
         if undo is not None and undo.state is State.DEAD:
-            raise AssertionError(f"The undo job is dead, so the flow's steps were not all undone: {undo.error}")
+            raise AssertionError(
+                f"The job that undoes the flow's steps failed permanently, so not all were undone: {undo.error}"
+            )
         if row.state is State.DEAD and not self._boundaries:
-            raise AssertionError(f"The flow is dead before its first step: {row.error}")
+            raise AssertionError(f"The flow failed permanently before it reached its first step: {row.error}")
         return row.state, job.result() if row.state is State.SUCCEEDED else None
 
 

@@ -98,14 +98,14 @@ def _tasks_by_function_name(task: AnyTask, tasks: Sequence[AnyTask]) -> dict[str
     """
     if tasks and not task.spec.flow:
         raise DefinitionError(
-            f"task {task.name!r}: tasks= is for durable modules, which run as a flow and can call other tasks; add a "
-            "first parameter `flow: Flow`."
+            f"task {task.name!r}: a WebAssembly module can call the tasks in tasks= only if it runs as a flow. "
+            "Give the function a first parameter `flow: Flow`, or remove tasks=."
         )
     callable_tasks = {each.fn.__name__: each for each in tasks if hasattr(each, "fn")}
     if len(callable_tasks) < len(tasks):
         raise DefinitionError(
-            f"task {task.name!r}: tasks= takes tasks whose functions have different names. One entry is not a task, "
-            "or two entries have the same function name."
+            f"task {task.name!r}: an entry in tasks= is not a task, or two entries have the same function name. "
+            "List only tasks, and give their functions different names."
         )
     return callable_tasks
 

@@ -95,7 +95,10 @@ def _read_relet_setting() -> dict[str, Any]:
 
 def _url_of_alias(alias: str) -> str:
     if alias not in connections:
-        raise SettingsError(f"settings.RELET names the database {alias!r}, but DATABASES has {', '.join(connections)}.")
+        raise SettingsError(
+            f"settings.RELET names the database {alias!r}, but DATABASES has only "
+            f"{', '.join(connections)}. Use one of these aliases."
+        )
     return url(alias)
 
 
