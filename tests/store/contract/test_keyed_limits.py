@@ -483,10 +483,10 @@ def test_a_running_job_can_pause_later_jobs_that_share_its_limit_key(store: Stor
     worker.turn([decide(claim, Ended.SUCCESS)], notes)
     late = limited_job("1")
     put(store, late)
-    assert states(store, [late]) == "w"
+    assert states(store, [jobs[1], late]) == "ww"
     bed.advance(2 * MINUTE)
     store.promote(10)
-    worker.claim()
+    assert states(store, [jobs[1], late]) == "rw"
 
 
 def test_operator_limit_overrides_limit_declared_in_code(store: Store):
