@@ -83,12 +83,14 @@ def encoded_columns(names: Sequence[str], rows: Sequence[Params]) -> dict[str, b
     return {name: _ENCODERS[_array_suffix(name)](values) for name, values in columns(names, rows).items()}
 
 
+@cache
 def column_of(name: str) -> str:
     """Return the name of the per-row parameter that an array parameter collects, such as `job_id` for `job_ids`."""
     suffix = _array_suffix(name)
     return name.removesuffix(suffix) + _ROW_SUFFIXES[suffix]
 
 
+@cache
 def _array_suffix(name: str) -> str:
     return next((suffix for suffix in _ENCODERS if name.endswith(suffix)), "")
 

@@ -113,9 +113,10 @@ class LoopExecutor:
         RUNNING.set(run)
         try:
             # A chained job loads the previous job's result from the store, which must not block the event loop.
-            options = run.claim.options
-            outcome = await asyncio.to_thread(run.load_input) if options and may_have_input(options) else None
-            outcome = outcome or self._runner.prepare(run)
+            if run.claim.options and may_have_input(run.claim.options):
+                outcome = await asyncio.to_thread(run.load_input) or self._runner.prepare(run)
+            else:
+                outcome = self._runner.prepare(run)
             if outcome is None:
                 if run.pace is None:
                     value = await run.registered.fn(*run.args, **run.kwargs)
