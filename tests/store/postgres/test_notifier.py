@@ -6,11 +6,12 @@ from collections.abc import Callable
 import psycopg
 import pytest
 
+from relet.clock import ManualClock
 from relet.job.job import After
 from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
 from relet.store.port.store import Notifier
-from relet.store.postgres.notifier import BUSY_US, IDLE_GAP_US, SleepState
+from relet.store.postgres.notifier import BUSY_US, FLOOD_GAP_US, IDLE_GAP_US, MAX_EMPTY_POLLS, POLLING_US, SleepState
 from relet.store.postgres.store import PostgresStore
 from tests.store.helpers import Worker, news, put, put_new
 from tests.store.postgres.conftest import Raw
@@ -257,3 +258,66 @@ def test_worker_that_always_finds_jobs_stays_subscribed_to_notifications_only_if
         sleep_state.record_claim(b"s", 1, now, exhausted=exhausted)
 
     assert sleep_state.is_awake == is_awake
+
+
+def notified_every(gap_us: int) -> SleepState:
+    """Return the state of an idle worker that has received notifications at this interval until the time `BUSY_US`."""
+    sleep_state = SleepState()
+    sleep_state.record_notifications(0, 0)
+    sleep_state.record_claim(b"s", 0, 0)
+    sleep_state.record_notifications(BUSY_US // gap_us, BUSY_US)
+    return sleep_state
+
+
+@pytest.mark.parametrize(("gap_us", "is_awake"), [(FLOOD_GAP_US, False), (FLOOD_GAP_US // 2, True)])
+def test_worker_polls_instead_of_being_notified_only_if_notifications_are_very_frequent(gap_us, is_awake):
+    sleep_state = notified_every(gap_us)
+
+    for claimed in (1, 0, 1, 0):
+        sleep_state.record_claim(b"s", claimed, BUSY_US)
+        assert sleep_state.is_awake == is_awake
+
+
+def test_polling_worker_is_notified_again_after_several_polls_in_a_row_find_no_job():
+    sleep_state = notified_every(1)
+    empty_polls = [0] * (MAX_EMPTY_POLLS - 1)
+
+    changes = [sleep_state.record_claim(b"s", claimed, BUSY_US) for claimed in (1, *empty_polls, 1, *empty_polls)]
+
+    assert changes == [False] + [None] * (len(changes) - 1)
+    assert sleep_state.record_claim(b"s", 0, BUSY_US) is True
+    assert sleep_state.record_claim(b"s", 1, BUSY_US) is None
+
+
+def test_polling_worker_is_notified_again_after_a_while_even_if_it_still_finds_some_jobs():
+    sleep_state = notified_every(1)
+    sleep_state.record_claim(b"s", 1, BUSY_US)
+    sleep_state.record_notifications(BUSY_US, 2 * BUSY_US)
+
+    assert sleep_state.record_claim(b"s", 0, BUSY_US + POLLING_US - 1) is None
+    assert sleep_state.record_claim(b"s", 0, BUSY_US + POLLING_US) is True
+
+
+def test_enqueues_stop_notifying_a_flooded_worker_until_its_queue_stays_empty(open_store: Open):
+    store = open_store()
+    store.real_clock = clock = ManualClock()
+    sleeper = Sleeper(store)
+    producer = open_store()
+    flood = BUSY_US // FLOOD_GAP_US + 1
+    for _ in range(flood):
+        put_new(producer)
+    while store.db.notification_count < flood:
+        assert sleeper.is_woken()
+    clock.advance(BUSY_US)
+    assert len(sleeper.claim(flood + 1)) == flood
+    assert sleeper.claim() == ()
+
+    put_new(producer)
+    assert not_woken(sleeper)
+
+    assert len(sleeper.claim()) == 1
+    for _ in range(MAX_EMPTY_POLLS):
+        assert sleeper.claim() == ()
+    sleeper.notifier.take()
+    put_new(producer)
+    assert sleeper.is_woken()

@@ -9,6 +9,7 @@ from relet.job.outcome import success
 from relet.job.settlement import Settle
 from relet.work.claiming.actions import Sleep
 from relet.work.claiming.consumer import Consumer
+from relet.work.claiming.poll_timer import FIRST_POLL_US
 from relet.work.claiming.settle_timer import LINGER_US, MAX_SETTLE_DELAY_US
 from tests.work.claiming.test_consumer import SESSION, action, expect_sleep, expect_turn, make_consumer, take
 from tests.work.factories import answer, claim, claims, ended, released
@@ -85,6 +86,16 @@ def test_worker_that_is_not_subscribed_to_job_notifications_saves_results_withou
     streaming.finish(SESSION, [ended(6)], 60 * MS)
 
     assert expect_turn(streaming, 60 * MS).settles == (ended(6),)
+
+
+def test_worker_that_the_store_has_stopped_notifying_keeps_polling_at_the_shortest_interval():
+    consumer = notified_consumer()
+    consumer.notify_work()
+
+    for now in range(MS, 5 * FIRST_POLL_US, FIRST_POLL_US):
+        turn = expect_turn(consumer, now)
+        consumer.handle_turn_result(turn, replace(answer(turn), is_awake=True), now, 100)
+        expect_sleep(consumer, now + MS)
 
 
 def test_results_of_infrequent_jobs_are_saved_without_delay():

@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import socket
 
-from relet.runtime.clock import MS, SECOND
+from relet.runtime.clock import FAR_PAST, MS, SECOND
 from relet.store.postgres.db_connection import PostgresDbConnection
 
 BUSY_US = SECOND // 20
 """How long a worker must keep finding jobs before it counts as busy. Enqueues do not notify a busy worker."""
 IDLE_GAP_US = 3 * MS
 """A worker counts as idle if it has emptied its queues and then requests no jobs for this long."""
+FLOOD_GAP_US = 5 * MS
+"""If notifications are on average closer together than this, the worker turns them off and polls instead."""
+POLLING_US = SECOND
+"""How long a worker polls before it turns notifications on again, to see whether they are still too frequent."""
+MAX_EMPTY_POLLS = 8
+"""A polling worker turns notifications on early if this many polls in a row find no job."""
 
 
 class PostgresNotifier:
@@ -43,8 +49,10 @@ class SleepState:
     """Decides when to mark a worker as asleep (idle) or awake (busy). An enqueue sends NOTIFY only to sleeping workers.
 
     A worker is marked as asleep when it finds no job to claim. It is marked as awake only after it has kept finding
-    jobs for a while. Under light load each job therefore causes a notification, and under heavy load none does. This
-    class does no I/O.
+    jobs for a while. Under light load each job therefore causes a notification, and under heavy load none does.
+
+    Workers that share a heavy load often find no job, because another worker was faster. A worker is therefore also
+    marked as awake while notifications would arrive more often than it polls. This class does no I/O.
     """
 
     def __init__(self) -> None:
@@ -52,6 +60,10 @@ class SleepState:
         self._marked_asleep = False
         self._busy_since: int | None = None
         self._exhausted_at: int | None = None
+        self._empty_polls = 0
+        self._polls_until = FAR_PAST
+        self._counting_since = FAR_PAST
+        self._counted = 0
 
     @property
     def is_awake(self) -> bool:
@@ -62,6 +74,15 @@ class SleepState:
         """Record that the worker calls the store again, in order to notice whether it was idle in between."""
         if self._exhausted_at is not None and now - self._exhausted_at >= IDLE_GAP_US:
             self._busy_since = None
+
+    def record_notifications(self, total: int, now: int) -> None:
+        """Switch to polling if notifications have been very frequent. `total` counts all that have ever arrived."""
+        counted_us = now - self._counting_since
+        if counted_us >= BUSY_US:
+            if (total - self._counted) * FLOOD_GAP_US > counted_us:
+                self._polls_until = now + POLLING_US
+            self._counted = total
+            self._counting_since = now
 
     def record_claim(self, session_id: bytes, claimed: int, now: int, *, exhausted: bool = False) -> bool | None:
         """Record how many jobs a worker has just claimed, and return whether it should now be notified of new jobs.
@@ -74,14 +95,18 @@ class SleepState:
         if session_id != self._session_id:
             self._session_id = session_id
             self._marked_asleep = False
+        self._empty_polls = 0 if claimed else self._empty_polls + 1
+        if now < self._polls_until and self._empty_polls < MAX_EMPTY_POLLS:
+            return self._mark(asleep=False)
+        self._polls_until = FAR_PAST
         if not claimed:
             self._busy_since = None
-            changed = not self._marked_asleep
-            self._marked_asleep = True
-            return True if changed else None
+            return self._mark(asleep=True)
         if self._busy_since is None:
             self._busy_since = now
-        if self._marked_asleep and now - self._busy_since > BUSY_US:
-            self._marked_asleep = False
-            return False
-        return None
+        return self._mark(asleep=False) if now - self._busy_since > BUSY_US else None
+
+    def _mark(self, *, asleep: bool) -> bool | None:
+        changed = asleep != self._marked_asleep
+        self._marked_asleep = asleep
+        return asleep if changed else None

@@ -52,6 +52,8 @@ class ReconnectingConnection:
         self.pooled = False
         self.notified = False
         """Set when a notification arrives, and cleared by `take_notified`."""
+        self.notification_count = 0
+        """The number of notifications that have arrived for this connection's worker session."""
         self.listener = b""
         """The id of the worker session whose notifications this connection accepts."""
         self.held_notifications: set[str] = set()
@@ -250,6 +252,7 @@ class ReconnectingConnection:
         """
         if not notify.payload or self.listener.hex() in notify.payload:
             self.notified = True
+            self.notification_count += 1
 
     def _on_notice(self, notice: Diagnostic) -> None:
         """Handle a notice from the server.

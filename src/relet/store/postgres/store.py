@@ -272,6 +272,7 @@ class PostgresStore(RelationalStore):
             return result
         found = len(result.claims)
         now = self.real_clock.steady()
+        self._sleep_state.record_notifications(self._db.notification_count, now)
         change = self._sleep_state.record_claim(session_id, found, now, exhausted=found < request.limit)
         self._set_asleep(session_id, change)
         return replace(result, is_awake=self._sleep_state.is_awake)

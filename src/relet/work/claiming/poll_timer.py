@@ -55,26 +55,28 @@ class PollTimer:
             return FAR_PAST
         return self._last_claim_at + self._notify_delay_us if self._notified else self._poll_at
 
-    def record_claim(self, found: int, *, exhausted: bool, now: int) -> None:
+    def record_claim(self, found: int, *, exhausted: bool, now: int, is_awake: bool = False) -> None:
         """Schedule the next poll after one that returned `found` jobs.
 
-        `exhausted` means that no more jobs are ready.
+        `exhausted` means that no more jobs are ready. `is_awake` means that the store has stopped notifying this
+        worker, which must therefore keep polling at the shortest interval.
         """
         polled = not self.exhausted or now >= self._poll_at
-        if found:
+        expects_more = found > 0 or is_awake
+        if expects_more:
             self._notify_delay_us = 0
             self._poll_us = FIRST_POLL_US
         elif exhausted and self._notified:
             self._notify_delay_us = min(max(MS, self._notify_delay_us * 2), MAX_NOTIFY_DELAY_US)
         if (
             exhausted
-            and not found
+            and not expects_more
             and self.has_notifier
             and self._poll_us < min(FIRST_POLL_WITH_NOTIFIER_US, self._max_poll_us)
         ):
             self._poll_us = min(FIRST_POLL_WITH_NOTIFIER_US, self._max_poll_us)
             polled = True
-        if exhausted and (polled or found):
+        if exhausted and (polled or expects_more):
             self._poll_at = now + self._rng.randint(self._poll_us // 2, self._poll_us)
             self._poll_us = min(self._poll_us * 2, self._max_poll_us)
         self.exhausted = exhausted
