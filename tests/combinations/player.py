@@ -215,7 +215,9 @@ class Player:
         self.harness.lose_worker()
         while self.open_runs:
             run = self.open_runs.pop()
-            if (answer := run.settle()) is not SettleAnswer.FENCED:
+            answer = run.settle()
+            may_be_gone = not self.model.is_sequential or self.model.jobs[run.job_id].is_deleted
+            if answer is not SettleAnswer.FENCED and not (may_be_gone and answer is SettleAnswer.EXPIRED):
                 raise Violation(f"the late outcome of {self.model.name_of(run.job_id)} was {answer}")
 
     @step

@@ -89,3 +89,12 @@ def test_flow_is_not_retried_if_its_child_has_begun_to_wait_for_it(stage: Stage)
         play.retry("flow")
 
         assert "cannot be retried: it would wait for job" in str(play.refusal)
+
+
+def test_harness_continues_ordered_jobs_after_the_first_is_cancelled_while_it_runs(stage: Stage):
+    with stage.players() as (play,):
+        play.enqueue(call("parent", queue="other"))
+        play.enqueue(call("head", does="snooze", order="line1"))
+        play.start()
+        play.cancel("head")
+        play.enqueue(call("next", order="line1", after=["parent"]))

@@ -270,19 +270,25 @@ class Harness:
         while self._store.process_inbox(inbox_jobs, MAINTENANCE_BATCH_SIZE).rows:
             pass
         self._store.sweep_lines("", MAINTENANCE_BATCH_SIZE)
-        # Resolving dependencies can take several passes. Among jobs that run in order, a job may move to the front in
-        # one pass, and its own dependencies are then checked in the next.
         for _ in range(MAX_RUNS):
-            if not self._store.resolve_dependencies(MAINTENANCE_BATCH_SIZE):
+            if not self._end_and_release_jobs():
                 break
-        while self._store.continue_fan_out():
-            pass
         self._store.deliver(MAINTENANCE_BATCH_SIZE)
         self._store.correct_retries(MAINTENANCE_BATCH_SIZE)
         self._store.wake_held(MAINTENANCE_BATCH_SIZE)
         self._store.promote(MAINTENANCE_BATCH_SIZE)
-        self._store.reclaim_expired()
-        self._store.honour_cancels(MAINTENANCE_BATCH_SIZE)
+
+    def _end_and_release_jobs(self) -> bool:
+        """Run the maintenance that ends jobs or releases waiting ones. Return whether it found anything to do.
+
+        Each step can create work for the others. For example, a cancelled job makes way for the next job with its order
+        key, whose dependencies must then be checked.
+        """
+        reclaimed = self._store.reclaim_expired()
+        cancelled = self._store.honour_cancels(MAINTENANCE_BATCH_SIZE)
+        resolved = self._store.resolve_dependencies(MAINTENANCE_BATCH_SIZE)
+        has_notified_children = self._store.continue_fan_out()
+        return bool(reclaimed or cancelled or resolved or has_notified_children)
 
     def _keep_alive(self) -> None:
         self.app.breakers.flush()
