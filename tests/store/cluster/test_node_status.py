@@ -37,6 +37,8 @@ def health(*found: NodeStatus, days_left: int = 61) -> ClusterHealth:
         ((LEADS, FOLLOWS, ALONE), True, "3 of 3 nodes, a leads: none may fail"),
         ((FOLLOWS, FOLLOWS, FOLLOWS), False, "3 of 3 nodes: no leader"),
         ((replace(LEADS, obstacle="is full"), ALONE), False, "2 of 3 nodes, a leads: no node accepts writes"),
+        ((replace(LEADS, has_space_alarm=True), FOLLOWS), False, "2 of 3 nodes, a leads: no node accepts writes"),
+        ((LEADS, FOLLOWS, replace(ALONE, has_space_alarm=True)), True, "3 of 3 nodes, a leads: none may fail"),
         ((LEADS, FOLLOWS, NO_ETCD), True, "2 of 3 nodes, a leads: no further one may fail"),
         ((ALONE, NO_ETCD, NO_ETCD), False, "1 of 3 nodes: no majority"),
         ((LEADS,), False, "1 of 3 nodes: no majority"),

@@ -82,7 +82,9 @@ def _cluster_obstacle(responding: Statuses, some_node_writes: bool) -> str:
         return "no majority"
     if not any(status.is_leader for status in responding.values()):
         return "no leader"
-    return "" if some_node_writes else "no node accepts writes"
+    # The space alarm stops the writes of all nodes, also of those that have not noticed it yet.
+    is_full = any(status.has_space_alarm and status.has_majority for status in responding.values())
+    return "" if some_node_writes and not is_full else "no node accepts writes"
 
 
 def _role(status: NodeStatus) -> NodeRole:
