@@ -28,7 +28,6 @@ from relet.store.cluster.advice import Advice
 from relet.store.cluster.certificates import client_tls_context
 from relet.store.cluster.config import NODES, Cluster
 from relet.store.cluster.local import LocalCluster, NodeProcess, free_addresses
-from relet.store.cluster.log import FORMAT, PART_BYTES
 from relet.store.cluster.obstacles import Obstacle
 from relet.store.cluster.peers import poll_nodes, request_port_check
 from relet.store.open import open_store
@@ -120,16 +119,15 @@ def test_a_replaced_node_joins_again_once_its_folder_is_deleted(nodes: LocalClus
 
 OUTDATED_RELET = """
 import sys, relet.store.cluster.log as log
-log.FORMAT = log.SPLIT_FORMAT - 1
+log.FORMAT = 0  # Every log entry now has a newer format.
 import relet.cli
 relet.cli.main(sys.argv[sys.argv.index("cluster"):])
 """
 
 
 def test_a_node_with_an_outdated_relet_catches_up_after_an_upgrade(nodes: LocalCluster):
-    eventually(lambda: nodes.folder(1).state().format == FORMAT)
     nodes.kill(3)
-    job_id = enqueue(nodes, 1, args=f'"{Random(1).randbytes(PART_BYTES).hex()}"')  # This is written in parts.
+    job_id = enqueue(nodes, 1)
     nodes.start(3, [sys.executable, "-c", OUTDATED_RELET])
     advice(nodes, Obstacle.RELET_VERSION, 3, "an entry from a newer Relet")
 
@@ -167,15 +165,16 @@ def test_a_failed_download_of_a_replica_succeeds_once_there_is_room(nodes: Local
 
 def test_a_node_that_cannot_compare_its_clock_continues_once_it_reaches_another_node(nodes: LocalCluster):
     job_id = enqueue(nodes, 1)
-    nodes.kill(1, 3)
-    # The etcd of node 2 goes on, so node 1 has a majority. It is as if a firewall blocked only the first port.
-    nodes.running[2].process.send_signal(signal.SIGSTOP)
+    nodes.kill(1)
+    # Their etcd processes go on, so node 1 has a majority. It is as if a firewall blocked only their first ports.
+    for node in others(1):
+        nodes.running[node].process.send_signal(signal.SIGSTOP)
     nodes.start(1)
     advice(nodes, Obstacle.STARTING, 1, "has not compared its clock")
     advice(nodes, Advice.START_NODE, 3, "does not respond")
 
     nodes.thaw(2)
-    nodes.start(3)
+    nodes.thaw(3)
     assert_recovers(nodes, job_id)
 
 
