@@ -1,6 +1,7 @@
 """Job counts by customer, pausing and throttling of customers, and the history of failure causes."""
 
 from collections.abc import Iterator
+from contextlib import closing
 from decimal import Decimal
 from pathlib import Path
 
@@ -10,10 +11,12 @@ from relet import App
 from relet.clock import HOUR, SECOND, ManualClock
 from relet.errors import NotFound, UsageError
 from relet.job.customer import field_values
+from relet.job.job import After
 from relet.maintain.admin import TrackCauses
-from relet.operations import bulk_actions
+from relet.operations import bulk_actions, customers
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop, states
+from tests.store.helpers import put_new
 from tests.support.waiting import until
 
 
@@ -127,3 +130,21 @@ def test_job_with_unreadable_arguments_does_not_prevent_finding_the_customers_of
     args = ['{"shop":{"id":7},"org":"a"}', "{", '{"shop":3,"client_id":1.5}', "[]"]
     assert field_values("args.shop.id", args, [None] * 4) == ["7", "", "", ""]
     assert field_values("customer", args, [None, '{"fair":"gold"}', None, None]) == ["a", "gold", "1.5", ""]
+
+
+def test_customer_is_the_first_usable_argument_of_each_job():
+    args = ['{"org":"b","customer":"a"}', '{"customer":"","org":"b"}', '{"customer":{},"account_id":0}', "{}"]
+    assert field_values("customer", args, [None] * 4) == ["a", "b", "0", ""]
+
+
+@pytest.mark.parametrize("state", ["scheduled", "waiting"])
+def test_flood_of_jobs_that_are_not_ready_does_not_hide_other_customers(
+    app: App, monkeypatch: pytest.MonkeyPatch, state: str
+):
+    monkeypatch.setattr(customers, "MAX_COUNTED", 2)
+    with closing(app.open_store()) as store:
+        parent = put_new(store)
+        blocked = {"delay_us": HOUR} if state == "scheduled" else {"after": (After(parent),)}
+        for name in ("acme", "flood", "acme", "flood", "flood"):
+            put_new(store, args=f'{{"customer":"{name}"}}', **blocked)
+    assert {customer.value: customer.waiting for customer in app.customers.list()} == {"acme": 2, "flood": 2}

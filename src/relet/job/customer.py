@@ -70,20 +70,18 @@ def field_values(field: str, args: Sequence[str], options: Sequence[str | None])
         first, *path = field.removeprefix(ARGS).split(".")
         values = [arguments.get(first) for arguments in _decode_arguments(args)]
         return list(map(_scalar_text, [argument(item, path) for item in values] if path else values))
-    tenants = [tenant_of(options_of(item)) if item else "" for item in options]
-    if field == TENANT or all(tenants):
-        return tenants
-    return [
-        tenant or _customer_from_arguments(arguments)
-        for tenant, arguments in zip(tenants, _decode_arguments(args), strict=True)
-    ]
-
-
-def _customer_from_arguments(arguments: dict[str, Any]) -> str:
-    for name in CUSTOMER_ARGUMENTS:
-        if name in arguments and (text := _scalar_text(arguments[name])):
-            return text
-    return ""
+    tenants = {item: tenant_of(options_of(item)) if item else "" for item in set(options)}
+    values = list(map(tenants.__getitem__, options))
+    if field == TENANT or all(values):
+        return values
+    decoded = _decode_arguments(args)
+    # One pass for each name that occurs at all is much faster than trying every name for each of thousands of jobs.
+    for name in filter(set[str]().union(*decoded).__contains__, CUSTOMER_ARGUMENTS):
+        values = [
+            value or (found if type(found := arguments.get(name, "")) is str else _scalar_text(found))
+            for value, arguments in zip(values, decoded, strict=True)
+        ]
+    return values
 
 
 def _scalar_text(value: object) -> str:

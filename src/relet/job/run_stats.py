@@ -9,6 +9,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from itertools import pairwise
+from operator import itemgetter
 
 import msgspec
 
@@ -79,6 +80,8 @@ maximum instead of their sum.
 """
 
 _COUNTER_INDEXES = {result: index for index, result in enumerate(RunResult)}
+_error_counts = itemgetter(*(_COUNTER_INDEXES[result] for result in ERRORS))
+_processed_counts = itemgetter(*(_COUNTER_INDEXES[result] for result in (RunResult.SUCCEEDED, *ERRORS)))
 _RESULT_BY_STATE = {
     State.SUCCEEDED: RunResult.SUCCEEDED,
     State.DEAD: RunResult.DEAD,
@@ -125,7 +128,9 @@ class DurationHistogram(msgspec.Struct, frozen=True):
 
         The estimate is in the correct bucket, and never exceeds the longest recorded duration.
         """
-        rank = q * self.count
+        if not (count := self.count):
+            return None
+        rank = q * count
         before = 0
         for index, bucket_count in enumerate(self.buckets):
             if bucket_count and before + bucket_count >= rank:
@@ -168,12 +173,12 @@ class RunCounters(msgspec.Struct, frozen=True):
     @property
     def processed(self) -> int:
         """The number of runs that succeeded or failed."""
-        return self.of(RunResult.SUCCEEDED) + self.errors
+        return sum(_processed_counts(self.counts))
 
     @property
     def errors(self) -> int:
         """The number of runs that failed."""
-        return sum(self.of(result) for result in ERRORS)
+        return sum(_error_counts(self.counts))
 
     @property
     def unexpected_errors(self) -> int:

@@ -44,7 +44,7 @@ def render_response(request: Request, template: str, status: int = 200, /, **dat
 def render_template(template: str, data: Mapping[str, Any]) -> str:
     """Render a template to a string. Each block named in `data["panel_errors"]` is replaced by its error message."""
     compiled = templates().get_template(template)
-    context = compiled.new_context(_redact_records(dict(data)))
+    context = compiled.new_context(_variables(data))
     for name in data.get("panel_errors", ()):
         context.blocks[name] = [partial(_render_panel_error, name)]
     return "".join(compiled.root_render_func(context))
@@ -54,7 +54,13 @@ def render_block(template: str, name: str, data: Mapping[str, Any]) -> str:
     """Render one block of a template to a string."""
     compiled = templates().get_template(template)
     block = partial(_render_panel_error, name) if name in data.get("panel_errors", ()) else compiled.blocks[name]
-    return "".join(block(compiled.new_context(_redact_records(dict(data)))))
+    return "".join(block(compiled.new_context(_variables(data))))
+
+
+def _variables(data: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the redacted data, and the macros of `parts.html` as `p`. An import in each block would be slower."""
+    variables = _redact_records(dict(data))
+    return variables | {"p": templates().get_template("parts.html").make_module(variables)}
 
 
 def _redact_records(value: Any) -> Any:

@@ -120,11 +120,12 @@ class HoldReading(StoreMethods):
     def older_customer_jobs(
         self, state: State, skip: int, without: str, cap: int
     ) -> list[tuple[str, str, str, str | None, str]]:
-        newest = self._read_rows("insight_window", before=LAST_ID, n=skip, state=state.value)
-        if not newest:
-            return []
-        bounds = {"state": state.value, "job_id": newest[0][0], "n": 10 * cap, "cap": cap}
-        rows = self._read_rows("customer_older_jobs", text_like=like_pattern(storable(without)), **bounds)
+        with self._db.read() as tx:
+            newest = tx.all("insight_window", before=LAST_ID, n=skip, state=state.value)
+            if not newest:
+                return []
+            bounds = {"state": state.value, "job_id": newest[0][0], "n": 10 * cap, "cap": cap}
+            rows = tx.all("customer_older_jobs", text_like=like_pattern(storable(without)), **bounds)
         return [(state.value, task, args, options, "") for task, args, options in rows]
 
     def customer_usage(self, since_at: int, cap: int) -> list[tuple[str, str | None, str, str, str]]:

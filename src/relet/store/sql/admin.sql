@@ -177,7 +177,7 @@ with found(job_id) as (
     select job_id from (select job_id from relet.ready where :state = 'ready' and job_id <= :job_id order by job_id limit :n) r
 )
 select j.task, j.args, j.options from found f cross join relet.job j
-where j.id = f.job_id and j.args not like :text_like escape '!' and coalesce(j.options, '') not like :text_like escape '!'
+where j.id = f.job_id and j.args not like :text_like escape '!' and (j.options is null or j.options not like :text_like escape '!')
 limit :cap;
 
 -- name: customer_usage

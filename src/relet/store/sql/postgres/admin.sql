@@ -23,15 +23,17 @@ from found f cross join lateral (
 select id from relet.job where id >= :least and id < :before and id::text like :text_like order by id desc limit 100;
 
 -- name: customer_older_jobs
--- Do the same as the portable version. The lateral subquery makes the planner look up each job by its primary key.
-with found(job_id) as (
-    select job_id from (select job_id from relet.waiting where :state = 'waiting' and job_id <= :job_id order by job_id limit :n) w
-    union all
-    select job_id from (select job_id from relet.scheduled where :state = 'scheduled' and job_id <= :job_id order by job_id limit :n) s
-    union all
-    select job_id from (select job_id from relet.ready where :state = 'ready' and job_id <= :job_id order by job_id limit :n) r
+-- Do the same as the portable version. One index scan finds all the jobs, as in `customer_jobs`.
+with found(ids) as materialized (
+    select case :state
+        when 'waiting' then array(select job_id from relet.waiting where job_id <= :job_id order by job_id limit :n)
+        when 'scheduled' then array(select job_id from relet.scheduled where job_id <= :job_id order by job_id limit :n)
+        when 'ready' then array(select job_id from relet.ready where job_id <= :job_id order by job_id limit :n)
+    end
 )
 select j.task, j.args, j.options
-from found f cross join lateral (select j.task, j.args, j.options from relet.job j where j.id = f.job_id offset 0) j
-where j.args not like :text_like escape '!' and coalesce(j.options, '') not like :text_like escape '!'
-limit :cap;
+from found f cross join lateral (
+    select j.task, j.args, j.options from relet.job j
+    where j.id = any(f.ids) and j.id between f.ids[1] and f.ids[cardinality(f.ids)]
+      and j.args not like :text_like escape '!' and (j.options is null or j.options not like :text_like escape '!')
+    limit :cap) j;
