@@ -3,6 +3,7 @@
 from queue import SimpleQueue
 from random import Random
 
+from relet.job.run_stats import COLUMNS
 from relet.maintain.pending_check import (
     BUSY_US,
     COUNT_PEERS_US,
@@ -14,9 +15,11 @@ from relet.maintain.pending_check import (
     PendingCheck,
 )
 from relet.maintain.runner import MaintenanceRunner
+from relet.maintain.tasks import Prune
 from relet.runtime.clock import MS, SECOND, ManualClock, SystemClock, jitter
 from relet.store.connections.connectivity import Connectivity
 from relet.store.open import open_store
+from relet.store.port.metrics import PendingStats
 from relet.store.port.pending_work import PendingWork
 from relet.work.claiming.poll_timer import FIRST_POLL_US, FIRST_POLL_WITH_NOTIFIER_US, PollTimer
 from tests.store.helpers import Worker, put_new
@@ -91,4 +94,22 @@ def test_surplus_idle_worker_polls_for_maintenance_rarely_unless_work_is_due_or_
     peers[0].leave()
     clock.advance(COUNT_PEERS_US)
     assert check.run(store) == BUSY_US
+    store.close()
+
+
+def test_surplus_idle_worker_leaves_deleting_old_jobs_to_its_peers():
+    clock = ManualClock()
+    store = open_store("sqlite:///:memory:", clock)
+    worker = Worker(store)
+    clock.advance(1)
+    peers = [Worker(store) for _ in range(WATCHERS)]
+    store.add_run_stats(PendingStats({("default", "pay"): [1] * len(COLUMNS)}, {}))
+    check = PendingCheck(2 * SECOND, clock, lambda: 0, lambda: worker.id)
+    check.run(store)
+    assert Prune.runs_when not in check.pending
+
+    peers[0].leave()
+    clock.advance(COUNT_PEERS_US)
+    check.run(store)
+    assert Prune.runs_when in check.pending
     store.close()

@@ -107,6 +107,8 @@ class PendingCheck:
         if session_id is not None and PendingWork.SESSION_CHANGED not in self.pending:
             self.skip_polls_until = now + IDLE_US + LATE_US
         if self._in_reserve:
+            # Deleting old jobs takes many statements and is not urgent, so leave it to the other workers.
+            self.pending -= {PendingWork.ENDS}
             return self.every_us if self.pending & _TIME_CRITICAL else RESERVE_SLOWDOWN * self.every_us
         if progress != self._seen or PendingWork.DUE in self.pending:
             self._seen = progress
