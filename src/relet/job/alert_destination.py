@@ -23,7 +23,10 @@ DEFAULT_DASHBOARD = "http://localhost:8700"
 OVERVIEW_PATH = "/admin/workers"
 PLAIN_SMTP = "smtp+insecure"
 SMTP_PORTS = {"smtp": 587, "smtps": 465, PLAIN_SMTP: 25}
-"""The schemes of mail servers with their default ports: STARTTLS, TLS from the start, and no encryption."""
+"""The default port for each URL scheme of a mail server.
+
+`smtp` uses STARTTLS, `smtps` uses TLS from the start, and `smtp+insecure` uses no encryption.
+"""
 
 _MAILBOX = re.compile(r"[\w.+'=-]+@[\w.-]+", re.ASCII)
 _ROUTING_KEY = re.compile(r"[A-Za-z0-9]{32}")
@@ -44,7 +47,10 @@ class Destination(msgspec.Struct, frozen=True):
         return ", ".join(self.recipients) or urlsplit(self.url).hostname or ""
 
     def without_secrets(self, text: str) -> str:
-        """Remove this destination's secrets from a service's reply, which may quote the request."""
+        """Mask this alert destination's secrets in `text`, which is a reply from a service such as Slack.
+
+        Such a reply may quote the request, including its credentials.
+        """
         parts = urlsplit(self.url)
         in_path = re.findall(r"[^/?&=]{12,}", f"{parts.path}?{parts.query}")
         for secret in filter(None, (self.routing_key, unquote(parts.password or ""), *in_path)):
@@ -53,7 +59,10 @@ class Destination(msgspec.Struct, frozen=True):
 
 
 def destination_of(kind: ChannelKind, secret: str, to: Sequence[str], sender: str, events_url: str) -> Destination:
-    """Validate the settings of a channel. `secret` is its URL or its integration key. Raises UsageError."""
+    """Validate the settings of an alert channel, and return where its alerts are sent. Raises UsageError.
+
+    `secret` is the URL of the Slack webhook or of the mail server, or the PagerDuty integration key.
+    """
     secret = secret.strip()
     if kind != "email" and (to or sender):
         raise UsageError(f"Only an e-mail channel has recipients and a sender. Leave them out for {kind}.")
@@ -76,7 +85,10 @@ def destination_of(kind: ChannelKind, secret: str, to: Sequence[str], sender: st
 
 
 def checked_dashboard(url: str) -> str:
-    """Validate the web server's public address. The address of its overview page is accepted too."""
+    """Validate and return the base URL of Relet's dashboard, to which alerts link.
+
+    If the user gave the URL of the dashboard's overview page instead, the page's path is removed.
+    """
     return _checked_url("dashboard address", url.strip()).partition("?")[0].rstrip("/").removesuffix(OVERVIEW_PATH)
 
 

@@ -22,9 +22,10 @@ RECOVER_FLAPPING_AFTER_US = 30 * MINUTE
 A problem is flapping if it came back within an hour of being resolved.
 """
 AFTERMATH_US = 20 * MINUTE
-"""The grace period before a side effect of a resolved problem gets its own alert.
+"""How long a side effect may outlast the problem that caused it before it gets an alert of its own.
 
-An example is the backlog that remains after an outage that was already reported.
+For example, an alert reports that no worker is running. The workers come back, but need time to clear the backlog. That
+backlog causes no second alert during this period.
 """
 MAX_ALERTS_PER_HOUR = 20
 """The hourly limit on alerts. It applies per severity, so that a flood of warnings cannot block a critical alert."""
@@ -43,7 +44,7 @@ class Alert(msgspec.Struct, frozen=True):
     since_at: int
     effects: tuple[str, ...] = ()
     noticed_at: int = 0
-    """The time of the check that raised the alert, which distinguishes two alerts about the same problem."""
+    """The time at which the health check raised this alert. It tells apart repeated alerts about the same problem."""
     ended_at: int | None = None
     """The time at which the problem was first seen to be gone. If set, this is a "resolved" message."""
     reduced_to: Severity | None = None
@@ -57,9 +58,15 @@ class AlertState(msgspec.Struct):
     """When each problem was first seen, by problem key. Lists only problems that are waiting for an alert."""
     announced: dict[str, Alert] = {}
     recovered: dict[str, int] = {}
-    """When each problem was recently resolved, by problem key. One that is also in `announced` has come back."""
+    """The recently resolved problems. Maps each problem's key to the time at which it was resolved.
+
+    If a key is also in `announced` (the ongoing problems that have had an alert), that problem has come back.
+    """
     explained: dict[str, int] = {}
-    """When each problem was last seen as a side effect of another, already reported problem, by problem key."""
+    """The problems that are side effects of another problem, for which an alert was already sent.
+
+    Maps the key of each side effect to the time at which it was last seen.
+    """
     recent: list[tuple[int, Severity]] = []
     """The time and severity of each alert of the last hour."""
     unsent: list[Alert] = []
@@ -124,7 +131,8 @@ class AlertState(msgspec.Struct):
         for key, alert in list(self.announced.items()):
             if key in present:
                 self.announced[key] = replace(alert, ended_at=None)
-            elif alert.ended_at is None or alert.ended_at > now:  # The clock may have been set back.
+            # An end time in the future means that the clock was set back.
+            elif alert.ended_at is None or alert.ended_at > now:
                 self.announced[key] = replace(alert, ended_at=now)
             elif now - alert.ended_at >= (RECOVER_FLAPPING_AFTER_US if key in self.recovered else RECOVER_AFTER_US):
                 self.recovered[key] = now

@@ -159,7 +159,10 @@ def queue_breaker(queue: str) -> str:
 
 
 def call_breaker(text: str) -> str:
-    """Validate and return the name of a breaker that wraps calls inside a task. Raises UsageError."""
+    """Validate and return the name of a circuit breaker that task code uses around a call. Raises UsageError.
+
+    The name must not begin with a prefix that is reserved for the breakers of whole tasks and queues.
+    """
     if text.startswith((TASK, QUEUE)):
         raise UsageError(
             f"breaker {shown(text)}: names that begin with {TASK} or {QUEUE} are reserved for tasks and queues. "
@@ -187,7 +190,7 @@ class Bucket(NamedTuple):
     passed: int
     failed: int
     streak: int
-    """How many of the breaker's current consecutive failures fall into this time bucket."""
+    """The number of failures in this time bucket that are part of the breaker's current series of failures in a row."""
 
 
 class BreakerFacts(NamedTuple):
@@ -199,7 +202,10 @@ class BreakerFacts(NamedTuple):
     opened_at: int | None = None
     """The time at which the breaker opened, or None if it is closed."""
     probe_at: int | None = None
-    """The time from which an open breaker allows trial calls, or None if only an operator can close it."""
+    """The time at which the open breaker begins to allow trial calls.
+
+    None means that the breaker stays open until an operator closes it.
+    """
     proved: int = 0
     """The number of trial calls that have succeeded since the breaker opened."""
     trips: int = 0
@@ -227,8 +233,10 @@ def record_outcomes(
 ) -> BreakerFacts:
     """Count a sequence of successes and failures against a circuit breaker, and return its new status.
 
-    `outcomes` is run-length encoded: 3 means three successes and -2 means two failures. An open or half-open breaker
-    ignores them, because they come from runs that began before it opened. Only trial calls can close it again.
+    Each number in `outcomes` stands for several runs in a row: 3 means three successes, and -2 means two failures.
+
+    A breaker that is open or half-open ignores these outcomes, because the runs began before it opened. Only trial
+    calls can close the breaker again.
     """
     after = before
     for count in outcomes:
@@ -306,7 +314,11 @@ def record_probe(rule: BreakerRule, status: BreakerFacts, passed: bool, now: int
 
 
 def force_open(status: BreakerFacts, now: int, probe_at: int | None, because: str) -> BreakerFacts:
-    """Open the breaker at an operator's request, until `probe_at` or, if that is None, until it is closed manually."""
+    """Open the circuit breaker at an operator's request, and return its new status.
+
+    The breaker begins to allow trial calls at the time `probe_at`. With None, it stays open until it is closed
+    manually.
+    """
     return status._replace(
         buckets=(), opened_at=now, probe_at=probe_at, proved=0, because=_storable_text(because), error=""
     )

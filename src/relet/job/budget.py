@@ -46,9 +46,10 @@ class BudgetRule(msgspec.Struct, frozen=True, omit_defaults=True):
     closes: tuple[str, ...] = ()
     """The queues that are paused, or that refuse new jobs, when the budget is exhausted."""
     limit: str = ""
-    """The name of the `Limit` to pause when the budget is exhausted, which stops the jobs that use that limit.
+    """The name of a concurrency or rate limit (`Limit`) to pause when the budget is used up.
 
-    A per-tenant budget pauses the limit only for the tenant that exhausted it.
+    While that limit is paused, jobs that use it do not start. A per-tenant budget pauses the limit only for the tenant
+    that has used up its budget.
     """
     warn: str = "0.8"
     on_exceeded: Action = "pause"
@@ -154,9 +155,10 @@ def budget_name(text: str) -> str:
 
 
 class BudgetOptions(TypedDict, total=False):
-    """The optional arguments of a budget.
+    """The optional arguments of a spending budget.
 
-    They select which costs it counts, and which queues or concurrency or rate limit it blocks once it is exhausted.
+    Some options select the costs that count against the budget. Others name the queues, or the concurrency or rate
+    limit, to pause once the budget is used up.
     """
 
     queue: str
@@ -168,15 +170,18 @@ class BudgetOptions(TypedDict, total=False):
     tenant: str
     """Count only the spending of this tenant's jobs."""
     per: str
-    """With "tenant", the amount applies to each tenant separately."""
+    """Set this to "tenant" to give each tenant the full amount. By default, all tenants share one amount."""
     closes: str | Sequence[str]
-    """The queues to stop when the budget is used up. The default is `queue`."""
+    """The queues to stop when the budget is used up. By default, this is the queue named in the option `queue`."""
     limit: str
-    """The name of a shared `Limit` to pause when the budget is used up."""
+    """The name of a `Limit` to pause when the budget is used up, so that the jobs which use that limit do not start."""
     warn: Decimal | float | str
     """The fraction of the amount at which the event `budget.warned` is emitted. The default is 0.8."""
     on_exceeded: str
-    """How the queues are stopped: "pause" (the default) keeps their jobs waiting, and "reject" refuses new jobs."""
+    """What happens to the budget's queues when the budget is used up.
+
+    With "pause" (the default), their jobs wait. With "reject", the queues refuse new jobs.
+    """
 
 
 def rule_of(
@@ -253,7 +258,7 @@ def decode_rule(text: str) -> BudgetRule:
 
 
 def by_budget(name: str) -> str:
-    """Return the actor name to record when a budget, and not a user, pauses or closes a queue or a limit."""
+    """Return the name to record as the author of a change that a budget made automatically, such as pausing a queue."""
     return f"budget {name}"
 
 

@@ -1,4 +1,7 @@
-"""Encode job arguments and event values as JSON in a process that may not have the receiving task's code."""
+"""Encode job arguments and event values as JSON, without using the type hints of the task that receives them.
+
+This is needed in processes that enqueue a task by its name and may not have its code.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +17,10 @@ from relet.job.type_hints import CheckLevel, decode_hook
 
 
 def encode_by_name(arguments: Mapping[str, Any], *, task: str, max_bytes: int = MAX_BYTES) -> str:
-    """Encode arguments, given by parameter name, as a job's JSON payload, without needing the task's code.
+    """Encode a dictionary of arguments as a job's JSON payload, without needing the task's code.
 
-    Types are checked later, by the process that has the code. A dataclass or model whose JSON omits or changes some of
-    its fields is refused here, because that loss could not be detected later. Raises `PayloadError`.
+    The types are checked later, by the worker that has the code. That worker cannot notice if the JSON of a dataclass
+    or model has lost or changed a field, so such a value is refused here. Raises `PayloadError`.
     """
     text = payload.encode_by_name(arguments, task=task, max_bytes=max_bytes)
     # Only values that are not plain JSON, such as dataclasses, can lose fields and need a closer check.
@@ -66,5 +69,5 @@ def _check_record_roundtrip(value: Any, path: str) -> tuple[str, str] | None:
             msgspec.json.encode(value, enc_hook=encode_hook), type=cast("type[Any]", type(value)), dec_hook=decode_hook
         )
     except (TypeError, ValueError, RecursionError, NameError, AttributeError):
-        return None  # The class cannot be decoded from JSON, so there is nothing to compare the value with.
+        return None  # JSON cannot be decoded into this class, so the round trip cannot be checked.
     return find_difference(value, received, path, level=CheckLevel.VALUE)

@@ -19,9 +19,9 @@ LINE_CHARS = 300
 """The number of characters of an error's first line that are compared when failures are grouped by cause."""
 
 _SHORT_CHARS = 400
-"""The maximum length of an error text that is used whole as the cache key when failures are grouped.
+"""Error texts up to this length are used unchanged as keys of the cache that groups similar failures.
 
-For a short text, this is faster than extracting its first line.
+Longer texts are first cut to their first line. For a short text, that step would cost more time than it saves.
 """
 
 UNREADABLE = "[encrypted]"
@@ -42,7 +42,8 @@ def mask_error(error: str) -> str:
 def _display_line(error: str) -> str:
     """Return the first line of an error with secrets hidden.
 
-    Secrets must be hidden before `mask_error`, which removes the names and quotes by which they are recognized.
+    Call this before `mask_error`. That function replaces quoted text with placeholders, and secrets can no longer be
+    recognized without their names and quotes.
     """
     return UNREADABLE if _first_line(error) == UNREADABLE else _first_line(redact(error))
 
@@ -93,22 +94,25 @@ class Cause(msgspec.Struct):
 
 
 class CauseHistory(msgspec.Struct, frozen=True):
-    """The stored history of one failure cause (a task and its error). It is kept after the dead letters are deleted."""
+    """The stored history of a group of similar failures, which have the same task and a similar error.
+
+    The history is kept even after the failed jobs have been deleted.
+    """
 
     key: str
     first_at: int
     last_at: int
     returned_at: int | None = None
-    """The time at which this kind of failure last came back after all of its earlier failures had been resolved."""
+    """The time at which this error last reappeared, after all earlier jobs with the error had been dealt with."""
     note: str = ""
     noted_by: str = ""
 
 
 def update_history(known: CauseHistory | None, cause: Cause, *, complete: bool) -> CauseHistory:
-    """Update the history of a group of similar failures with its current unresolved failures, and return it.
+    """Update the stored history (`known`) of a group of similar failures, and return the new history.
 
-    The problem counts as having come back if all of these failures are newer than the ones seen before. That is checked
-    only if `complete` is true, meaning that `cause` lists every unresolved failure.
+    `cause` lists the group's unresolved failures, and `complete` says that none is missing from that list. If the list
+    is complete and holds only failures that are newer than the history, the error is recorded as having come back.
     """
     if known is None:
         return CauseHistory(cause.key, cause.first_at, cause.last_at)

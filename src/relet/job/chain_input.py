@@ -1,7 +1,8 @@
-"""Pass the results of a chain's previous step to a job, as its first argument.
+"""In a chain of jobs, pass the result of the previous job to the next job as its first argument.
 
-The job is stored without that argument. Its option `input` says which of its parents supply it, and the worker adds it
-to the stored arguments before it decodes them.
+That result does not exist yet when the next job is enqueued, so the job is stored without its first argument. The job's
+option `input` says which parent jobs supply the argument. The worker adds their results to the stored arguments before
+it decodes them.
 """
 
 from __future__ import annotations
@@ -16,7 +17,11 @@ from msgspec import Raw
 from relet.job import trailer
 
 InputShape = int | list[Any]
-"""Selects the parent results that a chained job receives: a parent's index, or nested lists of them for a group."""
+"""Says which results a job in a chain receives from its parent jobs.
+
+An integer is the index of one parent, and stands for that parent's result. A list, which may be nested, stands for the
+results of a group of parents.
+"""
 
 
 def may_have_input(options: str | None) -> bool:
@@ -25,10 +30,11 @@ def may_have_input(options: str | None) -> bool:
 
 
 def with_input(args: str, first: inspect.Parameter, shape: InputShape, results: Sequence[str]) -> str:
-    """Add the parent jobs' `results` to a chained job's JSON arguments, as the parameter named `first`.
+    """Return a chained job's JSON arguments with the `results` of its parent jobs added as the first argument.
 
-    A value that an operator has set for that parameter takes precedence. If `first` is `*args`, the results become its
-    first item. Raises IndexError if a parent is missing.
+    `first` is the task's first parameter, and `shape` selects the results. If an operator has already set a value for
+    that parameter, the operator's value is kept. If the parameter is `*args`, the results are inserted as its first
+    item. Raises IndexError if a parent's result is missing.
     """
     members = msgspec.json.decode(args, type=dict[str, Raw])
     details = trailer.read(args)

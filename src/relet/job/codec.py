@@ -63,15 +63,18 @@ from relet.job.type_hints import (
 from relet.runtime.forksafe import cached_property
 
 UNHINTED_RESULT_CHECKS = 10
-"""The number of results that are checked for a task without a return type hint.
+"""How many results of a task without a return type hint are checked for values that JSON would change.
 
-The check detects values that a JSON round trip would change. Later results are not checked, to save time.
+An example is a date, which comes back as a string. To save time, only the first results of each task are checked.
 """
 STORED_UNCHANGED = "The stored value was not changed."
 
 _DECODE_ERRORS = (msgspec.DecodeError, ValueError, RecursionError)
 _EXTRA_KEYS = "extra_keys"
-"""The marker stored with a result that had more keys than its task's return type. Readers may ignore the extra keys."""
+"""Marks a stored result that already had more keys than the task's return type declares when it was written.
+
+These keys do not come from a newer version of the task, so readers may ignore them.
+"""
 _EXPECTED_FORMS = (
     ("datetime", "2030-01-31T09:00:00Z"),
     ("date", "2030-01-31"),
@@ -122,11 +125,14 @@ class Codec:
         leave_out: Collection[str] = (),
         max_bytes: int = MAX_BYTES,
     ) -> Codec:
-        """Build the codec for a task's function. This is called once, when the task is defined.
+        """Build the JSON encoder and decoder for a task's function. This is called once, when the task is defined.
 
         `skip_first` omits the first parameter, which is the Context. `leave_out` names further parameters that are
-        injected. `max_bytes` limits the JSON size of a job's arguments, and of its result. Raises `DefinitionError` for
-        type hints that cannot be resolved or represented in JSON, unless their parameter has a default.
+        supplied at run time and not stored with the job. `max_bytes` limits the JSON size of a job's arguments, and of
+        its result.
+
+        Raises `DefinitionError` if a type hint cannot be resolved, or cannot be represented in JSON. Such a hint is
+        tolerated on a parameter that has a default.
         """
         name = task or f"{function.__module__}.{getattr(function, '__qualname__', type(function).__qualname__)}"
         try:
@@ -174,9 +180,10 @@ class Codec:
         return _encode_in_first_valid_mode(self._dump_modes, partial(self._encode_checked_args, decoded))
 
     def decode_args(self, text: str) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        """Decode stored JSON into positional and keyword arguments.
+        """Decode a job's stored JSON into positional and keyword arguments for the task's function.
 
-        Raises `PayloadError` if they do not fit the function, which includes fields that its classes do not have.
+        Raises `PayloadError` if the arguments do not match the function's signature. That includes a JSON field that
+        the argument's dataclass or model does not declare.
         """
         if text.startswith(PREFIX):
             require_decrypted(text, "The arguments")
@@ -204,7 +211,10 @@ class Codec:
 
     @cached_property
     def without_input(self) -> Codec:
-        """The codec for a chained call, which omits the first parameter because the previous job's result fills it."""
+        """A copy of this codec without the task's first parameter, for use when the task is part of a chain.
+
+        In a chain, the caller does not pass that parameter, because it receives the previous job's result.
+        """
         first = self.input_parameter
         if first is None or first.kind is first.VAR_POSITIONAL:
             return self
@@ -217,7 +227,10 @@ class Codec:
         return _unknown_path(self._shape, text)
 
     def unknown_result_field(self, text: str) -> str:
-        """Return the path of a result field that another version of the task wrote and this version lacks, or ""."""
+        """Return the path of a field in the stored result that this task's return type does not declare, or "".
+
+        Such a field shows that another version of the task wrote the result.
+        """
         if not self._result.records or _EXTRA_KEYS in trailer.read(text):
             return ""
         return _unknown_path(self._result_shape, text)
@@ -251,7 +264,8 @@ class Codec:
         if needs.level is CheckLevel.JSON:
             try:
                 return encode(value, self._result_label, max_bytes=self.max_bytes)
-            except PayloadError:  # `json.dumps` also accepts None and booleans as keys.
+            # Convert the value as `json.dumps` would, which also accepts None and booleans as dictionary keys.
+            except PayloadError:
                 return encode(json_form(value), self._result_label, max_bytes=self.max_bytes)
         text = encode(value, self._result_label, max_bytes=self.max_bytes, sets=needs.sets, dump_mode=dump_mode)
         details = trailer.collect(value) if needs.details else {}
@@ -267,11 +281,10 @@ class Codec:
         return trailer.attach(text, details)
 
     def change_without_hint(self, value: Any, text: str) -> str:
-        """Describe how a JSON round trip changes a result that has no type hint, such as "a date would arrive as a
-        str".
+        """For a task without a return type hint, describe how storing its result as JSON changes the value.
 
-        Return an empty string if the result is unchanged or if a change was already reported. Only the first few
-        results are checked, because the check costs as much as encoding them.
+        An example is "a date would arrive as a str". Return an empty string if the result is unchanged, or if a change
+        was already reported. Only the first few results are checked, because the check costs as much as encoding them.
         """
         if not self._result_checks_left or value is None:
             return ""
@@ -342,19 +355,24 @@ class Codec:
                 refuse(self._arguments_label, name, f"this parameter cannot be passed: {reason}")
 
     def _decode_arguments(self, text: str, consequence: str) -> Struct:
-        """Decode JSON arguments that may come from another version of the task, or from a client without its code."""
+        """Decode a job's JSON arguments, which may not match the task's current signature.
+
+        Another version of the task, or a client without the task's code, may have written them.
+        """
         if self._has_records:
             self._refuse_unknown_field(text, consequence)
         if not text.endswith(trailer.END):
             try:
                 return self._decoder.decode(text)
             except _DECODE_ERRORS:
-                pass  # The slower path below tries harder, and names the invalid argument.
+                # Continue below, where `3.0` is also accepted as an integer and an error names the invalid argument.
+                pass
         details = trailer.read(text)
         with suppress(*_DECODE_ERRORS):
             plain = msgspec.json.decode(text)
             whole = with_whole_numbers(self._shape, plain)
-            # Re-encode the JSON only if a number was converted, because re-encoding can shorten long decimals.
+            # Use the re-encoded JSON only if a float such as 3.0 became an integer. Re-encoding can drop digits from
+            # long decimals.
             if (changed := msgspec.json.encode(whole)) != msgspec.json.encode(plain):
                 text = changed.decode()
         return self._decode(self._decoder, text, self._arguments_label, None, details, consequence)
@@ -397,10 +415,10 @@ def _unknown_path(shape: Shape, text: str) -> str:
 
 
 def _find_bytes_for_str(value: Any, hint: Any, dump_mode: int) -> Difference | None:
-    """Find a `bytes` value where the type hint expects `str`.
+    """Find a `bytes` value where the type hint expects `str`. Return its path and the problem, or None.
 
-    In JSON, bytes become base64 text and can no longer be recognized. The value is therefore validated against the hint
-    without being encoded.
+    A JSON round trip would not reveal this mistake, because bytes are encoded as base64 text, which is a valid `str`.
+    The value is therefore validated against the hint without being encoded.
     """
     binary_types = (bytes, bytearray, memoryview)
     try:
@@ -416,7 +434,10 @@ def _find_bytes_for_str(value: Any, hint: Any, dump_mode: int) -> Difference | N
 
 
 def _alias_advice(sent: Any, path: str) -> str:
-    """Return a hint for the error message if `sent` is a pydantic model that cannot parse its own JSON output."""
+    """Return advice about field aliases to append to a decoding error, if the value at `path` is a pydantic model.
+
+    A model fails to parse its own JSON if it writes and reads its fields under different names.
+    """
     value = getattr(sent, path, None) if isinstance(sent, Struct) and path else sent
     if not hasattr(value, "model_dump"):
         return ""
@@ -428,9 +449,10 @@ def _same_classes(sent: Struct, received: Struct) -> bool:
 
 
 def _result_hint(hint: Any) -> Any:
-    """Return the type of the stored result.
+    """Return the type of a task's stored result, given its function's return type hint.
 
-    Unwrap awaitables, and drop exception types such as `Snooze` from unions.
+    `Awaitable[T]` becomes `T`. Exception types such as `Snooze` are dropped from unions, because they are not stored as
+    results.
     """
     if inspect.isclass(get_origin(hint)) and issubclass(get_origin(hint), Awaitable):
         hint = get_args(hint)[-1]
@@ -453,7 +475,8 @@ def _encode_in_first_valid_mode(mode_count: int, encode_in_mode: Callable[[int],
     for dump_mode in range(mode_count if mode_count > 1 else 0):
         with suppress(PayloadError):
             return encode_in_mode(dump_mode)
-    # All attempts failed, so repeat the first to raise its error. Saving the error would keep its frames alive.
+    # Every mode failed, so encode with the first mode again to raise its error. Keeping that error from the loop would
+    # keep its stack frames in memory.
     return encode_in_mode(0)
 
 

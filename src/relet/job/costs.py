@@ -1,7 +1,7 @@
-"""Exact arithmetic and formatting for the usage and costs that runs report.
+"""Exact arithmetic and formatting for the costs and usage, such as dollars or tokens, that running jobs report.
 
 Each amount is stored with its job exactly as it was reported. Totals are fixed-point integers in units of 10^-12, which
-is precise enough for the price of a single token. In Python a total is one integer, which the store splits over two
+is precise enough for the price of a single token. In Python a total is one integer. The database splits it over two
 columns. This module does no I/O.
 """
 
@@ -32,9 +32,9 @@ STEPS = (HOUR, DAY)
 
 TOKENS = "tokens"
 UNPRICED = "unpriced tokens"
-"""The unit under which AI model tokens without a known price are totalled.
+"""The name of the unit that counts AI model tokens for which no price is known.
 
-These tokens are also included in the overall token total.
+These tokens are also included in the total of all tokens.
 """
 
 _EXACT = Context(prec=80)
@@ -98,7 +98,7 @@ def sum_by_unit(entries: Iterable[tuple[str, Decimal]]) -> Sums:
 
 
 def unit_of(kind: str, unit: str) -> str:
-    """Return the unit of a reported usage amount. If it has none, its name (`kind`), such as "pages", is the unit."""
+    """Return the unit of a usage amount that a job reported. Without a `unit`, use its `kind`, such as "pages"."""
     return unit or kind
 
 
@@ -119,7 +119,11 @@ def model_of(details: str | None) -> str:
 
 
 def tenant_of(options: Options) -> str:
-    """Return the tenant that a job's costs are charged to: its fair-queueing tenant, or else its `tenant` tag."""
+    """Return the tenant that a job's costs are charged to.
+
+    This is the tenant used for sharing the job's queue fairly (`options.fair`), if set. Otherwise it is the job's tag
+    `tenant`.
+    """
     return options.fair if options.fair is not None else label_of(options.tags.get("tenant", ""))
 
 

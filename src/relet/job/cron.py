@@ -56,12 +56,14 @@ class Cron(msgspec.Struct, frozen=True):
     """The five fields, separated by single spaces."""
     sim: CronSim
     hourly: bool
-    """Whether the cron expression matches every hour of the day.
+    """Whether the cron expression matches all 24 hours of the day.
 
-    Such a schedule keeps running every hour through a daylight saving change, instead of following the time of day.
+    When the clocks change for daylight saving, such a schedule simply continues to run every hour. Other schedules stay
+    tied to their local time of day.
     """
     repeats: bool
-    """Whether the schedule runs twice at a local time that occurs twice because the clocks are set back."""
+    """Whether the schedule also runs in the repeated hour when the clocks go back at the end of daylight saving time.
+    """
 
     def matches_from(self, local: int) -> Iterator[int]:
         """Yield the matching local times from `local` on, in ascending order.
@@ -73,9 +75,9 @@ class Cron(msgspec.Struct, frozen=True):
                 yield (match - _EPOCH) // timedelta(microseconds=1)
 
     def count(self, low: int, top: int) -> int:
-        """Count the matching local times from `low` up to but excluding `top`.
+        """Count the local times that match the cron expression, from `low` up to but excluding `top`.
 
-        The cost grows with the number of days.
+        The running time grows with the number of days in that range.
         """
         if top <= low:
             return 0
@@ -89,7 +91,7 @@ class Cron(msgspec.Struct, frozen=True):
     def explain(self) -> str:
         """Describe the expression in English, for example "at 09:30 on Monday to Friday"."""
         text = self.sim.explain().replace(" through ", " to ")
-        # cronsim writes "21th", "22th", "23th" and "31th".
+        # Correct the ordinals "21th", "22th", "23th" and "31th", which the cronsim library gets wrong.
         text = re.sub(r"\b([2-5])([123])th\b", lambda day: day[1] + _ORDINALS[day[2]], text)
         return text[0].lower() + text[1:]
 

@@ -1,6 +1,6 @@
-"""Identify the customer of a job, and apply holds. A hold pauses or throttles the jobs of one customer.
+"""Identify the customer that a job belongs to, and keep the jobs of paused or throttled customers from starting.
 
-This module does no I/O.
+The code calls such a pause or throttle a "hold". This module does no I/O.
 """
 
 from collections.abc import Iterable, Sequence
@@ -29,7 +29,7 @@ The first name that occurs in the job's arguments is used.
 HOLD = "hold:"
 """The prefix of the name under which a customer's pause or throttle is stored."""
 PARKED_US = DAY
-"""The time for which a job is postponed when its customer is paused or throttled.
+"""How long a job is postponed when its customer is paused or throttled.
 
 If the pause or throttle ends sooner, the job is woken early. If it lasts longer, the job is postponed again.
 """
@@ -103,7 +103,11 @@ _ARGUMENTS = msgspec.json.Decoder(dict[str, Any])
 
 
 class CustomerHold(NamedTuple):
-    """A pause or throttle for one customer. Jobs whose `field` equals `value` do not start, or start only at `rate`."""
+    """An operator's pause or throttle of one customer's jobs.
+
+    It applies to the jobs in which `field` (such as `tenant` or `args.user.id`) equals `value`. These jobs do not start
+    at all, or start no faster than `rate`.
+    """
 
     name: str
     field: str
@@ -123,16 +127,16 @@ class CustomerHold(NamedTuple):
 
     @property
     def ticket(self) -> str:
-        """The marker that is stored in a job's options once this customer throttle has allowed the job to start.
+        """A text that is stored in a job's options to record that this customer throttle has allowed the job to start.
 
-        Changing the throttle invalidates existing markers.
+        The text includes the throttle's creation time, so it is no longer valid after the throttle has been changed.
         """
         return f"{self.name}@{self.created_at}"
 
     def blocks_job(self, args: str, options: str | None) -> bool:
-        """Return whether this pause or throttle stops the job from starting.
+        """Return whether this pause or throttle of a customer stops the job from starting.
 
-        The job's customer is compared by hash, because the customer id in `self.value` may be encrypted.
+        The customer id in `self.value` may be encrypted, so a hash of the job's customer is compared instead.
         """
         return (
             hold_name(self.field, field_value(self.field, args, options)) == self.name
@@ -150,7 +154,10 @@ class CustomerHold(NamedTuple):
 
 
 def apply_holds(claims: Iterable[Claim], holds: Iterable[CustomerHold]) -> tuple[Claim, ...]:
-    """Mark the claimed jobs whose customer is paused or throttled, by setting `Claim.hold`. Return all of the jobs."""
+    """Return all of the jobs that a worker has claimed, marking those whose customer is paused or throttled.
+
+    The mark is `Claim.hold`, which makes the worker postpone the job instead of running it.
+    """
     by_name = {hold.name: hold for hold in holds}
     if not by_name:
         return tuple(claims)

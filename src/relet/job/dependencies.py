@@ -1,5 +1,6 @@
-"""Dependencies between jobs: insertion order, cycle detection, and whether a parent's outcome lets its child run.
+"""Dependencies between jobs, where a child job waits for its parent jobs to finish.
 
+The functions here sort new jobs for insertion, detect cycles, and decide whether a parent's outcome lets its child run.
 This module does no I/O.
 """
 
@@ -72,10 +73,10 @@ def topological_order(jobs: Sequence[NewJob]) -> list[NewJob]:
 
 
 def _dependency_graph(jobs: Sequence[NewJob]) -> dict[bytes, set[bytes]]:
-    """Build the dependency graph within `jobs`, as a map from each id to the ids that it waits for.
+    """Return a map from the id of each job in `jobs` to the ids that it must wait for.
 
-    A batch that one of the jobs depends on is included as a node that waits for its member jobs. A job with an
-    order key waits for the previous job with that key.
+    If a job depends on a batch, that batch is added to the map as waiting for its member jobs. Jobs that share an order
+    key must run one after another, so each of them also waits for the previous one.
     """
     parent_ids = parents_of(jobs)
     graph: dict[bytes, set[bytes]] = {job.id: set() for job in jobs}
@@ -94,9 +95,10 @@ def _dependency_graph(jobs: Sequence[NewJob]) -> dict[bytes, set[bytes]]:
 
 
 def _cycle_message(known: dict[bytes, NewJob], open_parents: dict[bytes, set[bytes]]) -> str:
-    """Build the error message for a dependency cycle among the jobs that the topological sort could not place.
+    """Build the error message that names the jobs in a dependency cycle.
 
-    Each of these jobs waits for another one of them, so following parents from any of them reaches a cycle.
+    `open_parents` has the jobs that the topological sort could not place, each with the parents that it still waits
+    for. Following these parents from any such job must lead into a cycle.
     """
     current = next(node for node, parents in open_parents.items() if parents)
     path: list[bytes] = []

@@ -16,10 +16,10 @@ The encryption keys that follow it are then used only to decrypt existing data.
 
 _KEY = r"[A-Za-z0-9+/_-]{43}=?"
 _FUNCTION = r"[^\W\d][\w.]*:[^\W\d]\w{0,41}"
-"""Matches a `keys` setting of the form `module:function`, which names a function that provides the encryption keys.
+"""Matches a `keys` setting of the form `module:function`, which names a function that returns the encryption keys.
 
-The length limit keeps a key that was mistakenly written as `name:KEY` from matching. Otherwise the import error would
-reveal that key.
+The function name must be shorter than an encryption key. Otherwise a key mistakenly written as `name:KEY` would be
+treated as a function, and the import error would print the secret key.
 """
 
 

@@ -16,9 +16,9 @@ from relet.errors import PayloadError
 
 PREFIX = '{ "$encrypted": "relet1.'
 NEED = "encrypted_with="
-"""The prefix of the requirement `encrypted_with=FINGERPRINT`, which is added to a job with encrypted arguments.
+"""The prefix of the worker requirement `encrypted_with=FINGERPRINT`, which jobs with encrypted arguments get.
 
-The requirement ensures that only workers with the matching encryption key claim the job.
+It ensures that only workers that have the matching encryption key take such a job.
 """
 
 _ENVELOPE = re.escape(PREFIX) + r'([0-9a-f]{8})\.([\w=-]+)(?: [0-9a-f]+)*"\}'
@@ -43,9 +43,7 @@ def key_of(text: str | None) -> str | None:
 
 
 def needs_for(args: str, needs: Iterable[str]) -> tuple[str, ...]:
-    """Return a job's worker requirements (`needs`), updated to require the encryption key with which `args` is
-    encrypted.
-    """
+    """Return a job's worker requirements (`needs`), updated so that its worker must be able to decrypt `args`."""
     others = [need for need in needs if not need.startswith(NEED)]
     key_id = key_of(args)
     return tuple(others if key_id is None else sorted([*others, NEED + key_id]))

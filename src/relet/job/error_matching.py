@@ -1,8 +1,8 @@
 """Match exceptions against lists of exception types, such as the errors that a task retries.
 
-The same rules apply to retries, outage detection, circuit breakers, and finding a `Snooze` or `Reject`. An exception
-group is matched by its members. An error raised with `raise ... from` is matched by its own type first, and by its
-cause if no list names that type.
+The same rules are used for retries, for circuit breakers, for detecting that an external service is down, and for
+finding a `Snooze` or `Reject`. An exception group is matched by its members. An error raised with `raise ... from` is
+matched by its own type first. If that type is in none of the lists, the error is matched by its cause.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ from relet.job.textsafe import members_of
 ErrorTypes = tuple[type[BaseException], ...]
 
 _CATCH_ALL = (Exception, BaseException)
-"""Exception types that match any error. Listing one of them does not count as naming an error's type explicitly."""
+"""The base classes that match any error.
+
+They are checked last, so that a more specific listed type can first match the error or its cause.
+"""
 _MAX_DEPTH = 50
 
 _DEFECTS = (NameError, AttributeError, TypeError, ImportError, SyntaxError, UsageError)
@@ -39,7 +42,10 @@ _ERRNOS = frozenset({errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.E
 _OUTAGE_CLASS_NAME = re.compile(r"Connect|Disconnect|Timeout|Unavailable|RateLimit|TooManyRequests|^gaierror$")
 """Matches the class names that client libraries commonly use for connection, timeout and rate limit errors."""
 _DATABASE_IS_BUSY = 5
-"""The code SQLITE_BUSY. A SQLite OperationalError with any other code is caused by the statement, not by an outage."""
+"""SQLite's error code SQLITE_BUSY, which indicates a temporary failure.
+
+An OperationalError with any other code is caused by the SQL statement, and not by an unavailable database.
+"""
 
 
 def error_matches(error: BaseException, include: ErrorTypes, exclude: ErrorTypes, *, one_is_enough: bool) -> bool:
@@ -64,7 +70,10 @@ def leaf_errors(error: BaseException) -> Iterator[BaseException]:
 
 
 def chain_contains(error: BaseException, wanted: BaseException) -> bool:
-    """Return whether `wanted` is this error, a member of it, or anywhere in its chain of causes and contexts."""
+    """Return whether the exception `wanted` is `error` itself or is contained in it.
+
+    The search follows the members of exception groups, `__cause__` and `__context__`.
+    """
     pending = [error]
     seen = set[int]()
     while pending:
@@ -88,7 +97,7 @@ def causes(error: BaseException, depth: int = 0) -> Iterator[BaseException]:
 
 
 def is_final_flow_error(error: BaseException) -> bool:
-    """Return whether a flow that raised this error must not be retried.
+    """Return whether retrying a flow (a durable workflow) is pointless after it raised this error.
 
     That is the case when one of its steps or child jobs has failed permanently. Such a failure is stored, so every
     retry of the flow would raise it again.
@@ -97,10 +106,10 @@ def is_final_flow_error(error: BaseException) -> bool:
 
 
 def is_defect(error: BaseException, give_up_on: ErrorTypes = ()) -> bool:
-    """Return whether the error, or any member of an exception group, indicates a bug in the code.
+    """Return whether the error, or any member of an exception group, indicates a bug in the task's code.
 
-    The failure of a step or child job counts if a bug caused it. A type that `give_up_on` names is expected by its
-    task, and does not count.
+    In a workflow, this includes the failure of a step or child job that a bug caused. Exception types listed in
+    `give_up_on` are not treated as bugs, because the task expects them.
     """
     listed = give_up_on if isinstance(give_up_on, tuple) else (give_up_on,)  # pyright: ignore[reportUnnecessaryIsInstance]  a single class is accepted too
     expected = tuple(kind for kind in listed if issubclass(kind, _DEFECTS))
@@ -155,8 +164,10 @@ def _match_explicitly(
 def is_outage(error: BaseException) -> bool:
     """Return whether the error indicates that an external service is unavailable.
 
-    Causes are checked too, and every member of an exception group must qualify. Retrying cannot fix a bug in the code,
-    but a restarting server is back within minutes. Outages therefore have their own attempt limit, `Retry.outage`.
+    The error's causes are checked too. For an exception group, every member must indicate an unavailable service.
+
+    Such errors are worth more retries than others, because a restarting server is back within minutes. They therefore
+    have their own attempt limit, `Retry.outage`.
     """
     try:
         return all(any(_indicates_outage(each) for each in _cause_chain(leaf)) for leaf in leaf_errors(error))

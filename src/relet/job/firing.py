@@ -1,7 +1,8 @@
-"""Decide which due times of a schedule to fire (create a job for), and when to check the schedule again.
+"""Decide for which of its due times a schedule creates a job, and when to check the schedule again.
 
-A worker locks the schedule while checking it, so checks never overlap, even across workers. A due time fires at most
-once, even if the clock jumps, because the store refuses a second firing for the same time. This module does no I/O.
+The code calls creating such a job "firing". A worker locks the schedule while checking it, so two workers never check
+it at once. Each due time gets at most one job, even if the clock jumps, because the database refuses a second job for
+the same time. This module does no I/O.
 """
 
 from collections.abc import Collection
@@ -21,7 +22,7 @@ It prevents a busy loop if runs finish immediately.
 
 DUE = "due"
 KEPT_UP = "kept up"
-"""The creation reason stored with a job that was started to keep an always-running schedule going.
+"""The reason recorded with a job that an always-running schedule created because it had too few runs going.
 
 A job that was created because its scheduled time arrived has the reason `DUE` instead.
 """
@@ -30,7 +31,7 @@ MAX_BACKFILL_SCAN = 10_000
 """The maximum number of due times that one backfill call scans."""
 
 BACKFILL_PREFIX = "made up for by "
-"""The prefix of the creation reason of a backfill job, which a user requested for a past due time."""
+"""The start of the reason recorded with a backfill job. A user requests such a job to make up for a past due time."""
 
 
 class ScheduleProgress(NamedTuple):
@@ -41,11 +42,11 @@ class ScheduleProgress(NamedTuple):
     next_at: int | None
     """The time at which a worker should next check whether the schedule is due, or None if no check is planned."""
     pending_at: int | None = None
-    """The latest due time that still needs a job, but is waiting for other schedules to succeed first."""
+    """The latest due time whose job has not been created yet, because other schedules must succeed first."""
     previous_at: int | None = None
     """The most recent due time for which the schedule created a job."""
     missed: int = 0
-    """The number of due times that got no job since the schedule last created one."""
+    """How many times the schedule was due without creating a job, since it last created one."""
 
 
 class SkippedFiring(NamedTuple):
@@ -72,10 +73,10 @@ class ScheduleFacts(NamedTuple):
     closed: bool = False
     """Whether the schedule's queue refuses new jobs."""
     taken: frozenset[int] = frozenset()
-    """Due times that already have a job, so that the schedule must not create a second one.
+    """The due times for which the schedule already has a job, and must not create a second one.
 
-    Such times exist after a user has backfilled them, or after the clock was set back. In the second case, they can lie
-    between now and `ScheduleProgress.settled_until`.
+    A user may have requested these jobs as a backfill. Or the clock was set back, so that times which were already
+    handled are in the future again. Those lie between now and `ScheduleProgress.settled_until`.
     """
 
 
@@ -85,7 +86,7 @@ class FiringPlan(NamedTuple):
     fire: tuple[int, ...]
     """The due times to create a job for, in ascending order."""
     missed: int
-    """The number of due times that got no job between the schedule's previous job and the first time in `fire`."""
+    """How many times the schedule was due without creating a job, between its previous job and the first new one."""
     passed: tuple[SkippedFiring, ...]
     progress: ScheduleProgress
 
@@ -106,7 +107,7 @@ CLOSED = "its queue was closed"
 
 
 def initial_progress(schedule: Schedule, now: int) -> ScheduleProgress:
-    """Return the initial progress of a new schedule, which determines when it first runs.
+    """Return the state to store for a new schedule, which determines when it first runs.
 
     An interval schedule starts with an immediate run. A cron schedule waits for its first due time.
     """
@@ -127,10 +128,11 @@ def progress_from_now(schedule: Schedule, now: int) -> ScheduleProgress:
 def progress_after_change(
     before: Schedule, progress: ScheduleProgress, schedule: Schedule, now: int
 ) -> ScheduleProgress:
-    """Return the progress to store for a schedule whose definition has changed from `before` to `schedule`.
+    """Return when a schedule should next create jobs, after its definition has changed from `before` to `schedule`.
 
-    If both definitions have the same due times, the progress is unchanged. Otherwise the latest overdue time still gets
-    a job, under the new definition. Earlier overdue times count as missed.
+    If the timing is the same in both definitions, `progress` is returned unchanged. Otherwise the schedule starts over
+    at `now`. If runs were overdue under the old timing, the latest still gets a job, which uses the new definition. The
+    earlier ones count as missed.
     """
     if schedule.rule is None or before.rule is None or schedule.mode is Mode.CONTINUOUS:
         return progress_from_now(schedule, now)
@@ -158,7 +160,8 @@ def progress_after_zone_change(schedule: Schedule, progress: ScheduleProgress, n
     second = rule.next_after(first)
     if second is None or abs(first - progress.next_at) <= abs(second - progress.next_at):
         return progress._replace(next_at=first)
-    # New time zone rules moved the last run's due time to `first`. Skip that time, so the job does not run twice.
+    # The time zone's rules have changed, and the run that already took place now appears to be due at `first`. Skip
+    # that time, so that the job does not run twice.
     return progress._replace(settled_until=first, next_at=second) if first <= now else progress
 
 
@@ -172,10 +175,12 @@ def plan_firings(schedule: Schedule, progress: ScheduleProgress, facts: Schedule
     fire, missed, following = _find_due_times(schedule, progress, facts)
     pending = progress.pending_at
     if pending is not None and pending not in facts.taken.union(fire):
-        # A pending due time counts as missed only if it is in the past. After a clock reset it may come again.
+        # A newer due time replaces the one that still waits for its job. Count the replaced time as missed only if it
+        # is in the past. If the clock was set back, that time will come again.
         missed += bool(fire) and pending <= facts.now
         fire = fire or (pending,)
-    # A schedule with dependencies runs once each time they succeed, so keep only the newest due time.
+    # A schedule that depends on other schedules runs only once after they have succeeded. So keep only its newest due
+    # time.
     if schedule.depends_on and fire:
         missed, fire = missed + len(fire) - 1, fire[-1:]
     advanced = progress._replace(settled_until=facts.now, next_at=following, pending_at=None, missed=missed)
@@ -193,7 +198,11 @@ def is_due(schedule: Schedule, at: int) -> bool:
 
 
 def plan_backfill(schedule: Schedule, start_at: int, end_at: int, taken: Collection[int], limit: int) -> BackfillPlan:
-    """Select up to `limit` due times without a run, from `start_at` up to but excluding `end_at`."""
+    """Choose the past due times of a schedule that have no job yet and should get one now.
+
+    At most `limit` times are chosen, from `start_at` up to but excluding `end_at`. `taken` holds the times that already
+    have a job.
+    """
     to_fire: list[int] = []
     already_run = 0
     at = start_at - 1
@@ -217,7 +226,8 @@ def _find_due_times(
     """Return the due times to create jobs for, the number of missed due times so far, and the next due time."""
     if schedule.rule is None:
         return (), progress.missed, None
-    # If the clock was set back, past due times recur. Skip the ones that already have a job (`facts.taken`).
+    # If the clock was set back, due times that were already handled come again. Skip the ones that already have a job
+    # (`facts.taken`).
     due = schedule.rule.due(min(progress.settled_until, facts.now), facts.now)
     fire = tuple(at for at in due.fire if at not in facts.taken)
     others = facts.taken.difference(due.fire, (progress.pending_at,))
@@ -227,9 +237,9 @@ def _find_due_times(
 
 
 def _count_recurring_misses(rule: Recurrence, progress: ScheduleProgress, facts: ScheduleFacts) -> int:
-    """Count the missed due times that lie in the future again because the clock was set back.
+    """Count the schedule's missed runs that are in the future again, because the clock was set back.
 
-    These may still get a job.
+    These runs may still take place, so they should no longer count as missed.
     """
     since = max(facts.now, progress.previous_at or 0)
     until = progress.settled_until
@@ -244,10 +254,11 @@ def _count_recurring_misses(rule: Recurrence, progress: ScheduleProgress, facts:
 def _apply_overlap_policy(
     schedule: Schedule, fire: tuple[int, ...], advanced: ScheduleProgress, facts: ScheduleFacts, *, catching_up: bool
 ) -> FiringPlan:
-    """Decide which due times in `fire` get a job, given the schedule's policy for overlapping runs. Skip the rest.
+    """Decide which of the due times in `fire` get a job, given the schedule's policy for overlapping runs.
 
-    `catching_up` means that the times are overdue because no worker checked the schedule in time. Their jobs then wait
-    for an unfinished earlier run instead of being skipped.
+    The other due times are skipped. `catching_up` means that the times are overdue, because no worker checked the
+    schedule in time. In that case their jobs are created even if an earlier run is unfinished, and they wait for that
+    run.
     """
     allowed = len(fire)
     because = OVERLAP
@@ -268,9 +279,10 @@ def _apply_overlap_policy(
 
 
 def _plan_continuous(schedule: Schedule, progress: ScheduleProgress, facts: ScheduleFacts) -> FiringPlan:
-    """Plan enough new jobs to bring a continuous (always-running) schedule up to `replicas` concurrent runs.
+    """Plan enough new jobs to bring an always-running schedule up to `replicas` concurrent runs.
 
-    If any runs were missing, also plan to check the schedule again soon, even if its queue refuses the new jobs.
+    If the schedule had too few runs, also plan to check it again soon. That check is planned even if the queue
+    currently refuses new jobs.
     """
     lacking = max(0, schedule.replicas - facts.live)
     fire: tuple[int, ...] = ()

@@ -21,9 +21,9 @@ UNSEEN_US = 60 * SECOND
 """If no worker has run a health check for this long, Relet assumes that no worker is running."""
 
 STALE_TURNS = 2
-"""The number of lease periods after which a worker that makes no progress counts as hung.
+"""How long a worker may make no progress before it counts as hung, as a multiple of its lease duration.
 
-No progress means that it still renews its lease, but has neither claimed jobs nor written their outcomes.
+Such a worker still sends heartbeats, but neither takes new jobs nor saves the outcomes of finished ones.
 """
 
 
@@ -39,9 +39,9 @@ class Rules(msgspec.Struct, frozen=True):
     failure_percent: int = 5
     """A failure rate above this percentage is unhealthy. Recovery requires a rate below it."""
     minimum: int = 20
-    """The minimum number of recent runs needed to judge a queue or worker by its failure rate.
+    """The number of recent runs that a queue or worker needs before its failure rate is used to judge its health.
 
-    With fewer runs, the rate is still used if the number of failures exceeds the `errors` threshold.
+    There is one exception. If more than `errors` runs have failed, the rate is used however few runs there were.
     """
 
 
@@ -76,7 +76,7 @@ class HealthPause(msgspec.Struct, frozen=True):
 
     @property
     def expected(self) -> bool:
-        """Whether the pause looks intentional, because it has a reason or an end time."""
+        """Whether the queue seems to be paused on purpose, because the pause has a reason or an end time."""
         return bool(self.reason) or self.ends_at is not None
 
     @property

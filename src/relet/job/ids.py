@@ -10,9 +10,9 @@ from relet.errors import UsageError
 ID_DIGITS = 32
 MIN_DIGITS = 4
 SHOWN_DIGITS = 12
-"""The number of trailing digits of an id that lists display.
+"""How many digits from the end of an id are shown in lists.
 
-Those are random, while the leading digits encode a time.
+The last digits are random, so they tell ids apart better than the first digits, which encode a time.
 """
 
 
@@ -40,7 +40,7 @@ def id_or_none(text: str | None) -> bytes | None:
 
 
 class ShortId(NamedTuple):
-    """A whole id, or its first or last hexadecimal digits."""
+    """An id as a user typed it, which may be abbreviated to its first or its last hexadecimal digits."""
 
     digits: str
     may_be_start: bool

@@ -1,8 +1,8 @@
 """Verify the signatures of incoming webhooks, and identify their events so that duplicates can be dropped.
 
-An event is identified by its id only if the signature covers that id (Standard Webhooks 1.0, Stripe, Slack). Otherwise
-it is identified by its body. An attacker therefore cannot replay a captured request as a new event by changing its
-delivery id. This module does no I/O.
+Some senders sign the event's id (Standard Webhooks 1.0, Stripe, Slack), and duplicates are then recognized by that id.
+For other senders, duplicates are recognized by the request body. An unsigned id is not trusted, because an attacker
+could change it to replay a captured request as a new event. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ KnownBy = Literal["body", "delivery"]
 
 STYLES: tuple[Style, ...] = ("standard", "github", "plain")
 TOLERANCE_S = 5 * 60
-"""The maximum difference between a signed timestamp and the local clock.
+"""The maximum difference between a webhook's signed timestamp and the local clock.
 
-Standard Webhooks asks for "some allowable tolerance". Stripe's libraries and Slack's page "Verifying requests from
-Slack" use 5 minutes.
+The Standard Webhooks specification names no value. Stripe's libraries and Slack's page "Verifying requests from Slack"
+both use 5 minutes.
 """
 MIN_SECRET_BYTES = 16
 PLAIN_HEADER = "x-signature"
@@ -65,10 +65,10 @@ class SenderKey(msgspec.Struct, frozen=True):
     Stripe and Slack use these as the HMAC key. Stripe does so even though its secrets begin with `whsec_`.
     """
     standard: tuple[bytes, ...]
-    """The keys that may sign a Standard Webhooks request.
+    """The HMAC keys that are accepted for a request in the Standard Webhooks format.
 
-    The standard's key is the base64-decoded secret. A secret without the prefix `whsec_` may be base64 or plain text,
-    so both readings are accepted.
+    In that format, the key is the base64-decoded secret. A secret without the prefix `whsec_` may be either base64 or
+    plain text, so both the decoded and the undecoded bytes are accepted.
     """
 
 
@@ -143,7 +143,8 @@ def _verify_standard(keys: Sequence[SenderKey], headers: Mapping[str, str], body
             "The request has no webhook-id header and no Svix, Stripe or Slack signature. Nothing was enqueued. "
             'If the sender signs only the body, set style="github" or style="plain".'
         )
-    # The signed text is "id.time.body". Refuse an id with a dot, which could make one signature fit another event.
+    # The signed text is "id.time.body". If ids could contain dots, two different events could have the same signed
+    # text, and so the same signature.
     if "." in event_id:
         raise Forged("The webhook-id contains a dot, which Standard Webhooks forbids. Nothing was enqueued.")
     _check_time(at, now_s)

@@ -11,7 +11,7 @@ from relet.job.outcome import Outcome
 MAX_ATTEMPTS = 3
 MAX_CRASHES = 3
 SOLO_SUSPICIONS = 2
-"""After this many workers have died while holding a job, the job runs alone in its own child process."""
+"""After this many workers have died while they had the job, it is run alone in a child process of its own."""
 
 OnConflict = Literal["existing", "raise", "replace", "debounce"]
 
@@ -25,49 +25,51 @@ class Flag(IntFlag):
     PARENT = 2
     """Other jobs depend on this job, or did so earlier."""
     GATED = 4
-    """The job is subject to shared concurrency or rate limits, and becomes ready only when all of them admit it.
+    """The job uses named concurrency or rate limits, and becomes ready only when all of them have room for it.
 
-    While it is ready or running, it counts against the concurrency of each limit.
+    While the job is ready or running, it takes up one concurrency slot in each of these limits.
     """
     BATCH = 8
     """The job belongs to a batch."""
     FIRED = 16
     """A schedule created the job, and the job's outcome is recorded in the schedule's history."""
     COUNTED = 32
-    """The job counts against its queue's concurrency or rate limit, so other workers must be woken when it finishes.
+    """The job's queue has a concurrency or rate limit, and the job counts against it.
 
-    This flag is never stored. The worker receives it with the claimed job, and sends it back with the job's outcome.
+    When the job finishes, other workers must be woken, because they may be waiting for that capacity.
+
+    This flag is never stored. The worker receives it when it takes the job, and sends it back with the job's outcome.
     """
     FAIR = 64
-    """The job's queue is shared fairly among tenants, so the job's position depends on its tenant's share."""
+    """The job is in a queue where tenants take turns. Its place in the queue depends on its tenant's weight."""
     NOTIFY = 128
     """The job has a webhook URL that is notified when it finishes."""
     MERGED = 256
-    """Several enqueue calls with the same unique key were merged into this job, and each call named its own parent
-    jobs.
+    """Several enqueue calls with the same unique key were merged into this job, each with its own parent jobs.
 
-    A failed parent normally causes its child to be skipped. This job is skipped only if every call has a failed parent.
+    Normally a job is skipped as soon as one of its parents fails. A merged job is skipped only if at least one parent
+    of every call has failed.
     """
     FLOW = 512
     """The job is a flow (a resumable task) that has already stored the results of some steps.
 
-    An enqueue with the same unique key cannot replace it. When it resumes, it goes ahead of the other jobs of its queue
-    and priority.
+    A new job with the same unique key cannot replace this job. When the flow resumes, it goes ahead of the other jobs
+    with the same queue and priority.
     """
     UNDO = 1024
-    """The job undoes the completed steps of a flow.
+    """The job rolls back the completed steps of a flow (a multi-step job) if that flow fails or is cancelled.
 
-    Purging jobs does not remove it. It is deleted if the flow turns out to need no undoing.
+    Purging jobs does not remove this job. It is deleted if the flow turns out to need no rollback.
     """
     RESUMES = 2048
-    """The job is a flow that is resuming after a wait, so starting it again does not count towards rate limits.
+    """The job is a flow (a resumable task) that is continuing after a wait. Its restart is exempt from rate limits.
 
-    This flag is updated whenever a run ends with the job being rescheduled.
+    This flag is set or cleared each time that a run ends and the job is scheduled to run again.
     """
     ORDERED = 4096
-    """The job has an order key.
+    """The job has an order key, and jobs with the same order key run one at a time.
 
-    Jobs with the same order key run one at a time, so the next may start when it finishes.
+    When this job finishes, the next job with its key may start.
     """
 
 
@@ -101,17 +103,20 @@ class NewBatch(msgspec.Struct, frozen=True):
 
 
 class Fired(msgspec.Struct, frozen=True, array_like=True):
-    """Details of the schedule and the due time for which a job was created."""
+    """Records which schedule created a job, and for which of its due times."""
 
     schedule: str
     due_at: int
-    """The due time that the job runs for. For a run without a due time, this is when the job was created."""
+    """The scheduled time for which the job was created.
+
+    If the job has none, for example because a user triggered it, this is its creation time.
+    """
     previous_at: int | None = None
     """The due time for which the schedule created its previous job."""
     missed: int = 0
-    """The number of due times since the schedule's previous job that got no job.
+    """How many times the schedule was due without creating a job, since its previous job.
 
-    They were skipped, or no worker was running.
+    Those runs were skipped, or no worker was running at the time.
     """
     cause: str = ""
     """The reason why the schedule created the job, such as "due" or a text that names the user who triggered it."""
@@ -138,43 +143,51 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     fire: Fired | None = None
     """The schedule and the due time for which the job was created, if a schedule created it."""
     gates: tuple[tuple[str, str, int], ...] = ()
-    """The shared concurrency and rate limits that must admit the job, each as (limit name, key, units consumed)."""
+    """The named concurrency and rate limits that the job must pass before it can start.
+
+    Each is a tuple of the limit's name, the key that it is counted for (such as a customer id), and the units used.
+    """
     fair: str | None = None
     """The tenant that the job belongs to when its queue is shared fairly among tenants."""
     admitted: tuple[str, ...] = ()
-    """Markers of the per-customer throttles that have already allowed this job to start. See `relet.job.customer`."""
+    """Records which per-customer throttles have already allowed this job to start, so that it need not wait again.
+
+    Each entry is a `CustomerHold.ticket` from `relet.job.customer`.
+    """
     headers: dict[str, str] = {}
-    """The context of the code that enqueued the job, such as a request id, as `around_enqueue` hooks set it."""
+    """Values that `around_enqueue` hooks attached to the job when it was enqueued, such as a request id."""
     trace: str | None = None
     """The trace context of the code that enqueued the job, used to trace the job's runs."""
     notify: str | None = None
     """A webhook URL that is notified when the job finishes."""
     lifted_us: int | None = None
-    """An override that lets a job run although its expiry or deadline has passed.
+    """Lets a job run although its expiry or deadline has passed. It is set when an operator postpones or retries it.
 
-    It is set when an operator postpones or retries the job. Any expiry or deadline of at most this many microseconds
-    after the enqueue is then ignored, including the task's defaults.
+    The value is in microseconds after the enqueue. An expiry or deadline at or before that point is ignored, even if it
+    is the task's default.
     """
     backdated_us: int = 0
-    """The time to deduct from the job's expiry and deadline.
+    """An amount of time that is subtracted from the job's expiry and deadline.
 
-    It is set when a cancelled job is restored as a copy, so that the copy keeps the original's time limits.
+    A cancelled job is restored by enqueuing a copy. This value is then the original's age, so that the copy expires
+    when the original would have.
     """
     flow: str | None = None
-    """The id of the flow that waits for this job, in hexadecimal."""
+    """The id, in hexadecimal, of the flow (a multi-step job) that waits for this job's result."""
     order: str | None = None
-    """The order key. Jobs with the same key run one at a time, in the order in which they were committed."""
+    """The order key. Jobs with the same order key run one at a time, in the order in which their enqueues committed."""
     order_continues: bool = False
-    """Whether later jobs with the same order key continue if this job becomes a dead letter."""
+    """Whether the jobs that wait behind this one (they share its order key) still run if this job fails permanently."""
     searchable: tuple[str, ...] = ()
     """The paths of the arguments, such as "user.id", by which the job can be found even if it is encrypted.
 
     A keyed hash of each such argument is stored with the job.
     """
     copied_by: str | None = None
-    """The id, in hexadecimal, of the bulk action that created this job by copying another job.
+    """If a bulk action created this job as a copy of another job, the id of that bulk action in hexadecimal.
 
-    It is set only for a job with a unique key, and is cleared when a later enqueue replaces the job's arguments.
+    It is set only if the job has a unique key. It is cleared when a later enqueue with that key replaces the job's
+    arguments.
     """
     false_starts: int = 0
     """The number of times that a worker took the job but returned it without calling its function.
@@ -195,10 +208,10 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
         return max(0, claims - self.false_starts)
 
     def bound(self, own_us: int | None, of_task_us: int | None) -> int | None:
-        """Return the expiry or deadline that applies to the job: its own (`own_us`), or else its task's (`of_task_us`).
+        """Return the expiry or deadline that applies to the job, in microseconds after its enqueue.
 
-        The result is measured from the enqueue. It is None if neither is set, or if an operator's retry or postponement
-        has overridden it.
+        The job's own value (`own_us`) takes precedence over the task's default (`of_task_us`). Return None if neither
+        is set. Also return None if an operator has overridden the limit by retrying or postponing the job.
         """
         bound_us = of_task_us if own_us is None else own_us
         if bound_us is None:
@@ -230,7 +243,7 @@ class NewJob(msgspec.Struct, frozen=True, gc=False):
     args: str = "{}"
     options: Options = Options()
     needs: tuple[str, ...] = ()
-    """Sorted `key=value` requirements. A worker claims the job only if it offers all of them."""
+    """The labels, such as `gpu=a100`, that a worker must have to run this job. They are sorted."""
     delay_us: int = 0
     """The delay before the job is due, measured from the store's current time."""
     run_at: int | None = None
@@ -243,11 +256,11 @@ class NewJob(msgspec.Struct, frozen=True, gc=False):
     is_parent: bool = False
     """Whether another job in the same enqueue call depends on this one. The store sets this."""
     is_shared: bool = False
-    """Whether the job has no tenant but is in a queue that is shared fairly among tenants. The store sets this."""
+    """Whether the job has no tenant, although its queue is one where tenants take turns. The store sets this."""
     rerun: bool = False
-    """Whether this call's arguments must be used even if another job already holds the unique key.
+    """Whether the task must run with these arguments even if an existing job has the same unique key.
 
-    If that job is waiting, it takes the new arguments. If it is running, one more run follows it.
+    If the existing job has not started, it gets the new arguments. If it is running, the new job runs after it.
     """
     max_wait_us: int = 0
     """The longest time for which debouncing may postpone the job, measured from its enqueue. 0 means no limit."""
@@ -281,18 +294,19 @@ class NewJob(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def waits(self) -> bool:
-        """Whether the new job must wait before it can become ready.
+        """Whether the new job may have to wait for something other than its due time.
 
-        It may wait for parent jobs, for a shared concurrency or rate limit, or for earlier jobs with the same order
-        key.
+        It may wait for parent jobs, for a named concurrency or rate limit, or for earlier jobs that have the same order
+        key and so must run first.
         """
         return bool(self.after or self.options.gates or self.options.order)
 
 
 class Counters(NamedTuple):
-    """A job's counters of failed attempts, crashes, worker deaths and interrupted runs, which are all independent.
+    """Four independent counts of the ways in which a job's runs went wrong.
 
-    Worker deaths (`suspicions`) are used to isolate a job that kills workers.
+    They count failed attempts, crashes, worker deaths and interrupted runs. The count of worker deaths (`suspicions`)
+    helps to find a job that kills its workers.
     """
 
     attempt: int = 0
@@ -300,9 +314,9 @@ class Counters(NamedTuple):
     crashes: int = 0
     """The number of runs in which the job killed a process in which it was running alone."""
     suspicions: int = 0
-    """The number of workers that died while holding the job.
+    """The number of workers that died while they had this job.
 
-    It is reset when the job succeeds or is retried from the dead letters.
+    It is reset when the job succeeds, or when an operator retries the job after it has failed permanently.
     """
     releases: int = 0
     """The number of times that the job was requeued unfinished, because its worker shut down or lost its lease.
@@ -316,10 +330,10 @@ ClaimKey = tuple[bytes, int]
 
 
 class Claim(msgspec.Struct, frozen=True, gc=False):
-    """A job that a worker has claimed in order to run it.
+    """A job that a worker has taken from its queue in order to run it.
 
-    The store accepts writes for this run only while the job's worker session and claim count (`epoch`) still match. A
-    worker that has lost the job therefore cannot change it.
+    The store accepts the worker's writes for this run only while the job is still assigned to that worker and has not
+    been claimed again (`epoch` is unchanged). A worker that has lost the job therefore cannot change it.
     """
 
     job_id: bytes
@@ -343,9 +357,9 @@ class Claim(msgspec.Struct, frozen=True, gc=False):
     ready_at: int = 0
     """The time at which the job became ready, or 0 if that is unknown."""
     hold: Outcome | None = None
-    """Set if the job must not run because its customer is paused or throttled.
+    """If the job's customer is paused or throttled, the outcome that postpones the job. Otherwise None.
 
-    The worker then reports this outcome, which postpones the job.
+    The worker reports this outcome instead of running the job.
     """
 
 

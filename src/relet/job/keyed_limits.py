@@ -1,10 +1,10 @@
-"""Decide which jobs may start under keyed limits.
+"""Decide which jobs may start under named concurrency and rate limits.
 
-A keyed limit (a "gate" in the store) is a named concurrency or rate limit that is counted separately for each key, for
-example per customer. The store locks the limits and passes in their current usage.
+Such a limit is counted separately for each key, for example for each customer id. The store's code calls it a "gate".
+The store locks the limits and passes their current usage to this module.
 
-A job may start if all of its limits admit it. Otherwise it waits for the first limit that does not. Waiting jobs are
-admitted strictly in order of age, and a higher priority counts as extra age. This module does no I/O.
+A job may start if all of its limits have room for it. Otherwise it waits for the first limit that is full. Waiting jobs
+are let through strictly oldest first, and a job with a higher priority is treated as older. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -24,15 +24,18 @@ LimitRequest = tuple[str, str, int]
 """A job's request to a concurrency or rate limit, as (limit name, key, units consumed)."""
 
 PRIORITY_HEAD_START_US = 600 * SECOND
-"""The head start that each priority level gives a job among the jobs that wait for a concurrency or rate limit."""
+"""Jobs that wait for a concurrency or rate limit start oldest first. Each priority level adds this much age."""
 
 RESUMING_HEAD_START_US = 3_650 * DAY
-"""The head start that puts a resuming flow ahead of all the jobs that wait for a rate limit."""
+"""The age added to a flow (a resumable task) that continues after a wait.
+
+It is large enough to put the flow ahead of all other jobs that wait for the same rate limit.
+"""
 
 BUSY_US = 50 * MS
-"""The delay before rechecking a limit if another transaction has locked one of its waiting jobs.
+"""How long to wait before checking a limit again, if another transaction has locked a job that waits for it.
 
-That may be an application's transaction, which can stay open for a long time.
+That transaction may belong to the user's application, and can stay open for a long time.
 """
 
 FOREVER = FAR_FUTURE
@@ -40,7 +43,7 @@ FOREVER = FAR_FUTURE
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """A job that needs its concurrency and rate limits to admit it before it can become ready."""
+    """A job that cannot start until all of its concurrency and rate limits have room for it."""
 
     order: tuple[int, bytes]
     """The job's sort key while it waits for a limit: when it began waiting (adjusted for priority), then its id."""
@@ -48,15 +51,15 @@ class Candidate(msgspec.Struct, frozen=True):
     asked: tuple[LimitRequest, ...]
     epoch: int
     fair: bool = False
-    """Whether the job still needs a position in a queue that is shared fairly among tenants."""
+    """Whether the job's queue is one where tenants take turns, and the job has not been given its place there yet."""
     due: bool = True
     """Whether the job is due. It is False if the job was postponed while it waited for a limit."""
     at: GateKey | None = None
     """The name and key of the limit for which the job is currently waiting, if any."""
     resumes: bool = False
-    """Whether the job is a flow resuming after a wait.
+    """Whether the job is a flow (a resumable task) that is continuing after a wait.
 
-    It is then exempt from rate limits, but not concurrency limits.
+    Rate limits do not apply to such a job, but concurrency limits do.
     """
 
     @property
@@ -69,17 +72,18 @@ class Candidate(msgspec.Struct, frozen=True):
 
 
 def waiting_position(rank: int, since: int) -> int:
-    """Return the sort position of a job that has waited for a limit since `since`. `rank` is its negated priority.
+    """Return the sort key that orders a job among the jobs that wait for a limit. The lowest goes first.
 
-    Priority gives only a fixed head start, so low-priority jobs do not starve.
+    `since` is when the job began to wait, and `rank` is its priority, negated. A higher priority gives only a fixed
+    head start, so low-priority jobs do not starve.
     """
     return since + rank * PRIORITY_HEAD_START_US
 
 
 def in_lock_order(gates: Iterable[LimitRequest]) -> tuple[LimitRequest, ...]:
-    """Sort a job's limits into the order in which they are locked.
+    """Sort a job's concurrency and rate limits by name and key, which is the order in which they are locked.
 
-    For a duplicate, keep the one with the most units.
+    If the same limit and key occur twice, keep the entry that uses the most units.
     """
     weights: dict[GateKey, int] = {}
     for name, key, units in gates:
@@ -95,17 +99,17 @@ class KeyedLimit(msgspec.Struct):
     now: int
     paused_until: int | None = None
     slots: int = 0
-    """The number of admitted jobs that are ready or running."""
+    """The number of jobs that this limit has let through and that are now ready or running."""
     tallies: list[LimitTally] = msgspec.field(default_factory=list[LimitTally])
     behind: Candidate | None = None
-    """The first job that waits for this limit but was not loaded for the current check.
+    """The first waiting job that was left out of the current check, which loads only some of the waiting jobs.
 
-    No job that is queued behind it may be admitted.
+    To keep the waiting order, jobs that come after this job must not be let through yet.
     """
     head: Candidate | None = None
-    """The first job that still waits for this limit after all jobs that fit have been admitted."""
+    """The first job that is still waiting for this limit after the current check has let through all that fit."""
     more: bool = False
-    """Whether the limit has capacity for more waiting jobs than were considered, so that it needs another check."""
+    """Whether this limit must be checked again at once, because it may have room for more of its waiting jobs."""
     busy: bool = False
     """Whether another database transaction has locked one of the jobs that wait for this limit."""
     _used: dict[int, int] = msgspec.field(default_factory=dict[int, int])
@@ -131,9 +135,9 @@ class KeyedLimit(msgspec.Struct):
         )
 
     def admits(self, candidate: Candidate) -> bool:
-        """Return whether the limit admits this job: it has capacity, and no earlier job is waiting.
+        """Return whether this limit lets the job through, which needs free capacity and no earlier job still waiting.
 
-        Call this for the candidates in waiting order.
+        Call this for the jobs in the order in which they are waiting.
         """
         first = self.head is None and (self.behind is None or candidate.order < self.behind.order)
         return first and self.fits(candidate.units_at(self.key))
@@ -153,7 +157,10 @@ class KeyedLimit(msgspec.Struct):
             self.head = candidate
 
     def finish_round(self) -> None:
-        """After admitting jobs, record the first job that still waits for this limit, and whether it would fit."""
+        """Finish a check of this limit by recording the first job that is still waiting (`head`).
+
+        If the limit has room for that job, set `more`, so that the limit is checked again.
+        """
         if self.behind is not None and (self.head is None or self.behind.order < self.head.order):
             self.head = self.behind
         if self.head is not None and self.fits(self.head.units_at(self.key)):
@@ -166,7 +173,7 @@ class KeyedLimit(msgspec.Struct):
 
     @property
     def opens_at(self) -> int | None:
-        """The time at which this limit's pause ends or its rates allow the next job, or None if neither blocks jobs."""
+        """The time until which this limit blocks jobs, because it is paused or a rate is used up. Otherwise None."""
         if self.paused:
             return self.paused_until
         waits = [next_at(rate, self.tallies, self.now) for rate in self.rule.rates]
@@ -196,9 +203,10 @@ class KeyedLimit(msgspec.Struct):
 
 
 def ahead_if_resuming(candidate: Candidate, gates: Mapping[GateKey, KeyedLimit]) -> Candidate:
-    """Move a resuming flow to the front of the waiting jobs, if it is subject to a rate limit.
+    """Put a flow (a resumable task) that continues after a wait ahead of the other jobs that wait for a rate limit.
 
-    Resuming does not count towards a rate limit, so the flow must not wait behind jobs that the rate blocks.
+    A rate limit does not apply to such a flow, so the flow must not get stuck behind jobs that the rate blocks. Any
+    other job is returned unchanged.
     """
     keys = ((name, key) for name, key, _ in candidate.asked)
     if not (candidate.resumes and any(key in gates and gates[key].rule.rates for key in keys)):
@@ -207,9 +215,9 @@ def ahead_if_resuming(candidate: Candidate, gates: Mapping[GateKey, KeyedLimit])
 
 
 def weight(rate: Rate, units: int) -> int:
-    """Return the units to charge against a rate limit, capped at the number that it allows per window.
+    """Return how many units a job uses from a rate limit, which is at most the limit's allowance for one window.
 
-    A job that needs more than that then uses a whole window instead of waiting forever.
+    Without this cap, a job that asks for more than the allowance would wait forever.
     """
     return min(units, rate.units)
 
@@ -217,7 +225,8 @@ def weight(rate: Rate, units: int) -> int:
 class Decision(msgspec.Struct, frozen=True):
     """The result of checking jobs against their concurrency and rate limits.
 
-    It lists the jobs that were admitted, that now wait for a different limit, or that are not due yet.
+    It has three lists: the jobs that may now start, the jobs that must wait for a different limit than before, and the
+    jobs that are not due yet.
     """
 
     passed: list[Candidate]
@@ -227,9 +236,9 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 def decide(candidates: Iterable[Candidate], gates: Mapping[GateKey, KeyedLimit]) -> Decision:
-    """Admit the candidate jobs in waiting order, as far as their limits allow.
+    """Let waiting jobs through their concurrency and rate limits, oldest first, as long as the limits have room.
 
-    This updates the limits' usage in `gates`.
+    `gates` holds the current usage of each limit, and is updated in place.
     """
     decision = Decision([], [], [])
     for candidate in sorted(candidates, key=lambda candidate: candidate.order):
@@ -260,9 +269,10 @@ def _admit_or_queue(candidate: Candidate, requested: Sequence[tuple[KeyedLimit, 
 
 
 def _postpone(candidate: Candidate, gates: Mapping[GateKey, KeyedLimit]) -> None:
-    """Keep a job waiting until the next check, because the current transaction has not locked all of the job's limits.
+    """Leave a job waiting until the next check of its limits.
 
-    This happens when the job has only just reached the front of the jobs that wait for a limit.
+    A job can start only if the current transaction has locked all of its limits. Some of these locks are missing when
+    the job has only just reached the front of the waiting jobs.
     """
     if candidate.at is not None and candidate.at in gates:
         gates[candidate.at].add_waiter(candidate)

@@ -3,9 +3,9 @@
 Templates look like "order:{order_id}" or "mail:{user.email:hash}". They are checked against the task's signature when
 the task is defined.
 
-Different arguments must never produce the same key by accident, because a job would be dropped as a duplicate. Fields
-must therefore be separated, and a separator inside a value is escaped. A value without a single canonical text (None,
-"", a float, a list) is refused.
+Different arguments must never produce the same key by accident, because a job would be dropped as a duplicate. A
+template must therefore have a separator between its fields, and that separator is escaped inside values. Values with no
+unambiguous text form (None, "", a float, a list) are refused.
 """
 
 from __future__ import annotations
@@ -50,14 +50,17 @@ class _Field(msgspec.Struct, frozen=True):
 
 
 HashKey = Callable[[], str]
-"""A function that returns the secret for hashing template fields such as `{email:hash}` (the `hash_key` setting).
+"""A function that returns the `hash_key` setting, which is the secret for template fields such as `{email:hash}`.
 
-It is called only for such fields.
+The function is called only if a template has such a field.
 """
 
 
 class KeyTemplate(msgspec.Struct, frozen=True):
-    """A validated key template. Create one with `parse`, and build the key for a call with `render`."""
+    """A validated template such as "order:{order_id}", from which a job's unique key or other key is built.
+
+    Create one with `parse`, and build the key for a call with `render`.
+    """
 
     text: str
     task: str
@@ -108,7 +111,7 @@ class KeyTemplate(msgspec.Struct, frozen=True):
 
 
 def hashed(value: object, hash_key: str) -> str:
-    """Return the text that a `{name:hash}` field inserts for a value: the first half of its HMAC-SHA256.
+    """Hash a value for a template field such as `{email:hash}`. Return the first half of its HMAC-SHA256 in hex.
 
     Raises UsageError.
     """
@@ -236,7 +239,10 @@ def _field_value(field: _Field, arguments: Mapping[str, object]) -> object:
 
 
 def _canonical(value: Any) -> str:
-    """Return the canonical text of a value. Two values of the same type have the same text only if they are equal."""
+    """Convert an argument to the text that stands for it in a job's key, such as its unique key.
+
+    Two values of the same type give the same text only if they are equal.
+    """
     if type(value) is str and value:
         return value
     if isinstance(value, Enum):

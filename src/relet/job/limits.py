@@ -1,9 +1,10 @@
 """Concurrency limits, rate limits and tenant weights.
 
 A rate such as "50/min" is a sliding window. At most 50 jobs start in any 60 seconds, not just in each calendar minute.
-Starts are counted in buckets (steps) of one sixtieth of the window. A job may start if the current bucket and the sixty
-before it have capacity, because these cover the window that ends now. A used unit is therefore available again after
-one window plus at most one bucket.
+
+Job starts are counted in time buckets (`step` in the code), each one sixtieth of the window long. To decide whether a
+job may start, the current bucket and the sixty before it are added up. A start therefore stops counting after one
+window plus at most one bucket.
 
 Times are microseconds since the Unix epoch, on the store's clock. This module does no I/O.
 """
@@ -57,9 +58,10 @@ class Rate(NamedTuple):
 
 
 class LimitTally(NamedTuple):
-    """The usage of a rate limit in one time bucket.
+    """The number of units that jobs have used from a rate limit during one time bucket.
 
-    `window_us`, the length of its window, identifies the rate limit.
+    A limit can have several rates, such as 5/s and 100/min. `window_us`, the length of the rate's window, says which of
+    them this count belongs to.
     """
 
     window_us: int
@@ -90,8 +92,9 @@ class QueueRule(NamedTuple):
 
 
 class LimitCapacity(NamedTuple):
-    """The number of further jobs that a queue may start under its concurrency limits (`slots`) and rate limits
-    (`units`).
+    """How many more jobs of a queue may start now.
+
+    `slots` is the number that its concurrency limits allow, and `units` is the number that its rate limits allow.
     """
 
     slots: int
@@ -112,7 +115,7 @@ class QueueLimit(NamedTuple):
     running: int
     """The number of running jobs in the queue."""
     by_session: dict[bytes, int]
-    """The number of the queue's running jobs per worker session."""
+    """The number of the queue's jobs that each worker is running, by the id of the worker's registration."""
     used: tuple[int, ...]
     """For each rate limit of the queue, the number of job starts counted in its current window."""
     next_at: int | None
@@ -282,9 +285,9 @@ def queue_of(name: str) -> str | None:
 
 
 BLOCK = "block:"
-"""The name prefix of the limits that keep certain jobs from running at the same time.
+"""The name prefix of the limits that keep two schedules from running at the same time (the option `blocks`).
 
-Such a limit always admits one job at a time, so it needs no stored configuration.
+Such a limit always allows one job at a time, so it needs no stored configuration.
 """
 
 LIMIT_BYTES = 128
@@ -302,9 +305,10 @@ ROUTINES = "routines:running"
 
 
 def default_rule(name: str) -> QueueRule | None:
-    """Return the built-in concurrency and rate settings for the limit `name`, used when the store has none for it.
+    """Return the settings to use for the limit `name` if the store has none for it.
 
-    None means that the limit has not been declared yet, so it admits no jobs.
+    Only the limits that keep two schedules from running together have built-in settings. For any other limit, return
+    None. That limit has not been declared yet, and lets no jobs start.
     """
     return QueueRule(concurrency=1) if name.startswith(BLOCK) else None
 
@@ -317,7 +321,7 @@ def rule_name(queue: str) -> str:
 MAX_WEIGHT = 1_000
 
 NO_TENANT = ""
-"""The placeholder tenant under which jobs without a tenant are grouped in a queue that is shared among tenants."""
+"""The tenant name used for jobs that have no tenant, in a queue where tenants take turns."""
 
 
 def weight_of(weight: object) -> int:
@@ -334,8 +338,9 @@ def weight_of(weight: object) -> int:
 
 
 def tenant_of(text: str) -> str:
-    """Validate and return a tenant name, as produced by a task's `fair_by` template. Raises UsageError.
+    """Validate and return a tenant name. Raises UsageError.
 
-    An empty string selects the jobs without a tenant.
+    A job's tenant comes from its task's `fair_by` option, a template such as "{customer_id}". An empty string stands
+    for the jobs without a tenant.
     """
     return NO_TENANT if text == NO_TENANT else unique_key(text)

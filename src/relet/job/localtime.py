@@ -1,15 +1,14 @@
 """Compute the due times of a cron expression in a time zone, including across daylight saving changes.
 
-Time is divided into stretches with a constant UTC offset. Between two stretches, the local clock either skips some
-local times (a gap) or repeats some (an overlap).
+Time is divided into periods ("stretches") with a constant UTC offset. Between two periods, the clocks change:
 
-- A matching time in a gap is due once, at the first moment after the gap. If the expression matches every hour, it is
-  skipped instead.
-- A matching time in an overlap is due only at its first occurrence. If the expression matches every hour, or its minute
-  is `*` or `*/n`, it is due at both.
+- When the clocks go forward, some local times are skipped (a gap). A run that falls into the gap is due once, at the
+  first moment after the gap. If the expression matches every hour, that run is dropped instead.
+- When the clocks go back, some local times occur twice (an overlap). A run at such a time is due only the first time.
+  It is due both times if the expression matches every hour, or if its minute is `*` or `*/n`.
 
-Debian's cron follows the second rule, and follows the first for expressions without `*` in the minute and hour
-(`man 8 cron`, "Notes").
+Debian's cron treats an overlap in the same way. It treats a gap in the same way for expressions without `*` in the
+minute and hour (`man 8 cron`, "Notes").
 """
 
 from __future__ import annotations
@@ -91,9 +90,9 @@ class _Span(msgspec.Struct, frozen=True):
     top: int
     offset: int
     gap_due_at: int | None
-    """The time at which to make up for a run that was skipped when the clocks went forward just before this range.
+    """The time of a replacement run, if the clocks went forward just before this range and skipped a scheduled time.
 
-    This is the first moment after the clock change. It is None if no run needs to be made up for.
+    The replacement run is due at the first moment after the clock change. None means that no run was skipped.
     """
 
 
@@ -141,11 +140,13 @@ class LocalTimes(msgspec.Struct, frozen=True):
         return tuple(self.between(until - minutes_back * MINUTE, until))[-number:]
 
     def _not_due_before(self, at: int) -> int | None:
-        """Return a lower bound, `at` or later, for the next due time. This lets the search skip years without a match.
+        """Return a time, `at` or later, before which the cron expression is certainly not due.
 
-        The bound includes safety margins for clock changes, which have never exceeded one day in any time zone. Local
-        time may go back by up to a day after `at`, and a match may be due up to a day earlier than the current offset
-        implies.
+        This lets the search for the next due time skip years without a match. Return None if there is no further match.
+
+        The result allows for two effects of clock changes, which have never exceeded one day in any time zone. Local
+        time may go back by up to a day after `at`. A match may also be due up to a day earlier than the current UTC
+        offset implies.
         """
         offset = offset_at(self.zone, at)
         local = next(self.cron.matches_from(at + offset - DAY), None)
@@ -164,9 +165,10 @@ class LocalTimes(msgspec.Struct, frozen=True):
             local_seen_until = max(local_seen_until, top)
 
     def _gap_skipped_a_match(self, local_seen_until: int, low: int) -> bool:
-        """Return whether a cron match was skipped when clocks went forward, and so needs a run right after the change.
+        """Return whether a replacement run is needed because the clocks went forward past a time that the cron matches.
 
-        Return False if the first moment after the change is itself a match, since that runs anyway.
+        The replacement runs at the first moment after the clock change. It is not needed if that moment matches the
+        expression too, because the schedule then runs anyway.
         """
         if low <= local_seen_until or self.cron.hourly:
             return False
@@ -213,7 +215,7 @@ def _closest_zone(name: str, known: set[str]) -> str | None:
     Typos are not considered for short names, which would match too many zones.
     """
     wanted = name[:_LONGEST_NAME].strip().lower().replace(" ", "_")
-    # Never suggest an Etc/GMT zone as a correction, because a name that differs by one character has another offset.
+    # Never suggest an Etc/GMT zone for a typo. Similar names such as Etc/GMT+1 and Etc/GMT-1 have different offsets.
     candidates = sorted(zone for zone in known if not zone.startswith("Etc/GMT"))
     zones = {zone.rpartition("/")[2].lower(): zone for zone in candidates} | {zone.lower(): zone for zone in candidates}
     is_area = any(zone.startswith(f"{wanted}/") for zone in zones)

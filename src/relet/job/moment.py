@@ -11,7 +11,10 @@ from relet.job.duration import Duration, to_us
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 _ASCTIME = re.compile(r"[A-Za-z]{3} [A-Za-z]{3} +\d\d? \d\d:\d\d:\d\d \d{4}")
-"""The obsolete form of an HTTP date, which recipients must accept. It is in UTC: "Sun Nov  6 08:49:37 1994"."""
+"""Matches the obsolete asctime form of an HTTP date, such as "Sun Nov 6 08:49:37 1994", which is in UTC.
+
+The HTTP standard still requires recipients to accept this form.
+"""
 
 LAST_AT = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // _MICROSECOND
 """The last microsecond of the year 9999, which is the latest time that a datetime can represent."""

@@ -1,8 +1,10 @@
-"""Leave a job to a worker with newer code, if this worker's code lacks one of its parameters or fields.
+"""Give a job back to its queue if it has an argument or field that this worker's code does not know.
 
-During a rolling deploy, old workers claim jobs that new code has enqueued. Running such a job would drop a value, and
-failing it would lose the work. The worker therefore gives the job back. That uses no attempt, and counts as a release.
-The number of releases limits the wait, because the newer worker may never come.
+During a rolling deploy, old workers take jobs that new code has enqueued. Running such a job would drop a value, and
+failing it would lose the work. The old worker therefore requeues the job for a worker with newer code.
+
+This uses no attempt, but increases the job's count of requeues (`Counters.releases`). That count limits the wait,
+because the newer worker may never come.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from relet.job.textsafe import clip, storable
 from relet.runtime.clock import SECOND
 
 WAITS_FOR_NEWER_CODE = "it waits for a worker with newer code"
-"""The prefix of the reason stored with a job that was left for newer code.
+"""The start of the reason that is stored with a job which was requeued to wait for a worker with newer code.
 
 Do not reword it, because `relet why` recognizes such jobs by this text.
 """

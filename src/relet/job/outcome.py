@@ -73,9 +73,9 @@ class Ended(StrEnum):
     RETRY_LATER = "retry_later"
     SNOOZE = "snooze"
     WAIT = "wait"
-    """The job is a flow that was suspended to wait for a time, an event or its child jobs.
+    """The job is a flow (a resumable task) that has paused to wait for a time, an event or its child jobs.
 
-    Its worker is free meanwhile.
+    Its worker can run other jobs meanwhile.
     """
     REJECT = "reject"
     CANCEL = "cancel"
@@ -88,7 +88,7 @@ class Ended(StrEnum):
     """The process died while this was the only job running in it, so the job is blamed for the crash."""
     RELEASE = "release"
     LOST = "lost"
-    """The worker that held the job died or lost its connection. The process that requeues the job records this."""
+    """The job's worker died or lost its connection. This is recorded by the other process that requeues the job."""
 
 
 class Outcome(msgspec.Struct, frozen=True, gc=False):
@@ -108,21 +108,36 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     spares: tuple[str, ...] = ()
     """For a failure, the names of the circuit breakers that ignore this error."""
     breaker: str | None = None
-    """For a postponed job, the name of what blocked it: an open circuit breaker, or a customer's pause or throttle."""
+    """The name of the open circuit breaker, or of the customer's pause or throttle, that postponed the job."""
     outage: bool = False
     """For a failure, whether the error indicates that an external service is unavailable."""
     is_release: bool = False
-    """Whether the worker itself requeued this postponed job. That is counted in `Counters.releases`."""
+    """True if the worker, and not the task, postponed the job, for example to leave it to a worker with newer code.
+
+    Such a postponement is counted in `Counters.releases`.
+    """
     started: bool = True
-    """False if the worker returned the job without calling the task's function. The job can then still expire."""
+    """False if the worker gave the job back without calling the task's function.
+
+    The job then still counts as not started, so it can still expire.
+    """
     defect: bool = False
-    """Whether a bug in the code caused the failure. A flow that fails this way is not rolled back automatically."""
+    """Whether a bug in the code caused the failure.
+
+    If a flow (a multi-step job) fails because of a bug, its completed steps are not rolled back automatically.
+    """
     resumes: bool = False
-    """True if a suspended flow will continue where it stopped, as opposed to retrying or restarting from the top."""
+    """True if the job is a flow (a resumable task) that has paused and will continue where it stopped.
+
+    False if the flow is being retried, or restarted from the beginning.
+    """
 
 
 class FlowSuspended(Verdict):
-    """The value returned in place of a result when a flow is suspended, so that its worker is free while it waits."""
+    """Returned instead of a result by a flow (a resumable task) that has to wait.
+
+    The run then ends, so that the worker can run other jobs until the flow continues.
+    """
 
     def __init__(self, outcome: Outcome) -> None:
         super().__init__(outcome.error)

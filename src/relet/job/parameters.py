@@ -53,8 +53,9 @@ class CallPlan(msgspec.Struct, frozen=True):
     def _positional_count(self, given: Mapping[str, Any], has_rest: bool) -> int:
         """Return how many of the decoded arguments to pass to the task's function by position.
 
-        If there are `*args` values, all positional parameters are passed by position. Otherwise this covers the
-        positional-only parameters, and the parameters after them up to the first one that the caller omitted.
+        If there are values for `*args` (`has_rest`), all positional parameters are passed by position. Otherwise
+        arguments are passed by position up to the first one that the caller omitted. Positional-only parameters are
+        always passed by position.
         """
         if has_rest:
             return len(self.positional)
@@ -72,10 +73,12 @@ def passed_arguments(record: Struct) -> dict[str, Any]:
 
 
 def injected_parameters(signature: inspect.Signature) -> dict[str, str]:
-    """Return the parameters that are not stored with a job, each with the reason why a caller cannot pass it.
+    """Find the task's parameters whose values are not stored with a job, and which a caller therefore cannot pass.
 
-    These are the parameters that a dependency injection library marks as its own, and those that have a default and a
-    type without a JSON form.
+    Return the reason for each, by parameter name. There are two kinds:
+
+    - parameters that a dependency injection library fills in
+    - parameters that have a default, and whose type cannot be represented in JSON
     """
     parameters = signature.parameters.values()
     # With `*args`, every parameter before it must be passed by position, so none of them can be left out.
@@ -103,8 +106,8 @@ def _why_injected(parameter: inspect.Parameter) -> str:
 def payload_signature(signature: inspect.Signature, skip_first: bool, leave_out: Collection[str]) -> inspect.Signature:
     """Return the task's signature with only the parameters whose arguments are stored with a job.
 
-    This omits the `Context` and the injected parameters (`leave_out`). Parameters that follow an
-    injected positional parameter become keyword-only.
+    `skip_first` removes the first parameter, which is the `Context`. `leave_out` names the parameters to remove because
+    their values are injected at run time. If one of those is positional, the parameters after it become keyword-only.
     """
     carried: list[inspect.Parameter] = []
     gap = False

@@ -56,10 +56,13 @@ DUMP_MODES: tuple[Mapping[str, bool], ...] = (
     {"by_alias": True, "round_trip": True},
     {"by_alias": False, "round_trip": True},
 )
-"""The sets of `model_dump` options that are tried in order when a pydantic model is encoded.
+"""The sets of `model_dump` options to try, in order, when a pydantic model is encoded.
 
-A set is used if the model can parse the resulting JSON again. The first set gives the usual output with aliases. The
-second omits computed fields. The third also uses field names instead of aliases.
+The first set whose JSON the model can parse again is used. The three sets give:
+
+- the usual output, with field aliases
+- the same without computed fields
+- the output without computed fields, and with field names instead of aliases
 """
 
 
@@ -67,7 +70,8 @@ def encode_hook(value: Any, dump_mode: int = 0) -> Any:
     """Convert a value that msgspec cannot encode by itself. This is the encoder's `enc_hook`. Raises `TypeError`."""
     if isinstance(value, PurePath):
         return str(value)
-    if isinstance(value, str):  # This is a str subclass, such as a template engine's safe string.
+    # msgspec encodes `str` itself, so this is a subclass, such as a template engine's safe string.
+    if isinstance(value, str):
         return value.encode(errors="surrogatepass").decode(errors="surrogatepass")
     if isinstance(value, float):
         return float(value)
@@ -87,11 +91,12 @@ def has_nanoseconds(value: object) -> bool:
 
 def _standard_time_value(value: Any) -> Any:
     """Convert a date or time subclass, such as those of pandas and freezegun, to the standard library's own class."""
-    if value != value:  # pandas.NaT differs from itself.
+    if value != value:  # Only pandas.NaT ("not a time") is unequal to itself.
         raise TypeError(f"{value} is not a point in time; pass None instead")
     if has_nanoseconds(value):
         raise TypeError(NANOSECONDS_LOST)
-    # Find the base class through the value, because freezegun patches this module's `datetime` imports.
+    # Take the base class from the value's own class, because freezegun replaces the `datetime` classes that this module
+    # has imported.
     base: Any = next(cls for cls in type(value).__mro__ if cls.__module__ == "datetime")
     if base.__name__ == "timedelta":
         return base(value.days, value.seconds, value.microseconds)
@@ -102,7 +107,10 @@ def _standard_time_value(value: Any) -> Any:
 
 
 def json_form(value: Any) -> Any:
-    """Return what `json.loads(json.dumps(value))` returns. If that fails or loses a key, return `value` itself."""
+    """Return `json.loads(json.dumps(value))`, which is the value as it would come back from JSON.
+
+    Return `value` unchanged if it cannot be encoded, or if two keys of a dictionary would become the same JSON key.
+    """
     if value is None or type(value) in (str, int, float, bool):
         return value
     try:
@@ -169,10 +177,10 @@ def parse_json(text: str | bytes, subject: str) -> Any:
 
 
 def parse_argument_text(text: str, name: str, signature: Signature | None) -> Any:
-    """Interpret an argument that a user typed on a command line or in a form.
+    """Interpret a task argument that a user typed on a command line or in a form. Raises `PayloadError`.
 
-    The text is parsed as JSON if possible. It stays text if it is not JSON, or if the parameter takes text and not the
-    parsed value, as `str | None` does for `12345`. Raises `PayloadError`.
+    The text is normally parsed as JSON, and is kept as a string if it is not JSON. It is also kept as a string if only
+    a string fits the parameter's type hint. For example, `12345` stays a string for a `str | None` parameter.
     """
     parameter = signature.parameters.get(name) if signature else None
     hint = Any if parameter is None else parameter.annotation
@@ -242,7 +250,11 @@ def _sorted_sets(value: object, dump_mode: int) -> object:
 
 
 def _sets_by_text(value: Any, built: Any) -> object:
-    """Sort each set by the JSON text of its members. `built` is `value` already converted to built-in types."""
+    """Return `built` with the members of each set sorted by their JSON text.
+
+    `built` is `value` converted to plain lists and dictionaries. The original `value` shows which of the lists were
+    sets.
+    """
     if isinstance(built, dict):
         named = cast("dict[str, Any]", built)
         return {
@@ -255,9 +267,9 @@ def _sets_by_text(value: Any, built: Any) -> object:
 
 
 def _members(value: Any, written: Mapping[str, Any]) -> list[Any]:
-    """Return the values of a dictionary or of an object's fields, ordered like the keys of `written`.
+    """Return the values of a dictionary, or the field values of an object, in the order of their JSON keys.
 
-    `written` is `value` converted to a plain dictionary for JSON encoding.
+    `written` is `value` converted to a plain dictionary for JSON encoding, and supplies that order.
     """
     if isinstance(value, dict):
         return list(cast("dict[Any, Any]", value).values())
@@ -267,9 +279,10 @@ def _members(value: Any, written: Mapping[str, Any]) -> list[Any]:
 
 
 def _restore_dict_order(sorted_: Any, given: Any) -> object:
-    """Undo the sorting of dictionary keys in `sorted_`, using the key order of the unsorted original `given`.
+    """Put the keys of every dictionary in `sorted_` back into the order that they have in `given`.
 
-    Sets are left as they are, because they cannot contain dictionaries.
+    msgspec sorts dictionary keys whenever it sorts sets, but only the sets should be sorted. `given` is the same value
+    without any sorting. Sets need no repair, because they cannot contain dictionaries.
     """
     if isinstance(sorted_, dict) and isinstance(given, dict) and sorted_.keys() == given.keys():
         return {key: _restore_dict_order(sorted_[key], member) for key, member in cast("dict[str, Any]", given).items()}
@@ -282,9 +295,9 @@ def _restore_dict_order(sorted_: Any, given: Any) -> object:
 
 
 def _may_violate_rules(text: str, scalars: bool) -> bool:
-    """Return whether the JSON text might violate the payload rules, and so needs a full check.
+    """Return whether the JSON text might contain a value that Relet does not store, and so needs a full check.
 
-    This test is cheap and has no false negatives. Any `null` triggers the full check, because a NaN is encoded as null.
+    This test is cheap and misses no violation. Any `null` triggers the full check, because a NaN is encoded as null.
     """
     if "null" in text or "\\u0000" in text:
         return True

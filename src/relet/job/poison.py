@@ -1,11 +1,11 @@
 """Work out which of a dead worker's jobs killed it (the poison job).
 
-One death does not identify the job. Each job therefore counts the workers that died while holding it (its
-`suspicions`). A job whose count gets too high is considered poison.
+A worker runs several jobs at once, so one death does not identify the job. Each job therefore counts the workers that
+died while they had it (its `suspicions`). A job whose count gets too high is considered poison.
 
-However, an innocent job that always ran beside the poison job has the same count. So from the fifth death on, such jobs
-are restarted at different times: one immediately and the others later, one by one. A job is blamed only if its count is
-higher than that of every job that ran beside it. This module does no I/O.
+However, an innocent job that always ran beside the poison job has the same count. So from the fifth death on, the
+suspected jobs are restarted at different times: one immediately and the others later, one by one. A job is blamed only
+if its count is higher than that of every job that ran beside it. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -18,35 +18,34 @@ import msgspec
 from relet.job.job import SOLO_SUSPICIONS
 
 TOO_MANY_SUSPICIONS = SOLO_SUSPICIONS + 6
-"""A job becomes a dead letter after this many workers have died while holding it.
+"""A job fails permanently after this many workers have died while they had the job.
 
-For most of those deaths it ran alone in a child process. So either it kills the worker even from there, or the host has
-a problem that an operator should investigate.
+During most of these deaths, the job was already isolated in a child process of its own. So either the job can kill the
+worker even from a child process, or the host has a problem that an operator should investigate.
 """
 
 STAGGER_SUSPICIONS = TOO_MANY_SUSPICIONS - 3
-"""The number of worker deaths after which the jobs involved are restarted at different times, to isolate
-the culprit.
-"""
+"""After this many worker deaths, the suspected jobs are restarted at different times to find the one at fault."""
 
 MIN_GAP_US = 10_000_000
 MAX_GAP_US = 3_600_000_000
 
 
 class HeldJob(msgspec.Struct, frozen=True):
-    """A job that a worker held when it died."""
+    """A job that a worker had taken, and had not finished, when the worker died."""
 
     job_id: bytes
     flags: int
     suspicions: int
-    """The number of earlier workers that died while holding this job. The current death is not included."""
+    """The number of workers that died earlier while they had this job. The current death is not included."""
     claimed_at: int
 
 
 class Judgement(NamedTuple):
-    """The decision on which of a dead worker's jobs are not blamed for its death, and which are restarted later.
+    """Lists the jobs of a dead worker that get special treatment.
 
-    By default, the death is counted against each of the worker's jobs, and each is requeued immediately.
+    Normally, the worker's death is counted against each of its jobs, and each job is requeued immediately. Jobs in
+    `spared` are not blamed for the death, and jobs in `later` are restarted after a delay.
     """
 
     spared: list[bytes]
@@ -56,10 +55,10 @@ class Judgement(NamedTuple):
 
 
 def assign_blame(held: Iterable[HeldJob], now: int) -> Judgement:
-    """Decide which of a dead worker's jobs are not blamed for its death, and which are delayed before they run again.
+    """Decide how to treat the jobs that a worker had when it died, in order to find the job that kills workers.
 
-    The most recently claimed job runs again first, because a job that kills its worker usually does so soon after
-    starting.
+    The result lists the jobs that are not blamed for this death, and the jobs whose restart is delayed. The job that
+    the worker took last restarts first, because a job that kills its worker usually does so soon after starting.
     """
     suspects = [job for job in held if job.suspicions + 1 >= STAGGER_SUSPICIONS]
     if len(suspects) < 2:

@@ -31,7 +31,7 @@ class Priced(msgspec.Struct, frozen=True):
     amount: Decimal
     unit: str
     prices: Mapping[str, str]
-    """The prices per million tokens, and their source under the key "by"."""
+    """The prices per million tokens. The dictionary key "by" says where the prices came from."""
 
 
 @dataclass(frozen=True, slots=True, init=False)

@@ -22,7 +22,10 @@ Catchup = Literal["skip", "latest"] | int
 
 MAX_CATCHUP = 1_000
 ON_TIME_US = MINUTE
-"""A due time that is at most this late still counts as on time. It gets a job even if missed times are skipped."""
+"""A schedule's run may be this late and still count as on time.
+
+Its job is then created even if the schedule is configured to skip missed runs.
+"""
 
 _EXAMPLES = 'every="5m" or cron="30 9 * * mon-fri"'
 _UNITS = ((DAY, "day"), (HOUR, "hour"), (MINUTE, "minute"), (SECOND, "second"), (MS, "millisecond"), (1, "microsecond"))
@@ -34,17 +37,19 @@ class Due(msgspec.Struct, frozen=True):
     fire: tuple[int, ...]
     """The due times to create a job for, in ascending order."""
     missed: int
-    """The number of past due times that are not in `fire`, and so will not get a job."""
+    """The number of past due times that get no job. They are not included in `fire`."""
     next: int | None
     """The next due time, or None if there is none."""
 
 
 class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A recurrence rule, validated on construction. `Recurrence.of` builds one from user input.
+    """The timing of a schedule: either an interval (`every_us`) or a cron expression (`cron`), but never both.
 
-    Exactly one of `every_us` and `cron` is set. An interval measures elapsed time from `anchor_at`, which is itself a
-    due time, so restarts and daylight saving changes do not shift it. A cron expression is evaluated in the zone `tz`
-    (see `relet.job.localtime` for daylight saving changes).
+    The rule is validated on construction. `Recurrence.of` builds one from user input.
+
+    An interval schedule is due at `anchor_at` and at every multiple of the interval from then on. Restarts and daylight
+    saving changes therefore do not shift it. A cron expression is evaluated in the time zone `tz` (see
+    `relet.job.localtime` for daylight saving changes).
     """
 
     every_us: int = 0
@@ -109,11 +114,10 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self._times().next_after(at_us)
 
     def due(self, last_fired_us: int, now_us: int, catchup: Catchup | None = None) -> Due:
-        """Return the due times that should get a job, among the ones after `last_fired_us` up to and including
-        `now_us`.
+        """Return the due times after `last_fired_us`, up to and including `now_us`, for which a job should be created.
 
-        The cost grows with the number of days in between, not with the number of due times. If the clock has gone back,
-        no due time is returned a second time.
+        If the clock was set back, no due time is returned a second time. The running time of this method grows with the
+        number of days in the range, and not with the number of due times.
         """
         policy = _checked_catchup(self.catchup if catchup is None else catchup)
         times = self._times()
@@ -140,7 +144,10 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.tz, cron.repeats, sim.minutes, sim.hours, sim.days, sim.months, sim.weekdays
 
     def start_at(self, name: str, due_at: int) -> int:
-        """Return the start time for a due time, delayed by up to the jitter. Every host computes the same delay."""
+        """Return when the job for a due time should start, which is `due_at` plus a pseudo-random delay (jitter).
+
+        The delay is a hash of the schedule's name and the due time, so every host computes the same one.
+        """
         if not self.jitter_us:
             return due_at
         from hashlib import blake2b
@@ -188,10 +195,10 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Interval(msgspec.Struct, frozen=True):
-    """The due times of a schedule that repeats every `every_us` microseconds, counted from its creation at `anchor_at`.
+    """The due times of a schedule that repeats every `every_us` microseconds, counted from `anchor_at`.
 
-    The series also extends backwards from `anchor_at`, in case the clock was ahead at the creation and was later
-    corrected.
+    `anchor_at` is the schedule's creation time. There are also due times before it. These matter if the clock was fast
+    when the schedule was created, and was later set back.
     """
 
     every_us: int

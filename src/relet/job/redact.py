@@ -124,7 +124,9 @@ class Redactor:
         ]
 
     def _is_secret_argument(self, option: str, word: str) -> bool:
-        """Return whether `word` is the value of an option with a secret name."""
+        """Return whether the command-line argument `word` is a secret, because it follows an option such as
+        `--password`.
+        """
         if not option.startswith("-") or "=" in option or word.startswith("-"):
             return False
         return self.hides(option) and not _AUTH_MODE.fullmatch(f"{option} {word}")
@@ -168,7 +170,7 @@ class Redactor:
         return _BEARER.sub(rf"\1\2{HIDDEN}", text)
 
     def _hide_named_values(self, names: re.Pattern[str], text: str) -> str:
-        """Hide each value in `text` that follows a secret name."""
+        """Hide each value in `text` whose name suggests a secret, as in `password=hunter2`."""
         parts: list[str] = []
         done = 0
         for match in names.finditer(text):

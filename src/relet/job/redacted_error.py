@@ -1,9 +1,10 @@
-"""A redacted view of an error, for logs, traces and error trackers.
+"""Describe an error with its secrets hidden, for use in logs, traces and error trackers.
 
-A live exception cannot be passed to them, because its message and local variables may contain secrets. There may also
-be no live exception, because a job can fail in a child process or a remote worker. `RedactedError` therefore starts
-from the text that is stored with every failed attempt. For libraries that need an exception object, it builds a
-harmless one from that text.
+The original exception cannot be passed to these, because its message and local variables may contain secrets. It may
+not even exist in this process, because a job can fail in a child process or a remote worker.
+
+`RedactedError` therefore works from the error text and traceback that are stored with every failed attempt. For
+libraries that need an exception object, it builds a substitute from that text.
 """
 
 from __future__ import annotations
@@ -98,9 +99,9 @@ def print_redacted(error: BaseException) -> None:
 def redact_traceback(stack: str) -> str:
     """Hide the secrets in the text of a traceback.
 
-    A message is redacted as a whole, because a secret such as a private key spans lines. Source lines are redacted one
-    by one, because `secrets = {` would otherwise hide everything up to a closing bracket that the traceback does not
-    contain.
+    Each error message is redacted as a whole, because a secret such as a private key can span several lines. Source
+    code is redacted line by line. Otherwise a line such as `secrets = {` would hide the rest of the traceback, because
+    the closing bracket never follows.
     """
     parts: list[str] = []
     done = 0
@@ -119,8 +120,8 @@ def _frame_of(match: re.Match[str]) -> Frame:
 def _exportable_frame(match: re.Match[str]) -> Frame:
     """Build a `Frame` from a regex match in a traceback, without exposing a secret in its source line.
 
-    If that line contains a secret, the file name is put in `<...>`, which stops Python from loading the line from the
-    file.
+    Python reads source lines from their files when it prints a traceback. If this frame's line contains a secret, its
+    file name is therefore wrapped in `<...>`, which stops Python from reading the file.
     """
     frame = _frame_of(match)
     return frame if redact(match["source"]) == match["source"] else frame._replace(file=f"<{frame.file}>")
@@ -164,7 +165,7 @@ def _class_named(dotted_name: str) -> type[BaseException]:
 def _empty_frame(frame: Frame) -> FrameType:
     """Create a Python frame object with the file, line and function name of `frame`, for a synthetic traceback.
 
-    It belongs to a generator that never starts, so it has no variables and no caller.
+    The frame is taken from a generator that is never started, so it has no local variables and no calling frame.
     """
     code = _never_started.__code__.replace(co_filename=frame.file, co_name=frame.function, co_firstlineno=frame.line)
     return FunctionType(code, {})().gi_frame

@@ -1,7 +1,7 @@
-"""A job's requirements and a worker's capabilities, both represented as sets of "key=value" tokens.
+"""Match jobs to workers by labels such as `gpu=a100`, which are stored as sets of "key=value" strings (tokens).
 
-A job runs only on a worker that offers all of its tokens. Values may be text, integers or booleans, and are converted
-to canonical text, so 1 equals "1" and True equals "true".
+A job lists the labels that it requires, and runs only on a worker that offers all of them. Values may be text, integers
+or booleans. They are converted to text, so 1 equals "1" and True equals "true".
 """
 
 from __future__ import annotations
@@ -16,9 +16,10 @@ from relet.job.textsafe import shown
 Scalar = str | int | bool
 
 CURRENT_FLOWS = "relet_flows=2"
-"""The requirement of a flow, or of a job that takes a chain's result, which older versions of Relet would misread.
+"""A worker requirement that keeps older versions of Relet from running jobs that they would misread.
 
-Every worker of this version offers it, without any setting.
+It is added to flows (multi-step jobs) and to jobs that receive the previous result in a chain. Every worker of this
+version meets the requirement automatically.
 """
 
 

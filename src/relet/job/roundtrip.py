@@ -1,7 +1,8 @@
-"""Check that a value survives a JSON round trip, by comparing it with the result of decoding its own JSON.
+"""Check that a value comes back unchanged after it is encoded as JSON and decoded again.
 
-Scalars are compared directly. Records (dataclasses, structs and models) are compared field by field, because they may
-lack `==`, or their `==` may include attributes that are never serialized. Objects that cannot be compared are accepted.
+Scalars are compared directly. Dataclasses, structs and models (together called records) are compared field by field.
+Their own `==` is unsuitable, because it may be missing or may compare attributes that are never serialized. Objects
+that cannot be compared are accepted.
 """
 
 from __future__ import annotations
@@ -71,7 +72,10 @@ def find_difference(
 
 
 def _hidden_change(sent: Any, received: Any) -> str:
-    """Describe a change from a JSON round trip that even the most lenient check refuses, or return "" if none."""
+    """Describe a loss of data between a value and its decoded JSON, or return "" if there is none.
+
+    These losses are refused at every level of strictness. An example is an integer that was rounded to a float.
+    """
     if type(received) is float and isinstance(sent, int) and sent != received:
         return f"the integer {sent} would be rounded to a float; use int or Decimal in the type hint"
     if isinstance(received, date | timedelta) and has_nanoseconds(sent) and not has_nanoseconds(received):
@@ -99,9 +103,9 @@ def _is_other_class(sent: Any, received: Any) -> bool:
     """
     if issubclass(sent, received) or not (_is_named_type(sent) and _is_named_type(received)):
         return False
-    # Treat a generic model `Page` and `Page[int]` as the same class, although pydantic makes one a subclass.
+    # Pydantic makes `Page[int]` a subclass of the generic model `Page`. Treat the two as the same class.
     received = getattr(received, "__pydantic_generic_metadata__", {}).get("origin") or received
-    # Names are compared, because reloading a module creates its classes again.
+    # Compare the classes by name and not by identity, because reloading a module creates new class objects.
     return all(
         (cls.__module__, cls.__qualname__) != (received.__module__, received.__qualname__) for cls in sent.__mro__
     )
@@ -160,7 +164,8 @@ def _arrives_as(sent: Any, received: Any) -> bool:
         return isinstance(sent, _BINARY)
     if isinstance(received, PurePath):
         return isinstance(sent, PurePath)
-    # Accept a subclass only for a scalar type. A subclass of a dataclass or model would lose its extra fields.
+    # A subclass of a scalar type may come back as its base class. A subclass of a dataclass or model may not, because
+    # it would lose its extra fields.
     return isinstance(sent, kind) and not field_names(kind) and not hasattr(kind, "model_dump")
 
 
@@ -170,7 +175,8 @@ def _dict_difference(sent: Any, received: dict[Any, Any], path: str, level: Chec
     sent = cast("Mapping[Any, Any]", sent)
     if sent.keys() != received.keys():
         if level is CheckLevel.VALUE and len(sent) <= len(received):
-            # The dictionary lost no entry. JSON only turned its keys into strings, which a lenient check accepts.
+            # The keys differ but no entry was lost, so JSON only turned the keys into strings. The lenient level
+            # `VALUE` accepts that.
             return None
         changed_key = next((key for key in sent if key not in received), None)
         return path, f"its key {shown(changed_key)} would be changed or lost"
@@ -257,7 +263,7 @@ def _advice(cls: Any) -> str:
 
 
 def _members(sent: Any, cls: Any) -> Iterable[str]:
-    """Return the keys or field names of `sent` that would be lost if the decoded class `cls` had no such fields."""
+    """Return the field names or dictionary keys of `sent` that the class `cls` must have to decode it without loss."""
     # Do not check a dict's keys against a msgspec struct or pydantic model, whose fields may be renamed in JSON.
     if isinstance(sent, Mapping):
         return () if hasattr(cls, "model_dump") or issubclass(cls, msgspec.Struct) else cast("Mapping[str, Any]", sent)

@@ -11,9 +11,7 @@ import msgspec
 
 
 class Pause(msgspec.Struct, frozen=True):
-    """The pause of a queue or of other work, with its start time, the user who requested it, the reason and any end
-    time.
-    """
+    """An operator's pause of a queue or of other work: when it began, who requested it and why, and when it ends."""
 
     at: int
     by: str = ""
@@ -22,7 +20,7 @@ class Pause(msgspec.Struct, frozen=True):
 
 
 class Closed(msgspec.Struct, frozen=True):
-    """The closing of a queue to new jobs, with its time, the user who requested it, and the reason."""
+    """Records that a queue refuses new jobs: since when, who requested that, and why."""
 
     at: int
     by: str = ""
@@ -35,16 +33,16 @@ class ClaimLease(msgspec.Struct, frozen=True):
     worker: str
     claimed_at: int
     renewed_at: int | None
-    """The time of the last lease renewal, or None if the worker's session is no longer on record."""
+    """The time of the worker's last heartbeat, or None if the worker is no longer registered in the store."""
     lease_us: int
     live: bool
     """Whether the job's worker is still registered and its lease has not expired, according to the store's clock."""
 
 
 def serves(queues: Collection[str], queue: str) -> bool:
-    """Return whether a worker configured with `queues` takes jobs from `queue`.
+    """Return whether a worker that is configured with the list `queues` takes jobs from `queue`.
 
-    An empty collection means all queues, and "*" means all queues that are not listed.
+    An empty list means all queues. The entry "*" stands for every queue that the list does not name.
     """
     return not queues or queue in queues or "*" in queues
 
@@ -59,25 +57,24 @@ class LiveWorker(msgspec.Struct, frozen=True):
     slots: int
     held: int
     tier: int = 0
-    """The worker's rank as a fallback.
+    """Makes this a fallback worker if it is above 0.
 
-    Tier 0 claims jobs at once, and higher tiers only after the jobs have waited a while.
+    A worker of tier 0 takes jobs at once. A worker of a higher tier takes only jobs that have already waited a while.
     """
     verb: str = ""
-    """The pending request to the worker: "drain", "stop", or an empty string."""
+    """The command that an operator has sent to the worker: "drain", "stop", or an empty string if there is none."""
     of_queue: int = 0
-    """The number of this worker's jobs that count against one queue's concurrency limit.
-
-    The queue is the one for which `relet why` is explaining a delay.
-    """
+    """How many of this worker's jobs count against the concurrency limit of the queue that `relet why` is examining."""
     seat: str = ""
     holder: str = ""
-    """The name of the active worker in this worker's failover group (the workers with the same `seat` setting).
+    """The name of the active worker in this worker's failover group.
 
-    Only the active worker takes jobs, and the others are standbys.
+    Workers with the same `seat` setting form such a group. Only one of them takes jobs, and the others wait to take
+    over.
     """
     standby: bool = False
-    """Whether the worker is a standby, which claims no jobs until it takes over from the active worker of its group."""
+    """Whether the worker is a spare in a failover group. It takes no jobs until it replaces the group's active worker.
+    """
 
     def serves(self, queue: str) -> bool:
         """Return whether the worker takes jobs from this queue."""

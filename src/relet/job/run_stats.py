@@ -1,6 +1,7 @@
-"""Statistics of runs: their results, how long their jobs waited in the queue, and how long they took.
+"""Statistics about job runs: their results, how long the jobs waited in the queue, and how long they ran.
 
-The statistics are a flat row of counters that can be added together. A row may cover one run, one minute or all time.
+The statistics are kept as a flat list of counters, called a row. Rows can be added together, so one row may cover a
+single run, one minute or all time.
 """
 
 from __future__ import annotations
@@ -37,14 +38,17 @@ class RunResult(StrEnum):
     SNOOZED = "snoozed"
     """The task postponed the job, which does not use an attempt."""
     RELEASED = "released"
-    """The worker returned the job unfinished."""
+    """The worker put the job back into its queue unfinished."""
 
 
 ERRORS = (RunResult.FAILED, RunResult.DEAD)
 """The results that count as errors."""
 
 EXCUSED = frozenset({Ended.REJECT, Ended.RETRY_LATER})
-"""Errors that a task raises deliberately, for unusable data or a busy service. They do not affect health."""
+"""The failures that a task raises on purpose, because its data is unusable or a service is busy.
+
+They do not make a queue or a worker count as unhealthy.
+"""
 
 OUTCOMES = len(RunResult)
 WAIT_US = OUTCOMES
@@ -142,11 +146,12 @@ class DurationHistogram(msgspec.Struct, frozen=True):
     def _bucket_range(self, index: int) -> tuple[float, float]:
         """Estimate the shortest and the longest duration in a histogram bucket, for interpolating quantiles.
 
-        Durations are assumed to be spread evenly over this range. It never extends beyond the longest recorded
-        duration.
+        Durations are assumed to be spread evenly over this range. Normally the range is the bucket's bounds, cut off at
+        the longest recorded duration.
 
-        The bucket that adds the most uncertainty to the total duration gets a better estimate. Subtracting the other
-        buckets' estimates from the known total gives its mean, and its range is centred on that mean.
+        One bucket gets a narrower range: the one with the largest product of count and width. Its mean is estimated by
+        subtracting the other buckets' estimated sums from the known total duration. Its range is then centred on that
+        mean.
         """
         edges = (0, *BOUNDS_US, max(BOUNDS_US[-1], self.max_us))
         if not self.max_us or any(self.buckets[bucket(self.max_us) + 1 :]):

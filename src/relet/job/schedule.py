@@ -17,10 +17,11 @@ from relet.job.suggest import nearest
 from relet.job.textsafe import shown
 
 Overlap = Literal["skip", "allow", "queue"]
-"""The policy for a due time that arrives while an earlier run is unfinished.
+"""What a schedule does when it is due while its previous run is still unfinished.
 
-"skip" drops the due time. "allow" runs it concurrently. "queue" makes it wait for the earlier run, and skips further
-due times while one is waiting.
+- "skip": The new run is dropped.
+- "allow": The new run starts alongside the previous run.
+- "queue": The new run waits for the previous run. While one run is waiting, further runs are dropped.
 """
 
 MAX_REPLICAS = 1_000
@@ -62,13 +63,13 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     options: Options = Options()
     """The options of each job that the schedule creates.
 
-    The due time (`Options.fire`) is added to them for each job.
+    When a job is created, its own due time is added to these options as `Options.fire`.
     """
     needs: tuple[str, ...] = ()
     rule: Recurrence | None = None
-    """The interval or cron rule, set only for `Mode.SCHEDULED`.
+    """The interval or cron expression that says when the schedule runs. It is set only for `Mode.SCHEDULED`.
 
-    If its `anchor_at` is 0, intervals are counted from the schedule's creation time.
+    An interval is counted from `rule.anchor_at`. If that is 0, it is counted from the schedule's creation time.
     """
     overlap: Overlap = "skip"
     replicas: int = 1
@@ -78,16 +79,20 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     over a run.
     """
     depends_on: tuple[str, ...] = ()
-    """The names of the schedules that this one waits for.
+    """The names of the schedules that this schedule depends on.
 
-    It creates a new job only after each of them has succeeded since its own previous job.
+    This schedule creates its next job only when each of them has had a successful run since this schedule's previous
+    job.
     """
     blocks: tuple[str, ...] = ()
     """The schedules whose runs must never overlap with runs of this one. The exclusion applies in both directions."""
     max_failures: int | None = None
     """The schedule is disabled once this many of its jobs in a row have failed permanently. None means never."""
     recovers: bool = False
-    """Whether the schedule tries again by itself after `max_failures` has disabled it. See `relet.job.trials`."""
+    """Whether the schedule is retried automatically after it was disabled for too many failures in a row.
+
+    See `max_failures` and `relet.job.trials`.
+    """
     enabled: bool = True
     """Whether the schedule is enabled when it is created. Operators can enable or disable it afterwards."""
 
@@ -123,10 +128,10 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def check_references(schedules: Mapping[str, Schedule]) -> None:
-    """Validate the references between schedules.
+    """Check that the schedules named in each schedule's `depends_on` and `blocks` options make sense.
 
-    Raises DefinitionError for a reference to an unknown schedule, or for a dependency cycle. It is also raised if
-    `blocks` (mutual exclusion) involves a continuous schedule, which is always running.
+    Raises DefinitionError for an unknown name or a dependency cycle. It is also raised if `blocks`, which keeps two
+    schedules from running together, involves an always-running schedule. The other schedule could then never run.
     """
     from graphlib import CycleError, TopologicalSorter  # Imported here because few commands need it.
 
@@ -161,11 +166,11 @@ def check_references(schedules: Mapping[str, Schedule]) -> None:
 
 
 def with_keyed_limits(schedules: Mapping[str, Schedule], *, counted: bool) -> dict[str, Schedule]:
-    """Return the schedules with concurrency limits added, so that mutually exclusive ones (`blocks`) never run
-    together.
+    """Return the schedules with the concurrency limits that their jobs need.
 
-    With `counted`, also add the limit on how many routines (scheduled tasks) run at once. Continuous schedules are
-    exempt from that limit, because they are always running.
+    Two schedules that must never run together (the option `blocks`) get a shared limit of one job at a time. If
+    `counted` is true, each schedule also gets the overall limit on how many scheduled tasks run at once. Always-running
+    schedules are exempt from that overall limit.
     """
     pairs = {
         (min(first_schedule.name, other), max(first_schedule.name, other))

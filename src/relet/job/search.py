@@ -37,11 +37,14 @@ class Term(NamedTuple):
     value: str
     excluded: bool = False
     literal: bool = False
-    """Whether free text was in quotes, which keeps it from being read as an id or as an argument."""
+    """Whether the user put this free text in quotes. Quoted text is never treated as a job id or an argument filter."""
 
     @property
     def job_id(self) -> ShortId | None:
-        """This search term as a job id, or None. Free text counts only if it is unlikely to be a word or a number."""
+        """This search term as a full or abbreviated job id, or None if it is not one.
+
+        A term without the prefix `id:` counts as an id only if it is unlikely to be an ordinary word or number.
+        """
         short = ShortId.parse(self.value) if self.field in ("", "id") and not self.literal else None
         if short is None or self.field or not (short.may_be_start and short.may_be_end):
             return short
@@ -64,7 +67,10 @@ Clause = tuple[Term, ...]
 
 
 def parse_search(line: str) -> tuple[Clause, ...]:
-    """Parse a search. Terms are alternatives if `OR` joins them or if they repeat a field. Every text is valid."""
+    """Parse a job search into clauses. Any text is accepted.
+
+    Two terms are alternatives if `OR` joins them, or if they filter the same field, as in `queue:a queue:b`.
+    """
     written: list[list[Term]] = []
     for term, is_alternative in _terms(list(TOKEN.finditer(line))):
         if is_alternative and written:
@@ -78,14 +84,15 @@ def parse_search(line: str) -> tuple[Clause, ...]:
 
 
 def format_search(clauses: Iterable[Clause]) -> str:
-    """Return the text from which `parse_search` reads these clauses."""
+    """Format parsed search clauses as the text that a user would type. This is the inverse of `parse_search`."""
     return " ".join((" " if common_field(clause) else " OR ").join(map(str, clause)) for clause in clauses)
 
 
 def parse_view(line: str) -> tuple[Clause, ...]:
-    """Parse the query of a saved view, in which the free text is one phrase unless the query has `AND` or `OR`.
+    """Parse the query of a saved job search (a "view").
 
-    Earlier releases read all free text as a phrase, and the views that they saved must not begin to match more jobs.
+    Unlike in `parse_search`, the words of free text form one phrase, unless the query contains `AND` or `OR`. Earlier
+    releases always read free text as a phrase, and the searches that they saved must not begin to match more jobs.
     """
     tokens = list(TOKEN.finditer(line))
     filters: list[str] = []
@@ -105,7 +112,7 @@ def parse_view(line: str) -> tuple[Clause, ...]:
 
 
 def format_view(clauses: tuple[Clause, ...]) -> str:
-    """Return the text from which `parse_view` reads these clauses."""
+    """Format parsed search clauses as the query of a saved search. This is the inverse of `parse_view`."""
     plain = format_search(clauses)
     return plain if parse_view(plain) == clauses else " AND ".join(format_search([clause]) for clause in clauses)
 
@@ -135,7 +142,7 @@ def _is_list(field: str, value: str) -> bool:
 
 
 def _terms(tokens: list[re.Match[str]]) -> Iterator[tuple[Term, bool]]:
-    """Consume the tokens, and yield each term together with whether it is an alternative to the previous one."""
+    """Consume the tokens of a search and yield its terms, each with a flag that is true if it is ORed to the last one."""
     operators: set[str] = set()
     while tokens:
         token = tokens.pop(0)
@@ -161,10 +168,14 @@ def _term(token: re.Match[str], *, excluded: bool) -> Term:
 
 
 def _take_time(start: str, tokens: list[re.Match[str]]) -> str:
-    """Consume the words that continue a time, as in `since:2030-12-31 18:00`, and return the whole time."""
+    """Return a time in a search that may span several words, as in `since:2030-12-31 18:00`.
+
+    `start` is its first word. The further words are removed from `tokens`.
+    """
     for count in range(min(_MAX_TIME_WORDS, len(tokens)), 0, -1):
         text = " ".join([start, *(token[0] for token in tokens[:count])])
-        # An abbreviation such as CET is valid only in the reader's time zone, which is not known here.
+        # Ignore a zone abbreviation such as CET for this check. Parsing it needs the user's time zone, which is not
+        # known here.
         if parse_time(re.sub(r"(?<=:\d\d) (?!NOT)[A-Z]{2,4}T$", "", text), _ANY_TIME, future=False) is not None:
             del tokens[:count]
             return text

@@ -45,10 +45,10 @@ class Policy(msgspec.Struct, frozen=True):
         return self.max_attempts if self.max_attempts is not None else self.retry.max
 
     def attempts_for(self, outcome: Outcome) -> int:
-        """Return the maximum number of attempts, given this failure.
+        """Return how many attempts the job may use in total, now that a run has failed with `outcome`.
 
-        If the error shows that an external service is down, the limit is `retry.outage` where that is higher. A job's
-        own `max_attempts` always takes precedence.
+        If the error shows that an external service is down, the policy's higher limit for that case (`retry.outage`)
+        applies. A `max_attempts` that is set on the job itself always takes precedence.
         """
         return max(self.attempts, self.retry.outage) if outcome.outage and self.max_attempts is None else self.attempts
 
@@ -63,8 +63,8 @@ Times are in microseconds, and are negative if unknown. This is a plain tuple be
 class Settle(msgspec.Struct, frozen=True, gc=False):
     """The change to a job's state that is stored when a run ends.
 
-    The store applies it only if the worker still holds the job. This is a msgspec struct for speed, because one is
-    created for every run.
+    The store applies the change only if the job is still assigned to the worker that reports it. This is a msgspec
+    struct for speed, because one is created for every run.
     """
 
     job_id: bytes
@@ -85,7 +85,7 @@ class Settle(msgspec.Struct, frozen=True, gc=False):
     ran: RunTiming | None = None
     """The statistics of the run, or None if the job never started running."""
     max_attempts: int = 0
-    """The job's maximum number of attempts, or of crashes if this run crashed.
+    """The number of attempts that the job is allowed. If this run crashed, it is the number of crashes allowed.
 
     It is used for logging and is not stored.
     """
@@ -94,7 +94,10 @@ class Settle(msgspec.Struct, frozen=True, gc=False):
     defect: bool = False
     """True if the run failed because of a defect in the code. It is stored if the job becomes a dead letter."""
     resumes: bool = False
-    """True if the job is a flow that will resume after a wait, which exempts its next start from rate limits."""
+    """True if the job is a flow (a resumable task) that will continue after a wait.
+
+    Its next start then does not count against rate limits.
+    """
 
     @property
     def is_failure(self) -> bool:
@@ -132,9 +135,10 @@ class SettleAnswer(StrEnum):
 
     ACCEPTED = "accepted"
     REPLAYED = "replayed"
-    """The outcome of this run had already been stored, and that first outcome remains in effect."""
+    """The outcome of this run was already stored by an earlier request. That first outcome remains in effect."""
     FENCED = "fenced"
-    """The worker no longer holds the job, which was requeued or claimed by another worker. Nothing was written."""
+    """Nothing was written, because the worker has lost the job. The job was requeued, or another worker has taken it.
+    """
     EXPIRED = "expired"
     """The job no longer exists, because it was deleted after its retention period."""
 
@@ -183,7 +187,7 @@ def is_dead(claim: Claim, outcome: Outcome, policy: Policy) -> bool:
 
 _SUCCESS = Ended.SUCCESS
 _SUCCEEDED = State.SUCCEEDED
-"""A module-level alias for speed. Before Python 3.12, accessing an enum member is as slow as a function call."""
+"""An alias that avoids the enum lookup. Before Python 3.12, accessing an enum member is as slow as a function call."""
 
 _FAILED = frozenset({Ended.FAILURE, Ended.TIMEOUT, Ended.RETRY_LATER, Ended.CHILD_DIED})
 

@@ -1,7 +1,7 @@
 """Compare plain JSON with the structure that a type hint describes.
 
-msgspec and pydantic silently drop the fields that a class does not have. `find_unknown_field` finds them, so that a
-worker with older code does not run a job without a part of its arguments.
+When msgspec and pydantic decode JSON, they silently drop fields that the target class does not declare. A worker with
+older code would then run a job with part of its arguments missing. `find_unknown_field` detects such fields.
 """
 
 from __future__ import annotations
@@ -32,13 +32,16 @@ class Shape:
         self.members: dict[str | int, Shape] = {}
         """The expected structure of each field or tuple item that the type hint declares, by key or index."""
         self.rest = rest
-        """The expected structure of items not listed in `members`, as in `list[T]`. None if there may be no others."""
+        """The expected structure of all items that `members` does not list, such as the `T` of `list[T]`.
+
+        None means that no further items are allowed.
+        """
         self.tags: dict[str | int, Collection[Any]] = {}
         """The allowed values of each discriminator field, which identifies this class within a union."""
         self.cls: Any = None
         """The dataclass, struct or model that the value is decoded into, if any."""
         self.alternatives: list[Shape] = []
-        """The members of a union."""
+        """If the type hint is a union, the expected structure of each of its types."""
 
 
 def shape_of(hint: Any) -> Shape:
@@ -74,7 +77,7 @@ def with_whole_numbers(shape: Shape, value: Any) -> Any:
             matching = _matching(shape, 0)
         return with_whole_numbers(matching[0], value) if matching else value
     if shape.kind is int and type(value) is float:
-        # A larger float may already have been rounded, so it does not identify one integer.
+        # Convert only floats that are small enough to be exact. A larger float may already have been rounded.
         return int(value) if value.is_integer() and abs(value) < _MAX_EXACT_FLOAT else value
     if shape.kind is not type(value) or shape.kind not in (dict, list):
         return value
@@ -115,7 +118,8 @@ def _matching(union: Shape, value: Any) -> list[Shape]:
 def _class_handles(cls: Any, value: Any, key: str | int) -> bool:
     """Return whether `cls` handles an undeclared JSON key itself, for example in a validator or serializer."""
     with suppress(Exception):  # If one of the user's validators raises, treat the key as unknown.
-        if hasattr(cls, "__attrs_attrs__"):  # msgspec also writes an attrs instance's other attributes.
+        # For an attrs class, msgspec also encodes attributes that are not declared as fields.
+        if hasattr(cls, "__attrs_attrs__"):
             return hasattr(cls, str(key)) or hasattr(msgspec.convert(value, cls, dec_hook=decode_hook), str(key))
         if is_model(cls):
             return _model_handles(cls, value, key)
@@ -232,7 +236,8 @@ def _json_fields(cls: Any) -> Iterator[tuple[str, Any]]:
         return
     try:
         hints = typing.get_type_hints(cls)
-    except (NameError, TypeError):  # Only pydantic can resolve the hints of this class, which is inside a model.
+    # This class is nested in a pydantic model, and only pydantic can resolve its type hints.
+    except (NameError, TypeError):
         hints = dict.fromkeys(cls.__annotations__, Any)
     if issubclass(cls, msgspec.Struct):
         names = zip(cls.__struct_fields__, cls.__struct_encode_fields__, strict=True)

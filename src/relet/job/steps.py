@@ -1,6 +1,6 @@
-"""The stored history of a flow, which lets it resume without repeating work.
+"""The stored history of a flow, which is a durable workflow that can resume without repeating finished work.
 
-There is one row for each step, sleep, wait and child job, identified by name and key.
+There is one row for each step, sleep, wait for an event and child job. A row is identified by its name and its key.
 """
 
 from __future__ import annotations
@@ -18,33 +18,37 @@ from relet.job.textsafe import shown
 from relet.runtime.clock import DAY
 
 LOG_FIELD = "flow_step"
-"""The field of a log line that holds the label of the step that wrote it."""
+"""The name of the log field that says which workflow step wrote a log line."""
 UNDO_SUFFIX = ".undo"
-"""The suffix of the name of the task that undoes a flow's completed steps, as in `shop.order.undo` for `shop.order`."""
+"""The suffix that names the task which rolls back a workflow's completed steps.
+
+For example, `shop.order.undo` rolls back `shop.order`.
+"""
 
 FOREVER_US = 36_500 * DAY
-"""The delay by which a flow is postponed when it waits without a timeout."""
+"""The delay given to a workflow's job when it waits without a timeout. It is long enough never to elapse."""
 
 NAME_BYTES = 1_000
 """The size limit of a step's name and of its key. Together they must fit into a PostgreSQL index entry."""
 
 MAILBOX_PREFIX = "$each:"
-"""The prefix of the step names under which `flow.each` waits for events.
+"""The prefix of the stored step names for events that a workflow receives through `flow.each`.
 
-It keeps older versions of Relet from delivering events to those steps.
+The prefix hides these steps from older versions of Relet, which must not deliver events to them.
 """
 
 FIRST_WINNER = "$first"
-"""Marks the step whose event arrived first in a `flow.first` call. The marker is stored in the step's `task` field."""
+"""Marks the winner of a `flow.first` call, which waits for several events and returns the earliest.
+
+The marker is stored in the `task` field of the step that waited for the winning event.
+"""
 
 StepKey = tuple[str, str]
 """The name and the key that identify a step within a flow."""
 
 
 class StepKind(StrEnum):
-    """The kind of flow operation that a stored step represents, such as a function call, a child job, a sleep or a
-    wait.
-    """
+    """What a stored step of a workflow represents, such as a function call, a child job, a sleep or an event wait."""
 
     STEP = "step"
     RUN = "run"
@@ -54,9 +58,9 @@ class StepKind(StrEnum):
 
 
 class StepState(StrEnum):
-    """The state of a flow's stored step.
+    """The state of a stored step of a flow (a durable workflow).
 
-    Once it is done or failed, every later run of the flow gets the same result.
+    Once a step is done or has failed, it is not executed again. Every later run of the flow gets the stored result.
     """
 
     OPEN = "open"
@@ -72,9 +76,9 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
     name: str
     key: str
     seq: int
-    """The step's position in the order in which the flow first reached its steps.
+    """The step's sequence number. Steps are numbered in the order in which the workflow first reached them.
 
-    Positions from before and after a restart of the flow (a new `round`) cannot be compared.
+    Numbers are comparable only within one `round`. A new round begins when the workflow restarts from the beginning.
     """
     kind: StepKind
     state: StepState = StepState.OPEN
@@ -93,7 +97,7 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
     doubt: int = 0
     """1 if an attempt of the step started but its end was never recorded, for example because of a crash.
 
-    The step's side effects may then have happened, regardless of `state`.
+    The step's side effects may then have happened, whatever its `state` says.
     """
     task: str | None = None
     args: str | None = None
@@ -109,8 +113,8 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
     value: str | None = None
     """The step's result as JSON.
 
-    If the step waited for an event and is done, None means that the wait timed out. If the step is a failed child job,
-    this is set once a retry of that job has succeeded.
+    There are two special cases. For a finished wait for an event, None means that the wait timed out. For a child job
+    that failed, this is set once a later retry of that job has succeeded.
     """
     error_kind: str = ""
     """The class name of the last error."""
@@ -119,11 +123,14 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
     said_by: str = ""
     """If this step waited for an event, the user or program that emitted the event."""
     result_no: int = 0
-    """The position of this result in the order in which an async flow receives its results, or 0 if it has none."""
-    defect: int = 0
-    """1 if a bug in the code made the step or child job fail.
+    """Records the order in which an async workflow received the results of its concurrent steps.
 
-    If that fails the flow, it is not rolled back automatically.
+    This is the step's number in that order, or 0 if it has no number.
+    """
+    defect: int = 0
+    """1 if the step or child job failed because of a bug in the code.
+
+    If the whole workflow then fails, its completed steps are not rolled back automatically.
     """
 
     @property
@@ -149,7 +156,7 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
     def under_way(self) -> bool:
         """Whether an attempt of this step has started but not finished.
 
-        If the flow is currently running, the step is in progress.
+        The step is really executing only if its workflow's job is running. Otherwise the attempt was interrupted.
         """
         return self.kind is StepKind.STEP and self.state is StepState.OPEN and self.due_at is None
 
@@ -160,7 +167,10 @@ def event_of(record_name: str) -> str:
 
 
 def can_resume(rows: Sequence[StepRow]) -> bool:
-    """Return whether a flow can stop waiting for these steps: any awaited event arrived, or all child jobs finished."""
+    """Return whether a workflow that is waiting for the steps in `rows` can continue.
+
+    It can if all of the steps have finished, or if any step that waits for an event has finished.
+    """
     finished = [row for row in rows if row.state is not StepState.OPEN]
     return len(finished) == len(rows) or any(row.kind is StepKind.WAIT for row in finished)
 
@@ -177,14 +187,18 @@ def checked_name(name: object, what: str) -> str:
 
 
 def key_wait_reason(key: str, holder: UUID) -> str:
-    """Return the error text of a step that cannot enqueue its child job, because another job holds the unique key."""
+    """Return the error text for a workflow step that could not enqueue its child job.
+
+    The child's unique key is already in use by another job, `holder`.
+    """
     return f"unique key {key!r} is held by job {holder}"
 
 
 def awaited_key_holder(error: str) -> bytes | None:
-    """Extract the id of the job that holds a unique key from a `key_wait_reason` message.
+    """Parse an error text made by `key_wait_reason`, and return the id of the job that it names as using the unique
+    key.
 
-    Return None for other text.
+    Return None for any other text.
     """
     match = re.search(r" is held by job ([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})$", error)
     return UUID(match[1]).bytes if match else None

@@ -10,15 +10,15 @@ from relet.errors import NotFound
 T = TypeVar("T")
 
 MIN_PREFIX_LENGTH = 3
-"""The minimum length of a prefix that is enough to suggest the full name."""
+"""A mistyped name needs at least this many letters before a longer name that begins with it is suggested."""
 
 
 def nearest(word: str, known: Iterable[str], most: int = 3) -> str | None:
-    """Return the known name that is closest to `word` or begins with it, or None if no name is close enough.
+    """Return the known name that the user probably meant by `word`, or None if no name is close enough.
 
-    A typo is an extra, missing or wrong letter, or two swapped adjacent letters. One typo is allowed in names of up to
-    four letters, two in names of up to nine, and three in longer ones, but never more than `most`. Case and leading
-    dashes are ignored.
+    A name qualifies if it begins with `word`, or differs from it by only a few typos. A typo is an extra, missing or
+    wrong letter, or two swapped adjacent letters. One typo is allowed in names of up to four letters, two in names of
+    up to nine, and three in longer ones, but never more than `most`. Case and leading dashes are ignored.
     """
     typed = _normalize(word)
     names = sorted(set(known))

@@ -57,9 +57,9 @@ def clip(text: str, limit: int) -> str:
 
 
 def _without_last_word(head: str) -> str:
-    """Drop the last word of truncated text, which may be incomplete.
+    """Drop the last word of a text whose end was cut off.
 
-    It could be part of a URL or a token that redaction would no longer recognize as a secret.
+    That word may be an incomplete URL or token, which would no longer be recognized as a secret and hidden.
     """
     match = _FIRST_WORD.match(head[-_WORD_CHARS:][::-1]) if len(head) > 2 * _WORD_CHARS else None
     return head[: len(head) - match.end()] if match else head
@@ -81,9 +81,9 @@ def storable_text(text: object, limit: int) -> str:
 
 
 def storable_fields(fields: Mapping[str, object], limit: int) -> str | None:
-    """Encode named values from a task as a storable JSON object, or return None if there are none.
+    """Encode a dictionary of values from a task as a JSON object that is safe to store. Return None if it is empty.
 
-    If the JSON is longer than `limit`, it is stored as shortened text under the key "clipped".
+    If the JSON is longer than `limit`, the result is instead an object with the shortened text under the key "clipped".
     """
     if not fields:
         return None

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 import msgspec
 
 DELAYED = "relet-later"
-"""The field that marks a job as enqueued with a delay or for a later time."""
+"""The field in a job's trace context that is set if the job was enqueued to run later instead of at once."""
 
 
 def encode_trace(fields: Mapping[str, str]) -> str:

@@ -1,10 +1,15 @@
-"""Keep the details of a value that its JSON cannot express, in a trailer that JSON readers ignore.
+"""Store metadata that JSON cannot express, by appending it to the JSON text as whitespace (the "trailer").
 
-The details are the named zone of a datetime, the unset fields of a pydantic model, and the places where Base64 text
-stands for bytes. They are stored as whitespace after the JSON, so the text is still valid and means the same to older
-workers, remote workers and SQL. Decision 43 gives the reasons. A value without such details has no trailer.
+The metadata (`details` in the code) consists of:
 
-The details form a tree that mirrors the value. A key that begins with a dot leads to a member, and a key that begins
+- the time zone name of each datetime
+- the unset fields of each pydantic model
+- the places where Base64 text stands for bytes
+
+JSON parsers ignore trailing whitespace, so the text means the same to older workers, remote workers and SQL. Decision
+43 in docs/decisions gives the reasons. A value without such metadata has no trailer.
+
+The metadata is a tree that mirrors the value. A key that begins with a dot leads to a member, and a key that begins
 with `@` leads to a dictionary's key:
 
     {".order": {".due": {"zone": "Europe/Berlin"}, "unset": ["note"]}}
@@ -28,7 +33,7 @@ from relet.job.roundtrip import field_names
 Details = dict[str, Any]
 
 END = "\t"
-"""The character that ends the metadata, such as time zone names, that is appended to JSON as whitespace."""
+"""The last character of the trailing whitespace in which metadata, such as time zone names, is appended to JSON."""
 BYTES_AS_TEXT = "bytes would come back as Base64 text; decode them, or use bytes in the type hint"
 
 _TO_WHITESPACE = str.maketrans("01", " \t")
@@ -115,11 +120,12 @@ def collect(value: Any, *, with_bytes: bool = False, _parents: tuple[int, ...] =
         return {"zone": name} if (name := _zone_name(value)) else {}
     if isinstance(value, _BINARY):
         return {"bytes": True} if with_bytes else {}
-    if id(value) in _parents:  # A field that is excluded from the JSON may refer back to its parent.
+    # Stop at a reference cycle. A field that is excluded from the JSON may refer back to its parent.
+    if id(value) in _parents:
         return {}
     details: Details = {}
     if _is_model(value):
-        with_bytes = False  # A model encodes its own bytes, and not as Base64.
+        with_bytes = False  # A pydantic model encodes its bytes fields itself, and does not use Base64.
         if unset := [name for name in field_names(type(value)) if name not in value.model_fields_set]:
             details["unset"] = unset
     parents = (*_parents, id(value))
@@ -132,10 +138,12 @@ def collect(value: Any, *, with_bytes: bool = False, _parents: tuple[int, ...] =
 
 
 def restore(value: Any, details: Details) -> Any:
-    """Reapply stored metadata, such as time zone names, to a value that was just decoded from JSON.
+    """Apply stored metadata, such as time zone names, to a value that was just decoded from JSON.
 
-    Dataclasses and models are changed in place. Base64 text that was originally bytes becomes bytes again, so the
-    caller must check that the type hint allows that. Raises `ValueError`.
+    Dataclasses and models are changed in place. Raises `ValueError`.
+
+    Base64 text that was originally bytes is turned back into bytes. The caller must therefore check that the type hint
+    allows bytes there.
     """
     if not details:
         return value
@@ -196,15 +204,15 @@ def _with_members(value: Any, members: list[tuple[Any, Any]]) -> Any:
 
 
 def _step(container: Any, place: Any) -> str:
-    """Return the path segment for one item of `container`.
+    """Return the text that identifies one item of `container` in the stored metadata.
 
-    The segment is the same before and after a JSON round trip.
+    `place` is the item's key, index or field name. The text is the same before and after a JSON round trip.
     """
     try:
         text = place if type(place) is str else msgspec.json.encode(place, enc_hook=encode_hook).decode().strip('"')
     except TypeError:  # Only a pydantic model knows how to encode this key.
         text = str(place)
-    # A set's member may be a secret, so its value must not appear in the stored metadata.
+    # An item of a set is identified by its value. Store only a checksum, because the value may be a secret.
     return f"{zlib.crc32(text.encode()):x}" if isinstance(container, set | frozenset) else text
 
 
@@ -227,6 +235,7 @@ def _in_zone(when: datetime, name: str) -> datetime:
         zone = ZoneInfo(name)
     except ZoneInfoNotFoundError:
         raise ValueError(f"this host does not know the time zone {name!r}; install the package tzdata") from None
-    # `astimezone` alone would move a time that lies in the gap of a daylight saving change.
+    # First try to keep the wall clock time. `astimezone` would change it if it is a time that the clocks skip for
+    # daylight saving.
     candidates = (when.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
     return next((each for each in candidates if each.utcoffset() == when.utcoffset()), None) or when.astimezone(zone)

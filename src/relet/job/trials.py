@@ -1,7 +1,7 @@
-"""Decide when to retry a scheduled task that was disabled after too many failures.
+"""Decide when to retry a scheduled task that was disabled after too many failures in a row.
 
-This applies only to the default failure limit. Such a retry is called a trial, and the task is enabled again as soon as
-one of its runs succeeds. This module does no I/O.
+Such a retry is called a trial. The task is enabled again as soon as one of its runs succeeds. There are trials only for
+tasks that use the default failure limit. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -13,16 +13,17 @@ from relet.job.schedule import Schedule
 from relet.runtime.clock import HOUR, MINUTE
 
 TRIAL = "trial after failures"
-"""The creation reason stored with a job that tests whether a schedule disabled by failures works again."""
+"""The reason recorded with a trial job, which tests whether a schedule that was disabled after failures works again."""
 
 FIRST_DELAY_US = MINUTE
 MAX_DELAY_US = HOUR
 
 
 def is_disabled_by_failures(by: str | None, reason: str | None) -> bool:
-    """Return whether a schedule was disabled by its failure limit.
+    """Return whether Relet disabled a schedule automatically, because it failed too many times in a row.
 
-    The reason is checked too, because an operator's user name may also be "relet".
+    `by` and `reason` record who disabled the schedule and why. Checking `by` alone is not enough, because an operator's
+    user name may also be "relet".
     """
     return by == "relet" and (reason or "").startswith("its last ")
 
@@ -30,8 +31,9 @@ def is_disabled_by_failures(by: str | None, reason: str | None) -> bool:
 def next_trial_at(schedule: Schedule, failures: int, ended_at: int) -> int:
     """Return when to retry a schedule that was disabled after `failures` consecutive failures.
 
-    The delay counts from the end of the last run, and doubles with each failed retry, up to an hour. Within that hour,
-    a regular due time is preferred.
+    The delay counts from `ended_at`, the end of the last run. It doubles with each failed retry, up to an hour. A
+    schedule with an interval or a cron expression then waits for its next regular time, but the total wait never
+    exceeds an hour.
     """
     failed_trials = max(0, failures - (schedule.max_failures or 0))
     earliest = ended_at + min(MAX_DELAY_US, FIRST_DELAY_US << min(failed_trials, 6))

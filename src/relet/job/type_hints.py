@@ -1,8 +1,10 @@
-"""Analyse type hints: whether a payload can use them, which checks their values need, and their JSON Schemas.
+"""Analyse the type hints of a task's arguments and result.
 
-A hint is supported if decoding can only produce the value that was sent. Unions of types that look the same in JSON
-(`UUID | str`) are therefore refused when the task is defined. An individual value that would not survive the round trip
-is refused when it is sent (`relet.job.roundtrip`).
+This module decides whether a hint is supported and which checks its values need. It also builds JSON Schemas.
+
+A hint is supported if decoding its JSON always gives back the value that was sent. A union such as `UUID | str` is
+therefore refused when the task is defined, because its types look the same in JSON. An individual value that JSON would
+change is refused when it is sent (`relet.job.roundtrip`).
 """
 
 from __future__ import annotations
@@ -25,10 +27,13 @@ from msgspec import inspect as tree
 from relet.job.payload import MAX_INT, MIN_INT
 
 UNTYPED: tuple[object, ...] = (inspect.Parameter.empty, Any, object)
-"""Annotations that count as no type hint, so that a value arrives in the form that `json.dumps` gives it."""
+"""Annotations that are treated like a missing type hint.
+
+The task then receives plain JSON values, as if they had passed through `json.dumps` and `json.loads`.
+"""
 
 _RELET_NAMES = ("Context", "Flow", "AsyncFlow", "Snooze", "RetryLater", "Reject", "Cancel")
-"""The names that are taken from Relet if a task's module imports them only under `TYPE_CHECKING`."""
+"""Relet's classes that can be resolved in a task's type hints even if they are imported only under `TYPE_CHECKING`."""
 
 _SCALARS = (tree.IntType, tree.StrType, tree.FloatType, tree.BoolType, tree.NoneType, tree.UnionType)
 _KEYS = (
@@ -46,7 +51,10 @@ _INT64 = typing.Annotated[int, msgspec.Meta(ge=MIN_INT, le=MAX_INT)]
 
 
 class HintError(Exception):
-    """Raised for a type hint that payloads do not support. The message is a clause to embed in another error."""
+    """Raised for a type hint that cannot be used for a task's arguments or result.
+
+    Its message is not a whole sentence, because it is inserted into the message of another error.
+    """
 
 
 class Unresolved(NamedTuple):
@@ -55,13 +63,16 @@ class Unresolved(NamedTuple):
     name: str
 
     def error(self) -> HintError:
-        """Return the error to raise where the hint is needed."""
+        """Return the error to raise if code tries to use this type hint, which could not be resolved."""
         advice = "import it outside of TYPE_CHECKING, at the top of the module"
         return HintError(f"a type hint names {self.name!r}, which cannot be found; {advice}")
 
 
 class CheckLevel(enum.IntEnum):
-    """The strictness with which a value is compared with its decoded JSON. Each level includes the lower ones."""
+    """How strictly a value is compared with the result of encoding it as JSON and decoding it again.
+
+    Each level includes the checks of the lower levels.
+    """
 
     PLAIN = 0
     """For plain scalars, the sent and the decoded value must have the same class."""
@@ -86,9 +97,9 @@ class RequiredChecks(NamedTuple):
     sets: bool = False
     """Whether values may contain sets, which must be sorted for a stable encoding."""
     equality: CheckLevel = CheckLevel.PLAIN
-    """The strictness level that a plain `==` between a value and its decoded JSON is enough to guarantee.
+    """The strictest `CheckLevel` that a simple `==` between a value and its decoded JSON can verify.
 
-    If no stricter check is required, `==` replaces the much slower comparison of each member.
+    If the required level is no stricter than this, `==` is used instead of the much slower comparison of each member.
     """
     models: bool = False
     """Whether values may contain pydantic models, for which several sets of `model_dump` options may have
@@ -176,7 +187,8 @@ def _resolve_each(signature: inspect.Signature, function: Any) -> dict[str, Any]
     """Resolve each type hint separately, so that one missing name does not hide the other hints."""
     function = inspect.unwrap(function)
     module_names = getattr(function, "__globals__", None) or vars(sys.modules[function.__module__])
-    # Look up `Context` and Relet's other public classes at run time, because higher layers define them.
+    # Import `Context` and Relet's other public classes only now, because they are defined in packages that import this
+    # module.
     relet = importlib.import_module("relet")
     names = {"relet": relet} | {name: getattr(relet, name) for name in _RELET_NAMES} | module_names
     names |= {variable.__name__: variable for variable in getattr(function, "__type_params__", ())}
@@ -252,16 +264,17 @@ def _child_types(node: tree.Type) -> list[tree.Type]:
 
 
 def _level_guaranteed_by_equality(node: tree.Type) -> CheckLevel:
-    """Return the strictest `CheckLevel` that a plain `==` can verify for the JSON round trip of a value of
-    this type.
+    """Return how far `==` can be trusted to show that a value of this type has survived a JSON round trip.
+
+    The result is the strictest `CheckLevel` that `==` alone can verify.
     """
     if isinstance(node, tree.AnyType | tree.DecimalType):
         return CheckLevel.VALUE  # Equal values may differ in class: 1 == Decimal(1).
     if isinstance(node, tree.EnumType):
         return CheckLevel.PLAIN  # Members of different enums are equal if both are based on `str` or `int`.
     if isinstance(node, tree.NamedTupleType | tree.TimeType):
-        # `==` can miss a change in these types: it ignores the field names of a named tuple.
-        # For a `time`, `==` ignores a time zone whose offset depends on the date.
+        # `==` can miss a change in these types. For a named tuple, it ignores the field names. For a `time`, it ignores
+        # a time zone whose offset depends on the date.
         return CheckLevel.PLAIN
     cls: Any = getattr(node, "cls", None)
     if cls is None or _is_path(cls):
@@ -309,7 +322,10 @@ def _is_known(cls: Any) -> bool:
 
 
 def _is_date(node: tree.Type) -> bool:
-    """Return whether the type is a subclass of `date` or `datetime`, as `datetime` itself is under freezegun."""
+    """Return whether the type is a subclass of `date` or `datetime`.
+
+    This is also true for `datetime` itself while freezegun is active, because freezegun replaces it with a subclass.
+    """
     return isinstance(node, tree.CustomType) and isinstance(node.cls, type) and issubclass(node.cls, date)  # pyright: ignore[reportUnnecessaryIsInstance]  msgspec also reports other hints as custom
 
 

@@ -97,7 +97,11 @@ def _zone(parts: re.Match[str]) -> tzinfo | None:
 
 
 def _possible_days(day: str, today: date) -> list[date]:
-    """Return the days that the text may mean, in order. A weekday or an omitted day may be before or after today."""
+    """Return the dates, in ascending order, that the day part of a typed time may mean.
+
+    "tomorrow" or "2030-12-31" gives one date. A weekday name or an empty text gives the matching dates from a week
+    before today to a week after.
+    """
     if day in _DAYS_FROM_TODAY:
         return [today + timedelta(_DAYS_FROM_TODAY[day])]
     if day[:1].isdigit():

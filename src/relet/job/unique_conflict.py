@@ -14,15 +14,17 @@ from relet.job.job import Flag, NewJob, Options, ParentEnd
 from relet.job.state import State
 
 POSITIONS_PER_CALL = 1 << 16
-"""The size of the block of index numbers that each enqueue call gets for its parent jobs.
+"""The number of indexes that are reserved for the parent jobs of one enqueue call.
 
-Several calls with the same unique key can add parents to one job. A parent's index then shows which call added it.
+Several calls with the same unique key can be merged into one job, and each call may add parent jobs. Each call numbers
+its parents within its own block of indexes, so a parent's index shows which call added it.
 """
 MAX_POSITION = (1 << 31) - 1
 PREVIOUS_RUN_POSITION = -1
-"""The special parent index that makes a new job wait for a running job with the same unique key.
+"""The index that marks a job's parent as the earlier, still running job with the same unique key.
 
-It sets this implicit dependency apart from the parents that an enqueue call named.
+Relet adds this dependency itself, so that the new job waits for the earlier one. The negative index tells it apart from
+the parents that the caller named.
 """
 
 _OPTION_FLAGS = int(Flag.GATED | Flag.FAIR | Flag.NOTIFY)
@@ -30,13 +32,14 @@ _OPTION_FLAGS = int(Flag.GATED | Flag.FAIR | Flag.NOTIFY)
 
 
 class KeyHolder(NamedTuple):
-    """A snapshot of the job that currently holds a unique key."""
+    """A snapshot of the existing job that has the unique key which a new enqueue call wants to use."""
 
     job_id: bytes
     key: str
     """The unique key as stored.
 
-    If the job waits for a running job with the same key, this is a modified form of that key.
+    Two jobs cannot store the same key. If this job is waiting for a running job with the same unique key, it therefore
+    stores a modified form of the key.
     """
     state: State
     flags: int
@@ -51,9 +54,9 @@ class KeyHolder(NamedTuple):
     cancelled: bool
     """Whether cancellation of the job has been requested."""
     is_repeat: bool
-    """Whether the current enqueue call is a retry of one that the store has already saved."""
+    """Whether the store has already saved the current enqueue call, which the client is now retrying."""
     may_be_skipped: bool
-    """Whether the job will be skipped if a parent that it waits for does not end with the required outcome."""
+    """Whether the job may still be skipped, because it waits for a parent job that must end with a certain outcome."""
 
     @property
     def runs(self) -> bool:
@@ -85,7 +88,7 @@ def choose_action(job: NewJob, holder: KeyHolder) -> ConflictAction:
 
     The new job's dependencies are handled separately.
     """
-    # A flow that has already stored step results counts as started, even if it is not running now.
+    # A flow (a resumable task) that has stored step results counts as started, even if it is not running now.
     begun = holder.runs or holder.flags & Flag.FLOW
     # If a flow is waiting for the existing job's result, that job must not be replaced or get new arguments.
     awaited = holder.options.flow is not None
@@ -104,10 +107,10 @@ def choose_action(job: NewJob, holder: KeyHolder) -> ConflictAction:
 
 
 def is_plain_duplicate(job: NewJob, holder_options: Options) -> bool:
-    """Return whether the new job can be dropped as a duplicate without checking the existing job's state or age.
+    """Return whether a new job can simply be dropped because an existing job has the same unique key.
 
-    This is a shortcut for `choose_action`. It assumes that the existing job is not being cancelled or waiting for a
-    parent.
+    This is a shortcut for `choose_action` that does not need the existing job's state or age. It assumes that the
+    existing job is neither being cancelled nor waiting for a parent job.
     """
     return job.on_conflict == "existing" and not (job.rerun or job.after or _is_bounded(job, holder_options))
 
@@ -118,9 +121,9 @@ def _is_bounded(job: NewJob, holder_options: Options) -> bool:
 
 
 def abandonment_reason(job: NewJob, holder: KeyHolder) -> str:
-    """Return why the existing job with this unique key will not do its work, such as a cancellation.
+    """Return why the existing job with this unique key will never do its work, or an empty string if it still may.
 
-    Return an empty string if it still may.
+    The possible reasons are that it is being cancelled, has expired, or has passed its deadline.
     """
     if holder.cancelled:
         return "its cancellation was requested"
@@ -135,9 +138,10 @@ def abandonment_reason(job: NewJob, holder: KeyHolder) -> str:
 
 
 def merge_call(job: NewJob, holder: KeyHolder) -> tuple[str, Options]:
-    """Return the arguments and options of a waiting job after a new call with the same unique key is merged into it.
+    """Merge a new job into the existing, not yet started job with the same unique key.
 
-    Its expiry and deadline are extended to cover the new call.
+    Return the arguments and options that the existing job should now have. Its expiry and deadline are extended, so
+    that they are no earlier than those of the new job.
     """
     new_options = job.options
     holder_options = holder.options
@@ -164,10 +168,10 @@ def merge_call(job: NewJob, holder: KeyHolder) -> tuple[str, Options]:
 
 
 def parents_to_relax(call_parents: Mapping[bytes, str], holder_parents: Mapping[bytes, str]) -> list[bytes]:
-    """Return the parent jobs whose outcome should no longer matter once a duplicate enqueue is merged into a job.
+    """Return the parents whose outcome a job should ignore, after a new call with its unique key is merged into it.
 
-    A job is skipped if a parent does not end as required. That must not happen because of a condition that the new call
-    did not set.
+    A job is skipped if a parent does not end as required. The merged job also does the new call's work, so it must not
+    be skipped over a condition that only an earlier call set.
 
     `call_parents` and `holder_parents` map parent ids to required outcomes, for the new call and for the existing job.
     If the new call adds a parent, the result is empty, because each call's parents are then tracked separately.
@@ -177,7 +181,8 @@ def parents_to_relax(call_parents: Mapping[bytes, str], holder_parents: Mapping[
     if len(holder_parents) > 1 and any(
         need not in (ParentEnd.END, holder_parents[parent]) for parent, need in call_parents.items()
     ):
-        # Keep every condition on the parent jobs, or the job might run in a case that neither enqueue call allowed.
+        # The two enqueue calls require different outcomes of a parent. Keep every condition, or the job might run in a
+        # case that neither call allowed.
         return []
     return [
         parent
@@ -187,10 +192,11 @@ def parents_to_relax(call_parents: Mapping[bytes, str], holder_parents: Mapping[
 
 
 def first_position_of_call(last_position: int) -> int:
-    """Return the index at which a duplicate enqueue call starts adding its parent jobs to the existing job.
+    """Return the first index for the parent jobs that a new enqueue call adds to an existing job.
 
-    Each call gets a new block of indexes after `last_position`. When the blocks run out, further calls share the last
-    one.
+    Calls with the same unique key are merged into one job, and each call numbers its parents in its own block of
+    indexes. The result is the start of the first block after `last_position`. When the blocks run out, further calls
+    share the last block.
     """
     next_block = POSITIONS_PER_CALL * (1 + last_position // POSITIONS_PER_CALL)
     return next_block if next_block <= MAX_POSITION else last_position + 1
@@ -207,11 +213,13 @@ def merged_flags(job: NewJob, holder: KeyHolder) -> int:
 
 
 def next_due(job: NewJob, holder: KeyHolder) -> int | None:
-    """Return the new due time of an existing job after another enqueue with the same unique key.
+    """Return when an existing job is due, after another enqueue call with the same unique key.
 
-    The result is None if the job has no scheduled time. Only debouncing changes the due time: it postpones the job by
-    the debounce window or by the call's delay, whichever is longer. `max_wait` caps both, so that a steady stream of
-    calls cannot postpone the job forever. An explicit `run_at` is always respected.
+    The result is None if the job has no scheduled time.
+
+    Only debouncing changes the due time. It postpones the job by the debounce window or by the new call's delay,
+    whichever is longer. The option `max_wait` limits this postponement, so that a constant stream of calls cannot
+    postpone the job forever. The job is never due before an explicit `run_at` of the new call.
     """
     if job.on_conflict != "debounce":
         return holder.run_at
@@ -223,9 +231,10 @@ def next_due(job: NewJob, holder: KeyHolder) -> int | None:
 
 
 def _later_bound(holder_us: int | None, new_us: int | None, holder: KeyHolder) -> int | None:
-    """Return the later expiry (or deadline) of the existing job and the new call, or None if either has none.
+    """Return the expiry (or deadline) for an existing job after a new call with the same unique key is merged into it.
 
-    The result is measured from the time at which the existing job was enqueued.
+    This is the later of the two values, or None if either of them is None. It is measured from the time at which the
+    existing job was enqueued.
     """
     return None if holder_us is None or new_us is None else max(holder_us, holder.now - holder.created_at + new_us)
 

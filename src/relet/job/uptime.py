@@ -1,8 +1,12 @@
-"""Detect outages of a queue, during which no worker can process it, and compute its uptime and error budget.
+"""Detect the periods (outages) in which no worker can process a queue, and compute its uptime and error budget.
 
-Downtime counts only if users would notice it, because a worker died or hangs, or a job is waiting. It does not count if
-a worker shut down on request and left no jobs waiting. Nor does it count if an operator paused the queue with a reason
-or an end time. This module does no I/O.
+An outage counts as downtime only if users would notice it: a worker has died or hangs, or a job is waiting. Two kinds
+of outage do not count:
+
+- The workers shut down on request, and no jobs are waiting.
+- An operator paused the queue and gave a reason or an end time.
+
+This module does no I/O.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -15,7 +19,8 @@ from relet.runtime.clock import SECOND
 OBJECTIVE = 99.9
 """The default uptime objective, as a percentage of the time."""
 
-# These three texts are stored as outage reasons. Code classifies outages by them, so do not reword them.
+# The next three texts are stored as the reasons why a queue was not being processed. Code compares stored reasons with
+# them, so do not reword them.
 PAUSED = "it is paused by "
 UNEXPLAINED = ", who did not say why, nor until when"
 IDLE = "no worker is there, and no job waits"
@@ -28,11 +33,14 @@ NO_HEARTBEAT = "no worker is reporting: none is running, or none can write to th
 UNSERVED = "no worker serves this queue"
 
 MIN_OUTAGE_US = 15 * SECOND
-"""If a worker returns or is replaced within this time, the gap does not count as an outage."""
+"""A queue may be without a worker for this long, for example during a restart, before that counts as an outage."""
 
 
 def display_reason(stored: str) -> str:
-    """Reword the stored reason of an outage for display. The stored wording is fixed, because code compares it."""
+    """Turn the stored reason why a queue was not being processed into clearer text for display.
+
+    The stored text itself cannot be reworded, because code compares it.
+    """
     return f"{stored.removesuffix(UNEXPLAINED)}, no reason given" if stored.endswith(UNEXPLAINED) else stored
 
 
@@ -51,12 +59,12 @@ class Outage(NamedTuple):
 
     @property
     def planned(self) -> bool:
-        """Whether the outage was a pause with a reason or an end time."""
+        """Whether the queue was stopped on purpose, by a pause that had a reason or an end time."""
         return self.paused and not self.because.endswith(UNEXPLAINED)
 
     @property
     def idle(self) -> bool:
-        """Whether no jobs were waiting during the outage, so that it affected nothing."""
+        """Whether no jobs were waiting while the queue had no worker, so that nothing was delayed."""
         return self.because == IDLE
 
     @property
@@ -69,7 +77,7 @@ class Uptime(NamedTuple):
     """The uptime over a period that ends now. Times are in microseconds."""
 
     known_us: int
-    """The length of time within the reported period during which Relet was watching for outages."""
+    """The part of the reported period for which Relet has monitoring data, and so knows whether the queue was down."""
     down_us: int
     left_us: int
     """The downtime that the uptime objective still allows in this period.
@@ -88,10 +96,10 @@ class Uptime(NamedTuple):
 
 
 def uptime_of(outages: Iterable[Outage], since_at: int, now: int, span_us: int, objective: float = OBJECTIVE) -> Uptime:
-    """Compute the uptime over the last `span_us`. `since_at` is the time at which monitoring began.
+    """Compute the uptime over the last `span_us`, given the periods in which queues were not processed.
 
-    With outages of several queues, a moment counts as downtime if any of them was down. Raises UsageError for an
-    invalid objective.
+    `since_at` is the time at which monitoring began. If `outages` covers several queues, a moment counts as downtime if
+    any of the queues was down. Raises UsageError if `objective` is not a valid percentage.
     """
     if not 0 < objective < 100:
         raise UsageError(f"An uptime objective is a percentage between 0 and 100, such as 99.9, not {objective:g}.")
@@ -115,7 +123,7 @@ def _covered_us(outages: Iterable[Outage], began: int, now: int) -> int:
 
 
 class ServingWorker(NamedTuple):
-    """A running or exited worker, with the facts needed to decide whether its queues have an outage."""
+    """A running or exited worker, with the facts needed to decide whether its queues are being processed."""
 
     worker: str
     queues: Collection[str]
@@ -143,10 +151,10 @@ class ServingWorker(NamedTuple):
 def detect_outage(
     live: Sequence[ServingWorker], gone: Sequence[ServingWorker], wanted_at: int | None, now: int, because: str
 ) -> Outage | None:
-    """Return the current outage of a queue, or None if a worker can process it.
+    """Return an `Outage` if no worker is currently processing a queue, or None if the queue has a functioning worker.
 
-    `live` and `gone` are the running and the exited workers that could serve the queue. `wanted_at` is the time since
-    which one of its jobs has been waiting.
+    `live` and `gone` are the queue's running workers and its exited workers. `wanted_at` is the time since which a job
+    has been waiting in the queue, or None if no job is waiting.
     """
     if live:
         last = max(live, key=lambda worker: (not worker.hangs, worker.seen_to_at))
@@ -173,16 +181,18 @@ class OutageChange(NamedTuple):
 def outage_change(
     open_outage: Outage | None, pause: Outage | None, detected: Outage | None, back_at: int | None, now: int
 ) -> OutageChange:
-    """Compare a queue's recorded outage with its current status, and return which outage ended and which began.
+    """Decide whether an outage of a queue (a period in which it is not processed) has ended, has begun, or both.
 
-    `open_outage` is the outage that is recorded as ongoing. `pause` is set if the queue is paused now, and `detected`
-    is set if it has no functioning worker now. If a suitable worker has started since `open_outage` began, `back_at` is
-    its start time.
+    - `open_outage`: the outage that the store records as ongoing, if any.
+    - `pause`: set if the queue is paused now.
+    - `detected`: set if the queue has no functioning worker now.
+    - `back_at`: the start time of a worker for this queue, if one has started since `open_outage` began.
     """
     if open_outage is None:
         return OutageChange(None, pause or detected)
     if open_outage.is_downtime and detected is not None and back_at is None:
-        # An outage lasts until a worker can process the queue again, whatever else happens meanwhile.
+        # The queue still has no functioning worker, so the recorded downtime continues, even if the queue was paused
+        # meanwhile.
         return OutageChange()
     new = pause or detected
     if new is None:

@@ -27,10 +27,9 @@ from relet.runtime.clock import DAY, HOUR, SECOND
 QUEUE = "webhooks"
 TASK = "webhooks:deliver"
 LIMIT = "webhooks:receiver"
-"""Webhook messages are delivered by jobs.
+"""The name of the limit on concurrent webhook deliveries to each receiver.
 
-`QUEUE` and `TASK` name the queue and the task of those jobs, and `LIMIT` names the limit on concurrent deliveries to
-each receiver.
+Each webhook message is delivered by a job. `QUEUE` and `TASK` above name the queue and the task of those jobs.
 """
 
 TEST = "webhook.test"
@@ -241,9 +240,9 @@ def live_secrets(secrets: Sequence[Secret], now: int) -> tuple[Secret, ...]:
 
 
 def rotate_secrets(secrets: Sequence[Secret], new: str, now: int, keep_us: int) -> tuple[Secret, ...]:
-    """Return a webhook's signing secrets after adding `new`.
+    """Return a webhook's signing secrets with `new` added as the first.
 
-    It comes first, and the older secrets expire within `keep_us`.
+    The older secrets are kept, but expire after at most `keep_us`, which gives the receiver time to switch.
     """
     ends = now + keep_us
     kept = [Secret(old.text, ends if old.until is None else min(old.until, ends)) for old in live_secrets(secrets, now)]
@@ -292,9 +291,10 @@ _LARGE_FIELDS = ("result", "args", "error")
 
 
 def body_of(event: WebhookEvent, data: Mapping[str, Any], form: Format, source: str = "") -> str:
-    """Build the JSON body of a message. Fields that make it too long are dropped and listed in `left_out`.
+    """Build the JSON body of a webhook message.
 
-    `source` is an identifier that is unique to this store.
+    If the body is too long, large fields such as the job's result are dropped, and their names are listed in the JSON
+    field `left_out`. `source` identifies the store that sends the message.
     """
     fields = dict(data)
     left_out = list[str]()

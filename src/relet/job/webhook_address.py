@@ -18,9 +18,9 @@ _EMBEDDING_NETWORKS = (IPv6Network("64:ff9b::/96"), IPv6Network("::/96"))
 _LOCAL_NAT64 = IPv6Network("64:ff9b:1::/48")
 _SITE_LOCAL = IPv6Network("fec0::/10")
 _INTERNAL_NETWORKS = tuple(map(ip_network, ("192.0.0.0/24", "168.63.129.16/32", "192.88.99.0/24", "3fff::/20")))
-"""Networks that are not public, although older Python versions or the address registries list them as global.
+"""Networks to treat as private, although older Python versions or the address registries list them as global.
 
-Cloud providers serve instance metadata, including secrets, from the first two.
+The first two matter most, because cloud providers use them to serve instance metadata, which includes secrets.
 """
 _ISATAP = (0x00005EFE, 0x02005EFE)
 """The markers of ISATAP tunnel addresses (RFC 5214).
@@ -72,7 +72,8 @@ def is_allowed_address(text: str, allowed: Sequence[str] = ()) -> bool:
 def _addresses_to_check(address: Address) -> Iterator[Address]:
     """Yield the IP addresses that must all be allowed before a webhook is sent to `address`.
 
-    These are the IPv4 addresses embedded in it, and `address` itself unless it is merely an IPv4-mapped IPv6 address.
+    An IPv6 address can embed IPv4 addresses, and those are yielded first. `address` itself is yielded too, unless it is
+    only an IPv4 address in IPv6 notation (`::ffff:a.b.c.d`).
     """
     embedded = _embedded_ipv4(address)
     if embedded is None:

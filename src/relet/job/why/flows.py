@@ -1,7 +1,6 @@
-"""Build the sentences in which `relet why` explains what a flow (a multi-step job) is waiting for, and whether its
-steps have been undone.
+"""Build the sentences that `relet why` prints about a flow (a multi-step job).
 
-This module does no I/O.
+They explain what the flow is waiting for, and whether its steps have been rolled back. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -32,9 +31,9 @@ def waiting_for(row: StepRow) -> str:
 
 
 def explain_waits(job_id: UUID, rows: Sequence[StepRow]) -> Iterator[str]:
-    """Yield sentences that describe what a flow is waiting for.
+    """Yield sentences that describe what a flow (a multi-step job) is waiting for.
 
-    Each of the first few unfinished steps gets one sentence, and all child jobs share one.
+    The first few unfinished steps get one sentence each. One further sentence lists the unfinished child jobs.
     """
     others = [row for row in rows if row.child_id is None]
     for row in others[:MAX_LISTED]:
@@ -75,7 +74,11 @@ def find_step(rows: Sequence[StepRow], step: str, noun: str) -> StepRow:
 
 
 def steps_to_undo(rows: Sequence[StepRow]) -> list[StepRow]:
-    """Return the flow steps to roll back: each has an `undo` task, and succeeded or may have taken effect."""
+    """Return the steps of a flow that a rollback must undo.
+
+    These are the steps that have an `undo` task, and that either succeeded or may have taken effect before they were
+    interrupted.
+    """
     return [
         row
         for row in rows
@@ -84,9 +87,9 @@ def steps_to_undo(rows: Sequence[StepRow]) -> list[StepRow]:
 
 
 def explain_undo(job_id: UUID, undo_id: bytes, state: State, rows: Sequence[StepRow]) -> Iterator[str]:
-    """Yield a sentence that reports whether the steps of a dead or cancelled flow have been undone.
+    """Yield a sentence that reports whether the steps of a failed or cancelled flow have been rolled back.
 
-    A separate job undoes the steps, and `state` is that job's state.
+    The rollback runs as a separate job. `undo_id` and `state` are the id and the state of that job.
     """
     children = [row.label for row in rows if row.child_id and row.state is StepState.OPEN]
     if children and state is State.WAITING:

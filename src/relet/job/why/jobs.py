@@ -84,27 +84,25 @@ class JobSituation(msgspec.Struct, frozen=True, kw_only=True):
     limit: QueueLimit | None = None
     """The limits of the job's queue and their current usage."""
     breakers: tuple[TrippedBreaker, ...] = ()
-    """The open or half-open circuit breakers that affect the job.
+    """The open or half-open circuit breakers that block the job.
 
-    Each guards the job's task, its queue, or a call that the job tried to make.
+    Each belongs to the job's task, to its queue, or to a call that the job tried to make.
     """
     snoozed_by: str = ""
-    """The name of the circuit breaker, or of the customer's pause or throttle, that postponed the job."""
+    """If a circuit breaker or a customer's pause or throttle postponed the job, its name. Otherwise an empty string."""
     ahead: int = 0
     """The number of ready jobs ahead of this one in its queue."""
     ahead_capped: bool = False
     """Whether counting stopped at a maximum, so that `ahead` is only a lower bound."""
     share: Share | None = None
-    """The job's tenant, and the job's position among that tenant's jobs. Set only if the queue has tenants."""
+    """The job's tenant, and how many of that tenant's jobs are ahead of it. None if the queue has no tenants."""
     workers: tuple[LiveWorker, ...] = ()
     dependencies: tuple[Dependency, ...] = ()
     """The first few unfinished jobs or batches that this job depends on."""
     dependencies_left: int = 0
     dependencies_total: int = 0
     line: LimitWait | None = None
-    """The job's position among the jobs that wait for the same named concurrency or rate limit, if it is waiting for
-    one.
-    """
+    """If the job is waiting for a named concurrency or rate limit, that limit's state and the number of jobs ahead."""
     order: OrderPosition | None = None
     fire: Fired | None = None
     """The schedule and the due time for which the job was created, or None if no schedule created it."""
@@ -120,9 +118,9 @@ class JobSituation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def explain(job: JobSituation) -> list[str]:
-    """Return sentences that explain why the job is not running, that it is running, or how it finished.
+    """Return sentences that explain the job's state: why it is not running, that it is running, or how it finished.
 
-    The list is never empty. It also names the schedule that created the job, if one did.
+    If a schedule created the job, one sentence names that schedule. The list is never empty.
     """
     return [*_explain_state(job), *explain_jobs_behind(job.order), *explain_origin(job.fire)]
 
@@ -293,7 +291,7 @@ def _explain_queue_limits(job: JobSituation) -> Iterator[str]:
 
 
 def _explain_no_capable_worker(job: JobSituation) -> list[str]:
-    """Explain why no live worker is able to run the job. Return an empty list if there is such a worker."""
+    """Explain why none of the running workers can run the job. Return an empty list if one of them can."""
     if not job.workers:
         return [f"No worker is running. Start one: {_start_command(job)}"]
     serving = [worker for worker in job.workers if worker.serves(job.queue)]

@@ -1,4 +1,7 @@
-"""Sentences for `relet why` about limits, tenant shares and circuit breakers. This module does no I/O."""
+"""Build the sentences in which `relet why` explains delays caused by limits, other tenants and circuit breakers.
+
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -19,9 +22,10 @@ from relet.job.why.words import format_time, in_parentheses
 
 
 def explain_queue_limit(queue: str, limit: QueueLimit, now: int, workers: Mapping[str, int]) -> Iterator[str]:
-    """Yield a sentence for each limit of the queue that prevents a job from starting.
+    """Yield a sentence for each concurrency or rate limit of the queue that prevents a job from starting.
 
-    `workers` maps the name of each worker that could run the job to the number of this queue's jobs that it is running.
+    `workers` has an entry for each worker that could run the job. It maps the worker's name to the number of jobs from
+    this queue that the worker is running.
     """
     rule = limit.rule
     name = one_line(queue)
@@ -44,7 +48,7 @@ def explain_queue_limit(queue: str, limit: QueueLimit, now: int, workers: Mappin
 
 
 class LimitWait(NamedTuple):
-    """A job's position among the jobs that wait for a named concurrency or rate limit, and the state of that limit."""
+    """The state of the named concurrency or rate limit that a job waits for, and the number of jobs ahead of the job."""
 
     name: str
     key: str
@@ -64,7 +68,7 @@ class LimitWait(NamedTuple):
     holders: tuple[tuple[UUID, str], ...]
     """The id and the task name of some of the jobs that currently count against the limit."""
     budgets: tuple[str, ...] = ()
-    """The names of the exhausted cost budgets that have paused this limit to stop further spending."""
+    """The names of the spending budgets that are used up, and have therefore paused this limit."""
 
 
 def explain_keyed_limit(line: LimitWait, now: int) -> str:
@@ -128,7 +132,7 @@ def _window_name(us: int) -> str:
 
 
 class Share(msgspec.Struct, frozen=True):
-    """A job's tenant, and the job's position among that tenant's ready jobs in the queue."""
+    """A job's tenant, and how many of that tenant's ready jobs are ahead of the job in the queue."""
 
     tenant: str
     weight: int
@@ -137,9 +141,10 @@ class Share(msgspec.Struct, frozen=True):
 
 
 def tenant_clause(share: Share | None) -> str:
-    """Return a remark about the job's tenant, to add to the sentence that reports how many jobs are ahead of it.
+    """Return a clause that says how many of the jobs ahead of this job belong to the same tenant.
 
-    Returns "" if the queue has no tenants.
+    The clause is appended to the sentence that reports the job's place in its queue. Return "" if the queue has no
+    tenants.
     """
     if share is None:
         return ""
@@ -150,7 +155,7 @@ def tenant_clause(share: Share | None) -> str:
 
 
 class TrippedBreaker(msgspec.Struct, frozen=True):
-    """An open or half-open circuit breaker that guards a job's task, its queue, or a call that the job makes."""
+    """An open or half-open circuit breaker that blocks a job's task, its queue, or a call that the job makes."""
 
     name: str
     rule: BreakerRule
@@ -179,10 +184,10 @@ def explain_breakers(breakers: Iterable[TrippedBreaker], now: int) -> Iterator[s
 
 
 def explain_postponement(name: str, not_closed: Iterable[TrippedBreaker]) -> Iterator[str]:
-    """Yield a sentence about the customer pause, throttle or circuit breaker that postponed a job.
+    """Yield a sentence about what postponed a job: a customer's pause or throttle, or a circuit breaker.
 
-    `name` identifies it, and is empty if none of these postponed the job. A circuit breaker is reported here only if it
-    has closed since.
+    `name` is the name of that pause, throttle or breaker, and is empty if there was none. Breakers that are still open
+    or half-open (`not_closed`) are left out, because `explain_breakers` reports them.
     """
     if name.startswith(HOLD):
         yield (

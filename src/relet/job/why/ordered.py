@@ -1,7 +1,6 @@
-"""Build the sentences in which `relet why` explains which other jobs a job must wait for, and which schedule created
-it.
+"""Build the sentences in which `relet why` explains which other jobs a job must wait for.
 
-This module does no I/O.
+Another sentence names the schedule that created the job. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -32,9 +31,7 @@ class Dependency(msgspec.Struct, frozen=True):
     state: str
     """The state of the parent. For a batch, it is open, succeeded or failed."""
     is_previous_run: bool = False
-    """Whether the job being waited for is an earlier job with the same unique key, instead of an explicit
-    dependency.
-    """
+    """True if the awaited job is an earlier job with the same unique key, and not a dependency that the user named."""
 
 
 def explain_dependencies(parents: tuple[Dependency, ...], left: int, total: int, job_id: UUID) -> list[str]:
@@ -74,22 +71,22 @@ def _advice(parents: tuple[Dependency, ...], job_id: UUID) -> str:
 
 
 class OrderPosition(NamedTuple):
-    """A job's position among the jobs that share its order key and therefore run one at a time.
+    """A job's place in a sequence of jobs that must run one after another, because they share an order key.
 
-    The first of them is called the head.
+    The first job of the sequence is called the head.
     """
 
     key: str
     is_head: bool
     others: int
-    """For jobs that run in sequence, the number that wait between the first job and this one.
+    """The number of jobs that wait between the first job of the sequence and this job.
 
-    If this job is itself the first, it is the number of jobs behind it.
+    If this job is itself the first, it is the number of jobs that wait behind it.
     """
     head: tuple[UUID, str, State] | None = None
-    """The id, task and state of the first job in the sequence that this job belongs to.
+    """The id, task and state of the first of the jobs that must run one after another with this job.
 
-    None if this job is the first, or if no job has been marked as the first yet.
+    None if this job is itself the first, or if the store has not yet marked any job as the first.
     """
 
 

@@ -50,7 +50,7 @@ class ScheduleSituation(msgspec.Struct, frozen=True, kw_only=True):
     unreadable: str = ""
     disabled: Pause | None = None
     trial_at: int | None = None
-    """The time at which the disabled schedule tries again by itself, or None if it does not."""
+    """If failures have disabled the schedule, the time at which it is retried automatically. Otherwise None."""
     paused: Pause | None = None
     failures: int = 0
     """The number of consecutive runs that became dead letters."""
@@ -61,16 +61,19 @@ class ScheduleSituation(msgspec.Struct, frozen=True, kw_only=True):
     making_up: int = 0
     """The number of unfinished runs that were created by a backfill, to make up for past due times."""
     needed: tuple[ScheduleDependency, ...] = ()
-    """The dependencies (other schedules) that have not succeeded since this schedule last created a job."""
+    """The schedules that this schedule is waiting for.
+
+    It depends on them, and they have not succeeded since it last created a job.
+    """
     last: LastFiring | None = None
     queue_paused: Pause | None = None
     queue_closed: Closed | None = None
     limit: QueueLimit | None = None
     """The limits of the schedule's queue and their current usage."""
     lines: tuple[tuple[bytes, LimitWait], ...] = ()
-    """The schedule's jobs that are waiting for a named concurrency or rate limit.
+    """The id of each of the schedule's jobs that waits for a named concurrency or rate limit, with that limit's state.
 
-    The schedule option `blocks` also causes such waits, because it uses a limit to keep two schedules from running at
+    This includes waits caused by the schedule option `blocks`, which uses a limit to keep two schedules from running at
     once.
     """
     workers: tuple[LiveWorker, ...] = ()
