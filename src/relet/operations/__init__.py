@@ -1,4 +1,5 @@
-"""Queries and administrative actions, one module per subject.
+"""Queries and administrative actions, such as listing jobs or pausing a queue, with one module per subject.
 
-Each operation is defined once and is shared by the Python API, the command line, the HTTP API and the dashboard.
+Each of these operations is defined once. The Python API, the command line, the HTTP API and the dashboard all call that
+one definition.
 """

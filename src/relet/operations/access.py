@@ -41,7 +41,7 @@ class NewToken(Input):
     scopes: Annotated[list[str], msgspec.Meta(min_length=1, max_length=50)] = msgspec.field(
         default_factory=lambda: ["*"]
     )
-    """Patterns for the operations that the token allows, such as "jobs.*"."""
+    """Name patterns for the queries and actions that the token allows, such as "jobs.*"."""
     lasts: str | float | None = "90d"
     """The token's lifetime, as a duration. With null or "forever", the token never expires."""
 

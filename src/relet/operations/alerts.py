@@ -1,4 +1,7 @@
-"""Operations on alert channels. Changing where alerts go requires the admin role."""
+"""Operations on alert channels, which are the chat, e-mail and PagerDuty destinations that alerts are sent to.
+
+Changing where alerts go requires the admin role.
+"""
 
 from __future__ import annotations
 
@@ -74,7 +77,10 @@ def put(call: Invocation, params: PutAlertChannel) -> AlertChannel:
 
 @act("alerts.delete", "/alerts/{name}", method="DELETE", role=Role.ADMIN)
 def delete(call: Invocation, params: OneAlertChannel) -> AlertChannel:
-    """Delete an alert channel. The channel is not notified when the problems that it was alerted to end."""
+    """Delete an alert channel.
+
+    If it has received alerts for problems that are still ongoing, it gets no "resolved" message when they end.
+    """
     return call.remove(lambda: _read(call, params.name), lambda: call.store.delete_alert_channel(params.name))
 
 
@@ -99,7 +105,10 @@ def test(call: Invocation, params: OneAlertChannel) -> AlertChannel:
 
 
 def _send_test(call: Invocation, channel: AlertChannel, destination: Destination) -> str:
-    """Send a test alert and return the error, if any. In PagerDuty it is resolved at once, so that no incident stays open."""
+    """Send a test alert, and return the error text, or "" on success.
+
+    For PagerDuty, the alert is then resolved at once, so that the test leaves no open incident.
+    """
     from relet.outbound.alert_messages import Source
     from relet.outbound.alerts import AlertSender
 
@@ -114,7 +123,8 @@ def _send_test(call: Invocation, channel: AlertChannel, destination: Destination
         error = sender.send([alert]).error
         return error if error or channel.kind != "pagerduty" else sender.send([replace(alert, ended_at=now)]).error
 
-    with ThreadPoolExecutor(1) as thread:  # The caller's thread may be running an event loop.
+    # Send from a new thread, because sending blocks and the caller's thread may be running an event loop.
+    with ThreadPoolExecutor(1) as thread:
         return call.without_connection(thread.submit(send).result)
 
 

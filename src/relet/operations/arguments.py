@@ -23,9 +23,9 @@ class NewArguments(Protocol):
     patch: dict[str, Any]
     """New argument values, by name."""
     words: dict[str, str]
-    """New argument values as typed on a command line.
+    """New argument values, by name, as the text that was typed on a command line.
 
-    Each is parsed as JSON if possible, but stays text for a `str` parameter.
+    Each text is parsed as JSON if possible, unless its parameter has the type `str`.
     """
     unset: list[Name]
     """Names of arguments to remove."""
@@ -46,10 +46,10 @@ def encode_arguments(call: Invocation, task: str, arguments: Mapping[str, Any]) 
 
 
 def apply_argument_changes(call: Invocation, task: str, stored: str, changes: NewArguments) -> str:
-    """Apply `changes` to a job's stored arguments, and return the encoded result.
+    """Apply `changes` to a job's stored arguments, and return the new arguments as JSON.
 
-    Raises PayloadError if the result is invalid. Raises Refused if the stored arguments cannot be read, or lack a name
-    that is to be removed.
+    Raises PayloadError if the new arguments are invalid. Raises Refused if the stored arguments cannot be read, or if
+    `changes` removes an argument that the job does not have.
     """
     current = _decode_raw(require_decrypted(stored, "The arguments"))
     if missing := [name for name in changes.unset if name not in current]:
@@ -77,8 +77,9 @@ def _new_unique_key(call: Invocation, job_id: bytes, args: str) -> str | None:
     """Recompute a job's unique key from its new arguments. Return None if the job should keep its key.
 
     If the job kept the old key, a later enqueue with the old arguments would wrongly be dropped as a duplicate.
-    Recomputing is possible only if this process has the task's code and the old key came from the task's `unique`
-    template.
+
+    The key can be recomputed only if this process has the task's code. The old key must also have come from the task's
+    `unique` template, and not from the caller.
     """
     row = call.store.insights.job(job_id)
     task = None if row is None else call.app.tasks.get(row.task)

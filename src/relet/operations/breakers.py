@@ -45,7 +45,10 @@ def show(call: Invocation, params: OneBreaker) -> BreakerStatus:
 
 
 def _declared_row(call: Invocation, name: str, now: int) -> BreakerRow | None:
-    """Build a row for a breaker that is declared in code but not stored yet. Returns None if it is not declared."""
+    """Describe a circuit breaker that the app declares in code, but that has not been saved in the store yet.
+
+    Return None if the app declares no breaker with this name.
+    """
     declared = call.app.breakers_of_code.get(name)
     return None if declared is None else BreakerRow(name, declared.rule, BreakerFacts(), "code", now, 0)
 
@@ -55,7 +58,10 @@ class OpenBreaker(OneBreaker):
 
     reason: Note = ""
     until: str | float | None = None
-    """Begin trial runs after this duration or at this time. If null, the breaker stays open until it is closed."""
+    """When the breaker should begin to allow trial runs: after this duration, or at this time.
+
+    If null, the breaker stays open until someone closes it.
+    """
 
 
 @act("breakers.open", "/breakers/{name}/open")

@@ -40,7 +40,7 @@ class BudgetKeys(OneBudget):
     after: str | None = None
     limit: PageSize = 50
     key: str = ""
-    """The tenant whose spending to show in the `budget` field of the result."""
+    """For a per-tenant budget, the tenant whose spending the result's `budget` field should show."""
 
 
 class ShownBudget(Record, frozen=True):
@@ -86,7 +86,7 @@ class SetBudget(OneBudget):
 def change(call: Invocation, params: SetBudget) -> BudgetInfo:
     """Create or change a budget for all workers.
 
-    Work that the budget had stopped resumes until the budget is used up again.
+    If the budget was used up and had stopped jobs, those jobs can run again until the changed budget is used up.
     """
     rule = _updated_rule(call.store, params)
     return call.change(
@@ -97,7 +97,7 @@ def change(call: Invocation, params: SetBudget) -> BudgetInfo:
 
 
 class LiftBudget(OneBudget):
-    """The budget to lift, which means not enforcing it until its current period ends."""
+    """The budget to suspend until the end of its current period, such as the current day."""
 
     key: str = ""
     """The tenant that may exceed the budget, if the budget applies per tenant."""
@@ -154,7 +154,8 @@ def _updated_rule(store: Store, params: SetBudget) -> BudgetRule:
     old_amount = fields.pop("amount")
     unit = fields.pop("unit")
     window = fields.pop("window")
-    # A used-up budget stops the queue that it measures by default. Recompute that, as the queue may be changing.
+    # By default, a used-up budget stops the same queue whose costs it counts. Drop that default from the stored fields,
+    # so that it follows the queue if the queue is being changed.
     if before.closes == (before.queue,):
         del fields["closes"]
     return rule_of(name, amount or f"{old_amount} {unit}/{window}", **{**fields, **new})

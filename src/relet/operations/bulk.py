@@ -1,4 +1,7 @@
-"""Apply one change to many items, with a time limit, a dry run, and a reason for each item that is refused."""
+"""Apply one change to many items, such as jobs or dead letters.
+
+The helpers here support a time limit and a dry run, and report a reason for each item that could not be changed.
+"""
 
 from __future__ import annotations
 
@@ -33,9 +36,10 @@ class Changes(Record, frozen=True):
 
 
 def require_selection(params: Input, query: type[Input]) -> None:
-    """Raise UsageError unless the items are selected in exactly one way: by ids, or by filters or `all`.
+    """Raise UsageError unless the caller has selected items either by ids or by filters, but not by both.
 
-    An empty selection must never mean "everything".
+    The option `all` counts as a filter. Selecting nothing is an error, so that it can never be taken to mean
+    "everything".
     """
     conditions = query.__struct_fields__
     if empty := [name for name in ("ids", *conditions) if getattr(params, name) == ""]:
@@ -63,7 +67,7 @@ def apply_to_each(
     *,
     dry_run: bool,
 ) -> Changes:
-    """Apply `change` to one item at a time. An item that is refused does not stop the others."""
+    """Apply `change` to one item at a time. If an item cannot be changed, continue with the others."""
 
     def change_batch(batch: Sequence[T]) -> Iterator[Change]:
         return (try_change(preview(item).id, partial(change, item)) for item in batch)
@@ -82,8 +86,8 @@ def apply_in_batches(
 ) -> Changes:
     """Apply `change` to `size` items at a time, and return the totals.
 
-    `change` yields the result for each item. `preview` returns an item's result for a dry run: its state, and the
-    reason if it would be refused.
+    `change` yields the result for each item. In a dry run, `preview` is called for each item instead. It returns the
+    item's state and, if the item could not be changed, the reason.
     """
     confirmed = call.confirmed_ids
     steady = call.app.clock.steady
@@ -107,7 +111,7 @@ def apply_in_batches(
 
 
 def try_change(item_id: str, change: Callable[[], Change]) -> Change:
-    """Run `change`, and convert Refused and NotFound into a refusal of the item `item_id`."""
+    """Call `change` and return its result. If it raises Refused or NotFound, report `item_id` as not changed."""
     try:
         return change()
     except (Refused, NotFound) as error:
@@ -116,9 +120,10 @@ def try_change(item_id: str, change: Callable[[], Change]) -> Change:
 
 @contextmanager
 def counting(call: Invocation) -> Generator[Callable[[int], None]]:
-    """Yield a function for counting the changes that an action makes across several transactions.
+    """Yield a function with which an action counts the items that it has changed so far.
 
-    If the store fails midway, this count is reported in the audit log and in the error message.
+    The action uses several transactions. If the store fails midway, the earlier ones stay committed, so the count is
+    reported in the audit log and in the error message.
     """
     call.audit.done = changed = 0
 

@@ -1,5 +1,6 @@
-"""Operations on bulk actions, which apply one change to all jobs that match a query, with a preview, progress and an
-undo.
+"""Operations on bulk actions. A bulk action applies one change to all jobs that match a query.
+
+It can be previewed first, reports its progress, and can be undone.
 """
 
 from __future__ import annotations
@@ -43,9 +44,9 @@ from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
 FOREGROUND_TIME_US = SECOND
-"""The time for which a request works on the bulk action that it has started.
+"""How long the request that starts a bulk action works on it before returning.
 
-Workers do the rest in the background, but most actions finish within this time.
+Most actions finish within this time. Workers do any remaining work in the background.
 """
 WAIT_US = 20 * MS
 """The time to sleep before checking again while another process is working on the bulk action."""
@@ -57,7 +58,11 @@ class StartBulk(JobQuery, kw_only=True):
     """The change to make, and the jobs to apply it to, selected by filters or ids."""
 
     verb: BulkKindName
-    """The change to make. `delete` removes dead letters only if the filters select dead jobs."""
+    """The change to make.
+
+    `delete` normally removes succeeded and cancelled jobs. It removes dead letters only if the filters ask for dead
+    jobs.
+    """
     ids: Ids | None = None
     """The ids of the jobs to change. The only filter that may be combined with them is `state`."""
     all: bool = False
@@ -69,12 +74,12 @@ class StartBulk(JobQuery, kw_only=True):
     note: Annotated[str, msgspec.Meta(max_length=2_000)] = ""
     """The reason for the action.
 
-    It is stored with the jobs that are cancelled and the dead letters that are resolved.
+    When jobs are cancelled or dead letters are resolved, this text is stored with each of them.
     """
     as_of: str | None = None
-    """The `at` time returned by a preview, to select the same jobs as that preview.
+    """The `at` time from a preview's result. Pass it to select the same jobs as that preview did.
 
-    Durations in the filters count back from this time, and jobs that were enqueued later are excluded.
+    Durations in the filters then count back from this time, and jobs that were enqueued later are excluded.
     """
 
 
@@ -183,8 +188,10 @@ def stop(call: Invocation, params: OneBulk) -> BulkAction:
 def undo(call: Invocation, params: OneBulk) -> BulkAction:
     """Undo a bulk action.
 
-    Cancelled jobs return as copies with new ids. Retried jobs that have not started yet become dead again. If
-    a job's queue is closed, the undo is refused or stops at that job. It can be repeated when the queue is open.
+    Cancelled jobs are enqueued again as copies with new ids. Retried jobs that have not started yet become dead again.
+
+    A job cannot be restored while its queue refuses new jobs. The undo is then refused, or stops at that job. Repeat
+    the undo when the queue is open again.
     """
     row = _require_row(call.store, params.id)
     request = request_of(row)
@@ -213,8 +220,8 @@ def _audit_action(call: Invocation, action: BulkAction, changed: int) -> None:
 def _require_restorable(store: Store, action_id: bytes, *, enqueues: bool) -> None:
     """Raise Refused if a bulk action cannot be undone now. Only its first jobs are checked, as a sample.
 
-    Restoring jobs needs their encryption key, although cancelling or deleting them did not. If the undo `enqueues`
-    jobs, their queues must also accept new jobs.
+    Encrypted jobs can be cancelled or deleted without their encryption key, but restoring them requires that key.
+    `enqueues` says that the undo enqueues copies of the jobs. Their queues must then accept new jobs too.
     """
     queues: set[str] = set()
     available = (None, *(store.encryption.key_ids if store.encryption else ()))
@@ -238,15 +245,19 @@ def _require_restorable(store: Store, action_id: bytes, *, enqueues: bool) -> No
 
 
 def _check_scope(call: Invocation, request: BulkRequest) -> None:
-    """Raise Forbidden unless the caller may make the same change without a bulk action."""
+    """Raise Forbidden unless the caller has permission for the change itself, such as cancelling many jobs.
+
+    Otherwise a bulk action would be a way around that permission.
+    """
     if not call.visitor.may(scope := kind_of(request).scope, Role.OPERATOR):
         raise Forbidden(f"This bulk action also requires the scope {scope}. Nothing was done.")
 
 
 def _build_request(call: Invocation, params: StartBulk, now: int) -> BulkRequest:
-    """Validate the input and build the request to store. Raises UsageError if the input is invalid.
+    """Validate the input of a bulk action, and build the request to store. Raises UsageError if it is invalid.
 
-    Times are made absolute, because processes in other time zones may continue the action.
+    Times such as "18:00" are converted to absolute times now, because a process in another time zone may continue the
+    action.
     """
     if params.ids is not None or (params.resolved is None and params.failed is None):
         bulk.require_selection(params if params.ids is None else replace(params, state=None), JobQuery)
@@ -276,15 +287,16 @@ def _build_request(call: Invocation, params: StartBulk, now: int) -> BulkRequest
 
 
 def _run_first_steps(call: Invocation, action_id: bytes) -> BulkAction:
-    """Process the first batches of a bulk action that has been saved, and return its progress.
+    """Process the first batches of jobs for a newly saved bulk action, and return its progress.
 
-    A StoreError is re-raised with a note that the action was saved, because the original message would suggest that
-    nothing was written.
+    If the store fails meanwhile, its error would suggest that nothing was written. The StoreError is therefore raised
+    again with a note that the bulk action was saved.
     """
     try:
         return _run_steps_briefly(call, action_id)
     except StoreError as error:
-        # In the application's own transaction the bulk action is uncommitted, so do not report it as saved.
+        # Inside the application's own transaction, the bulk action has not been committed yet. So do not tell the user
+        # that it was saved.
         if call.app.shared.transaction is not None:
             raise
         stored = f"Bulk action {id_text(action_id)} is stored, and workers will continue it. Do not start it again."

@@ -34,14 +34,17 @@ MAX_TRANSACTION_CHARS = 2_000_000
 A cluster accepts at most 8 MB per transaction.
 """
 BACKUPS_PER_READ = 25
-"""The number of jobs whose backups are read at once. A backup includes the job's log, so its size is not known before."""
+"""The number of jobs to back up at once before they are deleted.
+
+The number is small because a backup includes the job's log, whose size is not known in advance.
+"""
 _RAN_AGAIN = "it has run again since it was selected"
 
 
 class BulkRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     """The stored description of a bulk action: the change to make, and the jobs to select.
 
-    `verb` is a key of `BULK_KINDS`.
+    `verb` names the change, such as "cancel" or "retry", and is a key of `BULK_KINDS`.
     """
 
     verb: str
@@ -57,8 +60,8 @@ class BulkRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     decrypts: bool = False
     """Whether the user who started the bulk action was allowed to see decrypted job data.
 
-    Any process that continues the action applies the same restriction, so that it selects the jobs shown in the
-    preview.
+    Other processes may continue the action. They must filter jobs with the same access as that user, so that they
+    select the jobs which the user saw in the preview.
     """
 
 
@@ -69,22 +72,26 @@ class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
     priority: int
     run_at: int | None
     copy_id: bytes
-    """The id of the copy of this job, if the bulk action or its undo enqueues one."""
+    """The id for a copy of this job. A copy is enqueued to run the job again, or to undo its cancellation."""
     provisional: bool = False
-    """Whether `copy_id` is still a placeholder, which gets replaced with a fresh id when the job is copied.
+    """Whether `copy_id` is only a placeholder, to be replaced with a fresh id when the job is copied.
 
-    It is false once the copy exists, and in bulk actions that an older version of Relet started.
+    This is false once the copy exists. It is also false in bulk actions that an older version of Relet started.
     """
     letter: DeadLetterFacts | None = None
-    """The job's dead letter, saved when the action retries the job so that an undo can restore it."""
+    """The details of the job's permanent failure.
+
+    They are saved when a bulk action retries the job, so that undoing the action can make the job a dead letter again.
+    """
     time_limits: TimeLimits | None = None
     """The job's expiry and deadline, saved when the action snoozes the job so that an undo can restore them."""
 
 
 class Backup(msgspec.Struct, frozen=True):
-    """The serialized database rows of a job that a bulk action deleted, kept so that an undo can restore the job.
+    """The serialized database rows of a job that a bulk action deleted, kept so that the deletion can be undone.
 
-    It is stored in the job's entry in the bulk action, where it replaces the earlier `JobSnapshot`.
+    A bulk action stores one entry for each of its jobs. When the job is deleted, this backup replaces the `JobSnapshot`
+    in that entry.
     """
 
     rows: str
@@ -101,12 +108,12 @@ class BulkRun(NamedTuple):
     undo_data: dict[bytes, JobSnapshot | Backup]
     """The data needed to undo the change to each job, by job id. The change functions fill it in."""
     blocked: dict[bytes, str]
-    """The jobs that an undo cannot restore for now, for example because their queue is closed, with the reasons.
+    """The jobs that cannot be restored at the moment, for example because their queue is closed, each with the reason.
 
-    The undo then stops, and leaves these jobs for the next undo.
+    If there are any, undoing the bulk action stops. These jobs are tried again when the user repeats the undo.
     """
     deferred: set[bytes]
-    """The jobs that did not fit into their transaction. The next step of the action handles them."""
+    """The ids of the jobs that were too much data for the current transaction, and are left for the next batch."""
 
     @property
     def reason(self) -> str:
@@ -156,8 +163,8 @@ def _cancel(run: BulkRun, jobs: Jobs) -> list[str]:
     def why_not(job_id: bytes) -> str:
         """Return "" if this bulk action cancelled the job, or else the reason why it did not.
 
-        If two bulk actions cancel the same job, only the one named in the job's cancellation reason counts. Otherwise,
-        undoing both actions would restore the job twice.
+        Two bulk actions may try to cancel the same job. The job counts as cancelled only by the action whose id is in
+        its cancellation reason. Otherwise, undoing both actions would restore the job twice.
         """
         row = current.get(job_id)
         if row and any(run.reason in (text or "") for text in (row.error, row.cancel_asked)):
@@ -192,10 +199,12 @@ def _run_again(run: BulkRun, jobs: Jobs) -> list[str]:
 def _copy_jobs(
     run: BulkRun, jobs: Jobs, build: Callable[[JobRow, JobSnapshot, JobTies], NewJob | str], *, is_undo: bool
 ) -> list[str]:
-    """Enqueue a copy of each job, in order. `build` returns the copy, or the reason why the job cannot be copied.
+    """Enqueue a copy of each job, in order. Return for each job why it was not copied, or "" if it was.
 
-    When a bulk action is being undone, copying stops at the first refused job. Continuing could reorder jobs that must
-    run in order.
+    `build` returns a job's copy, or the reason why the job cannot be copied.
+
+    When a bulk action is being undone (`is_undo`), copying stops at the first copy that is refused. If it continued,
+    later jobs could overtake a job that must run before them.
     """
     ties = run.store.insights.job_ties(_ids(jobs))
     copies: dict[bytes, NewJob] = {}
@@ -218,9 +227,10 @@ def _copy_jobs(
 
 
 def _enqueue_copies(run: BulkRun, copies: Mapping[bytes, NewJob], *, is_undo: bool) -> dict[bytes, str]:
-    """Enqueue copies of jobs, keyed by the original job's id. Return the reason for each copy that was not enqueued.
+    """Enqueue copies of jobs, and return the reason for each copy that was not enqueued.
 
-    Copies are written together, unless they have a unique key or the store refuses one of them.
+    Both `copies` and the result are keyed by the original job's id. Copies are normally written in one call. They are
+    written one by one if they have a unique key, or if the store refuses that call.
     """
 
     def enqueue_one(job_id: bytes) -> str:
@@ -243,7 +253,7 @@ def _enqueue_copies(run: BulkRun, copies: Mapping[bytes, NewJob], *, is_undo: bo
 
 
 def _why_not_restorable(run: BulkRun, row: JobRow, ties: JobTies) -> str:
-    """Return why a copy cannot take the place of this job, or "" if it can."""
+    """Return why this cancelled job cannot be restored by enqueuing a copy of it, or "" if it can."""
     if row.epoch and ties.is_flow and run.store.insights.steps(row.id):
         return "it is a flow that had started, and a copy would repeat its steps"
     if (fire := options_of(row.options).fire) is not None:
@@ -254,7 +264,7 @@ def _why_not_restorable(run: BulkRun, row: JobRow, ties: JobTies) -> str:
 
 
 def _why_not_independent(run: BulkRun, row: JobRow, ties: JobTies) -> str:
-    """Describe the job's links to other jobs, which a copy of it would lose. Return "" if it has none."""
+    """Return why the job cannot be copied, if it has links to other jobs that a copy would lose. Otherwise return ""."""
     parents = run.store.insights.parents(row.id) if ties.has_parents else ()
     if not all(_is_unique_key_predecessor(run, row, edge) for edge in parents):
         return "it depends on other jobs, which a copy would not wait for"
@@ -264,8 +274,9 @@ def _why_not_independent(run: BulkRun, row: JobRow, ties: JobTies) -> str:
 
 
 def _copy_id(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> bytes:
-    # Copies need fresh, increasing ids, because limits, tenant shares and later bulk actions sort jobs by id.
-    # The ids that were assigned when the jobs were selected are in the wrong order (newest job first).
+    # Give the copy a new id now. Limits, tenant fairness and later bulk actions all order jobs by id, so the ids of the
+    # copies must increase in enqueue order. The placeholder ids do not, because they were assigned while the jobs were
+    # selected, newest job first.
     if snapshot.provisional:
         snapshot = run.undo_data[row.id] = replace(snapshot, copy_id=run.ids.job(), provisional=False)
     return snapshot.copy_id
@@ -289,10 +300,11 @@ def _is_unique_key_predecessor(run: BulkRun, row: JobRow, edge: EdgeRow) -> bool
 
 
 def _handle_unique_conflict(run: BulkRun, job: NewJob, holder_id: bytes) -> str:
-    """Handle a job copy that could not be enqueued because another job has its unique key.
+    """Handle a copy of a job that was not enqueued, because an existing job has the same unique key.
 
-    If the other job is a copy that this bulk action made of an older job, enqueue the copy with `rerun`, so that the
-    newer arguments still run. This is never done for a job with an order key.
+    The existing job may itself be a copy that this bulk action made of an older job. In that case the new copy is
+    enqueued again with `rerun=True`, so that the task still runs with the newer arguments. This is never done for a job
+    with an order key.
 
     Returns the reason why no copy was made, or "" if one was.
     """
@@ -330,10 +342,10 @@ def _snooze(run: BulkRun, jobs: Jobs) -> list[str]:
 
 
 def _undo_snooze(run: BulkRun, jobs: Jobs) -> list[str]:
-    """Undo a snooze by restoring the job's previous due time, expiry and deadline.
+    """Undo a bulk postponement by restoring each job's previous due time, expiry and deadline.
 
-    A flow is made due now instead, because the event that it was waiting for may have arrived in the meantime. If not,
-    the flow resumes waiting by itself.
+    A flow (a resumable task) that has already started is made due now instead, because the event that it was waiting
+    for may have arrived in the meantime. If the event has not arrived, the flow simply goes back to waiting.
     """
     flows = {job_id for job_id in _flows(run, jobs) if run.store.insights.steps(job_id)}
     due = {row.id: None if row.id in flows else snapshot.run_at for row, snapshot in jobs}
@@ -393,7 +405,8 @@ def _reopen(run: BulkRun, jobs: Jobs) -> list[str]:
 
 
 def _set_resolved(run: BulkRun, jobs: Jobs, notes: Mapping[bytes, str], *, resolved: bool) -> list[str]:
-    # A job may have run again since it was read, so the store checks its run count again under a lock.
+    # A job may have run again since it was selected. Pass the number of runs that it had then, so that the store can
+    # check that number under a lock.
     epochs = {row.id: snapshot.epoch for row, snapshot in jobs}
     changed = set(run.store.resolve_many_dead(notes, resolved, run.by, epochs))
     return ["" if row.id in changed else _RAN_AGAIN if row.state is State.DEAD else "it is not dead" for row, _ in jobs]
@@ -421,9 +434,10 @@ def _delete(run: BulkRun, jobs: Jobs) -> list[str]:
 
 
 def _back_up(run: BulkRun, job_ids: Sequence[bytes]) -> dict[bytes, str]:
-    """Back up jobs before a bulk delete, and return as many backups as fit into one transaction.
+    """Back up jobs before a bulk delete, and return the backups by job id.
 
-    The remaining jobs are left for the next batch. A job that is too large for any transaction gets no backup.
+    Only as many jobs are backed up as fit into one transaction, and the rest are left for the next batch. A job that is
+    too large for any transaction gets no backup.
     """
     backups: dict[bytes, str] = {}
     size = 0
@@ -457,7 +471,8 @@ def _hold(run: BulkRun, jobs: Jobs) -> list[str]:
     if hold is None:
         return ["the customer was resumed"] * len(jobs)
     run.store.park([row.id for row, _ in jobs if hold.blocks_job(row.args, row.options)], hold.name)
-    # The customer's pause also covers the other pending jobs, because workers postpone them when they pick them up.
+    # Report every pending job as changed, even if it was not postponed just now. A worker that takes such a job sees
+    # the customer's pause and postpones the job itself.
     return [_refusal_unless(row.state, *PENDING_STATES) for row, _ in jobs]
 
 
@@ -467,12 +482,12 @@ class BulkKind(NamedTuple):
     past: str
     """The past participle for messages, as in "12 jobs cancelled"."""
     scope: str
-    """The permission that the caller needs for this kind of bulk action, as the name of an operation."""
+    """The permission that the caller needs for this kind of bulk action, such as "jobs.cancel-matching"."""
     states: Sequence[State]
     """The job states to which this kind of bulk action applies.
 
-    They are scanned in this order, which follows a job's lifecycle, so that a job that advances during the scan is not
-    missed.
+    The states are scanned in this order, which is the order in which jobs pass through them. A job that moves on to its
+    next state during the scan is therefore still found.
     """
     do: BulkChange
     undo: BulkChange | None = None
@@ -498,7 +513,8 @@ _DELETE_DEAD = BULK_KINDS["delete"]._replace(scope="dead.delete-matching", state
 def kind_of(request: BulkRequest) -> BulkKind:
     """Return the `BulkKind` (cancel, retry and so on) that carries out a bulk request.
 
-    A delete request removes dead letters only if its query selects dead jobs.
+    There are two kinds of deletion. If the request's query asks for dead jobs, dead letters are deleted. Otherwise
+    succeeded and cancelled jobs are deleted.
     """
     query = request.query
     dead = query.state is State.DEAD or query.causes is not None or query.resolved is not None

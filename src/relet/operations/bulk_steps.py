@@ -1,15 +1,18 @@
 """Run a bulk action in short steps: first record which jobs match, then change them a batch at a time.
 
+An action passes through these states:
+
     selecting → running → done → undoing → undone
 
-An action that is selecting or running can also be stopped, or undone directly. An undo that meets a closed queue stops,
-and can be repeated.
+An action that is selecting or running can also be stopped, or undone directly. Undoing stops if a job's queue refuses
+new jobs, and can be repeated later.
 
-Steps are run by the process that started the action and by any worker. An action therefore needs no free worker slot,
-and outlives the request or process that started it.
+A bulk action is not itself a job. The process that started it runs its steps, and so does any worker. It therefore
+needs no free worker slot, and continues after the request or process that started it has ended.
 
-A process holds a lease on the action while it runs a step. The transaction that changes a job also records the change,
-and checks the lease and the action's state. A process that has lost the lease therefore changes nothing.
+Only one process at a time runs a step, and holds a lease on the action meanwhile. Each transaction that changes jobs
+first checks the lease and the action's state, and also records its changes in the action. A process that has lost the
+lease therefore changes nothing.
 """
 
 from __future__ import annotations
@@ -54,18 +57,22 @@ MAX_PAGES_PER_STEP = 10
 _RESOLUTION_KINDS = ("resolve", "reopen")
 _DO_OUTCOMES = ("pending", "done", "skipped")
 _UNDO_OUTCOMES = ("done", "undone", "kept")
-"""The statuses that a job can have in a bulk action (`_DO_OUTCOMES`) and in its undo (`_UNDO_OUTCOMES`).
+"""The statuses that each job of a bulk action can have while the action is being undone.
 
-Each tuple lists the status of a job that is not yet processed, that was changed, and that could not be changed.
+In order, they mean that the job has not been processed yet, was changed, or could not be changed. `_DO_OUTCOMES` has
+the corresponding statuses for the original action.
 """
 JobBatch = list[tuple[JobRow | None, BulkItem]]
 
 
 class SelectionCursor(msgspec.Struct, frozen=True):
-    """The position that a bulk action has reached in scanning for matching jobs.
+    """How far a bulk action has got in scanning for matching jobs.
 
-    It consists of the index of the job state being scanned, and the id of the last job scanned in that state. A
-    running bulk cancel uses `before` again, for its pass over the waiting jobs.
+    Jobs are scanned one state at a time. `state` is the index of the current state, and `before` is the id of the last
+    job scanned in it.
+
+    After the selection, a bulk cancel reuses `before` to track its progress through the selected jobs that are in the
+    state `waiting`.
     """
 
     state: int = 0
@@ -78,8 +85,9 @@ _SEARCH_KEY = "search:"
 def encode_request(request: BulkRequest) -> str:
     """Encode a bulk action's request for storage, so that workers of older versions can still decode it.
 
-    Older workers would reject the `search` filter, so it is disguised as the id of a required encryption key. An older
-    worker lacks that "key", and therefore leaves selecting the jobs to an upgraded process.
+    Older workers do not know the `search` filter, and would fail to decode a request that has it. The filter is
+    therefore stored in the request's list of required encryption keys, as if it were a key id. An older worker does not
+    have that "key", so it leaves the selection of jobs to an upgraded process.
     """
     stored = msgspec.to_builtins(request)
     if search := stored["query"].pop("search"):
@@ -99,10 +107,12 @@ def request_of(row: BulkRow) -> BulkRequest:
 def select(
     store: Store, request: BulkRequest, now: int, cursor: SelectionCursor, *, twice: bool = False
 ) -> tuple[list[JobRow], SelectionCursor | None]:
-    """Return the next page of jobs that match a bulk action and were enqueued by `now`, and the next cursor.
+    """Return the next page of jobs that match a bulk action, and the cursor for the page after it.
 
-    The cursor is None at the end. Jobs are scanned state by state. `twice` scans all states a second time, because a
-    job that is retried or postponed during the scan moves back to a state that was already scanned. Raises UsageError.
+    The cursor is None at the end. Jobs that were enqueued after `now` are ignored. Raises UsageError.
+
+    Jobs are scanned one state at a time. A job that is retried or postponed during the scan can move back to a state
+    that was already scanned. With `twice`, all states are scanned a second time to find such jobs.
     """
     kind = kind_of(request)
     matcher = build_matcher(lambda: store, request.query, now)
@@ -118,10 +128,12 @@ def select(
         job_filter, created_before=until, resolved=kind.resolved if job_filter.resolved is None else job_filter.resolved
     )
     rows, before = matcher._replace(store_filter=job_filter).page(store, states[cursor.state], cursor.before)
-    # Skip encrypted jobs, as the preview did, because this user cannot search their arguments.
+    # The request filters by arguments, but was made without encryption keys. Skip encrypted jobs, just as its preview
+    # did.
     if filters_by_argument(request.query) and not request.keys:
         rows = [row for row in rows if not key_of(row.args)]
-    # Do not cancel the jobs that undo a flow's steps, because a cancelled flow still needs them.
+    # Unless the user asked for a specific task, leave out the jobs that roll back a flow's steps. A flow that is being
+    # cancelled still needs its rollback job.
     if request.verb == "cancel" and not request.query.task:
         rows = [row for row in rows if not is_undo(store, row)]
     if before is not None:
@@ -130,9 +142,10 @@ def select(
 
 
 def _select_by_id(store: Store, request: BulkRequest, job_ids: list[bytes], states: Sequence[State]) -> list[JobRow]:
-    """Return the jobs with these ids to which the action applies.
+    """Return the jobs with these ids that the bulk action can change.
 
-    A dead letter that is already resolved is not selected for resolving, because an undo would then reopen it.
+    When the action resolves dead letters, those that are already resolved are left out. Otherwise, undoing the action
+    would wrongly mark them as unresolved.
     """
     kind = kind_of(request)
     letters = store.insights.dead_letters(job_ids) if request.verb in _RESOLUTION_KINDS else {}
@@ -143,8 +156,12 @@ def _select_by_id(store: Store, request: BulkRequest, job_ids: list[bytes], stat
 def step(store: Store, action_id: bytes, ids: Ids) -> bool:
     """Run the next step of a bulk action, and return whether it made progress.
 
-    Returns False if the action has finished, another process is running a step, this process lacks an encryption key,
-    or the only jobs left are ones whose change keeps raising errors.
+    The result is False in these cases:
+
+    - The action has finished.
+    - Another process is running a step of it.
+    - This process lacks an encryption key that the action needs.
+    - Changing any of the remaining jobs keeps raising errors.
     """
     if not any(_has_keys(store, row) for row in store.insights.bulk_actions(1, action_id)):
         return False
@@ -195,8 +212,8 @@ def _leased_step(store: Store, row: BulkRow, token: bytes, ids: Ids) -> bool:
 def _change_step(store: Store, row: BulkRow, token: bytes, ids: Ids, selection: Selection) -> int:
     """Apply the bulk action to its next batch of jobs.
 
-    This is safe to repeat under the same lease. The transaction that changes a job also marks it as processed, so the
-    job is not picked again.
+    The caller may safely repeat this call, for example after a lost connection. The transaction that changes a job also
+    marks it as processed, so no job is changed twice.
     """
     with _visibility(store, decrypts=True):
         return _change_next_jobs(
@@ -225,9 +242,10 @@ def step_any(store: Store, ids: Ids) -> bool:
 
 
 def with_visibility(store: Store, request: BulkRequest) -> BulkRequest:
-    """Return the bulk request with a note of which encrypted data its caller can read.
+    """Return the bulk request with a record of which encrypted data its caller can read.
 
-    The note consists of the ids of the connection's encryption keys, and whether the connection shows decrypted values.
+    Two fields are filled in from the store connection: the ids of its encryption keys (`keys`), and whether it shows
+    decrypted values (`decrypts`).
     """
     keys = store.encryption
     return request if keys is None else replace(request, keys=tuple(keys.key_ids), decrypts=not keys.concealing)
@@ -255,10 +273,10 @@ def _visibility(store: Store, *, decrypts: bool) -> Generator[None]:
 
 
 def _pending_item(job: JobRow, copy_id: bytes, *, held: bool) -> BulkItem:
-    """Build the entry that adds a job to a bulk action, with a snapshot of the job for a later undo.
+    """Build the entry that adds a job to a bulk action. It has a snapshot of the job, so that the action can be undone.
 
-    The snapshot omits a due time that comes only from a customer's pause or throttle. Otherwise an undo would postpone
-    the job again.
+    `held` means that the job is postponed only because its customer is paused or throttled. Its due time is then left
+    out of the snapshot, so that undoing the action does not bring that postponement back.
     """
     snapshot = JobSnapshot(job.epoch, job.priority, None if held else job.run_at, copy_id, provisional=True)
     return BulkItem(job.id, "pending", _json(snapshot))
@@ -281,18 +299,19 @@ def _change_next_jobs(run: BulkRun, row: BulkRow, token: bytes, selection: Selec
             store.move_bulk(row.id, ("undoing",), "stopped")
             break
     if items:
-        # Ignore errors, because a maintenance task also resolves dependencies and reports any job that fails.
+        # Errors can be ignored here. Workers run the same check periodically, and report any job for which it fails.
         with suppress(Exception):
-            # Copied jobs that share a limit or must run in order cannot start until their dependencies are resolved.
+            # A copied job that uses a named limit or must run in order begins in the state `waiting`. Check now whether
+            # such jobs can start.
             store.resolve_dependencies(STEP_SIZE)
     return len(items)
 
 
 def _next_waiting_items(store: Store, row: BulkRow, limit: int) -> list[BulkItem]:
-    """Return the next jobs of a bulk cancel that are waiting for other jobs, newest first.
+    """Return the next jobs in the state `waiting` that a bulk cancel has yet to cancel, newest first.
 
-    Waiting jobs must be cancelled first. Otherwise, cancelling the job ahead of one could let it start. The bulk
-    action's stored position becomes null once all waiting jobs are cancelled.
+    These jobs must be cancelled before all others. Otherwise, cancelling a job could let the job that waits behind it
+    start. Once they are all cancelled, the action's stored `position` is null, and this function returns an empty list.
     """
     cursor = msgspec.json.decode(row.position, type=SelectionCursor | None) if row.state == "running" else None
     return [] if cursor is None else store.insights.waiting_bulk_items(row.id, limit, cursor.before)

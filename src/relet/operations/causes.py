@@ -1,5 +1,6 @@
-"""Operations that group dead letters by cause (the same task and error), and mute causes so that their dead letters are
-resolved automatically.
+"""Operations on groups of dead letters that have the same task and a similar error. Such a group is called a cause.
+
+A cause can be muted, so that its dead letters are marked as resolved automatically.
 """
 
 from __future__ import annotations
@@ -46,38 +47,42 @@ class CauseList(Record, frozen=True):
     looked_at: int
     """The number of dead letters that were grouped."""
     all: bool
-    """Whether all unresolved dead letters were scanned. If false, there may be older ones."""
+    """Whether all unresolved dead letters were grouped. If false, only the newest were, and there may be older ones."""
 
 
 class MutedList(Record, frozen=True):
-    """The known errors that operators have silenced, most recent first. Dead letters with the same task and error are
-    resolved automatically.
+    """The known errors that operators have muted, most recent first.
+
+    A new dead letter with the same task and error as one of these is marked as resolved automatically.
     """
 
     muted: list[MutedCause]
 
 
 class MuteCauses(Input):
-    """The groups of similar failures to resolve automatically from now on, by their keys from `GET /dead/causes`."""
+    """The groups of similar failures to mute, so that their dead letters are marked as resolved automatically.
+
+    Each group is identified by its key from `GET /dead/causes`.
+    """
 
     causes: Keys
     note: Note = ""
 
 
 class SomeCauses(Input):
-    """The keys of the groups of similar failures that should no longer be resolved automatically."""
+    """The muted groups of similar failures to unmute, so that their dead letters are no longer resolved automatically."""
 
     causes: Keys
     reopen: bool = False
-    """Also mark as unresolved the dead letters that were resolved automatically while their error was silenced."""
+    """Also reopen the dead letters that were marked as resolved automatically while their error was muted."""
 
 
 class MuteOut(Record, frozen=True):
-    """The number of groups of similar failures for which automatic resolving was turned on or off."""
+    """The result of muting or unmuting errors. `causes` is the number of groups of similar failures that were changed."""
 
     causes: int
     jobs: int
-    """The number of dead letters that were resolved by silencing their error, or reopened by ending that."""
+    """The number of dead letters that muting marked as resolved, or that unmuting marked as unresolved again."""
 
 
 @query("dead.causes", "/dead/causes")

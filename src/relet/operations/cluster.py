@@ -9,13 +9,17 @@ from relet.store.node_status import query_nodes
 
 @query("cluster.health", "/cluster/health", shared=True)
 def health(call: Invocation, _given: Input) -> ClusterHealth:
-    """Show which nodes respond, which one is the leader, how far each replica lags, and how many more may fail."""
+    """Show the health of the database nodes.
+
+    The result says which nodes respond, which one is the leader, and how far each replica lags. It also says how many
+    more nodes can fail before the store stops working.
+    """
     return health_at(call.app.settings.url)
 
 
 def health_at(url: str) -> ClusterHealth:
-    """Query the nodes at `url` without an open store, for callers that must respond even if it is down.
+    """Return the health of the database nodes at `url`, without opening the store. Raises SettingsError.
 
-    Raises SettingsError.
+    This is for callers that must give an answer even while the store is down.
     """
     return ClusterHealth.of(query_nodes(url))

@@ -33,14 +33,15 @@ from relet.store.port.insights import Insights
 from relet.store.port.page import MAX_PAGE_SIZE
 
 MAX_COUNTED = 2_000
-"""Customer statistics read at most this many of the newest jobs in each state, and of the newest usage entries.
+"""The most rows that the per-customer statistics read for each job state, and for usage entries, newest first.
 
-The cap exists because job arguments, which may identify the customer, have no index.
+The limit is needed because a job's customer may be one of its arguments, and arguments have no database index.
 """
 MAX_OLDER_COUNTED = 500
-"""The number of old jobs that customer statistics also read when a state has more than `MAX_COUNTED` jobs.
+"""How many older jobs the per-customer statistics read in addition, if a state has more than `MAX_COUNTED` jobs.
 
-The busiest customer is excluded from this extra sample, because its jobs would otherwise hide all other customers.
+One busy customer can own all of the newest jobs, and so hide every other customer. The extra sample therefore leaves
+out the busiest customer.
 """
 COUNT_TIME_LIMIT_US = 500 * MS
 
@@ -65,9 +66,9 @@ class CustomerList(Record, frozen=True):
     customers: list[CustomerInfo]
     total: int
     capped: list[str]
-    """The counts that are incomplete because there are more than 2,000 jobs or usage entries to read.
+    """Names the figures that are incomplete, because only the newest 2,000 jobs or usage entries were read.
 
-    Each is named by a job state or "costs".
+    Each entry is a job state, such as "ready", or the word "costs".
     """
 
 
@@ -133,7 +134,10 @@ _JobGroups = Counter[tuple[str, str, str, str]]
 
 
 def _count_jobs(insights: Insights, field: str, since: int) -> tuple[_JobGroups, Counter[str]]:
-    """Count the jobs of the customers. Also return how many of the newest jobs were read in each state."""
+    """Count jobs by customer, state, task and error. Also return the number of jobs read in each state.
+
+    The second result shows whether a state has reached the limit `MAX_COUNTED`.
+    """
     rows = insights.customer_jobs(since, MAX_COUNTED)
     seen = Counter(map(itemgetter(0), rows))
     groups = _group_jobs(field, rows)
@@ -141,7 +145,8 @@ def _count_jobs(insights: Insights, field: str, since: int) -> tuple[_JobGroups,
         flood = next(group[0] for group, _ in groups.most_common() if group[1] == state)
         older = insights.older_customer_jobs(state, MAX_COUNTED, f'"{flood}"', MAX_OLDER_COUNTED)
         groups.update(_group_jobs(field, older))
-    # Do not count a job that only waits in case a flow's steps have to be undone.
+    # A flow can have a rollback job that waits in case the flow fails. That job is not pending work, so do not count
+    # it.
     for group in [group for group in groups if group[1] == "waiting" and group[2].endswith(UNDO_SUFFIX)]:
         del groups[group]
     return groups, seen
@@ -185,8 +190,8 @@ class _Tally:
 def _held_value(hold: CustomerHold, known: Iterable[str]) -> str:
     """Return the name or id of the customer that a pause or throttle applies to.
 
-    If that value is stored encrypted, find it among the `known` customers instead. This works because `hold.name` is
-    derived from the value.
+    That value may be stored encrypted. `hold.name` contains a hash of it, so the customer can then be found by hashing
+    each of the `known` customers.
     """
     if not key_of(hold.value):
         return hold.value
@@ -235,8 +240,8 @@ def hold(call: Invocation, params: HoldCustomer) -> HoldChange:
     info = call.change(
         lambda: _read_hold(call, params), lambda: call.store.put_hold(name, value, rate, until, call.by, params.reason)
     )
-    # Postpone the customer's existing jobs now, so that workers need not claim each one just to postpone it.
-    # Those claims would use up limits that are shared with other customers.
+    # Postpone the customer's existing jobs now. Otherwise workers would take each job only to postpone it, and would
+    # use up concurrency and rate limits that other customers share.
     bulk_actions.begin(
         call, BulkRequest("hold", _customer_query(name, value), note=params.reason, hold=hold_name(name, value))
     )
@@ -256,7 +261,10 @@ def resume(call: Invocation, params: OneCustomer) -> HoldChange:
 
 
 def _intended_value(call: Invocation, params: OneCustomer) -> str:
-    """Strip accidental spaces around a customer's name, unless a job, pause or throttle uses the name with them."""
+    """Return the customer's name without surrounding spaces, which are usually typed by accident.
+
+    The spaces are kept if a pending job, a pause or a throttle really uses the name with them.
+    """
     value = params.value
     if value.strip() in (value, ""):
         return value

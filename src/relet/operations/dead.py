@@ -35,8 +35,10 @@ class DeadQuery(Input):
     task: Name | None = None
     queue: Name | None = None
     reason: Name | None = None
-    """Match by the reason why the job died: "attempts" (none left), "permanent", "rejected", "poison" (it kept crashing
-    workers) or "deadline".
+    """Match dead letters by the reason why the job failed permanently.
+
+    The reasons are "attempts" (none left), "permanent" (an error that is not retried), "rejected", "poison" (it kept
+    crashing workers) and "deadline".
     """
     error: Name | None = None
     """Match dead letters whose error contains this text, ignoring case."""
@@ -165,8 +167,8 @@ def stats(call: Invocation, _params: Input) -> DeadCounts:
 def retry_many(call: Invocation, params: RetryMany) -> Changes:
     """Retry all matching dead jobs. With `dry_run`, only count them.
 
-    A job stays dead if another job now has its unique key. If the new arguments are invalid for every job, the whole
-    request is rejected.
+    A dead job is not retried if another job with the same unique key exists now. If new arguments are given and are
+    invalid for all of the jobs, the whole request is rejected.
     """
 
     def retry(job_ids: list[bytes]) -> Iterator[Change]:
@@ -287,8 +289,8 @@ def _change_many(
 ) -> Changes:
     """Apply `change` to the selected dead letters in batches.
 
-    With `resolved`, only resolved dead letters are selected. Retries pass `oldest_first`, because jobs with an order
-    key must be requeued in their original order.
+    With `resolved`, only resolved dead letters are selected. `oldest_first` is used for retries, because jobs that must
+    run one after another have to be requeued in their original order.
     """
     bulk.require_selection(params, DeadQuery)
     dead_filter = filter_of(call.store, params)
@@ -321,7 +323,7 @@ def _matching_ids(call: Invocation, dead_filter: DeadFilter) -> Iterator[bytes]:
 
 
 def _change_each(job_ids: Iterable[bytes], did: str, change: Callable[[bytes], bool]) -> Iterator[Change]:
-    """Change one dead letter at a time. A refusal does not stop the others."""
+    """Change one dead letter at a time. If one cannot be changed, continue with the others."""
 
     def change_one(job_id: bytes) -> Change:
         text = id_text(job_id)

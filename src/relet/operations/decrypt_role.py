@@ -1,6 +1,7 @@
-"""Check that a caller may have decrypted job data sent to a remote worker or a webhook.
+"""Keep callers from reaching decrypted job data indirectly, through a remote worker or a webhook.
 
-Both receive such data from the server in bulk. The setting `decrypt_role` names the role that is needed to see it.
+The setting `decrypt_role` names the role that a caller needs to see decrypted data. The server sends such data in bulk
+to remote workers and webhooks, so access to those is restricted as well.
 """
 
 from __future__ import annotations
@@ -11,7 +12,10 @@ from relet.operations.visitor import WORKER_SCOPE, names_worker_scope
 
 
 def check_worker_access(call: Invocation) -> None:
-    """Raise Forbidden unless the caller may see decrypted values, or has a token that was made for a remote worker."""
+    """Raise Forbidden if the caller must not receive the decrypted job arguments that remote workers get.
+
+    The caller needs either a role that may see decrypted values, or a token that was created for a remote worker.
+    """
     if _hides_values(call) and not names_worker_scope(call.visitor.scopes):
         raise Forbidden(
             f"Remote workers receive decrypted arguments, and {_restriction(call)}. Only a token that names the scope "
@@ -21,8 +25,9 @@ def check_worker_access(call: Invocation) -> None:
 
 
 def check_webhook_access(call: Invocation) -> None:
-    """Raise Forbidden unless the caller may see decrypted job data, which a webhook would send to a URL of their
-    choice.
+    """Raise Forbidden if the caller may not see decrypted job data, and so may not set up webhooks.
+
+    A webhook would send that data to a URL of the caller's choice.
     """
     if _hides_values(call):
         raise Forbidden(

@@ -21,15 +21,15 @@ WITHIN_US = 30 * SECOND
 MARGIN = 0.1
 """The tolerance that keeps autoscaling from flapping, as a fraction of one worker process.
 
-If the needed and the current number of processes differ by less than this, no process is added or removed. One is still
-added if a job has waited too long.
+No process is added or removed while the needed number differs from the current number by less than this. The tolerance
+does not apply to adding a process when a job has already waited too long.
 """
 RUN_TIME_WINDOW_US = 5 * MINUTE
 """The recent period over which the mean run time is calculated."""
 DEFAULT_SLOTS = 10
-"""The number of concurrent jobs to assume per worker when no worker is running.
+"""The number of jobs that a worker is assumed to run at once, if no worker is running to take the number from.
 
-It equals the default of a worker's own setting.
+It equals the default of the worker setting `slots`.
 """
 
 
@@ -37,7 +37,7 @@ class Load(msgspec.Struct, frozen=True):
     """The backlog and the running jobs of a set of queues."""
 
     ready: int
-    """The number of jobs that are waiting only for a free slot."""
+    """The number of jobs that could start now if a worker had free capacity."""
     running: int
     run_us: int
     """The mean duration of a run, or 0 if it is not known yet."""
@@ -45,10 +45,10 @@ class Load(msgspec.Struct, frozen=True):
     """The time for which the oldest ready job has been waiting."""
 
     def processes(self, slots: int, current: int, within_us: int = WITHIN_US) -> int:
-        """Return the number of worker processes needed to start all ready jobs within `within_us`, if each runs `slots`
-        jobs at once.
+        """Return the number of worker processes needed to start all ready jobs within `within_us`.
 
-        Returns `current`, the present number of processes, if it differs from the need by less than `MARGIN`.
+        Each process runs `slots` jobs at once. `current` is the present number of processes. It is returned unchanged
+        if the needed number differs from it by less than `MARGIN`.
         """
         if not (self.ready or self.running):
             return 0
@@ -111,7 +111,7 @@ class DemandSnapshot(msgspec.Struct, frozen=True):
         )
 
     def hints(self) -> Iterator[ScaleHint]:
-        """Yield an estimate of the workers needed for each queue. The cost is linear in the number of queues."""
+        """Yield an estimate of the workers needed for each queue. The running time is linear in the number of queues."""
         runs: dict[str, list[RunStatsTotal]] = {}
         for run in self.runs:
             runs.setdefault(run.queue, []).append(run)
@@ -119,10 +119,10 @@ class DemandSnapshot(msgspec.Struct, frozen=True):
             yield replace(self, queues=[row], runs=runs.get(row.name, [])).hint(row.name)
 
     def group_size(self, queues: Collection[str], slots: int, workers: int, within_us: int) -> int:
-        """Return the number of processes that a worker group should have, given that it now has `workers` processes.
+        """Return how many processes an autoscaled group of workers should have. It now has `workers` processes.
 
-        Other workers may serve the same queues, so the group gets only its proportional share of the total that they
-        need.
+        Workers outside the group may serve the same queues. The group then covers only part of the total need, in
+        proportion to its current part of all these workers.
         """
         peers = [worker for worker in self.workers if _queues_overlap(queues, worker.queues)]
         wanted = self.load(queues).processes(slots, len(peers), within_us)
@@ -137,7 +137,9 @@ def _queues_overlap(ours: Collection[str], theirs: Collection[str]) -> bool:
 
 
 def _startable(row: QueueRow) -> int:
-    """Return the number of a queue's ready jobs that would start if slots were free."""
+    """Return how many of a queue's ready jobs could start now, given its pause and limits, if there were enough
+    workers.
+    """
     if row.paused_at is not None or (row.limit and row.limit.next_at is not None):
         return 0
     concurrency = row.limit.rule.concurrency if row.limit else None

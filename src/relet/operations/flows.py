@@ -60,7 +60,7 @@ def ls(call: Invocation, params: ListFlows) -> FlowPage:
 
 @query("jobs.steps", "/jobs/{id}/steps")
 def steps(call: Invocation, params: OneJob) -> FlowSteps:
-    """Show the steps of a flow, and any undo steps that compensate for them."""
+    """Show the steps of a flow, and any steps that roll them back."""
     job = require_job(call.store, params.id)
     insights = call.store.insights
     flow = insights.flow(job.id)
@@ -91,9 +91,9 @@ class EmittedEvent(Record, frozen=True):
 
     event: str
     answered: int
-    """The number of waits for this event, in any flow, that have now ended.
+    """How many waits for this event were ended by it, counted across all flows.
 
-    An existing flow that starts waiting later still receives the event, but is not counted here.
+    A flow that already exists but begins to wait later still receives the event. It is not counted here.
     """
 
 
@@ -111,10 +111,12 @@ def emit(call: Invocation, params: EmitEvent) -> EmittedEvent:
 
 
 def to_event_value(event: str, value: object) -> Any:
-    """Validate an event's value and convert it to plain JSON types. Raises UsageError, for example for None.
+    """Validate the value of an event for flows, and convert it to plain JSON types.
 
-    Call this before passing the value to the `emit` operation, because building the operation's input would drop None
-    and convert other values.
+    Raises UsageError for an invalid value, such as None.
+
+    Call this before you pass a Python value to `emit`. Otherwise the general conversion of inputs would drop a None,
+    and change other values, before they are validated.
     """
     return stored_value(_encode_value(event, value, sys.maxsize))
 
@@ -135,7 +137,7 @@ class OneStep(OneJob):
 
 
 class StepSkipped(Record, frozen=True):
-    """The result of skipping a flow's sleep or wait: the flow, and the step that now ends early."""
+    """The result of ending a flow's sleep or wait early. It names the flow and the step that was cut short."""
 
     id: UUID
     step: RedactedText
@@ -151,13 +153,13 @@ def skip(call: Invocation, params: OneStep) -> StepSkipped:
 
 
 class RetryFrom(OneStep):
-    """A dead flow, and the first of its steps that is to run again."""
+    """A flow that has failed permanently, and the step from which to retry it."""
 
     dry_run: bool = False
 
 
 class StepsReset(Record, frozen=True):
-    """A flow that was retried from a chosen step, or would be in a dry run."""
+    """The result of retrying a flow from a chosen step. In a dry run, it describes what would happen."""
 
     id: UUID
     steps: list[RedactedText]
@@ -177,7 +179,7 @@ def retry_from(call: Invocation, params: RetryFrom) -> StepsReset:
 
 
 class UndoStarted(Record, frozen=True):
-    """A permanently failed flow, and the undo job that compensates for its finished steps."""
+    """A flow that has failed permanently, and the job that now rolls back its finished steps."""
 
     id: UUID
     undo_id: UUID
@@ -185,7 +187,10 @@ class UndoStarted(Record, frozen=True):
 
 @act("dead.undo", "/dead/{id}/undo")
 def undo(call: Invocation, params: OneJob) -> UndoStarted:
-    """Abandon a permanently failed flow: run its compensating undo steps, newest first, and cancel its child jobs."""
+    """Abandon a permanently failed flow, and roll back its finished steps.
+
+    The undo task of each step runs, newest step first, and the flow's child jobs are cancelled.
+    """
     job_id = as_uuid(params.id)
     undo_id = call.store.undo_dead(job_id.bytes, call.by)
     if undo_id is None:

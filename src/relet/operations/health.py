@@ -44,8 +44,10 @@ def show(call: Invocation, _params: Input) -> Health:
 
 @query("health.uptime", "/uptime", shared=True)
 def uptime(call: Invocation, params: AskUptime) -> Uptimes:
-    """Show for how much of the last day, week and month each queue had a worker, and how much more downtime the
-    objective allows.
+    """Show each queue's uptime for the last day, week and month.
+
+    Uptime is the time in which the queue had a worker. The result also says how much more downtime the uptime objective
+    allows.
     """
     return uptimes(call.store, params.objective)
 

@@ -32,9 +32,10 @@ NOT_COPIED: Mapping[str, Any] = {
 
 
 def copy_of(row: JobRow, copy_id: bytes) -> NewJob:
-    """Return a copy of the job that is due at once. Its expiry and deadline count from its own enqueue.
+    """Return a copy of the job that is due at once. Its expiry and deadline count from the enqueue of the copy.
 
-    Raises Refused if the job's arguments cannot be decrypted, or if a chain supplies one of them.
+    Raises Refused if the job's arguments cannot be decrypted, or if the job gets an argument from the previous job in a
+    chain.
     """
     args = require_decrypted(row.args, "The arguments")
     options = replace(options_of(row.options), **NOT_COPIED)
@@ -44,7 +45,8 @@ def copy_of(row: JobRow, copy_id: bytes) -> NewJob:
             "not be part of that chain. Nothing was enqueued. Retry the job if it is dead, or enqueue the chain "
             "again."
         )
-    # This job was restored after a cancellation, and `restored_copy_of` turned off its expiry.
+    # An endless expiry was set by `restored_copy_of`, when this job was restored after a cancellation. The new copy
+    # must not inherit it.
     if options.expires_us == FOREVER_US:
         options = replace(options, expires_us=None)
     needs = needs_for(args, decode_string_list(row.needs))
@@ -63,16 +65,17 @@ def restored_copy_of(row: JobRow, copy_id: bytes, run_at: int | None, now: int) 
         copy.options,
         backdated_us=original.backdated_us + age_us,
         lifted_us=None if original.lifted_us is None else original.lifted_us - age_us,
-        # A job that has started once no longer expires.
+        # Expiry applies only to jobs that have never started. If the original had started, its copy must not expire.
         expires_us=FOREVER_US if row.starts else original.expires_us,
     )
     return replace(copy, options=options, run_at=run_at)
 
 
 def with_declaration(copy: NewJob, task: Any) -> NewJob:
-    """Update a job's copy with the shared limits and time limits that its task's code declares now.
+    """Update a copy of a job to match its task's current code.
 
-    Enqueuing the copy never replaces or changes another job that has the same unique key.
+    The copy gets the concurrency and rate limits, the expiry and the deadline that the task declares now. If another
+    job has the same unique key, enqueuing the copy never replaces or changes that job.
     """
     declared = _as_declared(copy, task)
     return replace(
@@ -85,10 +88,10 @@ def with_declaration(copy: NewJob, task: Any) -> NewJob:
 
 
 def with_arguments(copy: NewJob, args: str, task: Any | None) -> NewJob:
-    """Give a job's copy new arguments, and recompute the keys that depend on them, such as its unique key.
+    """Give a copy of a job new arguments, and recompute the keys that depend on them, such as its unique key.
 
-    `task` is None if its code is not loaded. The old unique key is never kept. Otherwise, a later enqueue with the old
-    arguments could be dropped as a duplicate.
+    `task` is None if the task's code is not loaded. The copy then gets no unique key. It must not keep the old key,
+    because a later enqueue with the old arguments could be dropped as its duplicate.
     """
     if task is None:
         return replace(copy, args=args, options=replace(copy.options, unique=None))
@@ -97,7 +100,8 @@ def with_arguments(copy: NewJob, args: str, task: Any | None) -> NewJob:
     options = replace(copy.options, unique=derived.unique, gates=derived.gates, searchable=derived.searchable)
     if derived.order is not None:
         options = replace(options, order=derived.order)
-    elif options.order is not None:  # A job that must run in order may not replace or update a duplicate job.
+    # A job with an order key may not replace or update an existing job with the same unique key.
+    elif options.order is not None:
         declared = replace(declared, on_conflict="existing", rerun=False)
     if _has_declared_tenant(copy, task):
         options = replace(options, fair=derived.fair)
@@ -105,12 +109,15 @@ def with_arguments(copy: NewJob, args: str, task: Any | None) -> NewJob:
 
 
 def _as_declared(job: NewJob, task: Any) -> NewJob:
-    """Return the job that a plain `task.enqueue` would build from this job's arguments, without per-call options."""
+    """Return the job that `task.enqueue` would build from this job's arguments, using only the task's default options."""
     return task.job_of(job.id, job.args, lambda: task.codec.arguments(job.args))
 
 
 def _has_declared_tenant(job: NewJob, task: Any) -> bool:
-    """Return whether the job's tenant comes from its task's `fair_by`, and not from an option of the call."""
+    """Return whether the job's tenant was derived from its arguments, by the task's `fair_by` template.
+
+    The result is False if the caller chose the tenant when it enqueued the job.
+    """
     try:
         return job.options.fair in (None, _as_declared(job, task).options.fair)
     except UsageError:  # The old arguments no longer fit the task.

@@ -76,9 +76,10 @@ class ListJobs(JobQuery):
 class JobPage(Record, frozen=True):
     """A page of jobs, newest first.
 
-    Pass `next` as `before` to get the next page. `next` is null on the last page. A filtered scan stops after a second,
-    so a page may be short and still have a `next`. In that case, `back_to` is the enqueue time that the scan has
-    reached.
+    Pass `next` as `before` to get the next page. `next` is null on the last page.
+
+    With filters, the search for matching jobs stops after a second. A page may therefore have few jobs and still have a
+    `next`. In that case, `back_to` says how far back in enqueue time the search has got.
     """
 
     jobs: list[JobInfo]
@@ -114,8 +115,8 @@ def ls(call: Invocation, params: ListJobs) -> JobPage:
 def _merge_pages(pages: list[tuple[list[JobRow], bytes | None]], limit: int) -> tuple[list[JobRow], bytes | None]:
     """Merge pages of jobs, one page per job state, into a single page, newest first.
 
-    The pages may reach back to different times. The result ends where the shortest scan ended, so that the next page
-    skips no job.
+    The scans that produced the pages may have got back to different times. The merged page includes only the time range
+    that all of them have covered, so that the next page skips no job.
     """
     reached = max(after or b"" for _, after in pages)
     rows = {row.id: row for found, _ in pages for row in found if row.id >= reached}
@@ -124,7 +125,7 @@ def _merge_pages(pages: list[tuple[list[JobRow], bytes | None]], limit: int) -> 
 
 
 def _scan_and_filter(call: Invocation, matcher: Matcher, job_filter: JobFilter) -> tuple[list[JobRow], bytes | None]:
-    """Return a page like `scan_page`, also applying the filters that the store cannot evaluate."""
+    """Return a page of jobs and the next cursor, like `scan_page`, but also apply the filters that must run in Python."""
     until = call.app.clock.steady() + SCAN_TIME_LIMIT_US
     after = job_filter.before
     found = list[JobRow]()
@@ -151,7 +152,7 @@ def scan_page(call: Invocation, job_filter: JobFilter) -> tuple[list[JobRow], by
     needs_window = job_filter.mentions or (
         not unfiltered and job_filter.state in (None, State.SUCCEEDED, State.CANCELLED)
     )
-    # Scan a small range of jobs first, because a query's cost grows with the range even if few jobs match.
+    # Start with a small range of job ids. A query gets slower as its range grows, even if few jobs match.
     found, window = (
         list[JobRow](),
         min(SCAN_WINDOW, 50 * job_filter.limit),
@@ -206,9 +207,9 @@ class EnqueueJob(Input):
     task: Name
     """The task's name. Its last part is enough, such as "charge" for "shop.charge"."""
     by_name: bool = False
-    """Use the task name exactly as given, without looking it up, for a task whose code is not on this server.
+    """Enqueue the task under exactly this name, without checking that this server knows it.
 
-    This is implied when the server has no tasks.
+    Use this for a task whose code is not on this server. It is the default if the server has no tasks at all.
     """
     args: dict[str, Any] = msgspec.field(default_factory=dict[str, Any])
     """Arguments by parameter name."""
@@ -230,9 +231,9 @@ class EnqueueJob(Input):
     """The capabilities that a worker must offer to run the job."""
     fair_by: str | None = None
     order: str | None = None
-    """The job's order key, which may be a template filled in from the arguments.
+    """The job's order key. Jobs with the same order key run one at a time, in order.
 
-    Jobs with the same order key run one at a time, in order.
+    It may be a template such as "account:{account_id}", which is filled in from the arguments.
     """
     order_on_dead: str | None = None
     notify: str | None = None
@@ -254,7 +255,7 @@ def enqueue(call: Invocation, params: EnqueueJob) -> EnqueuedJob:
 
 
 def enqueue_once(call: Invocation, task: str, args: Mapping[str, Any], options: Mapping[str, Any]) -> EnqueuedJob:
-    """Enqueue a job with the id `call.job_id`, so that a repeated request creates no second job."""
+    """Enqueue a job under the id `call.job_id`. A repeated request has the same id, and so creates no second job."""
     job = call.enqueue(task, args, job_id=UUID(bytes=call.job_id), **options)
     call.audit.done = int(job.created)
     return EnqueuedJob(job.id, task, job.created)

@@ -15,17 +15,17 @@ from relet.runtime.clock import MS, SECOND, pause
 from relet.store.port.encryption import Scanned
 
 MAX_PASSES = 5
-"""The maximum number of scans over the stored values during a key rotation.
+"""The maximum number of times that a rotation of encryption keys scans all stored values.
 
-A scan can miss rows that are locked, and values that are copied meanwhile. It is therefore repeated until it finds
-nothing to re-encrypt.
+A scan can miss rows that are locked, and values that are copied while it runs. The scan is therefore repeated until it
+finds nothing more to re-encrypt.
 """
 REQUEST_TIME_LIMIT_US = 5 * SECOND
 WRITER_PAUSE_US = 5 * MS
 
 
 class ScanValues(Input):
-    """The position at which to resume counting the stored values per encryption key."""
+    """The cursor from which to continue counting how many stored values each encryption key protects."""
 
     after: str = ""
     """The `next` cursor of the previous response."""
@@ -72,9 +72,9 @@ def rotate(call: Invocation, params: RotateKeys) -> KeyReport:
 
 
 def _scan_pass(call: Invocation, after: str, *, rotate: bool) -> Scanned:
-    """Scan stored values page by page, until the end or the request's time limit.
+    """Scan the stored values to count them by encryption key or, with `rotate`, to re-encrypt them.
 
-    Each page is reported to `call.on_item`.
+    The scan stops at the end, or at the request's time limit. The result of each page is passed to `call.on_item`.
     """
     until = None if call.time_limit_us is None else call.app.clock.steady() + REQUEST_TIME_LIMIT_US
     total = Scanned(Counter(), 0, after)

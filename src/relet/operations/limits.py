@@ -18,7 +18,10 @@ from relet.records.record import Record
 from relet.store.port.store import Store
 
 _BUILT_IN = frozenset((ROUTINES, RECEIVERS))
-"""The names of Relet's built-in limits. Workers create them at first use, but users may configure them before that."""
+"""The names of Relet's built-in concurrency limits, for scheduled tasks and for webhook deliveries.
+
+Workers create these limits when they first need them, but users may configure them before they exist.
+"""
 
 
 class OneLimit(Input):
@@ -41,8 +44,10 @@ def ls(call: Invocation, _params: Input) -> LimitList:
 
 
 class LimitKeys(OneLimit):
-    """The input for showing a named limit: its name, and paging for the keys (such as customers) that it counts
-    separately.
+    """The input for showing a named concurrency or rate limit.
+
+    A limit counts its jobs separately for each key, such as a customer id. The paging fields apply to the list of these
+    keys.
     """
 
     after: str | None = None
@@ -50,7 +55,10 @@ class LimitKeys(OneLimit):
 
 
 class KeyPage(Record, frozen=True):
-    """One named limit, and a page of its usage per key, ordered by key. Pass `next` as `after` to get the next page."""
+    """One named limit, and a page of its usage by key (such as a customer id), in key order.
+
+    Pass `next` as `after` to get the next page.
+    """
 
     limit: LimitInfo
     keys: list[KeyInfo]
@@ -97,7 +105,7 @@ def forget(call: Invocation, params: OneLimit) -> LimitInfo:
 
 
 class PauseLimit(OneLimit):
-    """The named limit to pause, either entirely or for one key."""
+    """The named limit to pause, either for all of its jobs or only for one key, such as a customer id."""
 
     key: str | None = None
     """Pause only the jobs that the limit counts under this key, such as a customer id. Null pauses all its jobs."""
@@ -108,9 +116,10 @@ class PauseLimit(OneLimit):
 
 @act("limits.pause", "/limits/{name}/pause")
 def pause(call: Invocation, params: PauseLimit) -> LimitInfo:
-    """Pause a limit, for one key or for all keys, so that it lets no more jobs through.
+    """Pause a limit, so that no more of the jobs that use it can start.
 
-    Jobs that it has already let through continue.
+    The pause applies to all of these jobs, or only to those with one key, such as a customer id. Jobs that the limit
+    has already let through continue.
     """
     until = None if params.until is None else parse_future_time(params.until, call.store.now(), name="until")
     return call.change_existing(
@@ -120,7 +129,7 @@ def pause(call: Invocation, params: PauseLimit) -> LimitInfo:
 
 
 class ResumeLimit(OneLimit):
-    """The named limit to resume, either entirely or for one key."""
+    """The named limit to resume, either for all of its jobs or only for one key, such as a customer id."""
 
     key: str | None = None
 

@@ -1,6 +1,6 @@
-"""Operations on lines. A line is a group of jobs that share an order key and therefore run one at a time.
+"""Operations on jobs that must run one after another because they share an order key.
 
-The first job of a line is called its head.
+The code calls such a group of jobs a "line", and its first job the "head".
 """
 
 from __future__ import annotations
@@ -27,13 +27,18 @@ class ListLines(Input):
     """A filter and paging for listing the groups of jobs that must run in order."""
 
     blocked: bool = False
-    """List only the groups of ordered jobs that are stuck because their first job has failed permanently."""
+    """List only the groups in which the first job has failed permanently, and so blocks the jobs that must run after
+    it.
+    """
     after: str = ""
     limit: PageSize = 50
 
 
 class LinePage(Record, frozen=True):
-    """A page of the groups of jobs that must run in order, sorted by key. Pass `next` as `after` for the next page."""
+    """A page of job groups, sorted by order key. The jobs of a group share that key, and run one after another.
+
+    Pass `next` as `after` to get the next page.
+    """
 
     lines: list[LineInfo]
     next: str | None
@@ -47,7 +52,7 @@ def ls(call: Invocation, params: ListLines) -> LinePage:
 
 
 class ShowLine(Input):
-    """The key of a group of jobs that run in order, and how many of its jobs to show."""
+    """An order key, and how many of the jobs with that key to show. These jobs run one after another."""
 
     key: OrderKey
     limit: PageSize = 50
@@ -68,11 +73,11 @@ def show(call: Invocation, params: ShowLine) -> ShownLine:
 
 
 class Head(Input):
-    """The input that selects the first job in a group of jobs that run in order."""
+    """Selects the first of the jobs that must run one after another because they share an order key."""
 
     key: OrderKey
     head: Id | None = None
-    """The id of the job that the caller expects to be first in the ordered group. If it is not, nothing is done."""
+    """The id of the job that the caller expects to be first. If another job is first by now, nothing is done."""
 
 
 @act("lines.retry", "/lines/{key}/retry")

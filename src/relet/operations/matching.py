@@ -1,8 +1,9 @@
 """Define job queries and decide which jobs match them.
 
-Lists, searches and bulk actions all use this module, so an action changes exactly the jobs that the list shows. The
-store applies the filters for which it has columns. The other filters are applied here, to the job with its secrets
-redacted. A redacted value never matches, because a user could otherwise guess it letter by letter.
+Lists, searches and bulk actions all use this module, so an action changes exactly the jobs that the list shows.
+
+The database applies the filters for which it has columns. The other filters are applied here in Python, after the job's
+secrets have been redacted. A secret therefore never matches a filter. Otherwise a user could guess it letter by letter.
 """
 
 from __future__ import annotations
@@ -50,9 +51,10 @@ _COLUMN_FIELDS = ("state", "queue", "task", "worker")
 _ABSENT = object()
 _AMBIGUOUS_IN_JSON = re.compile(r"[\[{]|-?\d+[.e]|.*[^ -~\w]", re.DOTALL)
 _NO_CLOSING_QUOTE = re.compile(r"-?\d+|true|false|null|.{100,}")
-"""Matches filter values that may appear in the stored JSON without a closing quote.
+"""Matches the filter values that are not necessarily followed by `"` in a job's stored JSON.
 
-These are numbers, `true`, `false`, `null`, and tenant names so long that they were truncated when stored.
+Numbers, `true`, `false` and `null` are stored without quotes. A very long tenant name may have been truncated when it
+was stored.
 """
 
 RowPredicate = Callable[[JobRow], bool]
@@ -72,7 +74,11 @@ class JobQuery(Input):
     stuck: str | float | None = None
     """Match jobs that have been running for longer than this duration, or whose worker is gone."""
     tenant: Name | None = None
-    """Match jobs of this tenant. A job's tenant is its `fair_by` value, or else its `tenant` tag."""
+    """Match jobs of this tenant.
+
+    A job's tenant comes from the `fair_by` option of its task or call. Without that option, it is the job's tag
+    `tenant`.
+    """
     customer: Name | None = None
     """Match jobs of this customer.
 
@@ -108,15 +114,16 @@ class JobQuery(Input):
     pending: bool | None = None
     """If true, match jobs that have yet to start (waiting, scheduled or ready). If false, match all other jobs."""
     internal: bool | None = None
-    """If true, match Relet's own jobs. If false, match all other jobs.
+    """If true, match only the jobs that Relet creates for itself. If false, match all other jobs.
 
-    Relet's own jobs deliver webhooks, or wait in case a flow has to be undone.
+    Relet's own jobs deliver webhooks, or wait to roll back a flow in case it fails.
     """
     search: Annotated[str, msgspec.Meta(min_length=1, max_length=2_000)] | None = None
-    """Match jobs by a search as in the dashboard, for example `acme timeout -queue:mail`.
+    """Match jobs by a search text as in the dashboard, for example `acme timeout -queue:mail`.
 
-    All words must occur, a repeated field or `OR` allows alternatives, and a minus sign excludes. The fields are state,
-    queue, task, customer, tenant, worker, error, cause, id and `args.PATH`.
+    A job must match every term. Terms are alternatives if they are joined by `OR`, or if they use the same field. A
+    leading minus sign excludes matching jobs. The fields are state, queue, task, customer, tenant, worker, error,
+    cause, id and `args.PATH`.
     """
 
 
@@ -188,9 +195,9 @@ def build_matcher(store: Callable[[], Store], query: JobQuery, now: int | None =
 def _required_text(query: JobQuery) -> str | None:
     """Return a substring that the stored JSON of every matching job must contain, or None if there is none.
 
-    The store uses it as a cheap first filter. It is the longest tenant, customer or argument value in the query.
-    Floats, lists and objects are not used, because JSON can spell them in several ways. A string includes its closing
-    quote, so that "shop-7" does not match "shop-70".
+    The store searches for this text as a cheap first filter. The text is the longest of the query's tenant, customer
+    and argument values. Floats, lists and objects are not used, because JSON can spell them in several ways. A string
+    value gets its closing quote appended, so that "shop-7" does not also find "shop-70".
     """
     values = (query.tenant, query.customer, *(condition.partition("=")[2] for condition in query.args or ()))
     longest = max((value for value in values if value and not _AMBIGUOUS_IN_JSON.match(value)), key=len, default=None)
@@ -213,7 +220,8 @@ def _time_predicates(store: Callable[[], Store], query: JobQuery, now: int) -> I
 def _failed_since(store: Callable[[], Store], at: int, row: JobRow) -> bool:
     if row.ended_at is not None and (row.ended_at < at or row.state is State.DEAD):
         return row.ended_at >= at
-    # Skip the query if the job cannot have failed: it never ran, or its only run is active or succeeded.
+    # Avoid reading the job's attempts if none can have failed. That is so if the job never ran, or if its only run is
+    # still going or has succeeded.
     if row.epoch <= int(row.state in (State.RUNNING, State.SUCCEEDED)):
         return False
     return any(attempt.ended_at >= at and attempt.outcome in _FAILURES for attempt in store().insights.attempts(row.id))
@@ -232,7 +240,11 @@ def _waited_at_least(store: Callable[[], Store], us: int, row: JobRow) -> bool:
 
 
 def _earlier_attempts(store: Callable[[], Store], row: JobRow) -> list[AttemptRow]:
-    """Return the job's attempts, or an empty list if the job row already describes its only attempt."""
+    """Read the job's attempts from the store.
+
+    If the job has had at most one attempt, `row` already has its details, and an empty list is returned without a
+    query.
+    """
     return store().insights.attempts(row.id) if row.epoch > (row.started_at is not None) else []
 
 
@@ -280,7 +292,7 @@ def _search_predicates(store: Callable[[], Store], search: str | None) -> Iterat
     clauses = parse_search(search or "")
     if search is not None and not clauses:
         raise UsageError("search: the search is empty, which would select everything. Omit it, or give it a value.")
-    # Free text comes last, because it may need a query for each job.
+    # Check free-text terms last, because matching them may need a database query for each job.
     for clause in sorted(clauses, key=lambda clause: any(not term.field for term in clause)):
         yield _any_of([_term_predicate(store, term) for term in clause])
 
@@ -295,7 +307,7 @@ def _term_predicate(store: Callable[[], Store], term: Term) -> RowPredicate:
         return holds
     if term.field in (*_COLUMN_FIELDS, "id", TENANT):
         return lambda row: not holds(row)
-    # An exclusion cannot be checked against undecryptable data, so treat such a job as excluded to be safe.
+    # If a job's arguments cannot be decrypted, they might contain the excluded term. To be safe, leave such a job out.
     return lambda row: not key_of(row.args) and not holds(row)
 
 

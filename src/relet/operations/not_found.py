@@ -15,9 +15,10 @@ T = TypeVar("T")
 
 
 def look_up(store: Store, read: Callable[[], T]) -> T:
-    """Call `read`, but avoid a false NotFound from a cluster node whose data is out of date.
+    """Call `read`, and make sure that a NotFound does not merely come from an out-of-date cluster node.
 
-    After a NotFound, the node catches up and reads again. It raises StoreUnavailable if it cannot catch up.
+    If `read` raises NotFound, the node first catches up with the cluster, and `read` is called again. Raises
+    StoreUnavailable if the node cannot catch up.
     """
     try:
         return read()
@@ -28,7 +29,7 @@ def look_up(store: Store, read: Callable[[], T]) -> T:
 
 
 class Missing(NotFound):
-    """No queue, limit or other object has this name. `suggestion` is the closest known name, if there is one."""
+    """Raised when no queue, limit or other object has the given name. `suggestion` is the closest known name, if any."""
 
     def __init__(self, noun: str, name: str, known: Iterable[str] = (), *, why: str = "") -> None:
         """Build the message, suggesting the closest of the `known` names.
@@ -42,7 +43,7 @@ class Missing(NotFound):
 
 
 class UnregisteredRoutine(NotFound):
-    """The App declares this routine, but the store does not have it."""
+    """Raised for a routine (a scheduled task) that the app declares in code, but that is not in the store yet."""
 
     def __init__(self, name: str) -> None:
         super().__init__(

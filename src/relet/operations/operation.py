@@ -1,8 +1,8 @@
-"""Define operations: the queries and actions that the Python API, the command line, the HTTP API and the dashboard
-share.
+"""The base types for operations, which are Relet's queries and administrative actions, such as `queues.pause`.
 
-A query only reads, and an action changes something. Every caller goes through `relet.operations.perform`, which checks
-permissions and writes actions to the audit log.
+The Python API, the command line, the HTTP API and the dashboard share these operations. A query only reads, and an
+action changes something. Every caller goes through `relet.operations.perform`, which checks permissions and writes
+actions to the audit log.
 """
 
 from __future__ import annotations
@@ -44,11 +44,14 @@ _PATH_PARAM = re.compile(r"\{(\w+)\}")
 
 
 class Input(msgspec.Struct, forbid_unknown_fields=True):
-    """The arguments of an operation. Over HTTP they come from the path, the query string and the body together."""
+    """The base class for the arguments of a query or an action.
+
+    In the HTTP API, its fields are filled from the URL path, the query string and the request body together.
+    """
 
 
 class EnqueuedHandle(Protocol):
-    """The handle that enqueuing a job returns, reduced to the attributes that operations use."""
+    """The part of a job handle (the value that an enqueue returns) that the queries and actions need."""
 
     @property
     def id(self) -> UUID:
@@ -62,9 +65,9 @@ class EnqueuedHandle(Protocol):
 
 
 class Host(Protocol):
-    """The attributes of an app that operations use.
+    """The part of the `App` interface that the queries and actions need.
 
-    CLI commands that do not import the user's app pass a lightweight substitute.
+    CLI commands that do not import the user's app pass a lightweight substitute with the same attributes.
     """
 
     @property
@@ -103,7 +106,7 @@ class Host(Protocol):
 
     @property
     def schedules_of_code(self) -> Mapping[str, object]:
-        """The routines that are declared in this process's code, by name."""
+        """The routines (scheduled tasks) that this process's code declares, by name."""
         ...
 
     @property
@@ -115,7 +118,7 @@ class Host(Protocol):
 class AuditDetails(msgspec.Struct):
     """The details that an action reports for its audit log entry.
 
-    `was` and `became` are the changed object, such as a queue, before and after the change.
+    `was` is the changed object, such as a queue, before the change. `became` is that object after the change.
     """
 
     done: int | None = None
@@ -125,7 +128,7 @@ class AuditDetails(msgspec.Struct):
 
 
 class Invocation(msgspec.Struct):
-    """One call of an operation: the app, the connection, and the caller."""
+    """The context of one call of a query or an action: the app, the store connection, and who is calling."""
 
     app: Host
     store: Store
@@ -139,9 +142,9 @@ class Invocation(msgspec.Struct):
     """The time after which an action on many items stops early and returns `more=True`. None means no limit."""
     audit: AuditDetails = msgspec.field(default_factory=AuditDetails)
     held: ExitStack | None = None
-    """The context manager that reserves the app's shared store connection for this call.
+    """Keeps the app's store connection, which all threads share, reserved for this call.
 
-    Closing it lets other threads use the connection.
+    Closing this stack lets other threads use the connection.
     """
     on_item: Callable[[Any], object] | None = None
     """A callback for actions that change many objects, called with the result for each object.
@@ -151,9 +154,9 @@ class Invocation(msgspec.Struct):
     confirmed_ids: Container[str] | None = None
     """The ids that the user has confirmed. If this is set, an action on many items changes only these."""
     loaded: Callable[[], Mapping[str, Any]] | None = None
-    """A function that returns the app's tasks that are already imported.
+    """A function that returns only those tasks of the app whose code is already imported.
 
-    It is set if reading `app.tasks` could import more of the user's code.
+    It is provided when reading `app.tasks` could import more of the user's code. Otherwise it is None.
     """
 
     @property
@@ -167,7 +170,7 @@ class Invocation(msgspec.Struct):
         return self.visitor.name
 
     def yield_connection(self) -> None:
-        """Release the shared store connection and take it again, so that waiting threads can use it first.
+        """Let other threads use the app's shared store connection, by releasing it and then reserving it again.
 
         Call this between transactions.
         """
@@ -184,10 +187,11 @@ class Invocation(msgspec.Struct):
         return self.without_connection(lambda: self.app.write_jobs(jobs))
 
     def without_connection(self, action: Callable[[], T]) -> T:
-        """Release the app's shared store connection during an action that enqueues or waits for the network.
+        """Call `action` while the app's shared store connection is released. Use this to enqueue or to wait for the
+        network.
 
-        The app defers enqueues while that connection is reserved. Without the release, a new job would be delayed, and
-        so would any jobs that it enqueues when it runs inline.
+        As long as that connection is reserved, the app puts off all enqueues. That would delay the new job. If the app
+        runs jobs inline, it would also delay any jobs that the new job enqueues.
         """
         if self.held is not None:
             self.held.close()
@@ -197,13 +201,13 @@ class Invocation(msgspec.Struct):
             self.yield_connection()
 
     def change(self, read: Callable[[], T], apply: Callable[[], object], *, new: bool = False) -> T:
-        """Create or change an object, such as a queue or a limit, and record the change for the audit log.
+        """Create or change an object, such as a queue or a limit, and return the updated object.
 
-        `apply` makes the change, and may return False if it changed nothing. `read` fetches the object before and
-        after, and its second result is returned.
+        `apply` makes the change, and may return False if it changed nothing. `read` fetches the object. It is called
+        before and after the change, so that the audit log can show both versions.
 
-        Pass `new=True` if the object is known not to exist yet. That skips the first `read`, whose NotFound error would
-        scan all names to suggest a similar one.
+        Pass `new=True` if the object is known not to exist yet, to skip the first `read`. That call would raise
+        NotFound, and building this error is slow, because it scans all names to suggest a similar one.
         """
         if not new:
             with suppress(NotFound):
@@ -236,12 +240,15 @@ class Invocation(msgspec.Struct):
 
 
 class Operation(msgspec.Struct, Generic[R_co], frozen=True):
-    """One query or action. The docstring of its function is its description in the HTTP API and in MCP."""
+    """One query or administrative action, such as `jobs.list` or `queues.pause`.
+
+    The docstring of its function is shown to users as its description, in the HTTP API and to MCP clients.
+    """
 
     name: str
-    """The operation's name, for example `queues.pause`.
+    """The name of this query or action, for example `queues.pause`.
 
-    It appears in the audit log, and the scopes of API tokens are matched against it.
+    The name appears in the audit log. An API token's permissions are patterns, such as "queues.*", that must match it.
     """
     method: str
     path: str
@@ -250,7 +257,8 @@ class Operation(msgspec.Struct, Generic[R_co], frozen=True):
     run: Callable[[Invocation, Any], R_co]
     status: int = 200
     repeatable: bool = False
-    """Whether the operation is idempotent: a second call with the same `job_id` has no further effect."""
+    """Whether a call can safely be repeated, because a second call with the same `Invocation.job_id` changes nothing.
+    """
     shared: bool = False
     """Whether the server may cache the result for a second, because it is expensive and the same for all callers."""
 
@@ -287,7 +295,8 @@ class Operation(msgspec.Struct, Generic[R_co], frozen=True):
     def subject(self, params: Input) -> str:
         """Return the name or id of the object that an action changes, for the audit log.
 
-        This is the first URL path parameter, or else the id in `params` if there is exactly one.
+        This is the value of the first parameter in the URL path. Without such a parameter, it is the id in `params.ids`
+        if that list has exactly one. Otherwise it is "".
         """
         if self.path_params:
             return str(getattr(params, self.path_params[0]))

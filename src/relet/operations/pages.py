@@ -33,8 +33,8 @@ def paginate(
 ) -> Iterator[T]:
     """Yield the first `limit` items of a paginated list, by default all of them.
 
-    `fetch_page` is called with `params` and returns one page. `cursor` is the name of its argument that sets where the
-    page begins.
+    `fetch_page` is called with `params` and returns one page. `cursor` names the keyword argument of `fetch_page` that
+    says where the page begins, such as "before".
     """
     while limit is None or limit > 0:
         page = fetch_page(**params, limit=PAGE_SIZE if limit is None else min(limit, PAGE_SIZE))

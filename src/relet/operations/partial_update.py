@@ -12,7 +12,7 @@ NONE = "none"
 
 
 class Kept(Enum):
-    """The type of the sentinel default for arguments that keep their current value when omitted."""
+    """The type of `KEPT`, the default value of arguments that should leave a setting unchanged when they are omitted."""
 
     KEPT = "as it is"
 
@@ -22,17 +22,19 @@ _FIELDS = {"concurrency": "concurrency", "rate": "rates", "per_worker": "per_wor
 
 
 def to_request_value(value: int | str | Kept | None) -> int | str | None:
-    """Convert an argument of a limit update from its Python form to its request form.
+    """Convert one argument of a change to a limit, such as its rate, from the Python API's form to the request's form.
 
-    `KEPT` (keep the current value) becomes None, and None (remove the value) becomes "none".
+    To keep the current value, Python callers pass `KEPT`, and a request has None. To remove the value, Python callers
+    pass None, and a request has "none".
     """
     return None if isinstance(value, Kept) else NONE if value is None else value
 
 
 def parse_partial_rule(**fields: int | str | None) -> tuple[QueueRule, list[str]]:
-    """Parse a partial update of a limit. Raises UsageError.
+    """Parse a change to a concurrency or rate limit in which some fields may be omitted. Raises UsageError.
 
-    Returns a rule with the fields that were given, and the names of the omitted fields, which keep their stored values.
+    Returns a rule with the given fields, and the names of the omitted fields. The omitted fields keep their stored
+    values.
     """
     parsed = {name: _parse_field(name, text) for name, text in fields.items() if text is not None}
     return rule_of(**parsed), [_FIELDS[name] for name, text in fields.items() if text is None]  # type: ignore[arg-type]  # the keys are parameter names

@@ -1,4 +1,4 @@
-"""Run an operation: check the caller's permissions, validate the input, and write the audit log."""
+"""Run a query or an administrative action: check the caller's permissions, validate the input, and write the audit log."""
 
 from __future__ import annotations
 
@@ -78,10 +78,10 @@ def _has_nul(value: Any) -> bool:
 
 
 def perform(call: Invocation, operation: Operation[T], params: Input, reason: str = "") -> T:
-    """Run an operation and return its result.
+    """Run a query or an action, and return its result.
 
-    An action's audit entry is written before it runs, and its outcome is added afterwards. Queries and dry runs are not
-    audited.
+    Before an action runs, an entry is written to the audit log. The outcome is added to that entry afterwards. Queries
+    and dry runs are not audited.
     """
     if not operation.changes or getattr(params, "dry_run", False):
         return operation.run(call, params)
@@ -112,9 +112,9 @@ def perform(call: Invocation, operation: Operation[T], params: Input, reason: st
 
 
 def _input_json(params: Input) -> str:
-    """Encode an operation's input as JSON for the audit log.
+    """Encode the input of an action as JSON for the audit log.
 
-    This never raises for an invalid value, because reporting that is left to the operation.
+    An invalid value does not raise here, because the action itself should report it.
     """
     try:
         return msgspec.json.encode(params, enc_hook=str).decode()
@@ -123,8 +123,9 @@ def _input_json(params: Input) -> str:
 
 
 def _outcome(error: Exception) -> str | None:
-    """Return the audit log outcome of an action that raised, or None if it is unknown whether the action
-    took effect.
+    """Return the outcome to write to the audit log for an action that raised `error`.
+
+    Return None if it is unknown whether the action took effect.
     """
     if isinstance(error, OutcomeUnknown):
         return None

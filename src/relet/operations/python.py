@@ -1,4 +1,4 @@
-"""Call operations from the Python API, converting Python values to the operation's input."""
+"""Run Relet's queries and administrative actions from the Python API, converting Python values to their input."""
 
 from __future__ import annotations
 
@@ -43,8 +43,9 @@ def run_and_count(app: OperationApp, operation: AnyOperation, by: str = "", /, *
 
 
 def run_idempotent(app: OperationApp, operation: Operation[T], job_id: UUID, /, **params: Any) -> T:
-    """Run an operation with a fixed id for the job that it enqueues, so that repeating the call enqueues no
-    second job.
+    """Run an action that enqueues a job, and give that job a fixed id.
+
+    Repeating the call with the same id then enqueues no second job.
     """
     return _invoke(app, operation, "", params, job_id=job_id)[0]
 

@@ -96,7 +96,10 @@ class UnlimitQueue(OneQueue):
     """The queue whose limits to remove."""
 
     forget: bool = False
-    """Remove the limits only temporarily. Any limits from code or settings apply again when a worker next starts."""
+    """Remove the limits only until a worker next starts.
+
+    That worker applies any limits from its code or settings again.
+    """
 
 
 @act("queues.unlimit", "/queues/{name}/unlimit")
@@ -156,7 +159,7 @@ class OneTenant(OneQueue):
 
 
 class ShareQueue(OneTenant):
-    """The new weight of one tenant. The weight determines the tenant's share of the jobs that start in a queue."""
+    """The new weight of one tenant in a queue. Tenants take turns to start jobs, in proportion to their weights."""
 
     weight: int
 

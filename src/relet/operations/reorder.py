@@ -20,8 +20,8 @@ _NOT_PENDING = "it is {}, so it is no longer pending"
 POSTPONE = StateRule([State.SCHEDULED, State.WAITING, State.READY], "put off", _NOT_PENDING)
 """The job states in which a job can be postponed.
 
-`SCHEDULED` is scanned first, because postponed jobs move to that state and would otherwise be found twice. `EXPEDITE`,
-which makes jobs due now, uses the reverse order.
+A postponed job moves to the state `SCHEDULED`. That state is therefore scanned first, or the job would be found a
+second time. `EXPEDITE` moves jobs out of that state by making them due now, so it scans in the reverse order.
 """
 EXPEDITE = StateRule(POSTPONE.states[::-1], "due now", _NOT_PENDING)
 PRIORITIZE = StateRule(EXPEDITE.states, "given another priority", _NOT_PENDING)
@@ -68,7 +68,7 @@ class SnoozeJob(OneJob):
 def snooze(call: Invocation, params: SnoozeJob) -> Change:
     """Reschedule a pending job to a later time, or to now.
 
-    An expiry or deadline that would pass before the new time is removed from the job.
+    If the job would expire or reach its deadline before the new time, that expiry or deadline is removed.
     """
     rule, run_at = _snooze_rule_and_time(call, params.due)
     return change_one(call, params.id, rule, lambda job_id: call.store.snooze(job_id, run_at))

@@ -1,4 +1,4 @@
-"""Operations that run jobs again, as a copy with a new id, or as a retry if they are dead."""
+"""Operations that run jobs again. A finished job is enqueued as a copy with a new id, and a dead job is retried."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from relet.store.port.rows import JobRow
 # "enqueued anew" appears in JSON output, so it must not change. The command line shows "re-enqueued".
 COPY_FINISHED = StateRule([State.SUCCEEDED, State.CANCELLED], "enqueued anew", "it is {}")
 COPY_ANY = StateRule(list(State), COPY_FINISHED.did, COPY_FINISHED.refusal_text)
-"""A job that is selected by id can be copied in any state."""
+"""The rule for copying jobs that the user has selected by id. Such jobs may be in any state."""
 
 
 class RunAgain(OneJob):
@@ -50,8 +50,8 @@ def run_again(call: Invocation, params: RunAgain) -> EnqueuedJob:
 def run_many_again(call: Invocation, params: ManyJobs) -> Changes:
     """Enqueue copies of the succeeded or cancelled jobs that match the filters, or of the jobs in `ids`.
 
-    The oldest job is copied first. Of jobs with the same unique key, only the newest is copied. With `dry_run`, only
-    count them.
+    The oldest job is copied first. If several jobs have the same unique key, only the newest of them is copied. With
+    `dry_run`, only count the jobs.
     """
     rule = COPY_FINISHED if params.ids is None else COPY_ANY
     jobs = oldest_first(select_jobs(call, params, rule))
@@ -64,7 +64,8 @@ def run_many_again(call: Invocation, params: ManyJobs) -> Changes:
             if key is None:
                 yield from _enqueue_copies(call, list(group))
                 continue
-            # Detect duplicate unique keys here, because the store would allow one once the first copy has finished.
+            # Check for duplicate unique keys here. The store would not catch a duplicate if the first copy with that
+            # key has already finished.
             for row in group:
                 if newest.get(key, row.id) == row.id:
                     yield from _enqueue_copies(call, [row])
@@ -75,7 +76,11 @@ def run_many_again(call: Invocation, params: ManyJobs) -> Changes:
 
 
 def _enqueue_copies(call: Invocation, rows: Sequence[JobRow]) -> Iterator[Change]:
-    """Enqueue a copy of each job: together, or one at a time if they are large or one of them is refused."""
+    """Enqueue a copy of each job, and yield the results.
+
+    The copies are written in one call if possible. They are written one by one if they are large, or if one of them is
+    refused.
+    """
     if len(rows) == 1 or sum(len(row.args) for row in rows) <= MAX_TRANSACTION_CHARS:
         try:
             copies = call.write_jobs([_checked_copy(call, row, call.app.ids.job(), {}) for row in rows])
@@ -91,8 +96,9 @@ def _enqueue_copies(call: Invocation, rows: Sequence[JobRow]) -> Iterator[Change
 
 
 def copy_result(row: JobRow, copy: EnqueuedHandle) -> Change:
-    """Return the result of re-enqueuing a job: either a copy was enqueued, or a job with the same unique key already
-    existed.
+    """Return the result to report after re-enqueuing a job.
+
+    It says either that a copy was enqueued, or that a job with the same unique key already existed.
     """
     if not copy.created:
         return bulk.refused(id_text(row.id), f"job {copy.id} already has its unique key", row.state)

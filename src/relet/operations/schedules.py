@@ -66,7 +66,9 @@ class History(OneSchedule):
 
 
 class FiringPage(Record, frozen=True):
-    """A page of a schedule's history: the times at which it was due, with their outcomes, newest first."""
+    """A page of a schedule's history, newest first. Each entry has a time at which the schedule was due, and the
+    outcome.
+    """
 
     firings: list[FiringInfo]
     next: datetime | None
@@ -178,16 +180,17 @@ def _check_dependencies(store: Store, definition: Schedule) -> None:
 
 
 def routine_status(store: Store, row: ScheduleRow) -> RoutineStatus:
-    """Build the status of a routine (a schedule declared in code), including the number of standby workers that could
-    take over running it.
+    """Build the status of a routine (a schedule declared in code).
+
+    The status includes the number of spare workers that could take over running the routine.
     """
     return RoutineStatus.of(row, standing_by=count_standby_workers(store, row))
 
 
 class ScheduleOperations:
-    """The operations that exist both for routines (declared in code) and for schedules (added at run time).
+    """The queries and actions that are offered for both kinds of schedules, such as pause and trigger.
 
-    There is one instance for each of the two kinds.
+    There are two instances: one for routines (declared in code), and one for schedules that were added at run time.
     """
 
     def __init__(self, kind: ScheduleKind) -> None:
@@ -280,7 +283,10 @@ class ScheduleOperations:
         return self._change(call, params, lambda store: store.enable_schedule(params.name))
 
     def _disable(self, call: Invocation, params: Hold) -> RoutineStatus:
-        """Disable a routine or schedule, so that no runs start, not even triggered ones, until it is enabled."""
+        """Disable a routine or schedule, so that it does not run until it is enabled again.
+
+        Unlike a pause, this also blocks manual triggers.
+        """
         return self._change(call, params, lambda store: store.disable_schedule(params.name, call.by, params.reason))
 
     def _change(self, call: Invocation, params: OneSchedule, change: Callable[[Store], bool]) -> RoutineStatus:

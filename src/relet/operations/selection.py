@@ -51,7 +51,7 @@ class SelectedJob(NamedTuple):
 
 
 class StateRule(Struct, frozen=True):
-    """The job states in which an action such as cancel is allowed, and the messages that report its result."""
+    """The job states in which an action such as cancel is allowed, with the messages for changed and refused jobs."""
 
     states: Sequence[State]
     """The states to which the action applies, in the order in which matching jobs are visited."""
@@ -59,7 +59,10 @@ class StateRule(Struct, frozen=True):
     refusal_text: str
     """The message for a job whose state is not in `states`. `{}` is replaced with the job's state."""
     text_by_state: Mapping[State, str] = {}
-    """Messages for specific job states, which override the general success message (`did`) or `refusal_text`."""
+    """Special messages for jobs in certain states.
+
+    They are used instead of the general message for a changed job (`did`) or for a refused job (`refusal_text`).
+    """
 
     def result(self, job_id: bytes, state: State | None) -> Change:
         """Return the result for a job that was in `state` when the action was applied."""
@@ -103,8 +106,8 @@ def change_many(
 ) -> Changes:
     """Apply `change` to the selected jobs, a few hundred per transaction.
 
-    With `spare_undo`, jobs that undo the steps of a flow are skipped, unless they are selected by id or by task.
-    With `in_order`, the oldest jobs are changed first.
+    With `in_order`, the oldest jobs are changed first. With `spare_undo`, the jobs that roll back a flow's steps are
+    left alone, unless the user has selected jobs by id or by task.
     """
     selected = select_jobs(call, params, rule)
     if spare_undo and params.ids is None and not params.task:
@@ -122,7 +125,7 @@ def change_many(
 
 
 def is_undo(store: Store, row: JobRow | None) -> bool:
-    """Return whether this is an undo job, which compensates for the finished steps of an abandoned flow."""
+    """Return whether this job's purpose is to roll back the finished steps of a failed or cancelled flow."""
     flow = store.insights.flow(row.id) if row is not None and row.task.endswith(UNDO_SUFFIX) else None
     return flow is not None and flow.undoes is not None
 

@@ -14,7 +14,7 @@ from relet.store.port.rows import DeadFilter, JobFilter
 from relet.store.port.store import Store
 
 SCAN_WINDOW = 50_000
-"""The number of jobs that one query scans when searching by the last digits of an id, which have no index."""
+"""The number of jobs that one query scans when searching by the last digits of an id. No index supports that search."""
 
 
 def resolve_job_id(store: Store, text: str) -> str:
@@ -69,9 +69,10 @@ def find_jobs(insights: Insights, short: ShortId, has_time: Callable[[], bool] =
 
 
 def _find(short: ShortId, newest: Callable[[bytes | None], list[bytes]], ending: Iterator[bytes]) -> list[bytes]:
-    """Return up to two ids that begin with the digits, or else up to two that end in them.
+    """Return up to two stored ids that match an abbreviated id.
 
-    `newest(id)` must return the two highest stored ids below `id`.
+    Ids that begin with its digits are preferred to ids that end in them. The function `newest(id)` must return the two
+    highest stored ids below `id`.
     """
     first, last = (bytes.fromhex(short.digits.ljust(ID_DIGITS, filler)) for filler in "0f")
     found = [candidate for candidate in newest(next_id(last)) if candidate >= first] if short.may_be_start else []

@@ -33,7 +33,7 @@ def read_status(
     """Read the overall status with a few bounded queries. With the store's `url`, its nodes are checked too."""
     snapshot = read_snapshot(store, url, declared=declared, project=project)
     counts = store.insights.counts(CAP)
-    # The queues' counts omit the jobs that only wait in case a flow's steps have to be undone.
+    # Use the queues' counts. They leave out rollback jobs, which only wait in case their flow fails.
     counts[State.WAITING] = sum(queue.waiting for queue in snapshot.queues)
     return Status(
         url=store.url,

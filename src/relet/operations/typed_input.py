@@ -1,7 +1,8 @@
-"""Prepare input that a person typed into a form or a command.
+"""Clean up and check input that a person typed into a form or a command.
 
-Programs that call Python or the HTTP API do not pass through here. Their values are exact, and a time that they have
-computed may have passed by the time it arrives.
+Input from programs, through Python or the HTTP API, does not pass through here. Their values need no cleaning. Nor
+should a time from a program be refused for being in the past, because it may have passed while the request was on its
+way.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from relet.runtime.clock import MINUTE
 _NUMBERS = frozenset(("concurrency", "per_worker", "weight", "priority"))
 _NAMES = {"name", "task", "queue", "worker", "model", "field", "event", "cause", "id", "url"}
 _TRIMMED = _NUMBERS | _NAMES | {"rate", "amount", "due", "until", "delay", "lasts"}
-"""The fields in which surrounding whitespace has no meaning. Phones and pasting often add some."""
+"""The input fields from which surrounding whitespace is removed. Phone keyboards and pasting often add some."""
 
 
 def tidy_input(operation: AnyOperation, values: Mapping[str, Any]) -> dict[str, Any]:
     """Remove stray whitespace, and the thousands separators of numbers."""
-    # The name of a saved view, and a tenant in a filter, are free text that may really end in a space.
+    # Do not trim the name of a saved view, or a tenant in a filter. These are free text, and may really end in a space.
     trimmed = _TRIMMED | {"tenant"} if operation.noun in ("queues", "budgets") else _TRIMMED
     tidied = dict(values)
     for name, value in values.items():
@@ -34,7 +35,10 @@ def tidy_input(operation: AnyOperation, values: Mapping[str, Any]) -> dict[str, 
 
 
 def future_field(operation: AnyOperation, values: Mapping[str, Any]) -> str | None:
-    """Return the name of the input field that must be a future time, such as a due time or a pause's end, or None."""
+    """Return the name of the input field that must hold a future time, or None if there is no such field.
+
+    Examples are a job's new due time and the end of a pause.
+    """
     fields = operation.input_type.__struct_fields__
     if "due" in fields:
         return "due" if "due" in values and values.get("verb", "snooze") == "snooze" else None

@@ -1,4 +1,4 @@
-"""Operations on saved views, which are named dashboard searches."""
+"""Operations on saved views. A view is a job search that was saved under a name in the dashboard."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from relet.records.record import Record
 
 
 class OneView(Input):
-    """The name of one saved view."""
+    """The name of one view, which is a saved job search of the dashboard."""
 
     name: Name
 
@@ -26,7 +26,7 @@ class SaveView(OneView):
 
 
 class ViewList(Record, frozen=True):
-    """Saved views, ordered by name."""
+    """The saved job searches (views) of the dashboard, ordered by name."""
 
     views: list[SavedView]
 

@@ -1,4 +1,4 @@
-"""The caller of an operation: name, role and scopes."""
+"""Describe who is calling a query or an action: the caller's name, role and permission patterns (scopes)."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ authentication ("open"), a Python program, a command, or a tool of `relet mcp`.
 
 @dataclass(frozen=True, slots=True)
 class Visitor:
-    """The caller of an operation."""
+    """The user or program that is calling a query or an action, with its role and permissions."""
 
     name: str
     role: Role
@@ -65,13 +65,14 @@ class Visitor:
     """The token that a browser must send with each change, to prevent cross-site request forgery."""
 
     def may(self, operation: str, role: Role) -> bool:
-        """Return whether the caller has at least `role` and a scope that matches the operation's name."""
+        """Return whether the caller may use the query or action named `operation`.
+
+        The caller needs at least `role`, and a permission pattern such as "jobs.*" that matches the name.
+        """
         return self.role >= role and any(fnmatchcase(operation, scope) for scope in self.scopes)
 
     def has(self, scope: str) -> bool:
-        """Return whether the caller's scopes (permission patterns such as "jobs.*") allow everything that `scope`
-        allows.
-        """
+        """Return whether the caller's permissions include all that the pattern `scope`, such as "jobs.*", would allow."""
         if scope in self.scopes or "*" in self.scopes:
             return True
         return not _WILD.intersection(scope) and any(fnmatchcase(scope, own) for own in self.scopes)

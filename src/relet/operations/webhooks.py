@@ -55,7 +55,11 @@ def show(call: Invocation, params: OneWebhook) -> WebhookInfo:
 
 
 def _record(call: Invocation, row: WebhookRow) -> WebhookInfo:
-    """Build a webhook's record. Only admins see more than the host, because the rest is often the receiver's secret."""
+    """Build the description of a webhook to return to the caller.
+
+    Callers below the admin role see only the host of the webhook's URL, because the rest of the URL often contains a
+    secret.
+    """
     info = WebhookInfo.of(row)
     if call.visitor.role >= Role.ADMIN:
         return info
@@ -80,7 +84,8 @@ class PutWebhook(OneWebhook):
 class PutOut(Record, frozen=True):
     """A webhook that was added or changed.
 
-    A new secret is shown only once. `secret` is null if the webhook kept its secret.
+    `secret` is the new signing secret, which is shown only this once. It is null if the webhook kept its existing
+    secret.
     """
 
     webhook: WebhookInfo

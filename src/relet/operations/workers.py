@@ -18,7 +18,7 @@ from relet.store.port.rows import SessionRow
 from relet.store.port.store import Store
 
 MIN_ID_PREFIX = 4
-"""The minimum number of characters when a worker is specified by a prefix of its session id."""
+"""The minimum number of characters that a user must type to select a worker by the start of its id."""
 
 
 class ListWorkers(Input):
@@ -45,13 +45,16 @@ def ls(call: Invocation, params: ListWorkers) -> WorkerList:
 
 
 class OneWorker(Input):
-    """A worker's name, its session id, or a prefix of that id. A name may match several workers."""
+    """A worker's name, its session id, or a prefix of that id.
+
+    Each start of a worker gets a new session id. A name may match several workers.
+    """
 
     worker: Name
 
 
 class Asked(Record, frozen=True):
-    """The session ids of the workers that were asked to drain, stop or become active."""
+    """The ids of the worker processes that were asked to drain, stop or become active."""
 
     sessions: list[UUID]
 
@@ -70,9 +73,9 @@ def stop(call: Invocation, params: OneWorker) -> Asked:
 
 @act("workers.promote", "/workers/{worker}/promote")
 def promote(call: Invocation, params: OneWorker) -> Asked:
-    """Make a standby worker the active worker of its standby group.
+    """Make a standby worker the active worker of its failover group.
 
-    The previously active worker finishes its running jobs.
+    Only the active worker of such a group takes jobs. The previously active worker finishes its running jobs.
     """
     sessions = _find_sessions(call.store, params.worker)
     for row in sessions:
@@ -95,7 +98,9 @@ def _request_exit(call: Invocation, params: OneWorker, action: Literal["drain", 
 
 
 def _find_sessions(store: Store, worker: str) -> Sequence[SessionRow]:
-    """Return the live sessions with this worker name or session id prefix. Raises NotFound if there are none."""
+    """Return the running workers that have this name, or whose id begins with this text. Raises NotFound if there are
+    none.
+    """
     live = [row for row in store.insights.sessions() if row.live]
     digits = worker.replace("-", "").lower()
     sessions = [row for row in live if row.worker == worker]
@@ -114,7 +119,7 @@ class ListLeases(Input):
 
 
 class LeaseList(Record, frozen=True):
-    """The jobs that workers currently hold, oldest claim first."""
+    """The jobs that workers have taken and not yet finished. The job that was taken first comes first."""
 
     leases: list[LeaseInfo]
 
@@ -133,7 +138,7 @@ class Recovered(Record, frozen=True):
 
 @act("leases.recover", "/leases/recover")
 def recover(call: Invocation, _params: Input) -> Recovered:
-    """End the sessions of workers whose lease has expired, and requeue their jobs.
+    """Requeue the jobs of workers whose lease has expired, and record those workers as ended.
 
     Running workers also do this automatically.
     """

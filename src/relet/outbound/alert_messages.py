@@ -17,7 +17,10 @@ from relet.job.duration import format_us
 from relet.job.moment import from_at
 
 CHAT_CHARS = 2_000
-"""The length of a chat message. Discord's Slack-compatible endpoint has the lowest limit."""
+"""The maximum length of a chat message.
+
+It is the limit of Discord's Slack-compatible endpoint, which is the lowest among the supported services.
+"""
 _TEXT_CHARS = 400
 _EFFECT_CHARS = 120
 _MENTION = re.compile(r"(?<!\w)@(?=\w)")
@@ -31,7 +34,7 @@ class Source(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The dashboard's host name, by which readers distinguish deployments."""
+        """The dashboard's host name. It tells the readers of an alert which deployment sent it."""
         return urlsplit(self.dashboard).hostname or ""
 
     def link(self, alert: Alert) -> str:
@@ -40,9 +43,10 @@ class Source(NamedTuple):
 
 
 def chat_message(alerts: Sequence[Alert], source: Source) -> tuple[dict[str, Any], int]:
-    """Return one message with as many of the alerts as fit, and their number.
+    """Build one chat message from as many of the alerts as fit. Return the message and the number of alerts in it.
 
-    It has only `text`, because the services that imitate Slack's webhooks do not understand its blocks.
+    The message is plain `text` without Slack's rich "blocks", because other services with Slack-compatible webhooks do
+    not support those.
     """
     text = _chat_entry(alerts[0], source)
     count = 1
@@ -55,13 +59,14 @@ def chat_message(alerts: Sequence[Alert], source: Source) -> tuple[dict[str, Any
 def _chat_entry(alert: Alert, source: Source) -> str:
     link = f"\n<{source.link(alert)}|Open on {source.name}>"
     text = "\n".join((f"*{_label(alert)}:* {_shorten(alert.what)}", *_details(alert)))
-    # An error text must not become a link or a mention. A zero-width space defuses "@channel" outside Slack.
+    # Keep error texts from turning into links or mentions in the chat. In services other than Slack, a zero-width space
+    # keeps "@channel" from notifying everyone.
     escaped = _MENTION.sub("@\u200b", html.escape(text, quote=False))
     return _shorten(escaped, max(_TEXT_CHARS, CHAT_CHARS - len(link))) + link
 
 
 def email_message(alerts: Sequence[Alert], source: Source, destination: Destination, now: int) -> EmailMessage:
-    """Return one e-mail with all the alerts. A repeated attempt has the same Message-ID."""
+    """Build one e-mail that contains all the alerts. Sending the same alerts again uses the same Message-ID."""
     headline = next((alert for alert in alerts if alert.ended_at is None), alerts[0])
     more = f" (and {len(alerts) - 1} more)" if len(alerts) > 1 else ""
     message = EmailMessage()

@@ -30,10 +30,10 @@ class SendResult(NamedTuple):
     """The result of sending one message."""
 
     accepted: int
-    """The number of alerts in the message if the service accepted it, and otherwise 0."""
+    """The number of alerts that were delivered in the message. It is 0 if the service did not accept the message."""
     error: str = ""
     retry_after_us: int = 0
-    """The delay that the service requested."""
+    """How long the service asked Relet to wait before it tries again."""
 
 
 def can_send(kind: str) -> bool:
@@ -42,17 +42,23 @@ def can_send(kind: str) -> bool:
 
 
 class AlertSender:
-    """Sends to one destination. It blocks, and must not be used in a thread that runs an event loop."""
+    """Sends alerts to one destination, such as a Slack webhook.
+
+    Its methods block, and must not be called in a thread that runs an event loop.
+    """
 
     def __init__(self, destination: Destination, source: Source, allowed: Sequence[str], clock: Clock) -> None:
-        """`allowed` lists the private networks that may be sent to."""
+        """Create a sender. It may connect to public addresses, and to the private networks listed in `allowed`."""
         self._destination = destination
         self._source = source
         self._allowed = allowed
         self._clock = clock
 
     def send(self, alerts: Sequence[Alert]) -> SendResult:
-        """Send one message with the first of the alerts, and as many more as fit. Failures are returned, not raised."""
+        """Send one message that contains as many of the alerts as fit, and at least the first.
+
+        A failure is reported in the result instead of being raised.
+        """
         match self._destination.kind:
             case "slack":
                 result = self._post(*chat_message(alerts, self._source))
@@ -65,7 +71,8 @@ class AlertSender:
 
     @cached_property
     def _poster(self) -> WebhookPoster:
-        from relet.outbound.http_post import WebhookPoster  # E-mail works without the HTTP library.
+        # Imported here so that e-mail alerts work even if the HTTP library is not installed.
+        from relet.outbound.http_post import WebhookPoster
 
         return WebhookPoster(self._allowed, TIMEOUT_US, self._clock)
 

@@ -26,7 +26,7 @@ from relet.runtime.version import __version__
 MAX_RESPONSE_BYTES = 64 * 1024
 """The maximum number of bytes that are read from a response body."""
 _BODY_TIMEOUT_S = 2.0
-"""The seconds to wait for a response body. This is short because only the status decides the result."""
+"""How many seconds to wait for a response body. The wait is short, because success depends only on the HTTP status."""
 
 
 class PostResult(NamedTuple):
@@ -144,7 +144,7 @@ def _encoded(headers: Mapping[str, str]) -> Iterable[tuple[bytes, bytes]]:
 
 
 async def _read_body_start(response: httpcore2.Response) -> str:
-    """Return the start of the response body. It is never decompressed, and is awaited only briefly."""
+    """Return the first part of the response body, without decompressing it and without waiting long for it."""
     parts = bytearray()
     with suppress(TimeoutError, httpcore2.ReadError, httpcore2.RemoteProtocolError):
         async with asyncio.timeout(_BODY_TIMEOUT_S):

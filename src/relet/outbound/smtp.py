@@ -1,4 +1,7 @@
-"""Send one e-mail through a mail server. As for webhooks, its address must be public or explicitly allowed."""
+"""Send one e-mail through a mail server.
+
+The server's IP address must be public or explicitly allowed. The same rule applies to webhook receivers.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +18,10 @@ from relet.job.webhook_address import allowed_addresses
 
 
 def send_email(url: str, message: EmailMessage, allowed: Sequence[str], timeout_s: float) -> list[str]:
-    """Send the message, and return the recipients that the server refused while it accepted others.
+    """Send an e-mail, and return the recipients that the server refused, if it accepted only some of them.
 
-    Raises OSError, which includes the errors of SMTP and TLS, or Unreachable.
+    Raises Unreachable if the server's address is not allowed. Raises OSError, which includes SMTP and TLS errors, if
+    sending fails.
     """
     parts = urlsplit(url)
     address = (parts.hostname or "", parts.port or SMTP_PORTS[parts.scheme])
@@ -32,13 +36,15 @@ def send_email(url: str, message: EmailMessage, allowed: Sequence[str], timeout_
         if parts.username:
             server.login(unquote(parts.username), unquote(parts.password or ""))
         refused = server.send_message(message)
-        with suppress(OSError):  # The message was accepted, so a failure now must not cause it to be sent again.
+        # The server has accepted the message. Ignore an error in disconnecting, or the caller would send the message
+        # again.
+        with suppress(OSError):
             server.quit()
     return sorted(refused)
 
 
 class _Connection(smtplib.SMTP):
-    """An SMTP connection to an address that was checked after DNS resolution."""
+    """An SMTP connection that resolves the server's name and connects only if its IP address is allowed."""
 
     def __init__(
         self, address: tuple[str, int], allowed: Sequence[str], timeout_s: float, *, starts_encrypted: bool
@@ -48,7 +54,10 @@ class _Connection(smtplib.SMTP):
         super().__init__(*address, timeout=timeout_s)
 
     def _get_socket(self, host: str, port: int, timeout: float) -> socket.socket:
-        """Open the socket. `smtplib.SMTP_SSL` overrides the same method."""
+        """Connect to an allowed address of the server, using TLS from the start if configured.
+
+        This overrides a private method of `smtplib.SMTP`, as `smtplib.SMTP_SSL` does too.
+        """
         plain = self._connect_to_allowed_address(host, port, timeout)
         return (
             ssl.create_default_context().wrap_socket(plain, server_hostname=host) if self._starts_encrypted else plain

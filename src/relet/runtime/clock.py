@@ -1,6 +1,6 @@
 """Clocks, random numbers and ids.
 
-No other module gets these from the operating system, so that tests can replace them.
+All other modules get these from here and not from the operating system, so that tests can replace them.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ SECOND = 1_000_000
 MINUTE = 60 * SECOND
 HOUR = 60 * MINUTE
 DAY = 24 * HOUR
-"""These units are in microseconds, which Relet uses for all times and durations internally."""
+"""One day in microseconds. Relet uses microseconds for all times and durations internally."""
 
 FAR_FUTURE = 2**62
 """A time in microseconds that is later than any real one. Adding a duration to it still fits in 64 bits."""
 FAR_PAST = -FAR_FUTURE
 """A time in microseconds that is earlier than any real one.
 
-It is the "last time" of something that has never happened.
+Use it as the initial value of a "last done at" time, for something that has never happened.
 """
 
 Rng = random.Random
@@ -34,10 +34,10 @@ Rng = random.Random
 
 
 class Clock(Protocol):
-    """A source of time.
+    """A source of time, with a wall clock (`now`) and a monotonic clock (`steady`).
 
-    Wall time is for users, and the steady (monotonic) clock is for leases and deadlines. The two must never be
-    compared.
+    The wall clock gives the times that users see. The monotonic clock measures leases and deadlines. Readings of the
+    two clocks must never be compared.
     """
 
     def now(self) -> int:
@@ -52,7 +52,10 @@ class Clock(Protocol):
         ...
 
     def boot(self) -> str:
-        """Return the id of the host's current boot. Readings of `steady` from different boots cannot be compared."""
+        """Return an id that changes whenever the host restarts.
+
+        Readings of the monotonic clock (`steady`) can be compared only if they were taken under the same id.
+        """
         ...
 
 
@@ -90,19 +93,19 @@ class ManualClock:
         return self._boot
 
     def advance(self, us: int) -> None:
-        """Advance both the wall clock and the steady clock by `us` microseconds."""
+        """Advance both the wall clock and the monotonic clock by `us` microseconds."""
         self._now += us
         self._steady += us
 
     def jump(self, us: int) -> None:
         """Set the wall clock forward or back by `us` microseconds, as an administrator would.
 
-        The steady clock does not change.
+        The monotonic clock does not change.
         """
         self._now += us
 
     def reboot(self) -> None:
-        """Simulate a restart of the host. The steady clock starts again from zero, under a new boot id."""
+        """Simulate a restart of the host. The monotonic clock starts again from zero, and the boot id changes."""
         self._steady = 0
         self._boot = f"manual-{int(self._boot.rpartition('-')[2]) + 1}"
 
@@ -113,11 +116,14 @@ def _boot_id() -> str:
 
 
 class Ids:
-    """Generates job ids (UUIDv7, RFC 9562: milliseconds, a counter and random bits) and session ids (128 random bits).
+    """Generates ids for jobs and for worker processes.
 
-    The job ids of one instance increase strictly, even within a millisecond and when the wall clock steps back. An
-    instance is safe to share between threads, and with a signal handler that interrupts one. A forked child draws fresh
-    random bits.
+    A job id is a UUIDv7 (RFC 9562), made of milliseconds, a counter and random bits. The job ids from one instance
+    always increase, even within a millisecond and when the wall clock is set back. A worker's id (its session id) is
+    128 random bits.
+
+    An instance can be used from several threads, and from a signal handler that interrupts one of its calls. A forked
+    child process draws fresh random bits.
     """
 
     def __init__(self, clock: Clock | None = None, rng: random.Random | None = None) -> None:
@@ -139,9 +145,9 @@ class Ids:
         return self.jobs(1)[0]
 
     def session(self) -> bytes:
-        """Return a new random session id.
+        """Return a new random id, such as the one that identifies a worker from its start to its exit.
 
-        It is never derived from the host, the process id or a name, because those repeat.
+        The id is never derived from the host, the process id or a name, because those can be reused.
         """
         return self._bits(128).to_bytes(16, "big")
 
@@ -156,8 +162,9 @@ ticks = time.monotonic_ns
 
 
 def slept() -> int:
-    """Return the microseconds for which the host was suspended since it booted, or 0 if the system does not report
-    that. `Clock.steady` excludes this time.
+    """Return how long the host has been suspended since it booted, in microseconds, or 0 if that is unknown.
+
+    The monotonic clock (`Clock.steady`) does not advance during this time.
     """
     with_sleep: int | None = getattr(time, "CLOCK_BOOTTIME", None)
     return 0 if with_sleep is None else (time.clock_gettime_ns(with_sleep) - time.monotonic_ns()) // 1000

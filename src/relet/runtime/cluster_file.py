@@ -1,6 +1,6 @@
-"""Recognize a `cluster.toml` file in a project.
+"""Recognize Relet's `cluster.toml` file in a project.
 
-The file selects the store, so copying it to a machine is all the configuration that the machine needs.
+This file tells Relet which cluster to use as its store, so a machine needs no other configuration than a copy of it.
 """
 
 from __future__ import annotations
@@ -10,14 +10,17 @@ from pathlib import Path
 
 FILE = "cluster.toml"
 TABLE = "relet-cluster"
-"""The TOML table that distinguishes Relet's `cluster.toml` from another program's.
+"""The name of the TOML table that identifies a `cluster.toml` file as Relet's, and not another program's.
 
-It is also the name of the folder next to the file in which nodes keep their data.
+The folder next to that file, in which the cluster's nodes keep their data, has the same name.
 """
 
 
 def is_ours(file: Path) -> bool:
-    """Return whether the file describes a Relet cluster, or is empty, as it is after a failed copy."""
+    """Return whether this `cluster.toml` file belongs to Relet.
+
+    An empty file counts as Relet's too, because it is probably the result of a failed copy.
+    """
     try:
         # In a UTF-16 file, NUL bytes separate the letters, so remove them before searching for the table name.
         content = file.read_bytes().replace(b"\0", b"")

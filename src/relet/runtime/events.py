@@ -9,9 +9,9 @@ from typing import Any, Protocol
 
 
 class Emitter(Protocol):
-    """A callable that receives an event: a dotted name such as `job.failed`, and its fields.
+    """A callable that receives an event, which is a dotted name such as `job.failed` together with its fields.
 
-    It must never raise or block for long, because it is called from the code that renews leases.
+    An emitter must never raise or block for long, because the code that sends a worker's heartbeats calls it too.
     """
 
     def __call__(self, event: str, /, **fields: Any) -> None: ...

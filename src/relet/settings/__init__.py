@@ -36,9 +36,9 @@ class Settings(msgspec.Struct, frozen=True):
     app: str
     worker: str
     queues: Mapping[str, int]
-    """The weight of each queue that the worker serves, where "*" means all other queues.
+    """The queues that the worker takes jobs from, each with its relative weight. "*" stands for all other queues.
 
-    If empty, all queues are served equally.
+    If this is empty, the worker serves all queues equally.
     """
     queue_limits: Mapping[str, QueueRule]
     """The limits of each queue. A limit that an operator sets at run time overrides them."""
@@ -48,8 +48,9 @@ class Settings(msgspec.Struct, frozen=True):
     lease_us: int
     heartbeat_us: int
     hold_lease_us: int
-    """How long a helper process keeps renewing the worker's lease while native code blocks the worker by holding the
-    GIL. 0 disables the helper.
+    """How long a helper process keeps the worker's lease alive while the worker cannot renew it. 0 disables the helper.
+
+    That happens when native code holds the GIL, which blocks all of the worker's threads.
     """
     poll_us: int
     grace_us: int
@@ -62,9 +63,9 @@ class Settings(msgspec.Struct, frozen=True):
     tier: int
     tier_wait_us: int
     seat: str
-    """The name of the worker's standby group, in which one worker is active and the others stand by.
+    """The name of the worker's failover group, or an empty string if it is in none.
 
-    Empty if it has none.
+    Only one worker of such a group takes jobs. The others wait, ready to take over.
     """
     seat_rank: int
     seat_failback: str
@@ -95,7 +96,8 @@ class Settings(msgspec.Struct, frozen=True):
     mock: str
     """Whether functions decorated with `app.mock` call their mocks: "0" (no), "1" (yes) or "always".
 
-    Only "always" enables mocks with a shared store, or under `relet up` without `--dev`.
+    "1" is not enough if the store is shared, or if the app runs under `relet up` without `--dev`. In those cases, mocks
+    require "always".
     """
     release: str
     trace_url: str
@@ -130,7 +132,10 @@ class Settings(msgspec.Struct, frozen=True):
         return self._from_given({**self.given, **from_flags(flags)})
 
     def with_arguments(self, arguments: Mapping[str, object]) -> Settings:
-        """Like `override`, but for keyword arguments in Python code, so that errors do not mention flags."""
+        """Return a copy with settings that were passed as keyword arguments in Python code.
+
+        This is like `override`, except that its error messages refer to arguments instead of command-line flags.
+        """
         return self._from_given({**self.given, **from_code(arguments)})
 
     @classmethod
@@ -167,8 +172,9 @@ class Settings(msgspec.Struct, frozen=True):
 
     @property
     def whole_url(self) -> str:
-        """The redacted store URL with an absolute file path, which distinguishes files of the same name in different
-        folders.
+        """The store URL with its secrets redacted, and with its file path made absolute.
+
+        The absolute path tells apart database files that have the same name in different folders.
         """
         scheme, slashes, path = self.url.partition(":///")
         if scheme.startswith(("sqlite", "cluster")) and path and not path.startswith(":memory:"):
@@ -200,9 +206,9 @@ def table() -> list[Row]:
 
 
 def longest_heartbeat(lease_us: int) -> int:
-    """Return the longest heartbeat interval allowed for a lease.
+    """Return the longest heartbeat interval that is allowed for a lease of this duration.
 
-    It leaves time to retry a failed renewal several times.
+    It leaves enough time to retry a failed heartbeat several times before the lease expires.
     """
     return lease_us // 2 if lease_us >= 120 * SECOND else lease_us // 3
 

@@ -34,14 +34,20 @@ _MAX_NESTING = 20
 
 
 class _InvalidValueError(Exception):
-    """A value cannot be expanded. The message completes a sentence that begins with the line number."""
+    """Raised when a value in an env file is invalid or its variables cannot be expanded.
+
+    The message is the end of a sentence. The caller puts "line N of FILE" in front of it.
+    """
 
 
 def read_env_file(path: Path, before: Mapping[str, str] | None = None) -> dict[str, str]:
     """Return the variables that an env file defines.
 
-    `${NAME}` expands to a variable from an earlier line, from `before`, or from the environment of this process. Raises
-    UsageError if the file is unreadable or invalid. The message gives the line number, but never a value.
+    `${NAME}` in a value is looked up in the file's earlier lines, then in the variables passed as `before`, and then in
+    the environment of this process.
+
+    Raises UsageError if the file is unreadable or invalid. The message gives the line number, but never a value, which
+    may be a secret.
     """
     try:
         text = decode_text_file(path.read_bytes(), path)
@@ -51,7 +57,7 @@ def read_env_file(path: Path, before: Mapping[str, str] | None = None) -> dict[s
 
 
 variables = read_env_file
-"""The name of `read_env_file` in earlier releases."""
+"""A backward-compatible alias of `read_env_file`."""
 
 
 def parse_env_file(text: str, path: Path, environment: Mapping[str, str]) -> dict[str, str]:
@@ -62,7 +68,7 @@ def parse_env_file(text: str, path: Path, environment: Mapping[str, str]) -> dic
         try:
             if value is not None:
                 defined[name] = _resolve(value, known)
-            elif name in known:  # A name without a value passes on the variable of the environment.
+            elif name in known:  # A line with only a name takes that variable's value from the environment.
                 defined[name] = known[name]
         except _InvalidValueError as problem:
             raise UsageError(f"env_file: line {line} of {path} {problem}") from None
@@ -105,7 +111,10 @@ def _resolve(value: re.Match[str], known: Mapping[str, str]) -> str:
 
 
 def _expand(text: str, special: re.Pattern[str], known: Mapping[str, str], depth: int = 0) -> str:
-    """Replace the references and escapes that `special` finds. Any other `$` or backslash stays as it is."""
+    """Expand the `${NAME}` references and backslash escapes in a value from an env file.
+
+    Only the ones that the regex `special` matches are expanded. Any other `$` or backslash stays as it is.
+    """
     if depth > _MAX_NESTING:
         raise _InvalidValueError(f"nests ${{...}} deeper than {_MAX_NESTING} levels. Split it into several variables.")
     parts: list[str] = []
@@ -131,7 +140,7 @@ def _unescape(escape: str) -> str:
 
 
 def _closing_brace(text: str, start: int) -> int | None:
-    """Return the position of the brace that closes the reference whose operand begins at `start`."""
+    """Return the index of the `}` that closes a reference such as `${NAME:-default}`. The default begins at `start`."""
     depth = 1
     for position in range(start, len(text)):
         depth += (text[position] == "{") - (text[position] == "}")
@@ -141,7 +150,8 @@ def _closing_brace(text: str, start: int) -> int | None:
 
 
 def _variable(name: str, known: Mapping[str, str]) -> str:
-    if name not in known:  # The message leaves out the name, because it may be a part of a password.
+    # Do not put the variable's name in the message. The `$NAME` may really be part of a password.
+    if name not in known:
         raise _InvalidValueError(
             "has a ${NAME} that is not set. Set it on an earlier line, give it a default with ${NAME:-default}, "
             "or put the value in single quotes to keep it literally."
@@ -150,9 +160,10 @@ def _variable(name: str, known: Mapping[str, str]) -> str:
 
 
 def _value_unless_replaced(name: str, operator: str, known: Mapping[str, str]) -> str | None:
-    """Evaluate a reference such as `${NAME:-operand}`. Returns None if the result is the operand.
+    """Evaluate a shell-style reference such as `${NAME:-default}` or `${NAME:+other}`.
 
-    With a colon in the operator, an empty variable counts as unset.
+    Return None if the result is the text after the operator, which the caller then expands. If the operator has a
+    colon, an empty variable counts as unset.
     """
     is_set = bool(known.get(name)) if operator.startswith(":") else name in known
     if operator.endswith("+"):

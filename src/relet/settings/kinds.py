@@ -43,10 +43,12 @@ class Kind(msgspec.Struct, frozen=True):
     suffix: str = ""
     quoted: bool = True
     exact: Callable[[Any], str] | None = None
-    """A function that formats a value without losing precision, for types whose `show` rounds for display."""
+    """A function that formats a value without losing precision. It is needed only if the usual formatter, `show`,
+    rounds.
+    """
 
     def format_exact(self, value: Any) -> str:
-        """Format a value as text that `read` parses back to the same value."""
+        """Format a setting's value without rounding, so that parsing the text gives the same value again."""
         return (self.exact or self.show)(value)
 
     def toml(self, text: str) -> str:

@@ -33,22 +33,23 @@ def _always_none(_value: Any) -> str | None:
 class Setting(msgspec.Struct, frozen=True):
     """The definition of one setting.
 
-    Its `check` function returns None for a valid value. For an invalid one, it returns the rest of an error sentence
-    that starts with "It", for example "is shorter than 1s".
+    Its `check` function returns None for a valid value. For an invalid value, it returns a reason such as "is shorter
+    than 1s". The error message puts the word "It" in front of that reason.
     """
 
     name: str
     kind: Kind
     default: Any
-    """The default value, or a function that computes it from the values of the settings that are defined before this
-    one.
+    """The default value, or a function that computes the default.
+
+    The function receives the values of the settings that come earlier in the table of settings.
     """
     description: str
     check: Callable[[Any], str | None] = _always_none
     guess_intended: Callable[[Any], Any] = _always_none
-    """A function that guesses which value the user meant, for the error message about an invalid value.
+    """A function that takes an invalid value and guesses what the user meant, so that the error message can suggest it.
 
-    If it returns None, the message proposes `suggested_value`.
+    If the function returns None, the message suggests `suggested_value` instead.
     """
     example: Any = None
     """The value that error messages suggest, or None to suggest the default."""
@@ -108,8 +109,10 @@ class Setting(msgspec.Struct, frozen=True):
         return f"Write {self._format_assignment(given, self.kind.show(suggestion))}{leave_out}."
 
     def _format_assignment(self, given: Given | None, text: str) -> str:
-        """Format an assignment of `text` in the syntax of the value's source: a flag, an argument, a TOML key or an
-        environment variable.
+        """Show how to set this setting to `text`, in the same way as the user set it before.
+
+        The result is a command-line flag, a Python argument, a TOML key or an environment variable, depending on
+        `given`.
         """
         source = given.source if given else ""
         if source.startswith("flag"):
@@ -174,7 +177,10 @@ def is_local(url: str) -> bool:
 
 
 def third_of_lease(values: Mapping[str, Any]) -> int:
-    """Return the default heartbeat interval, a third of the lease, so that the lease survives one failed renewal."""
+    """Return the default heartbeat interval, which is a third of the lease duration.
+
+    The lease then does not expire if a single heartbeat fails.
+    """
     return values["lease_us"] // 3
 
 

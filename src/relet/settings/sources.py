@@ -22,9 +22,9 @@ PREFIX = "RELET_"
 FILES = ("relet.toml", "pyproject.toml")
 """The names of the settings files, from lowest to highest precedence."""
 OTHER_TABLES = ("up",)
-"""The TOML tables in a settings file that are not settings, and are read by other modules."""
+"""The TOML tables, such as `[up]`, that a settings file may contain besides settings. Other modules read them."""
 _SYNONYMS = {"concurrency": "slots", "worker_concurrency": "slots", "threads": "slots", "max_jobs": "slots"}
-"""The setting to suggest for a name from another job queue."""
+"""Maps setting names from other job queues to Relet's names, for the suggestion in an "unknown setting" error."""
 
 
 def from_flags(values: Mapping[str, object]) -> GivenSettings:
@@ -50,9 +50,10 @@ def _given_settings(values: Mapping[str, object], where: str) -> Iterator[tuple[
 def from_environment(env: Mapping[str, str]) -> GivenSettings:
     """Return the settings from environment variables.
 
-    An empty variable counts as unset, because Compose files pass unset variables that way. A name that closely
-    resembles a setting raises SettingsError as a likely typo. Other `RELET_` variables are ignored, since they may
-    belong to other programs.
+    An empty variable counts as unset, because Docker Compose passes unset variables as empty strings.
+
+    An unknown `RELET_` variable raises SettingsError if its name is close to that of a setting, because it is probably
+    a typo. Other unknown `RELET_` variables are ignored, since they may belong to other programs.
     """
     variables = {variable: setting for setting in TABLE for variable in setting.env}
     for variable in env:
@@ -157,9 +158,9 @@ def _from_section(section: Mapping[str, object], path: Path, cwd: Path) -> Given
 
 
 def _resolve_relative_path(setting: Setting, value: object, path: Path, cwd: Path) -> object:
-    """Resolve a relative SQLite or cluster path in the `url` setting against the directory of the settings file.
+    """Make a relative SQLite or cluster path in the `url` setting relative to the settings file that contains it.
 
-    The program then uses the same file even when it is started in a subdirectory.
+    The program then uses the same database even when it is started in a subdirectory.
     """
     if setting.name != "url" or not isinstance(value, str) or path.parent == cwd:
         return value

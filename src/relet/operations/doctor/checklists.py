@@ -29,7 +29,7 @@ WEEK = 7 * DAY
 MONTH = 30 * DAY
 FAILURE_PERCENT = 2
 MAX_IGNORED_FAILURES = 3
-"""Up to this many failures are too few to indicate a failure rate or a trend."""
+"""This many failures or fewer cause no warning, because they are too few to show a failure rate or a trend."""
 MAX_CAUSES_SHOWN = 3
 GROWTH_FACTOR = 1.5
 """Growth by more than this factor over the previous period causes a warning."""
@@ -148,7 +148,7 @@ def check_shutdowns(context: DoctorInput) -> Findings:
 
 # ── monthly ──
 def check_dead_letter_trend(context: DoctorInput) -> Findings:
-    """Check that the number of dead jobs has not grown sharply between the two halves of the last month."""
+    """Warn if far more jobs failed permanently in the last 15 days than in the 15 days before."""
     points = context.insights.run_stats_series(context.now - MONTH, DAY)
     middle = context.now - MONTH // 2
     before = sum(point.figure.of(RunResult.DEAD) for point in points if point.at < middle)
@@ -191,7 +191,7 @@ def _check_queue_rate(context: DoctorInput, row: QueueRow) -> Findings:
 
 
 def check_package_age(context: DoctorInput) -> Findings:
-    """Check that a package was installed or upgraded in this Python environment recently."""
+    """Warn if no package in this Python environment has been installed or upgraded for a long time."""
     times = [path.stat().st_mtime for path in Path(sysconfig.get_path("purelib")).glob("*.dist-info")]
     age = context.now - round(max(times, default=0) * SECOND)
     message = f"the packages of this Python were last changed {format_us(max(0, age))} ago"
@@ -253,7 +253,7 @@ def _weekly_costs(context: DoctorInput, ago_us: int) -> Sums:
 
 
 def _ended_sessions(context: DoctorInput) -> list[SessionRow]:
-    """Return the worker sessions that ended in the last week, most recent first."""
+    """Return the stored records of the workers that exited or died in the last week, most recent first."""
     ended = [row for row in context.insights.sessions(WEEK) if row.ended_at is not None and not row.sends_only]
     return sorted(ended, key=lambda row: -(row.ended_at or 0))
 

@@ -1,5 +1,6 @@
-"""Check the database itself: schema, clock, durability and nodes, and on PostgreSQL also privileges, notifications and
-poolers.
+"""The checks of `relet doctor` for the database itself: its schema, clock, durability and nodes.
+
+On PostgreSQL, privileges, LISTEN/NOTIFY and connection poolers are checked too.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ from relet.store.schema import SchemaState
 MAX_SKEW_US = SECOND
 MIN_FREE_CONNECTIONS_FRACTION = 0.1
 NOTIFICATION_QUEUE_FULL_PERCENT = 50
-"""The fill level of PostgreSQL's NOTIFY queue, in percent, at which Relet stops notifying idle workers.
+"""Relet stops waking idle workers with NOTIFY when PostgreSQL's notification queue is this full, in percent.
 
-See `may_ring` in the store's schema.
+The SQL function `may_ring` in the store's schema applies this threshold.
 """
 _SEE_NODES = "relet cluster health"
 ALEMBIC_CHECK = "alembic"
@@ -33,7 +34,7 @@ def schema_finding(state: SchemaState) -> Finding:
 
 
 def missing_tables_finding(error: TablesMissing) -> Finding:
-    """Convert a "tables missing" error to a finding.
+    """Convert an error about missing database tables to a result (`Finding`) of `relet doctor`.
 
     The error's first sentence becomes the message, and the rest becomes the advice.
     """
@@ -42,8 +43,10 @@ def missing_tables_finding(error: TablesMissing) -> Finding:
 
 
 def check_alembic(context: DoctorInput) -> Findings:
-    """Warn if Alembic manages the same database, because `alembic revision --autogenerate` would drop Relet's tables,
-    which have no SQLAlchemy model.
+    """Warn if Alembic manages the same database.
+
+    Relet's tables have no SQLAlchemy model, so `alembic revision --autogenerate` would generate a migration that drops
+    them.
     """
     if context.health.get("has_alembic"):
         yield warning(
@@ -101,9 +104,8 @@ def _check_durability(context: DoctorInput) -> Findings:
 
 
 def check_postgres(context: DoctorInput) -> Findings:
-    """Check privileges, LISTEN, poolers and connections.
-
-    Other engines do not report these, so they yield no findings.
+    """Check PostgreSQL's privileges, LISTEN, connection poolers and connection count. For other databases, yield
+    nothing.
     """
     health = context.health
     for privilege in health.get("missing_privileges", ()):

@@ -49,7 +49,7 @@ def check_host(settings: Settings, clock: Clock) -> Findings:
 def check_store(store: Store, settings: Settings, clock: Clock, snapshot: Snapshot | None = None) -> Findings:
     """Run the checks of the store and its contents.
 
-    To save queries, pass a `snapshot` if you have just read one.
+    If you have just read a `snapshot` of the store, pass it to avoid repeating its queries.
     """
     context = read_doctor_input(store, settings, clock, snapshot)
     yield ok("store", f"{store.url} answers within {format_us(context.round_trip_us)}")
@@ -66,7 +66,7 @@ def run_checklist(name: str, store: Store, settings: Settings, clock: Clock) -> 
 
 
 def summarize_findings(findings: Sequence[Finding], settings: Settings) -> Checkup:
-    """Combine findings into a report, which is healthy unless a finding is "bad"."""
+    """Combine the results of all checks into a report. It counts as healthy unless a result has the level "bad"."""
     healthy = all(finding.level != "bad" for finding in findings)
     return Checkup(findings=list(findings), url=settings.shown_url, healthy=healthy)
 

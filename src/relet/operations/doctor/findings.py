@@ -1,6 +1,6 @@
-"""Define the input that checks receive, and the findings that they return.
+"""Define the input and the results of the checks of `relet doctor`.
 
-A finding has a level, a message and advice.
+A result is called a finding. It has a level (such as "ok" or "warning"), a message and advice.
 """
 
 from __future__ import annotations
@@ -38,7 +38,9 @@ class DoctorInput(msgspec.Struct, frozen=True):
     skew_us: int
     """The store's clock minus this host's clock, estimated from one round trip."""
     round_trip_us: int
-    """The duration of the query that measured `skew_us`, and therefore that value's margin of error."""
+    """The duration of the query that compared the store's clock with this host's. It is the margin of error of
+    `skew_us`.
+    """
     snapshot: Snapshot
 
     @property

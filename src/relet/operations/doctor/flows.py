@@ -18,10 +18,10 @@ Flows = dict[FlowRow, list[StepRow]]
 
 
 def check_flows(context: DoctorInput) -> Findings:
-    """Check whether the newest active or dead flows can finish.
+    """Check whether the newest flows (multi-step jobs) that are unfinished or have failed are able to finish.
 
-    Report a flow that will need a task that no worker has. Also report deadlocked flows, which only an earlier release
-    of Relet can have created.
+    Report any flow that will need a task which no worker has. Also report flows that wait for each other in a deadlock.
+    Only an earlier release of Relet can have created such a deadlock.
     """
     insights = context.insights
     flows = {
@@ -62,10 +62,10 @@ def _check_deadlock(flows: Flows) -> Findings:
 
 
 def _awaited_jobs(row: StepRow) -> list[str]:
-    """Return the ids of the jobs that a flow step is waiting for.
+    """Return the ids of the jobs that a step of a flow is waiting for.
 
-    Normally the step waits for its child job. If that child was a duplicate by unique key, the step waits for the
-    existing job instead, whose id is taken from the step's error text.
+    Normally the step waits for the child job that it enqueued. But if another job had the child's unique key, the step
+    waits for that other job, whose id is then parsed from the step's error text.
     """
     if row.kind is not StepKind.RUN or row.state is not StepState.OPEN:
         return []

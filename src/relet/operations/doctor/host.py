@@ -25,9 +25,9 @@ MIN_FREE_MEMORY_FRACTION = 0.05
 PROBES = 10
 SLOW_SYNC_US = 20_000
 FAST_SYNC_US = 50
-"""No disk completes a real fsync faster than this.
+"""A real fsync takes at least this long on any disk.
 
-A faster result indicates a cache that would be lost in a power failure.
+A faster fsync suggests that the data only reached a cache, and would be lost in a power failure.
 """
 
 
@@ -73,9 +73,9 @@ def _check_files() -> Findings:
 
 
 def check_sqlite_library(settings: Settings) -> Findings:
-    """Check the SQLite version.
+    """Check the SQLite version for a known bug.
 
-    Versions 3.7.0 to 3.51.2 can corrupt a WAL file that several connections write and checkpoint.
+    Versions 3.7.0 to 3.51.2 can corrupt a database in WAL mode when several connections write and checkpoint at once.
     """
     if not settings.url.startswith("sqlite"):
         return

@@ -1,4 +1,4 @@
-"""Convert detected problems to `relet doctor` findings, and add an "ok" finding for each check without a problem."""
+"""Convert the detected problems to results of `relet doctor`, and add an "ok" result for each check that found none."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ _KINDS_BY_CHECK = {
     "inbox": (Kind.INBOX_STALLED,),
     "webhooks": (Kind.WEBHOOKS_UNSENT, Kind.WEBHOOK_FAILING),
 }
-"""Maps each `relet doctor` check to the kinds of problems that it reports. An unlisted kind is its own check."""
+"""Maps the name of each `relet doctor` check to the kinds of problems that it reports.
+
+A kind of problem that is not listed here is reported as a separate check.
+"""
 
 
 def check_problems(context: DoctorInput) -> Findings:
@@ -55,7 +58,10 @@ def _check_of(kind: Kind) -> str:
 
 
 def _confirmations(snapshot: Snapshot) -> Findings:
-    """Yield the finding that `relet doctor` shows for each check, such as "workers", if it finds no problem."""
+    """Yield the "all is well" result of each `relet doctor` check, such as "workers".
+
+    The caller drops the results of the checks that have found a problem.
+    """
     if workers := snapshot.claiming:
         yield ok(
             "workers", f"{plural(len(workers), 'worker')} with {plural(sum(one.slots for one in workers), 'slot')}"
@@ -80,7 +86,7 @@ def _confirmations(snapshot: Snapshot) -> Findings:
 
 
 def check_queue_limit_names(context: DoctorInput) -> Findings:
-    """Report a limit on an unused queue if a queue with a similar name is in use, because that is probably a typo."""
+    """Detect a mistyped queue name in a limit: the limited queue is unused, but a queue with a similar name is in use."""
     queues = context.snapshot.queues
     named = {name for worker in context.snapshot.workers for name in worker.queues} - {"*"}
     used = {queue.name for queue in queues if queue.ready or queue.running or queue.scheduled or queue.dead} | named

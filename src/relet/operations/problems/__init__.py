@@ -1,1 +1,4 @@
-"""The one list of problems, which `relet status`, `relet doctor`, the overview, metrics and alerts all show."""
+"""Detect the current problems, such as stalled queues and lost workers.
+
+`relet status`, `relet doctor`, the dashboard, metrics and alerts all show this same list.
+"""

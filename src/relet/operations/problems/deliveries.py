@@ -14,7 +14,7 @@ UNCHECKED_CHANNEL_US = 5 * MINUTE
 
 
 def webhook_problems(snapshot: Snapshot) -> Problems:
-    """Report webhooks that are failing or were disabled automatically, and messages that no worker sends."""
+    """Report webhooks that are failing or were disabled automatically, and webhook messages that no worker is sending."""
     for row in snapshot.store.insights.webhooks():
         name = row.definition.name
         if row.disabled_at is not None and row.disabled_by == "relet":
@@ -25,7 +25,8 @@ def webhook_problems(snapshot: Snapshot) -> Problems:
             what = f"webhook {name} is failing: {row.error}"
             advice = f"relet webhooks deliveries {quote(name)}"
             yield Problem(Kind.WEBHOOK_FAILING, name, "warning", what, advice, row.failing_since, "/webhooks")
-    # Workers start their webhook sender on demand, so its absence is a problem only if messages are waiting.
+    # A worker starts its webhook sender only when there is something to send. Having no sender is therefore a problem
+    # only if messages are waiting.
     queue = next((queue for queue in snapshot.queues if queue.name == QUEUE), None)
     has_sender = any(worker.live and QUEUE in worker.queues for worker in snapshot.workers)
     if queue and queue.oldest_ready_at and not has_sender:
@@ -36,7 +37,7 @@ def webhook_problems(snapshot: Snapshot) -> Problems:
 
 
 def failing_alerts(snapshot: Snapshot) -> Problems:
-    """Report alert channels that reject messages, and channels for which no running process sends alerts."""
+    """Report alert channels that reject Relet's messages, and channels to which no running process is sending alerts."""
     for channel in snapshot.store.alert_channels():
         name = channel.name
         if channel.failing_since is not None:

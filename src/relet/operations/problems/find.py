@@ -1,4 +1,4 @@
-"""Run all detectors, and arrange their problems in one list."""
+"""Run every check for problems, and combine the results into one sorted list."""
 
 from __future__ import annotations
 
@@ -62,7 +62,11 @@ def find_problems(snapshot: Snapshot) -> list[Problem]:
 
 
 def undetectable_kinds(snapshot: Snapshot) -> set[Kind]:
-    """Return the kinds of problems that cannot be detected at the moment. Callers must not assume that they are fixed."""
+    """Return the kinds of problems that cannot be detected at the moment.
+
+    A problem of such a kind may still exist although it is missing from the list, so callers must not treat it as
+    fixed.
+    """
     kinds: set[Kind] = set()
     if not snapshot.claiming:
         kinds |= {Kind.KEY_MISSING, Kind.NO_CAPABLE_WORKER, Kind.SCHEDULE_UNRUNNABLE, Kind.BACKLOG, Kind.SEAT_AT_RISK}
@@ -98,7 +102,10 @@ def _root_cause(problem: Problem, by_key: Mapping[str, Problem]) -> Problem:
 
 
 def _with_effects(cause: Problem, effects: Sequence[Problem]) -> Problem:
-    """Nest problems under the problem that causes them, which gets the highest severity of the group."""
+    """Return the problem `cause` with the problems that it causes attached as its `effects`.
+
+    The result has the highest severity of all these problems.
+    """
     return replace(cause, effects=tuple(effects), severity=min((cause, *effects), key=_urgency).severity)
 
 

@@ -1,4 +1,8 @@
-"""Detect jobs that were enqueued by SQL INSERT into the inbox table, but that no worker has picked up from there."""
+"""Detect stalled enqueues from plain SQL.
+
+An application can enqueue by inserting a row into the inbox table, and a worker then turns that row into a job. This
+module reports rows that no worker has picked up.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,10 @@ MAX_WAIT_US = MINUTE
 
 
 def stalled_inbox(snapshot: Snapshot) -> Problems:
-    """Report tasks whose rows, enqueued by SQL INSERT, have not become jobs after a minute. Include the likely reason."""
+    """Report rows that were inserted by SQL to enqueue a job, but have not become jobs after a minute.
+
+    The rows are grouped by task, and each report includes the likely reason.
+    """
     for group in snapshot.store.insights.inbox(snapshot.cap):
         if snapshot.now - group.oldest_at > MAX_WAIT_US:
             cause, advice = _explain_wait(group, snapshot)

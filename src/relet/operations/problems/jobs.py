@@ -1,4 +1,7 @@
-"""Detect jobs that are stuck outside their queue: in a flow, behind another job, at a limit, or in the dead letters."""
+"""Detect jobs that are stuck for a reason other than their queue.
+
+Such a job may be a flow that cannot continue, may wait for another job or for a limit, or may have failed permanently.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,14 @@ MAX_LONG_RUNS = 100
 
 
 def stuck_flows(snapshot: Snapshot) -> Problems:
-    """Report flows that may wait for an event forever, and flows whose undo (compensation) failed or has not started."""
+    """Report stuck flows (multi-step jobs).
+
+    A flow is stuck in these cases:
+
+    - The job that rolls back its steps has failed.
+    - It has failed permanently, and its rollback has not been started.
+    - It has waited for an event for over a week, without a timeout.
+    """
     stuck = snapshot.facts.stuck
     for group in stuck[StuckReason.FAILED_UNDO]:
         what = f"the undo of {_count(group, 'flow')} of {group.name} has failed, so some steps are still in effect"
@@ -41,7 +51,7 @@ def stuck_flows(snapshot: Snapshot) -> Problems:
 
 
 def dead_dependencies(snapshot: Snapshot) -> Problems:
-    """Report jobs that wait until an operator retries a dead job that they depend on."""
+    """Report jobs that depend on a permanently failed job, and so cannot run until an operator retries that job."""
     for group in snapshot.facts.stuck[StuckReason.DEAD_PARENT]:
         what = f"{_count(group, 'job')} of {group.name} cannot start, because a dependency has failed permanently"
         yield _stuck(Kind.DEPENDENCY_DEAD, "warning", group, what, "relet why {id}")
@@ -52,7 +62,10 @@ def _count(group: StuckJobs, noun: str) -> str:
 
 
 def _stuck(kind: Kind, severity: Severity, group: StuckJobs, what: str, advice: str) -> Problem:
-    """Build the problem for a group of stuck jobs. It links to the oldest job, whose id replaces `{id}` in the advice."""
+    """Build the problem report for a group of stuck jobs.
+
+    The report links to the oldest job of the group. That job's id also replaces `{id}` in `advice`.
+    """
     job_id = id_text(group.oldest_id)
     return Problem(kind, group.name, severity, what, advice.format(id=job_id), group.since_at, f"/jobs/{job_id}")
 

@@ -1,4 +1,4 @@
-"""The kinds of problems, and the form in which a detector reports one."""
+"""The kinds of problems that Relet detects, and the `Problem` record that describes one."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class Kind(StrEnum):
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """One problem, as a detector reports it."""
+    """One detected problem, such as a stalled queue or a lost worker."""
 
     kind: Kind
     subject: str
@@ -71,11 +71,17 @@ class Problem(msgspec.Struct, frozen=True):
     page: str
     """The dashboard page with the details, relative to the overview."""
     causes: tuple[str, ...] = ()
-    """The identifiers of other problems that could cause this one. It is shown under the first that is present."""
+    """The keys of other problems that could be the cause of this one.
+
+    If any of those problems currently exists, this problem is shown as an effect of the first that does.
+    """
     fix: tuple[str, dict[str, str]] | None = None
-    """The name and input of the operation that ends the problem, which the dashboard offers as a button."""
+    """The action that would fix the problem, as its name and its input. The dashboard offers it as a button."""
     queue: str = ""
-    """The queue whose ready jobs this problem blocks, even though the queue is not paused and has a worker."""
+    """The name of the queue whose ready jobs cannot start because of this problem, if any.
+
+    It is set only for problems that block a queue which is not paused and has a worker.
+    """
     effects: tuple[Problem, ...] = ()
     """The other problems that this one causes. They are filled in after all problems have been detected."""
 

@@ -23,9 +23,9 @@ from relet.runtime.clock import MINUTE
 OLD_READY_US = 5 * MINUTE
 HEAD_JOBS = 200
 MAX_QUEUES_CHECKED = 20
-"""The maximum number of queues that are checked for jobs that no worker can run.
+"""The maximum number of queues to search for jobs that none of the workers is able to run.
 
-The queues with the longest wait are chosen, and only the first `HEAD_JOBS` jobs of each are checked.
+The queues whose jobs have waited longest are searched. In each, only the first `HEAD_JOBS` jobs are examined.
 """
 
 
@@ -65,7 +65,10 @@ def _paused(snapshot: Snapshot, queue: QueueInfo, paused_at: int) -> Problem:
 
 
 def _is_automatic(actor: str | None) -> bool:
-    """Return whether a queue was stopped automatically, by a budget or by `max_backlog`, rather than by an operator."""
+    """Return whether Relet stopped a queue automatically, because a budget was used up or the queue was full.
+
+    `actor` is the name recorded with the change. The result is False if an operator stopped the queue.
+    """
     return actor is not None and actor.startswith((by_budget(""), "max_backlog"))
 
 
@@ -111,9 +114,10 @@ def _unrunnable_jobs(
 
 
 def _what_workers_lack(with_task: Sequence[LiveWorker], needs: Sequence[str]) -> tuple[Kind, str, str] | None:
-    """Explain why no worker can run a job.
+    """Explain why no worker can run a job, or return None if one can.
 
-    Returns the kind of problem, a phrase that completes "no worker …", and the id of any missing encryption key.
+    The result has the kind of problem, a phrase such as "has this task" to follow the words "no worker", and the id of
+    the missing encryption key, if any.
     """
     if not with_task:
         return Kind.NO_CAPABLE_WORKER, "has this task", ""
@@ -124,7 +128,8 @@ def _what_workers_lack(with_task: Sequence[LiveWorker], needs: Sequence[str]) ->
         return Kind.KEY_MISSING, f"has the encryption key {key_id} in RELET_KEYS", key_id
     if CURRENT_FLOWS in missing:
         return Kind.NO_CAPABLE_WORKER, "runs a version of Relet that is new enough", ""
-    if any(worker.offers.issuperset(missing) for worker in with_task):  # No single worker meets all requirements.
+    # What one worker lacks, another offers, but no worker offers everything. So name all of the job's requirements.
+    if any(worker.offers.issuperset(missing) for worker in with_task):
         missing = [need for need in needs if not need.startswith(NEED) and need != CURRENT_FLOWS]
     return Kind.NO_CAPABLE_WORKER, f"offers {', '.join(missing)}", ""
 

@@ -19,9 +19,12 @@ from relet.runtime.clock import DAY, MINUTE
 from relet.store.port.rows import ScheduleRow
 
 OVERDUE_US = MINUTE
-"""Every worker checks for due schedules each second, so a schedule that is this late is not being checked at all."""
+"""How late a schedule must be before it is reported as overdue.
+
+Every worker checks for due schedules each second, so a delay this long means that no worker is checking.
+"""
 LONG_WAIT_US = DAY
-"""How long a due schedule may wait for the schedules that it depends on."""
+"""How long a due schedule may wait for the schedules that it depends on before this is reported as a problem."""
 
 
 def schedule_problems(snapshot: Snapshot) -> Problems:
@@ -86,12 +89,16 @@ def _overdue(row: ScheduleRow, now: int) -> Problems:
 
 
 def _waiting_since(row: ScheduleRow) -> int | None:
-    """Return since when a due schedule has waited for its dependencies, or None if it does not wait."""
+    """Return the time since which a due schedule has been waiting for the schedules that it depends on.
+
+    Return None if it is not waiting.
+    """
     pending_at = row.progress.pending_at
     rule = row.definition.rule
     if pending_at is None or not row.definition.depends_on:
         return None
-    # The wait began at the first due time after the last run. `pending_at` holds only the latest due time.
+    # `pending_at` is only the latest due time that is waiting. The wait began earlier, at the first due time after the
+    # schedule's last run.
     with suppress(UsageError):
         if rule is not None and (first_due_at := rule.next_after(row.fired_at or row.changed_at)):
             return min(first_due_at, pending_at)

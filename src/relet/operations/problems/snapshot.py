@@ -30,7 +30,7 @@ class Snapshot(msgspec.Struct, frozen=True):
     store: Store
     now: int
     cap: int
-    """The maximum up to which jobs were counted."""
+    """The limit at which counting jobs stopped. A count that equals it means "at least this many"."""
     queues: list[QueueInfo]
     workers: list[WorkerInfo]
     """The workers that have not ended."""
@@ -44,11 +44,14 @@ class Snapshot(msgspec.Struct, frozen=True):
     url: str
     """The store's URL with its credentials, for querying its nodes. If it is empty, they are not queried."""
     names_customers: bool = False
-    """Whether problems may name customers. Not everyone who may read the status may see them."""
-    project: Path | None = None
-    """The project's folder, which is searched for earlier databases that still hold jobs.
+    """Whether the descriptions of problems may include customer names.
 
-    Only CLI commands set it, because the folder differs between hosts.
+    Some users may read the system's status, but may not see its customers.
+    """
+    project: Path | None = None
+    """The project's folder. It is searched for SQLite files that the project used earlier and that still hold jobs.
+
+    Only CLI commands set this, because the folder differs between hosts.
     """
 
     def count(self, count: int, noun: str, nouns: str = "") -> str:
@@ -95,6 +98,7 @@ def read_snapshot(
 
 
 def _live_worker(row: SessionRow, worker: WorkerInfo) -> LiveWorker:
-    # Read the capabilities from the row, because `WorkerInfo` omits Relet's internal capability for flows.
+    # Read the worker's capabilities from the database row. `WorkerInfo` hides the internal capability that says whether
+    # the worker is new enough to run flows, and it is needed here.
     offers = frozenset(decode_string_list(row.offers))
     return LiveWorker(worker.name, frozenset(worker.queues), frozenset(worker.tasks), offers, worker.slots, worker.held)

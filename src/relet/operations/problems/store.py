@@ -18,7 +18,11 @@ _ADVICE = "relet cluster health"
 
 
 def node_problems(snapshot: Snapshot) -> Problems:
-    """Report that this node refuses writes, and that the store would not survive the failure of another node."""
+    """Report problems of a replicated store.
+
+    Either the node that this process uses refuses writes, or the cluster is degraded, for example because it would not
+    survive another node failure.
+    """
     store = snapshot.store
     healthy_at = snapshot.facts.nodes_healthy_at or snapshot.now
     if store.url.startswith("cluster:"):
@@ -35,7 +39,7 @@ def node_problems(snapshot: Snapshot) -> Problems:
 
 
 def jobs_left_behind(snapshot: Snapshot) -> Problems:
-    """Report jobs that were left in the project's previous database when it switched to the current one."""
+    """Report jobs that are still in the project's previous database, after the project has switched to a new one."""
     if snapshot.project is None:
         return
     store = snapshot.store
@@ -46,7 +50,8 @@ def jobs_left_behind(snapshot: Snapshot) -> Problems:
     for file, jobs, since_at in abandoned_stores(snapshot.project, snapshot.url, snapshot.now):
         old_url = f"sqlite:///{file}"
         what = f"the other store {file} has {plural(jobs, 'unfinished job')} and no worker"
-        # Jobs can be moved only into a store that has none yet.
+        # `relet move` works only if the new store has no jobs yet. Otherwise the old jobs must be finished where they
+        # are.
         if any(store.insights.counts(1).values()):
             advice = f"pause its routines, and finish its jobs: relet worker --url {shlex.quote(old_url)}"
         else:
@@ -64,5 +69,8 @@ def read_nodes(snapshot: Snapshot) -> ClusterHealth | None:
 
 @lru_cache(maxsize=1)
 def _query_once_per_interval(url: str, _interval: int) -> ClusterHealth:
-    """Query the nodes. The result is cached, because an open overview would otherwise connect to each every second."""
+    """Return the health of the store's nodes, cached for as long as `_interval` has the same value.
+
+    Without the cache, an open dashboard would connect to every node each second.
+    """
     return ClusterHealth.of(query_nodes(url))

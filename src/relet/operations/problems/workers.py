@@ -19,14 +19,20 @@ from relet.records.workers import WorkerInfo
 from relet.runtime.clock import SECOND
 
 MAX_REMEDIES = 5
-"""The maximum number of queues for which a problem's advice says which worker to start."""
+"""When a problem's advice suggests commands for starting workers, it does so for at most this many queues."""
 
 RECOVERY_LEASES = 2
-"""After a worker's lease expires, another worker is expected to requeue its jobs within this many lease durations."""
+"""How soon the jobs of a dead worker should be requeued by another worker, as a multiple of the lease duration.
+
+The time counts from the moment at which the dead worker's lease expired.
+"""
 
 
 def no_worker(snapshot: Snapshot) -> Problems:
-    """Report that no worker is running. This is critical if work is held up. A new store without work is not reported."""
+    """Report that no worker is running. The problem is critical if there is work waiting.
+
+    Nothing is reported for a new store that has no work yet.
+    """
     seen_at = snapshot.facts.worker_seen_at
     waiting = [queue for queue in snapshot.queues if queue.ready]
     has_work = waiting or snapshot.facts.schedules or any(queue.scheduled for queue in snapshot.queues)
@@ -41,9 +47,9 @@ def no_worker(snapshot: Snapshot) -> Problems:
 
 
 def lost_workers(snapshot: Snapshot) -> Problems:
-    """Report workers whose lease has lapsed or that died recently.
+    """Report workers that have stopped sending heartbeats or that died recently.
 
-    There is one problem for each host, because a worker that keeps crashing has a new name each time.
+    The workers of one host are reported as one problem, because a worker that keeps crashing has a new name each time.
     """
     lapsed = [worker for worker in snapshot.workers if worker.state == "lapsed" and worker.queues != (webhook.QUEUE,)]
     died = [worker for worker in snapshot.ended_workers if worker.end_cause not in CLEAN_EXITS]
@@ -84,7 +90,9 @@ def hung_workers(snapshot: Snapshot) -> Problems:
     """Report workers that renew their lease but no longer poll for jobs."""
     for worker in snapshot.workers:
         polled_at = to_epoch_us(worker.turned_at) if worker.turned_at else snapshot.now
-        silent_us = to_epoch_us(worker.renewed_at) - polled_at  # A worker reports its last poll only when it renews.
+        # A worker saves the time of its last poll only with a heartbeat. So measure up to the last heartbeat, and not
+        # up to now.
+        silent_us = to_epoch_us(worker.renewed_at) - polled_at
         if worker.state == "live" and silent_us > STALE_TURNS * worker.lease_seconds * SECOND:
             name = worker.name
             what = f"worker {name} is alive but has not polled for jobs for {format_us(silent_us)}"
@@ -107,7 +115,10 @@ def failing_workers(snapshot: Snapshot) -> Problems:
 
 
 def seats_at_risk(snapshot: Snapshot) -> Problems:
-    """Report groups of standby workers that have no active worker, or no spare that could take over."""
+    """Report failover groups that have no active worker, or no spare worker that could take over.
+
+    Workers with the same `seat` setting form such a group, in which only one takes jobs.
+    """
     for seat in {worker.seat for worker in snapshot.workers if worker.seat}:
         group = [worker for worker in snapshot.workers if worker.seat == seat]
         if not (holder := group[0].seat_holder):

@@ -1,5 +1,6 @@
-"""The differences between operating systems, behind functions that work on Linux, macOS and Windows.
+"""Functions that hide the differences between Linux, macOS and Windows.
 
-Code that also runs on Windows calls these functions instead of checking the platform itself. Features that need POSIX
-processes call `processes.refusal` first, and may then use POSIX freely. See DESIGN.md.
+Code that also runs on Windows calls these functions instead of checking the platform itself. A feature that needs
+`fork` or POSIX signals first calls `processes.refusal`, which returns an error text on systems without them. After that
+check, the feature may use POSIX freely. See DESIGN.md.
 """

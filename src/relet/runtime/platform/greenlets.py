@@ -15,5 +15,7 @@ _PATCHED_BEFORE_IMPORT = threads_are_greenlets()
 
 
 def was_patched_too_late() -> bool:
-    """Return whether gevent patched `threading` after Relet had imported the real locks and queues."""
+    """Return whether gevent patched `threading` only after Relet was imported, so that Relet has unpatched locks and
+    queues.
+    """
     return threads_are_greenlets() and not _PATCHED_BEFORE_IMPORT

@@ -17,10 +17,11 @@ if sys.platform == "win32":
     _OPEN_FLAGS = os.O_RDWR | os.O_BINARY
 
     _LOCKED_BYTE = 0x4000_0200
-    """The offset of the byte that stands for the whole file.
+    """The offset of the one byte that is locked on Windows to represent a lock on the whole file.
 
-    Windows also blocks reads and writes of a locked byte, so it must never hold data. This one follows the 512 bytes
-    that SQLite locks, in a page that SQLite leaves unused (sqlite.org/fileformat.html, "The Lock-Byte Page").
+    Windows blocks reads and writes of a locked byte, so this byte must never hold data. It lies in a page that SQLite
+    leaves unused, right after the 512 bytes that SQLite locks itself (sqlite.org/fileformat.html, "The Lock-Byte
+    Page").
     """
 
     def try_lock(fd: int) -> bool:
@@ -72,9 +73,10 @@ else:
         os.close(fd)
 
     def open_creation_lock(database: Path) -> int:
-        """Open the file to lock while creating a SQLite database.
+        """Open the file that must be locked while a SQLite database is being created, and return its descriptor.
 
-        On POSIX that is its directory, because closing the database file would drop SQLite's own locks on it.
+        On POSIX systems, this is the database's directory. The database file itself cannot be used, because closing any
+        descriptor of it would release SQLite's own locks on that file.
         """
         return os.open(database.parent, os.O_RDONLY)
 
@@ -87,8 +89,8 @@ def open_lock_file(path: Path, *, create: bool = False) -> int:
 def delete_lock_file(path: Path, fd: int) -> None:
     """Delete, unlock and close a locked file.
 
-    The file is deleted first where possible, so that no other process sees it unlocked. Windows cannot delete an open
-    file.
+    The file is deleted before it is unlocked, so that no other process can find it unlocked. Windows cannot delete an
+    open file, so there it is deleted after it is closed.
     """
     with suppress(OSError):
         path.unlink()
@@ -103,8 +105,8 @@ def default_directory() -> Path:
         import tempfile  # This module is slow to import, and every SQLite store imports this file.
 
         return Path(tempfile.gettempdir()) / "relet-locks"  # On Windows, each user has a temporary directory.
-    # Avoid /run/user/…, which exists only during a login, and $TMPDIR, which varies. All workers of a user must find
-    # the same directory, whether they were started by a login, cron or a service manager.
+    # All workers of a user must find the same directory, whether a login shell, cron or a service manager started them.
+    # That rules out /run/user/…, which exists only during a login, and $TMPDIR, which varies.
     return Path("/tmp") / f"relet-{os.getuid()}"
 
 

@@ -1,4 +1,6 @@
-"""Register fork hooks, wait for Ctrl-C, and refuse the features that need POSIX processes where there are none."""
+"""Portable helpers for processes: register fork hooks, wait for Ctrl-C, and report features that Windows cannot
+support.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,10 @@ HAS_POSIX_PROCESSES = hasattr(os, "fork")
 
 
 def refusal(feature: str, alternative: str) -> str:
-    """Return the sentence that refuses a feature which needs POSIX processes, or "" if this system has them."""
+    """Return an error message that says that `feature` is not available on Windows, or "" on a POSIX system.
+
+    Call this for features that need `fork` or POSIX signals. `alternative` completes the sentence after the word "so".
+    """
     return "" if HAS_POSIX_PROCESSES else f"{feature} is not available on Windows, so {alternative}."
 
 

@@ -7,9 +7,10 @@ import sys
 
 
 def allow_restart(listening: socket.socket) -> None:
-    """Let a server bind the port of one that has just stopped, but not the port of one that is still running.
+    """Let a restarted server bind its port again at once, but never while another server is still listening on it.
 
-    That is the default on Windows, where SO_REUSEADDR would let two servers share a port.
+    Windows behaves this way by default. SO_REUSEADDR must not be set there, because it would let two servers share a
+    port.
     """
     if sys.platform != "win32":
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

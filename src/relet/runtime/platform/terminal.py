@@ -7,7 +7,7 @@ import sys
 from typing import TextIO
 
 HAS_FULL_SCREEN = sys.platform != "win32"
-"""Whether single keys can be read with `termios` and `select`, as full-screen views need."""
+"""Whether this system supports full-screen terminal displays, which read single keys with `termios` and `select`."""
 
 
 def enable_ansi_codes(stream: TextIO) -> bool:
