@@ -118,5 +118,8 @@ def _checked_mail_server(url: str) -> str:
     if parts.scheme not in SMTP_PORTS or not parts.hostname or port == 0 or has_extras:
         raise invalid
     if parts.scheme == PLAIN_SMTP and parts.username:
-        raise UsageError(f"The scheme {PLAIN_SMTP} would send the password unencrypted. Use smtp or smtps to sign in.")
+        raise UsageError(
+            f"The URL scheme {PLAIN_SMTP} would send the password unencrypted. To sign in to the mail server, use a "
+            "URL that begins with smtp:// or smtps://."
+        )
     return url

@@ -241,9 +241,9 @@ def _check_options(name: str, closes: Sequence[str], limit: str, per: str, on_ex
         )
     if per and closes:
         raise UsageError(
-            f"budget {shown(name)}: a per-tenant budget cannot close a queue, because that would stop all tenants. To "
-            "stop only the tenant that overspends, give the tasks a Limit whose key is the tenant, and name that "
-            "Limit in the budget's limit= option."
+            f"budget {shown(name)}: a per-tenant budget cannot close a queue, because that would stop the jobs of all "
+            "tenants. To stop only the tenant that overspends, first give the tasks a Limit whose key is the tenant. "
+            "Then name that Limit in the budget's limit= option."
         )
 
 

@@ -68,7 +68,10 @@ def amount_of(kind: str, amount: object) -> str:
     if not number.is_finite():
         raise UsageError(f"usage of {shown(kind)}: {shown(amount)} is not a finite decimal number.")
     if not 0 <= number <= MAX_AMOUNT:
-        raise UsageError(f"usage of {shown(kind)}: {shown(amount)} is not from 0 to 10^15. Nothing was recorded.")
+        raise UsageError(
+            f"usage of {shown(kind)}: {shown(amount)} is out of range. The amount must be from 0 to 10^15. Nothing "
+            "was recorded."
+        )
     return format(number, "f") if number.adjusted() > -30 else str(number)
 
 

@@ -47,7 +47,10 @@ def parse_key_list(value: object, name: str) -> list[str]:
     if isinstance(value, str):
         value = value.replace(",", " ").split()
     if not isinstance(value, list | tuple):
-        raise UsageError(f"{name}: the value is neither text nor a list of keys.")
+        raise UsageError(
+            f"{name}: the value is neither text nor a list of keys. Give the encryption keys as a list, or separated "
+            "by commas."
+        )
     keys = [key.strip() if isinstance(key, str) else "" for key in cast("Iterable[object]", value)]
     for position, key in enumerate(keys, 1):
         if not re.fullmatch(_KEY, key) and (position, key) != (1, PLAIN):

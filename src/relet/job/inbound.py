@@ -91,7 +91,8 @@ def key_of(secret: str, style: Style) -> SenderKey:
         )
     if len(keys[0]) < MIN_SECRET_BYTES:
         raise DefinitionError(
-            f"The secret has {len(keys[0])} bytes and can be guessed. Use at least {MIN_SECRET_BYTES} bytes."
+            f"The webhook secret has only {len(keys[0])} bytes and can be guessed. Use at least {MIN_SECRET_BYTES} "
+            "bytes."
         )
     return SenderKey(raw, keys)
 

@@ -119,13 +119,16 @@ def hashed(value: object, hash_key: str) -> str:
 
     if not hash_key:
         raise UsageError(
-            "A key has a field with ':hash', but the setting hash_key is missing. Nothing was written. Create a key "
-            "with `relet keys new`, and set it as RELET_HASH_KEY in every process that enqueues."
+            "A key template has a field with ':hash', which needs a secret, but the setting hash_key is missing. "
+            "Nothing was written. Create a secret with `relet keys new`, and set it as RELET_HASH_KEY in every "
+            "process that enqueues."
         )
     try:
         text = _canonical(value)
     except ValueError as flaw:
-        raise UsageError(f"The value cannot be a part of a key, because it {flaw}.") from None
+        raise UsageError(
+            f"The value cannot be hashed for use in a job's key, such as its unique key, because it {flaw}."
+        ) from None
     return hmac.digest(hash_key.encode(), text.encode(errors="surrogatepass"), "sha256").hex()[:_DIGEST_CHARS]
 
 
@@ -159,8 +162,8 @@ def _split(pieces: list[tuple[str, str | None, str | None, str | None]]) -> tupl
             continue
         if conversion or spec not in ("", _HASH):
             raise ValueError(
-                f"{{{name}}} has a format or a conversion; a field of a key template is a plain name, or "
-                f"{{{name}:{_HASH}}}"
+                f"{{{name}}} has a format or a conversion, such as ':>10' or '!r', which key templates do not "
+                f"support; write {{{name}}} or {{{name}:{_HASH}}}"
             )
         names.append(f"{name}:{spec}")
         texts.append("")

@@ -135,7 +135,10 @@ def _checked_price(price: object, name: str) -> Decimal:
     except InvalidOperation:
         number = Decimal("nan")
     if not number.is_finite() or not 0 <= number <= MAX_PRICE or abs(number.adjusted()) > _EXACT.prec:
-        raise UsageError(f"price {name}={shown(price)} is not a valid price per million tokens.")
+        raise UsageError(
+            f"price {name}={shown(price)} is not a valid price per million tokens. Write a decimal number such as "
+            "'0.25'."
+        )
     return number
 
 

@@ -99,9 +99,8 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         if (self.rule is None) == (self.mode is Mode.SCHEDULED):
             raise UsageError(
-                f"Schedule {self.name!r}: a rule (an interval or a cron expression) is required in mode scheduled, "
-                "and not allowed in other modes. "
-                f"Its mode is {self.mode}."
+                f"Schedule {self.name!r} has the mode {self.mode}, which does not fit its timing. The mode scheduled "
+                "requires an interval or a cron expression, and the other modes must not have one."
             )
         if self.name in self.depends_on:
             raise UsageError(f"Schedule {self.name!r} cannot depend on itself. Remove it from its own dependencies.")
@@ -112,9 +111,9 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
             )
         if self.options.unique is not None:
             raise UsageError(
-                f"Schedule {self.name!r}: its jobs cannot have a unique key ({self.options.unique!r}). Each due time "
-                "already fires only once, and overlap controls concurrent runs. Remove the key with "
-                "task.options(unique=False)."
+                f"Schedule {self.name!r}: its jobs cannot have a unique key ({self.options.unique!r}). A schedule "
+                "already creates only one job each time it is due, and its overlap= option controls concurrent runs. "
+                "Remove the key with task.options(unique=False)."
             )
         if self.overlap not in get_args(Overlap):
             raise UsageError(f'overlap: {shown(self.overlap)} is not one of "skip", "allow", "queue".')
@@ -152,9 +151,9 @@ def check_references(schedules: Mapping[str, Schedule]) -> None:
             if Mode.CONTINUOUS in (schedule.mode, schedules[name].mode):
                 continuous = name if schedules[name].mode is Mode.CONTINUOUS else schedule.name
                 raise DefinitionError(
-                    f"{schedule.kind} {schedule.name!r} blocks {name!r}, but {continuous!r} is continuous. "
-                    "blocks= forbids the two to run at the same time, and a continuous routine always runs, "
-                    "so it would keep the other waiting forever."
+                    f"{schedule.kind} {schedule.name!r} blocks {name!r}, but {continuous!r} is continuous. The option "
+                    "blocks= keeps two routines from running at the same time. A continuous routine is always "
+                    f"running, so the other one could never start. Remove {name!r} from blocks=."
                 )
     try:
         TopologicalSorter({name: schedules[name].depends_on for name in schedules}).prepare()

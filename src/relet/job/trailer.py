@@ -157,7 +157,10 @@ def restore(value: Any, details: Details) -> Any:
         return cast("object", value)
     if _is_model(value):
         if has_bytes(details):
-            raise ValueError(f"bytes would reach {type(value).__name__} as Base64 text; pass an instance of the model")
+            raise ValueError(
+                f"bytes would reach {type(value).__name__} as Base64 text instead of as bytes; pass an instance of "
+                "the model"
+            )
         value.model_fields_set.difference_update(details.get("unset", ()))
     members: list[tuple[Any, Any]] = []
     for place, member in _members(value):

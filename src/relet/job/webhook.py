@@ -228,8 +228,8 @@ def checked_secret(text: str) -> str:
         raw = b""
     if not _SECRET_BYTES[0] <= len(raw) <= _SECRET_BYTES[1]:
         raise UsageError(
-            f"A webhook secret must be the prefix {PREFIX} followed by the base64 of 24 to 64 random bytes. Omit it "
-            "to generate one."
+            f"A webhook secret must be the prefix {PREFIX} followed by the base64 of 24 to 64 random bytes. Give a "
+            "secret in that form, or omit the secret so that Relet generates one."
         )
     return secret_of(raw)
 

@@ -55,7 +55,8 @@ def require_selection(params: Input, query: type[Input]) -> None:
     if ids is None and not filters:
         names = ", ".join(("ids", *conditions))
         raise UsageError(
-            f"Nothing was selected, so nothing was done. Select by {names}, or use all to select everything."
+            f"Nothing was selected, so nothing was done. Select by {names}, or use the option 'all' to select "
+            "everything."
         )
 
 

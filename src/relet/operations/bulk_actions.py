@@ -231,8 +231,8 @@ def _require_restorable(store: Store, action_id: bytes, *, enqueues: bool) -> No
         job = rows.get(item.job_id)
         if (key_id := key_of(job.args if job else backup_of(item))) not in available:
             raise Refused(
-                f"The jobs cannot be restored here: key {key_id} is not in RELET_KEYS. Nothing was changed. "
-                "Undo the action where that key is set."
+                f"The jobs cannot be restored here, because their encryption key {key_id} is not in RELET_KEYS. "
+                "Nothing was changed. Undo the action from a process that has this key."
             )
         if job is not None and enqueues:
             queues.add(job.queue)
@@ -250,7 +250,10 @@ def _check_scope(call: Invocation, request: BulkRequest) -> None:
     Otherwise a bulk action would be a way around that permission.
     """
     if not call.visitor.may(scope := kind_of(request).scope, Role.OPERATOR):
-        raise Forbidden(f"This bulk action also requires the scope {scope}. Nothing was done.")
+        raise Forbidden(
+            f"This bulk action also requires the scope {scope}, which is the permission to make this kind of change. "
+            "Nothing was done. Use a token that has this scope."
+        )
 
 
 def _build_request(call: Invocation, params: StartBulk, now: int) -> BulkRequest:
@@ -264,7 +267,8 @@ def _build_request(call: Invocation, params: StartBulk, now: int) -> BulkRequest
     for verb, needed in (("snooze", "due"), ("prioritize", "priority")):
         if params.verb == verb and getattr(params, needed) is None:
             raise UsageError(
-                f"To {verb} jobs, give {needed}, which is a required field for this action. Nothing was done."
+                f"To {verb} jobs, give {needed}. A bulk {verb} cannot run without a value for that field. Nothing was "
+                "done."
             )
     as_of = parse_past_time(params.as_of, now, name="as_of")
     times = {name: parse_past_time(getattr(params, name), as_of or now, name=name) for name in TIME_FIELDS}
@@ -300,7 +304,7 @@ def _run_first_steps(call: Invocation, action_id: bytes) -> BulkAction:
         if call.app.shared.transaction is not None:
             raise
         stored = f"Bulk action {id_text(action_id)} is stored, and workers will continue it. Do not start it again."
-        raise type(error)(f"{stored} The bulk action was saved, and then this error occurred: {error}") from error
+        raise type(error)(f"{stored} This error occurred after it was stored: {error}") from error
 
 
 def _run_steps_briefly(call: Invocation, action_id: bytes) -> BulkAction:

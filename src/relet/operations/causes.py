@@ -157,7 +157,7 @@ def mute(call: Invocation, params: MuteCauses) -> MuteOut:
         if resolved is None:
             raise NotFound(
                 f"No unresolved dead letter has the cause {cause!r} (a group of similar failures), so there is "
-                f"nothing to mute. Causes muted before this one: {done}."
+                f"nothing to mute. This request had already muted {done} of the other causes, and those stay muted."
             )
         call.audit.done = done = done + 1
         jobs += resolved

@@ -364,7 +364,7 @@ def _new_arguments(call: Invocation, params: RetryDead) -> str:
         return apply_argument_changes(call, row.task, row.args, params)
     if changes_arguments(params):
         raise UsageError(
-            "args replaces all arguments, so it cannot be combined with patch, words or unset, the fields that "
-            "change single arguments. Nothing was done."
+            "The field args replaces all arguments, so it cannot be combined with the fields patch, words or unset, "
+            "which change single arguments. Nothing was done. Use either args or those fields."
         )
     return encode_arguments(call, row.task, params.args)

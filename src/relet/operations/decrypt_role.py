@@ -18,9 +18,10 @@ def check_worker_access(call: Invocation) -> None:
     """
     if _hides_values(call) and not names_worker_scope(call.visitor.scopes):
         raise Forbidden(
-            f"Remote workers receive decrypted arguments, and {_restriction(call)}. Only a token that names the scope "
-            f"{WORKER_SCOPE} may act as a worker or create a worker's token. Nothing was done. Create one on the server "
-            f"with: relet tokens add NAME --role operator --scope {WORKER_SCOPE} --scope turns.queue.QUEUE"
+            f"Remote workers receive decrypted arguments, and {_restriction(call)}. To act as a remote worker, or to "
+            f"create a token for one, you need a token that names the scope {WORKER_SCOPE} explicitly. Nothing was "
+            "done. Create such a token on the server with: relet tokens add NAME --role operator --scope "
+            f"{WORKER_SCOPE} --scope turns.queue.QUEUE"
         )
 
 

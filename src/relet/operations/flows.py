@@ -124,7 +124,8 @@ def to_event_value(event: str, value: object) -> Any:
 def _encode_value(event: str, value: object, max_bytes: int) -> str:
     if value is None:
         raise UsageError(
-            "The value of an event cannot be null, because a waiting flow would take null for a timeout. Nothing was emitted."
+            "The value of an event cannot be null, because a waiting flow would mistake null for a timeout. Nothing "
+            "was emitted. Use another value, such as true."
         )
     return encode_event(event, value, max_bytes=max_bytes)
 
@@ -195,8 +196,8 @@ def undo(call: Invocation, params: OneJob) -> UndoStarted:
     undo_id = call.store.undo_dead(job_id.bytes, call.by)
     if undo_id is None:
         raise NotFound(
-            f"There is no dead letter {job_id}. This action undoes the steps of a flow that has failed permanently. "
-            "If the flow is still active, cancel it instead, which also undoes its steps."
+            f"There is no dead letter {job_id}. This action only undoes the steps of a flow that has failed "
+            "permanently. If the flow is still active, cancel it instead, which also undoes its steps."
         )
     call.audit.done = 1
     return UndoStarted(job_id, UUID(bytes=undo_id))

@@ -41,9 +41,9 @@ def copy_of(row: JobRow, copy_id: bytes) -> NewJob:
     options = replace(options_of(row.options), **NOT_COPIED)
     if options.input is not None:
         raise Refused(
-            "This job cannot be copied: it takes the previous result of its chain as an argument, and a copy would "
-            "not be part of that chain. Nothing was enqueued. Retry the job if it is dead, or enqueue the chain "
-            "again."
+            "This job cannot be copied, because one of its arguments is the previous result of its chain. A copy "
+            "would not be part of that chain, and so would lack the argument. Nothing was enqueued. Retry the job if "
+            "it is dead, or enqueue the chain again."
         )
     # An endless expiry was set by `restored_copy_of`, when this job was restored after a cancellation. The new copy
     # must not inherit it.

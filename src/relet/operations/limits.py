@@ -85,7 +85,9 @@ class SetLimit(OneLimit):
 def change(call: Invocation, params: SetLimit) -> LimitInfo:
     """Create or change a limit, for all workers."""
     if params.concurrency is None and params.rate is None:
-        raise UsageError("Nothing was changed: give concurrency, rate, or both.")
+        raise UsageError(
+            "Nothing was changed, because no new value for the limit was given. Give concurrency, rate, or both."
+        )
     rule, kept = parse_partial_rule(concurrency=params.concurrency, rate=params.rate, per_worker=NONE)
 
     def put() -> None:

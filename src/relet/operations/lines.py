@@ -130,8 +130,8 @@ def release(call: Invocation, params: Head) -> Change:
 def _report_change(call: Invocation, head: JobRow, did: str, *, done: bool) -> Change:
     if not done:
         raise Refused(
-            f"Job {id_text(head.id)} has just changed state. Nothing was done. It was the first of a sequence of jobs "
-            "that run in order. Check which job is first now, and try again."
+            f"Job {id_text(head.id)} has just changed state, so it may no longer be the first of the jobs that share "
+            "its order key. Nothing was done. Check which job is first now, and try again."
         )
     change = bulk.done(id_text(head.id), did, head.state)
     call.audit.done = 1
@@ -153,7 +153,7 @@ def _require_line(call: Invocation, key: str, limit: int) -> tuple[LineRow, list
     line = call.store.insights.line(key, limit)
     if line is None:
         raise NotFound(
-            f"There is no line {key!r}. A line is the sequence of jobs that share an order key, and exists only while "
-            "one of them has yet to finish."
+            f"There is no line {key!r}, which means that no unfinished job has this order key. A line is the sequence "
+            "of unfinished jobs that share an order key."
         )
     return line

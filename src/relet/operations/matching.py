@@ -333,7 +333,8 @@ def _readings(store: Callable[[], Store], term: Term) -> Iterator[RowPredicate]:
 def _check_term(term: Term) -> None:
     if term.field in FIELDS and term.field not in VALUE_FIELDS:
         raise UsageError(
-            f"{term.field} cannot be repeated, excluded or joined by OR. Give it once, as a separate filter."
+            f"The search field {term.field} cannot be repeated, excluded or joined by OR. Give it only once, as a "
+            "separate filter."
         )
     if term.field == "state" and term.value not in list(State):
         raise UsageError(f"There is no state {term.value!r}. The states are {', '.join(State)}.")

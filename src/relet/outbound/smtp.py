@@ -30,7 +30,8 @@ def send_email(url: str, message: EmailMessage, allowed: Sequence[str], timeout_
             server.ehlo_or_helo_if_needed()
             if not server.has_extn("starttls"):
                 raise smtplib.SMTPException(
-                    f"the server offers no STARTTLS; to send unencrypted, use the scheme {PLAIN_SMTP}"
+                    "the mail server offers no STARTTLS encryption; to send unencrypted, begin its URL with "
+                    f"{PLAIN_SMTP}://"
                 )
             server.starttls(context=ssl.create_default_context())
         if parts.username:
