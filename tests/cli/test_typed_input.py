@@ -9,6 +9,7 @@ import pytest
 
 from relet.cli import top
 from tests.cli.conftest import Cli, SampleStore, text
+from tests.cli.test_confirm import Terminal
 
 
 def test_commands_accept_the_last_digits_of_a_job_id(cli: Cli, shop: SampleStore) -> None:
@@ -19,7 +20,22 @@ def test_commands_accept_the_last_digits_of_a_job_id(cli: Cli, shop: SampleStore
             assert dead in cli(*command, typed).out
 
 
-def test_snooze_command_prints_the_new_run_time_and_refuses_a_time_in_the_past(cli: Cli, shop: SampleStore) -> None:
+@pytest.mark.parametrize("command", [("jobs", "snooze"), ("bulk", "start", "snooze")])
+def test_script_that_snoozes_to_a_past_time_makes_the_job_due(
+    cli: Cli, shop: SampleStore, monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...]
+) -> None:
+    job = text(shop.add()[0])
+    cli("jobs", "snooze", job, "--due", "2h")
+    monkeypatch.setattr("sys.stdin", None)
+    late = cli(*command, job, "--yes", "--due", "2020-01-01T10:00:00Z")
+    assert (late.status, "is in the past" in late.err) == (0, True)
+    assert cli("jobs", "ls").rows[0][1] == "ready"
+
+
+def test_snooze_at_a_terminal_prints_the_new_run_time_and_refuses_a_time_in_the_past(
+    cli: Cli, shop: SampleStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sys.stdin", Terminal())
     job = text(shop.add()[0])
     assert "(in 2h)" in cli("jobs", "snooze", job, "--due", "in 2 hours").err
     refused = cli("jobs", "snooze", job, "--due", "2020-01-01 10:00:00 UTC")

@@ -21,7 +21,7 @@ from relet.operations.pages import ListPage, paginate
 from relet.operations.perform import convert_input, perform
 from relet.operations.typed_input import future_field, require_future, tidy_input
 from relet.operations.visitor import Role, Visitor, user_name
-from relet.records.formatting import time_ahead
+from relet.records.formatting import parse_future_time, time_ahead
 from relet.runtime.clock import Clock, Ids, SystemClock
 from relet.runtime.forksafe import cached_property
 from relet.runtime.platform.host import node_name
@@ -235,12 +235,19 @@ class CommandHost(ExitStack):
     def _announce_time(self, field: str, text: str) -> None:
         """Show the user the exact date and time that a flag such as `--until 2h` was understood as.
 
-        It is printed only once per command. Raises UsageError if the time is in the past.
+        It is printed only once per command. Raises UsageError if the time is in the past, unless it is a due time
+        from a script. The script may simply have run late, and the job should then be due at once.
         """
-        if not (self._time_announced or is_now(text)):
-            now = self.now
-            self._out.info(f"{field} {time_ahead(require_future(text, now, name=f'--{field}'), now)}")
-            self._time_announced = True
+        if self._time_announced or is_now(text):
+            return
+        now = self.now
+        stdin = self._out.stdin  # It is None if the caller has closed it.
+        is_script = self._args.no_input or not (stdin and stdin.isatty())
+        parse = parse_future_time if is_script and field == "due" else require_future
+        at = parse(text, now, name=f"--{field}")
+        effect = "; that is in the past, so it takes effect now" if at < now else ""
+        self._out.info(f"{field} {time_ahead(max(0, at), now)}{effect}")
+        self._time_announced = True
 
 
 def current_user() -> str:
