@@ -251,7 +251,7 @@ def test_task_with_invalid_limits_is_rejected_at_declaration() -> None:
         ([Limit("x", rate="1/s", units="{nobody}")], "is not a parameter"),
         ([limit, limit], "the same limit is listed twice"),
         (["stripe"], "must be a Limit"),
-        ([Limit("stripe", concurrency=2)], "A limit can have only one rule"),
+        ([Limit("stripe", concurrency=2)], "must give it the same concurrency and rate"),
     ):
         with pytest.raises(DefinitionError, match=message):
 

@@ -154,7 +154,7 @@ def needs_more(path: str) -> None: ...
         ({"every": "1s", "cron": "* * * * *"}, "either an interval or a cron expression"),
         ({"every": "soon"}, "'soon' is not a duration"),
         ({"tz": "Europe/Oslo"}, "tz has no effect without every= or cron="),
-        ({"overlap": "replace"}, "overlap: 'replace'"),
+        ({"overlap": "replace"}, "overlap='replace'"),
         ({"depends_on": "fetch"}, r"Pass a list of names: \['fetch'\]"),
         ({"depends_on": ["same"], "name": "same"}, "cannot depend on itself"),
         ({"max_consecutive_failures": 0}, "max_consecutive_failures=0"),

@@ -110,7 +110,7 @@ def test_invalid_schedule_is_rejected_with_helpful_message(t: Harness) -> None:
             DefinitionError,
             "'fetsch', which is not in the store.*Did you mean 'fetch'",
         ),
-        (lambda: schedules.upsert("fetch", report_of(t), every="1h"), Refused, "'fetch', last declared in code"),
+        (lambda: schedules.upsert("fetch", report_of(t), every="1h"), Refused, "'fetch', a periodic task"),
     ]
     for put, kind, message in refused:
         with pytest.raises(kind, match=message):

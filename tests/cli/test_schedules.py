@@ -50,7 +50,7 @@ def test_upsert_rejects_an_invalid_schedule_and_explains_what_is_wrong(cli: Cli,
         in cli("schedules", "upsert", "x", *call, "--every", "1h", "--catchup", "all").err
     )
     refused = cli("schedules", "upsert", "fetch", *call, "--every", "1h")
-    assert (refused.status, "'fetch', last declared in code" in refused.err) == (4, True)
+    assert (refused.status, "'fetch', a periodic task" in refused.err) == (4, True)
     assert cli("schedules", "ls", "--json").json["schedules"] == []
 
 

@@ -210,15 +210,15 @@ def test_schedule_with_an_unknown_time_zone_can_be_described_but_computing_its_n
     [
         ({}, "either an interval or a cron expression"),
         ({"every": 5, "cron": "@daily"}, "either an interval or a cron expression"),
-        ({"every": 0}, "the interval must not be zero"),
+        ({"every": 0}, "every= must not be zero"),
         ({"every": 0.5}, "500ms is not between 1 second and 100 years"),
         ({"every": "soon"}, "every: 'soon' is not a duration"),
         ({"cron": ""}, "it has 0 fields"),
         ({"cron": "0 25 * * *"}, "hour '25' at character 3"),
         ({"every": 5, "anchor_at": -1}, "outside of the years"),
-        ({"every": "5m", "jitter": "6m"}, "jitter: 6m is not between 0 and the interval, which is 5m"),
-        ({"cron": "@daily", "jitter": "25h"}, "jitter: 1d1h is not between 0 and a day, which is 1d"),
-        *(({"every": 5, "catchup": bad}, "catchup: .* is not") for bad in ("all", 0, -1, True, None, 1_001, 2.0, [])),
+        ({"every": "5m", "jitter": "6m"}, "jitter=6m is not between 0 and the interval, which is 5m"),
+        ({"cron": "@daily", "jitter": "25h"}, "jitter=1d1h is not between 0 and a day, which is 1d"),
+        *(({"every": 5, "catchup": bad}, "catchup=.* is not") for bad in ("all", 0, -1, True, None, 1_001, 2.0, [])),
     ],
 )
 def test_invalid_recurrence_rule_is_refused(given_: dict[str, Any], said: str) -> None:

@@ -266,8 +266,8 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         existing = self.schedules_of_code.get(definition.name)
         if existing is not None and existing.task != task.name:
             raise DefinitionError(
-                f"There are two routines named {definition.name!r}: {existing.task} and {task.name}. "
-                "Give one of them another name: @app.routine(name='…')."
+                f"There are two routines named {definition.name!r} (periodic tasks declared with @app.routine): "
+                f"{existing.task} and {task.name}. Give one of them another name: @app.routine(name='…')."
             )
         self.schedules_of_code[definition.name] = definition
         return task

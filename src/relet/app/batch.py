@@ -49,9 +49,10 @@ def _trigger_of(name: str, call: Call[Any], batch_id: bytes) -> After:
     options = call.task.said
     if options.on_dep_failure == _POINTLESS_OPTIONS[name] and not (call.parents or options.after):
         raise UsageError(
-            f"on_dep_failure={options.on_dep_failure!r} has no meaning for the batch's {name} callback. Nothing was "
-            "enqueued. Remove that option. To run a callback even if jobs fail, pass it as on_complete. To make it "
-            "wait until dead jobs are retried and succeed, pass it as on_success with on_dep_failure='hold'."
+            f"on_dep_failure={options.on_dep_failure!r} has no meaning for the batch's {name} callback, because the "
+            "kind of callback already decides when it runs. Nothing was enqueued. Remove that option. To run a "
+            "callback even if jobs fail, pass it as on_complete. To make it wait until dead jobs are retried and "
+            "succeed, pass it as on_success with on_dep_failure='hold'."
         )
     return After(batch_id, need, hold=need is ParentEnd.SUCCESS and options.on_dep_failure == "hold")
 

@@ -70,8 +70,8 @@ class Circuit:
     def _check_is_call_breaker(self) -> None:
         if self.name.startswith((TASK, QUEUE)):
             raise UsageError(
-                f"Breaker {self.name!r} belongs to a task or a queue, so it cannot be put around a call. To guard a "
-                "call in your own code, use a breaker with another name."
+                f"Breaker {self.name!r} belongs to a task or a queue, so it cannot be used in a `with` block. To "
+                "protect a call in your own code, use app.breaker(…) with another name."
             )
 
     # ── administration ────────────────────────────────────────────────────────────────────────────────────────────

@@ -28,7 +28,10 @@ class _Composition(ChainAdvice):
         )
         """All calls, including those of nested chains and groups, in the order in which they were written."""
         if len(set(map(id, self.calls))) < len(self.calls):
-            raise UsageError(f"{self!r} contains the same call twice. Write task.call(…) once for each job.")
+            raise UsageError(
+                f"{self!r} contains the same call twice, but one call object can become only one job. Write "
+                "task.call(…) once for each job."
+            )
 
     def enqueue(self, *, tx: object | None = None) -> list[Job[Any]]:
         """Enqueue all calls in one transaction, and return their jobs in the order in which the calls were written.

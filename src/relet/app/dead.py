@@ -281,7 +281,8 @@ class DeadHooks:
         """Register `hook` for the dead jobs of `task`, or of all tasks if that is None. Raises DefinitionError."""
         if not callable(hook) or inspect.iscoroutinefunction(hook):
             raise DefinitionError(
-                f"on_dead: {hook!r} is not a plain function. Pass a function that takes one DeadJob and is not async."
+                f"app.on_dead cannot register {hook!r}, because it is not a plain function. Pass a function that "
+                "takes one DeadJob and is not async."
             )
         self._hooks.append((task_name_of(task), hook))
         return hook

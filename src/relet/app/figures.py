@@ -135,8 +135,8 @@ class Figures(AdminNamespace):
         span_us = to_us(step, name="step")
         if span_us <= 0 or span_us % MINUTE or (span_us > HOUR and span_us % HOUR):
             raise UsageError(
-                f"step: {step!r} is not a valid interval. Use whole minutes up to an hour, or whole hours, such as '5m' or "
-                "'2h'."
+                f"step={step!r} is not a valid interval between the points of a series. Use whole minutes up to an "
+                "hour, or whole hours, such as '5m' or '2h'."
             )
         with self._app.shared.use() as store:
             points = store.insights.run_stats_series(to_timestamp(store, since, "since") or 0, span_us, queue, task)

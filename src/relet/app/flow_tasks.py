@@ -40,8 +40,8 @@ def declare_flow(task: AnyTask, context: type) -> list[AnyTask]:
         )
     if task.spec.idle_us is not None:
         raise DefinitionError(
-            f"task {task.name!r}: a flow cannot have continuous=True. "
-            "Declare a separate continuous routine that enqueues the flow."
+            f"task {task.name!r}: a flow cannot have continuous=True, which calls a function in an endless loop. Put "
+            "that option on a separate @app.routine function that enqueues the flow."
         )
     task.spec = replace(task.spec, flow="flow")
     name = task_name(task.name + UNDO_SUFFIX)

@@ -82,8 +82,9 @@ def inbound_hook_factory(
     """
     if known_by not in ("body", "delivery") or (known_by == "delivery" and style != "github"):
         raise DefinitionError(
-            f'known_by={known_by!r} is not valid for a webhook with style={style!r}. Use known_by="body". '
-            'With style="github", you can also use known_by="delivery".'
+            f"known_by={known_by!r} is not valid for a webhook with style={style!r}. This option says how to "
+            'recognize an event that is sent twice. Use known_by="body". With style="github", you can also use '
+            'known_by="delivery".'
         )
     if style not in STYLES:
         raise DefinitionError(f"The webhook's signature format style={style!r} is not one of {', '.join(STYLES)}.")

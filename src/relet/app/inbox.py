@@ -103,7 +103,7 @@ def _parse_options(row: InboxRow, now: int) -> CallOptions:
     if unknown := [name for name in given if name not in known]:
         closest = nearest(unknown[0], known)
         advice = f"Did you mean {closest!r}?" if closest else f"The options are {', '.join(known)}."
-        raise UsageError(f"there is no option {unknown[0]!r}. {advice}")
+        raise UsageError(f"there is no option {unknown[0]!r} for a job that is enqueued by SQL. {advice}")
     # SQLite has no booleans, so its JSON functions write them as numbers.
     if given.get("rerun") in (0, 1):
         given["rerun"] = bool(given["rerun"])

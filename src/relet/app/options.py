@@ -314,7 +314,10 @@ def _build_task_spec(task: str, signature: inspect.Signature, given: TaskOptions
     fair_by = given.get("fair_by")
     on_conflict, debounce_us = _parse_conflict_options(given.get("on_conflict"), given.get("debounce"))
     if template is None and (on_conflict is not None or "rerun" in given):
-        raise UsageError("on_conflict, debounce and rerun only apply to a job with a unique key. Set unique='…' too.")
+        raise UsageError(
+            "The options on_conflict, debounce and rerun only apply to a job with a unique key, by which Relet "
+            "recognizes duplicates. Set unique='…' too."
+        )
     return TaskSpec(
         queue=queue_name(given.get("queue", "default")),
         priority=to_priority(given.get("priority", NORMAL)),
@@ -347,7 +350,7 @@ def _check_task_spec(task: str, spec: TaskSpec) -> None:
     has_process_limits = spec.memory_bytes is not None or spec.cpu_us is not None
     if has_process_limits and spec.executor != "process":
         raise DefinitionError(
-            f"task {task!r}: memory and cpu can only limit a separate process. Set executor='process' too."
+            f"task {task!r}: the options memory and cpu can only limit a separate process. Set executor='process' too."
         )
     if not isinstance(spec.breaker, Breaker | None):  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
         raise DefinitionError(f"task {task!r}: breaker={spec.breaker!r} is not valid. Pass a relet.Breaker object.")
@@ -406,7 +409,10 @@ def _apply_order_options(spec: Spec, task: str, signature: inspect.Signature, gi
     elif order is not None:
         raise UsageError(f"order={order!r} is not text. Give a key template, such as 'account:{{account_id}}'.")
     if on_dead not in (None, "hold", "continue"):
-        raise UsageError(f"order_on_dead={on_dead!r} is not valid. Use 'hold' or 'continue'.")
+        raise UsageError(
+            f"order_on_dead={on_dead!r} is not valid. Use 'hold' or 'continue', to say whether later jobs wait or run "
+            "after a job fails permanently."
+        )
     return spec if on_dead is None else replace(spec, order_on_dead=on_dead)
 
 
@@ -418,9 +424,9 @@ def check_order_conflict(order: KeyTemplate | None, on_conflict: OnConflict, rer
     """
     if order and (rerun or on_conflict in ("replace", "debounce")):
         raise UsageError(
-            "order cannot be combined with debounce, rerun or on_conflict='replace', because a later call would "
-            "change a job whose position in the order is already fixed. Use on_conflict='existing' or 'raise', or "
-            "leave order out."
+            "The option order cannot be combined with debounce, rerun or on_conflict='replace'. With order, jobs run "
+            "in the sequence in which they were enqueued. Those options would break it, because they let a later "
+            "call change an earlier job. Use on_conflict='existing' or 'raise', or leave order out."
         )
 
 
@@ -434,15 +440,18 @@ def parent_id(parent: object) -> bytes:
     uuid = getattr(parent, "id", parent)
     if not isinstance(uuid, UUID):
         raise UsageError(
-            f"after: expected jobs or batches, by handle or id, got a {type(parent).__name__}. For calls that are "
-            "enqueued together, write call.after(other_call)."
+            "The option after= takes the jobs or batches to wait for, as objects or UUIDs, but got a "
+            f"{type(parent).__name__}. For calls that are enqueued together, write call.after(other_call)."
         )
     return uuid.bytes
 
 
 def _check_on_dep_failure(given: OnDepFailure | None) -> OnDepFailure | None:
     if given is not None and given not in ("skip", "run", "hold"):
-        raise UsageError(f"on_dep_failure={given!r} is not valid. Use 'skip', 'run' or 'hold'.")
+        raise UsageError(
+            f"on_dep_failure={given!r} is not valid. Use 'skip', 'run' or 'hold', to say whether the job is "
+            "cancelled, runs anyway or keeps waiting when a job that it depends on fails."
+        )
     return given
 
 
@@ -502,7 +511,7 @@ def _parse_conflict_options(
         raise UsageError(f"debounce cannot be combined with on_conflict={on_conflict!r}. Pass only one of them.")
     window_us = to_us(debounce, name="debounce")
     if window_us == 0:
-        raise UsageError("debounce: the window must be longer than zero.")
+        raise UsageError("The option debounce must be longer than zero. Set a time window, such as debounce='10s'.")
     return "debounce", window_us
 
 

@@ -173,14 +173,15 @@ def build_routine_definition(task: Task[..., Any], name: str | None, given: Rout
     ]
     if required:
         raise DefinitionError(
-            f"routine {routine_name!r}: its function requires {', '.join(required)}, but a routine is called without arguments. "
-            "It may only take a Context and parameters with defaults."
+            f"routine {routine_name!r}: its function requires {', '.join(required)}, but a routine is called without "
+            "arguments, because Relet starts it by itself. It may only take a Context and parameters with defaults."
         )
     try:
         task.spec = replace(task.spec, idle_us=idle_us(given))
         if task.spec.idle_us is not None and task.spec.executor == "remote":
             raise UsageError(
-                "a remote worker cannot run a continuous routine. Schedule the routine with every= or cron= instead."
+                "a remote worker cannot run a continuous routine (continuous=True), which loops endlessly. Schedule "
+                "the routine with every= or cron= instead."
             )
         return _build_routine_schedule(task, routine_name, given)
     except DefinitionError:
@@ -194,7 +195,8 @@ def _build_routine_schedule(task: Task[..., Any], name: str, given: RoutineOptio
     has_rule = "every" in when or "cron" in when
     if when and not has_rule:
         raise UsageError(
-            f"{', '.join(sorted(when))} has no effect without every= or cron=. The routine runs only when triggered."
+            f"{', '.join(sorted(when))} has no effect without every= or cron=, because the routine then has no "
+            "scheduled times. Add every= or cron=, or remove the option."
         )
     mode_without_rule = Mode.TRIGGERED if task.spec.idle_us is None else Mode.CONTINUOUS
     return build_schedule(
@@ -226,7 +228,8 @@ def idle_us(given: Mapping[str, Any]) -> int | None:
     if not given.get("continuous"):
         if misplaced := sorted(_CONTINUOUS_ONLY_OPTIONS & given.keys()):
             raise UsageError(
-                f"{', '.join(misplaced)} is for a routine with continuous=True, and this routine is not continuous."
+                f"{', '.join(misplaced)} is for a routine with continuous=True, and this routine is not continuous. "
+                "Remove the option, or set continuous=True to call the function in an endless loop."
             )
         return None
     if conflicting := [name for name in _NOT_FOR_CONTINUOUS_OPTIONS if name in given]:

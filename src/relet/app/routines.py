@@ -217,8 +217,9 @@ class Schedules(Handles[ScheduleHandle]):
         check_calls(cast("Producer", self._app), [call])
         if call.parents or call.task.tx is not None:
             raise UsageError(
-                f"Schedule {name!r}: its call cannot depend on jobs or be written in a transaction (tx). "
-                "Nothing was changed. To wait for other routines or schedules, use depends_on."
+                f"Schedule {name!r}: its call cannot depend on jobs or be written in a transaction (tx), because the "
+                "schedule enqueues that call later, each time it is due. Nothing was changed. To wait for other "
+                "routines or schedules, use depends_on."
             )
         return self._put(self._build(name, call.task.new_job(bytes(16), call.args, call.kwargs), given), by)
 

@@ -77,8 +77,8 @@ class RecordingBackend:
 
     def begin_effects(self) -> NoReturn:
         raise UsageError(
-            "ctx.transaction() needs a store, and this call runs without one. Test the task with relet.testing, "
-            "which runs it as a real job."
+            "ctx.transaction() needs a store, and this call runs without one, because it does not run as a job in a "
+            "worker. Test the task with relet.testing, which runs it as a real job."
         )
 
     def parents(self) -> list[ParentResult]:

@@ -241,8 +241,8 @@ class Task(TaskAdvice, Generic[P, R]):
         has_conflict_option = task._call_options.on_conflict is not None or task._call_options.rerun is not None
         if has_conflict_option and unique_key_template(self.spec, task._call_options) is None:
             raise UsageError(
-                f"task {self.name!r}: on_conflict, debounce and rerun only apply to a job with a unique key. "
-                "Set unique='…' too."
+                f"task {self.name!r}: the options on_conflict, debounce and rerun only apply to a job with a unique "
+                "key, by which Relet recognizes duplicates. Set unique='…' too."
             )
         if task._call_options.max_wait_us is not None and conflict_action(self.spec, task._call_options) != "debounce":
             raise UsageError(f"task {self.name!r}: max_wait only applies to a debounced job. Set debounce='…' too.")
@@ -417,9 +417,9 @@ class _ArgumentsWithoutInput(Mapping[str, Any]):
     def __getitem__(self, name: str) -> Any:
         if name == self._missing:
             raise UsageError(
-                f"A template of {self._task} (in order, fair_by or a limit) uses the parameter {name!r}. That "
-                "parameter gets the previous result of the chain, which is not known yet. Nothing was enqueued. "
-                "Use another parameter in the template."
+                f"Task {self._task} has a template, in its option order=, fair_by= or limits=, that uses the "
+                f"parameter {name!r}. That parameter gets the previous result of the chain, which is not known yet. "
+                "Nothing was enqueued. Use another parameter in the template."
             )
         return self._values[name]
 

@@ -139,7 +139,8 @@ def _convert_schedule(celery: Any, beat_schedule: Any, *, relative: bool) -> dic
         )
     if schedule.relative:
         raise UsageError(
-            "the Celery option relative=True rounds the schedule's interval to the clock; write it with cron="
+            "the Celery option relative=True rounds the schedule's interval to the clock, which every= cannot do; "
+            "write it with cron="
         )
     return {"every": _seconds(schedule.run_every)}
 

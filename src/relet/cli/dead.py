@@ -275,7 +275,8 @@ def new_arguments(args: Namespace) -> dict[str, Any]:
         return {"unset": args.unset, **_parse_assignments(args.set)} if args.set or args.unset else {}
     if len(args.ids) != 1:
         raise UsageError(
-            "--args is for exactly one dead letter. To change an argument of several, use --set NAME=VALUE."
+            "--args is for exactly one dead letter, because it replaces all of a job's arguments. To change an "
+            "argument of several, use --set NAME=VALUE."
         )
     if args.set or args.unset:
         raise UsageError("--args replaces all arguments, so it cannot be combined with --set or --unset.")

@@ -120,8 +120,8 @@ def _all_arguments(row: Row, params: EnqueueJob) -> dict[str, Any]:
         raise UsageError(row.problem)
     if twice := row.arguments.keys() & params.args.keys():
         raise UsageError(
-            f"{min(twice)} is also given on the command line. Remove the argument there, or skip the file's column "
-            "with --ignore."
+            f"The argument {min(twice)} is in the file, and is also given on the command line. Remove the argument "
+            "there, or skip the file's column with --ignore."
         )
     return {**row.arguments, **params.args}
 

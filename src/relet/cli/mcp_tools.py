@@ -174,7 +174,10 @@ def _check_scope(scope: str, role: Role) -> None:
     roles = [operation.role for operation in OPERATIONS if fnmatchcase(operation.name, scope)]
     if not roles:
         close = nearest(scope, BY_NAME) or "jobs.*"
-        raise UsageError(f"--scope {scope!r} matches no operation. Write one such as {close!r}.")
+        raise UsageError(
+            f"--scope {scope!r} matches no operation. A scope selects tools by the names of Relet's API calls. Write "
+            f"one such as {close!r}."
+        )
     if min(roles) > role:
         raise UsageError(
             f"--scope {scope!r} needs --role {min(roles).word} or higher. Raise the role, or remove the scope."

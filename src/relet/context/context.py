@@ -128,8 +128,9 @@ class Lease:
         """
         if self._backend.lost() or self._backend.lease_left_us() <= 0:
             raise LeaseLost(
-                "This run no longer holds its job, because the lease has lapsed or was revoked. Another worker may run "
-                "the job now, and the store refuses this run's writes. Let the function end. Its outcome is ignored."
+                "This run no longer holds its job, because the worker's lease (its time-limited right to run the "
+                "job) has expired or was revoked. Another worker may run the job now, and the store refuses this "
+                "run's writes. Let the function end. Its outcome is ignored."
             )
 
     def on_lost(self, callback: Callable[[], object]) -> None:

@@ -35,7 +35,10 @@ class Spending:
     def cost(self, amount: Decimal | int | str, unit: str, kind: str, details: Mapping[str, object]) -> None:
         """Record money that the run spent. Raises UsageError if the amount is a float, which is not exact."""
         if isinstance(amount, float):
-            raise UsageError(f"cost({amount}): money must not be a float. Write Decimal('{amount}') or '{amount}'.")
+            raise UsageError(
+                f"cost({amount}): money must not be a float, because floats are not exact. Write Decimal('{amount}') "
+                f"or '{amount}'."
+            )
         if isinstance(details.get("model"), str):
             details = {**details, "model": storable_text(details["model"], MODEL_CHARS)}
         self._record(kind or "cost", amount_of(kind or "cost", amount), unit, details)

@@ -116,7 +116,10 @@ class Breaker:
     def __post_init__(self) -> None:
         within_us = None if self.within is None else _checked_duration_us(self.within, "within")
         if self.failures is None and self.rate is None:
-            raise UsageError("Breaker(failures=None): the breaker would never trip. Set failures= or rate=.")
+            raise UsageError(
+                "Breaker(failures=None): the breaker would never trip, because it has no threshold of failures. Set "
+                "failures= or rate=."
+            )
         for name, count in (("failures", self.failures), ("minimum", self.minimum)):
             if count is not None:
                 _check_count(count, name, 1_000_000)

@@ -66,11 +66,14 @@ def amount_of(kind: str, amount: object) -> str:
     except InvalidOperation:
         number = Decimal("nan")
     if not number.is_finite():
-        raise UsageError(f"usage of {shown(kind)}: {shown(amount)} is not a finite decimal number.")
+        raise UsageError(
+            f"The amount {shown(amount)} given for {shown(kind)} is not a finite decimal number. Nothing was "
+            "recorded. Give a number such as 3 or '0.25'."
+        )
     if not 0 <= number <= MAX_AMOUNT:
         raise UsageError(
-            f"usage of {shown(kind)}: {shown(amount)} is out of range. The amount must be from 0 to 10^15. Nothing "
-            "was recorded."
+            f"The amount {shown(amount)} given for {shown(kind)} is negative or too large. Nothing was recorded. Give "
+            "a number from 0 to 10^15."
         )
     return format(number, "f") if number.adjusted() > -30 else str(number)
 

@@ -43,7 +43,10 @@ def checked_field(field: str) -> str:
             f"Jobs cannot be grouped by {field!r}. Use customer, tenant, or an argument, like args.user.id."
         )
     if any(map(is_secret_name, path)):
-        raise UsageError(f"Jobs cannot be grouped by {field!r}, because its values are hidden. Use another argument.")
+        raise UsageError(
+            f"Jobs cannot be grouped by {field!r}, because that name suggests a secret, and Relet hides such values. "
+            "Use another argument."
+        )
     return field
 
 

@@ -58,7 +58,7 @@ def require_decrypted(text: str, what: str) -> str:
     """Return the text, or raise PayloadError if it is still encrypted. `what` names the value in the error message."""
     if (key_id := key_of(text)) is not None:
         raise PayloadError(
-            f"{what} cannot be read here, because of encryption with key {key_id}. Either that key is not among "
+            f"{what} cannot be read here, because it is encrypted with key {key_id}. Either that key is not among "
             "RELET_KEYS, or your role may not use it, or the stored value is damaged. Nothing was changed. See which "
             "keys are in use: relet keys ls"
         )

@@ -105,8 +105,8 @@ class KeyTemplate(msgspec.Struct, frozen=True):
             return _canonical(_field_value(field, arguments))
         except ValueError as flaw:
             raise UsageError(
-                f"task {self.task!r}: the key {shown(self.text)} cannot be built, because {{{field.name}}} {flaw}. "
-                "Nothing was written."
+                f"task {self.task!r}: the template {shown(self.text)} cannot be filled in from the job's arguments, "
+                f"because {{{field.name}}} {flaw}. Nothing was written."
             ) from None
 
 
@@ -119,9 +119,9 @@ def hashed(value: object, hash_key: str) -> str:
 
     if not hash_key:
         raise UsageError(
-            "A key template has a field with ':hash', which needs a secret, but the setting hash_key is missing. "
-            "Nothing was written. Create a secret with `relet keys new`, and set it as RELET_HASH_KEY in every "
-            "process that enqueues."
+            "An argument cannot be hashed for a template such as '{email:hash}', because hashing needs a secret "
+            "and the setting hash_key is missing. Nothing was written. Create a secret with `relet keys new`, and "
+            "set it as RELET_HASH_KEY in every process that enqueues."
         )
     try:
         text = _canonical(value)

@@ -296,7 +296,10 @@ LIMIT_BYTES = 128
 def limit_name(text: str) -> str:
     """Validate and return a limit name. Names with a colon are reserved for Relet. Raises UsageError."""
     if ":" in checked_name("limit name", text, LIMIT_BYTES):
-        raise UsageError(f"limit name {shown(text)}: names with a colon are reserved for Relet.")
+        raise UsageError(
+            f"A limit cannot be named {shown(text)}, because names with a colon are reserved for Relet. Remove the "
+            "colon."
+        )
     return text
 
 

@@ -68,10 +68,14 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             parse(self.cron)
         elif not SECOND <= self.every_us <= MAX_US:
             raise UsageError(
-                f"every: {_format_duration(self.every_us)} is not between 1 second and 100 years. Use {_EXAMPLES}."
+                f"The interval every={_format_duration(self.every_us)} is not between 1 second and 100 years. Use "
+                f"{_EXAMPLES}."
             )
         if not 0 <= self.anchor_at <= LAST_AT:
-            raise UsageError(f"anchor: {shown(self.anchor_at)} is outside of the years 1970 to 9999 (UTC).")
+            raise UsageError(
+                f"The time from which the schedule counts its interval (anchor={shown(self.anchor_at)}) is outside of "
+                "the years 1970 to 9999 (UTC)."
+            )
         self._check_policies()
 
     @classmethod
@@ -95,7 +99,7 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         zone_of(tz)
         every_us = 0 if every is None else to_us(every, name="every")
         if every is not None and not every_us:
-            raise UsageError(f"every: the interval must not be zero. Use {_EXAMPLES}.")
+            raise UsageError(f"The interval in every= must not be zero. Use {_EXAMPLES}.")
         jitter_us = to_us(jitter, name="jitter")
         return cls(
             every_us=every_us,
@@ -189,7 +193,7 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if not 0 <= self.jitter_us <= longest:
             limit = "the interval" if self.every_us else "a day"
             raise UsageError(
-                f"jitter: {_format_duration(self.jitter_us)} is not between 0 and {limit}, which is "
+                f"The random delay jitter={_format_duration(self.jitter_us)} is not between 0 and {limit}, which is "
                 f"{format_us(longest)}."
             )
 
@@ -230,7 +234,10 @@ def _checked_catchup(catchup: object) -> Catchup:
     is_number = isinstance(catchup, int) and not isinstance(catchup, bool) and 1 <= catchup <= MAX_CATCHUP
     if not is_number and catchup not in ("skip", "latest"):
         number = f"a number from 1 to {MAX_CATCHUP:,} (all, up to that many)"
-        raise UsageError(f'catchup: {shown(catchup)} is not "skip", "latest" or {number}.')
+        raise UsageError(
+            f'catchup={shown(catchup)} is not valid. This option says which missed runs to make up. Use "skip", '
+            f'"latest" or {number}.'
+        )
     return cast("Catchup", catchup)
 
 

@@ -70,7 +70,10 @@ def _token(key: str, value: Scalar) -> str:
 def _checked_part(text: str, key: str) -> str:
     """Validate one side of a "key=value" requirement. It must not contain "," or "=", which are separators."""
     if "," in label_name(text) or "=" in text:
-        raise UsageError(f"capability {shown(key)}: {shown(text)} contains ',' or '=', which separate capabilities.")
+        raise UsageError(
+            f"Worker capability {shown(key)} is not valid: {shown(text)} contains ',' or '='. Those characters are "
+            "separators in lists such as gpu=a100,region=eu."
+        )
     return text
 
 
@@ -82,5 +85,6 @@ def _canonical(key: str, value: object) -> str:
     if isinstance(value, str):
         return value
     raise UsageError(
-        f"capability {shown(key)}: its value is a {type(value).__name__}; give text, an integer or a boolean."
+        f"Worker capability {shown(key)} is not valid: its value is a {type(value).__name__}; give text, an integer "
+        "or a boolean."
     )

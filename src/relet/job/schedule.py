@@ -116,11 +116,14 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
                 "Remove the key with task.options(unique=False)."
             )
         if self.overlap not in get_args(Overlap):
-            raise UsageError(f'overlap: {shown(self.overlap)} is not one of "skip", "allow", "queue".')
+            raise UsageError(
+                f'overlap={shown(self.overlap)} is not one of "skip", "allow", "queue". This option says what happens '
+                "if a run is due before the previous one has finished."
+            )
         if not 1 <= self.replicas <= MAX_REPLICAS or (self.replicas > 1 and self.mode is not Mode.CONTINUOUS):
             raise UsageError(
-                f"Schedule {self.name!r}: replicas={self.replicas} is not valid. Use 1 to {MAX_REPLICAS:,} for a "
-                "continuous schedule, and 1 for any other."
+                f"Schedule {self.name!r}: replicas={self.replicas} is not valid. Use 1 to {MAX_REPLICAS:,} for a task "
+                "that runs in an endless loop (continuous=True), and 1 for any other."
             )
         if self.max_failures is not None and self.max_failures < 1:
             raise UsageError(f"Schedule {self.name!r}: max_consecutive_failures={self.max_failures} must be 1 or more.")
@@ -144,16 +147,16 @@ def check_references(schedules: Mapping[str, Schedule]) -> None:
                     else f"Declared names: {', '.join(sorted(schedules))}."
                 )
                 raise DefinitionError(
-                    f"{schedule.kind} {schedule.name!r} refers to {name!r}, which is not declared as a routine or "
-                    f"schedule. {hint}"
+                    f"{schedule.kind} {schedule.name!r} refers to {name!r}, which is not declared as a periodic task. "
+                    f"Correct that name in depends_on= or blocks=. {hint}"
                 )
         for name in schedule.blocks:
             if Mode.CONTINUOUS in (schedule.mode, schedules[name].mode):
                 continuous = name if schedules[name].mode is Mode.CONTINUOUS else schedule.name
                 raise DefinitionError(
-                    f"{schedule.kind} {schedule.name!r} blocks {name!r}, but {continuous!r} is continuous. The option "
-                    "blocks= keeps two routines from running at the same time. A continuous routine is always "
-                    f"running, so the other one could never start. Remove {name!r} from blocks=."
+                    f"{schedule.kind} {schedule.name!r} cannot list {name!r} in blocks=, which keeps two periodic "
+                    f"tasks from running at the same time. {continuous!r} has continuous=True and so runs all the "
+                    f"time, which means that the other task could never start. Remove {name!r} from blocks=."
                 )
     try:
         TopologicalSorter({name: schedules[name].depends_on for name in schedules}).prepare()

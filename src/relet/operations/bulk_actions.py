@@ -198,12 +198,16 @@ def undo(call: Invocation, params: OneBulk) -> BulkAction:
     _check_scope(call, request)
     if kind_of(request).undo is None:
         raise Refused(
-            f"Jobs were {kind_of(request).past} by this bulk action, which cannot be undone. Nothing was changed."
+            f"The undo was refused: jobs were {kind_of(request).past} by this bulk action, and that kind of action "
+            "cannot be undone. Nothing was changed. To let a paused or throttled customer's jobs run again, use: "
+            "relet customers resume"
         )
     if request.verb in ("cancel", "delete"):
         _require_restorable(call.store, row.id, enqueues=request.verb == "cancel")
     if not call.store.move_bulk(row.id, ("selecting", "running", "done", "stopped"), "undoing"):
-        raise Refused(f"Bulk action {params.id} has already been undone. Nothing was changed.")
+        raise Refused(
+            f"Bulk action {params.id} has already been undone, so it cannot be undone again. Nothing was changed."
+        )
     action = _run_first_steps(call, row.id)
     _audit_action(call, action, action.undone)
     return action
@@ -251,8 +255,8 @@ def _check_scope(call: Invocation, request: BulkRequest) -> None:
     """
     if not call.visitor.may(scope := kind_of(request).scope, Role.OPERATOR):
         raise Forbidden(
-            f"This bulk action also requires the scope {scope}, which is the permission to make this kind of change. "
-            "Nothing was done. Use a token that has this scope."
+            f"Your API token lacks the scope {scope}, which is the permission for the kind of change that this bulk "
+            "action makes. Nothing was done. Use a token that has this scope."
         )
 
 
@@ -267,8 +271,7 @@ def _build_request(call: Invocation, params: StartBulk, now: int) -> BulkRequest
     for verb, needed in (("snooze", "due"), ("prioritize", "priority")):
         if params.verb == verb and getattr(params, needed) is None:
             raise UsageError(
-                f"To {verb} jobs, give {needed}. A bulk {verb} cannot run without a value for that field. Nothing was "
-                "done."
+                f"To {verb} jobs, give {needed}, the field that holds their new value. The bulk action was not started."
             )
     as_of = parse_past_time(params.as_of, now, name="as_of")
     times = {name: parse_past_time(getattr(params, name), as_of or now, name=name) for name in TIME_FIELDS}

@@ -58,9 +58,9 @@ def rotate(call: Invocation, params: RotateKeys) -> KeyReport:
         )
     if not params.force and (without := _workers_without(call, keys.current)):
         raise Refused(
-            f"Key {keys.current} is unknown to live workers ({', '.join(without[:5])}). They could not decrypt jobs "
-            "after a rotation, so nothing was rotated. Restart them with this key in RELET_KEYS, or force the "
-            "rotation."
+            f"The new encryption key {keys.current} is unknown to live workers ({', '.join(without[:5])}). They could "
+            "not decrypt jobs after a rotation, so nothing was rotated. Restart them with this key in RELET_KEYS, or "
+            "force the rotation."
         )
     last = _scan_pass(call, params.after, rotate=True)
     rewritten = last.rewritten

@@ -92,7 +92,8 @@ def retry(call: Invocation, params: Head) -> Change:
     if head.state is State.SCHEDULED:
         return _report_change(call, head, "retried", done=call.store.snooze(head.id, None) is State.SCHEDULED)
     raise Refused(
-        f"The first job with the order key {params.key!r} is {head.state}: there is nothing to retry. Nothing was done."
+        f"The first job with the order key {params.key!r} is {head.state}: there is nothing to retry. Only a dead or "
+        "scheduled job can be retried. Nothing was done."
     )
 
 
@@ -143,8 +144,8 @@ def _require_head(call: Invocation, params: Head) -> JobRow:
     head = _require_line(call, params.key, 1)[0].head
     if params.head is not None and require_job(call.store, params.head).id != head.id:
         raise Refused(
-            f"The first job with the order key {params.key!r} is job {id_text(head.id)}, not {params.head}. Nothing "
-            "was done."
+            f"The first job with the order key {params.key!r} is job {id_text(head.id)}, not {params.head} as the "
+            "request expected. Nothing was done. Check the job that is first now, and try again."
         )
     return head
 
@@ -153,7 +154,7 @@ def _require_line(call: Invocation, key: str, limit: int) -> tuple[LineRow, list
     line = call.store.insights.line(key, limit)
     if line is None:
         raise NotFound(
-            f"There is no line {key!r}, which means that no unfinished job has this order key. A line is the sequence "
-            "of unfinished jobs that share an order key."
+            f"There is no line {key!r}. A line is a group of unfinished jobs that run one after another because their "
+            "option order= gives them the same key, and no unfinished job has this key."
         )
     return line

@@ -268,7 +268,10 @@ def _content_predicates(store: Callable[[], Store], query: JobQuery) -> Iterator
     for condition in query.args or ():
         path, _, value = condition.partition("=")
         if not (path and value):
-            raise UsageError(f"args: {condition!r} is not a valid filter. Write PATH=VALUE, for example user.id=42.")
+            raise UsageError(
+                f"{condition!r} is not a valid filter on the arguments of jobs (args). Write PATH=VALUE, for example "
+                "user.id=42."
+            )
         yield partial(_has_argument, store, path.split("."), value)
     if query.text is not None:
         yield partial(_contains_text, store, query.text.lower())
@@ -291,7 +294,7 @@ def possible_states(query: JobQuery) -> list[State]:
 def _search_predicates(store: Callable[[], Store], search: str | None) -> Iterator[RowPredicate]:
     clauses = parse_search(search or "")
     if search is not None and not clauses:
-        raise UsageError("search: the search is empty, which would select everything. Omit it, or give it a value.")
+        raise UsageError("The search is empty, which would select everything. Omit it, or give it a value.")
     # Check free-text terms last, because matching them may need a database query for each job.
     for clause in sorted(clauses, key=lambda clause: any(not term.field for term in clause)):
         yield _any_of([_term_predicate(store, term) for term in clause])

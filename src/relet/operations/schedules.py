@@ -233,7 +233,10 @@ class ScheduleOperations:
                 raise UnregisteredRoutine(name)
             raise Missing(kind, name, (other.definition.name for other in insights.schedules(kind)))
         if row.definition.kind is not self.kind:
-            raise NotFound(f"{name!r} is a {row.definition.kind}, not a {kind}. Nothing was changed.")
+            raise NotFound(
+                f"{name!r} is a {row.definition.kind}, not a {kind}. Routines are declared in code, and schedules are "
+                f"added at run time. Nothing was changed. Use the commands or API calls for {row.definition.kind}s."
+            )
         return row
 
     def _show(self, call: Invocation, params: OneSchedule) -> RoutineStatus:

@@ -84,7 +84,10 @@ def promote(call: Invocation, params: OneWorker) -> Asked:
             return Asked([UUID(bytes=row.id)])
     seat = f"already has the seat {sessions[0].seat!r}" if sessions[0].seat else "has no seat, so it is always active"
     why = "is shutting down" if sessions[0].verb else seat
-    raise Refused(f"Worker {params.worker} is not on standby: it {why}. Nothing was changed.")
+    raise Refused(
+        f"Worker {params.worker} cannot be promoted to the active worker of a failover group (a seat), because it is "
+        f"not on standby: it {why}. Nothing was changed."
+    )
 
 
 def _request_exit(call: Invocation, params: OneWorker, action: Literal["drain", "stop"]) -> Asked:

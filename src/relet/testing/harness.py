@@ -328,7 +328,8 @@ class Harness:
     def _crash_at_step(self, task: Task[..., R], step: str) -> Job[R]:
         if not task.spec.flow:
             raise UsageError(
-                f"{task.name} is not a flow, so `at` must be one of {', '.join(get_args(CrashPoint))}, not {step!r}."
+                f"{task.name} is not a flow and has no steps to crash at, so `at` must be one of "
+                f"{', '.join(get_args(CrashPoint))}, not {step!r}."
             )
         self._keep_alive()
         claim = self._claim_next(self._worker, task)

@@ -112,7 +112,7 @@ class LegacyApi:
         query = request.query_params
         limit = query.get("limit", "50")
         if not limit.isdecimal() or not 1 <= int(limit) <= 500:
-            raise invalid(f"limit: {limit!r} is not a number from 1 to 500.")
+            raise invalid(f"The query parameter limit={limit!r} is not a number from 1 to 500.")
         dead_filter = DeadFilter(queue=query.get("queue"), resolved=False, limit=int(limit))
         return JSONResponse(
             await self._read_for(visitor, "dead.list", lambda store: _dead_letters_json(store, dead_filter))

@@ -92,7 +92,10 @@ def server_options(
             "Nothing was started. Remove --auth off, or listen on 127.0.0.1 behind a proxy that authenticates users."
         )
     if auth == "off" and sign_on:
-        raise Refused("--auth off would make everyone an admin despite single sign-on. Nothing was started. Remove it.")
+        raise Refused(
+            "--auth off cannot be combined with single sign-on, because it would make everyone an admin. Nothing was "
+            "started. Remove --auth off."
+        )
     sign_in = auth == "on" or public or sign_on is not None
     return ServerOptions(host, port, sign_in, allowed, auth == "off", parse_root_path(root_path), sign_on)
 

@@ -112,7 +112,8 @@ class Worker(WorkerContextManager):
         if burst is not None and (self.settings.seat or self.settings.tier):
             raise UsageError(
                 "Burst mode (run all ready jobs, then exit) does not work on a standby worker, which leaves jobs to "
-                "other workers. Nothing was run. Remove the settings seat and tier, which make this a standby worker."
+                "other workers. Nothing was run. Remove the settings seat and tier, either of which makes this a "
+                "standby worker."
             )
         self._burst = burst
         self._app = app

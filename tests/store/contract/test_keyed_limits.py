@@ -605,7 +605,7 @@ def test_a_job_keeps_its_tenant_for_fair_scheduling_after_waiting_for_a_limit(st
 
 def test_set_limit_refuses_to_change_the_limit_of_a_queue(store: Store):
     store.limit_queue("default", QueueRule(3), "ann")
-    with pytest.raises(UsageError, match="Use limit_queue"):
+    with pytest.raises(UsageError, match="relet queues limit"):
         store.set_limit("queue:default", QueueRule(9), "bob")
     assert store.insights.limits() == []
     (queue,) = store.insights.queues()

@@ -395,7 +395,7 @@ def test_runs_missed_before_the_timing_of_a_schedule_was_changed_are_still_made_
 def test_schedule_defined_in_code_and_one_added_at_runtime_cannot_overwrite_each_other(store: Store):
     declare(store, schedule())
     theirs = Schedule(name="report", kind=ScheduleKind.SCHEDULE, mode=Mode.TRIGGERED, task="t")
-    with pytest.raises(Refused, match="a routine named 'report', last declared in code"):
+    with pytest.raises(Refused, match="a routine named 'report', a periodic task"):
         store.put_schedule(theirs, "ann")
     assert store.delete_schedule("report")
     assert not store.delete_schedule("report")

@@ -97,8 +97,8 @@ class DurableCommand(ModuleCommand):
         program = super()._load(engine)
         if not isinstance(program, wasmtime.Module):
             raise ModuleFailed(
-                f"{self._name} is a component, but a flow must be a WASI preview 1 module. Declare the component "
-                "without the Flow parameter, and call it from a flow as a step."
+                f"{self._name} is a component (WASI 0.2), but a flow must be a WASI preview 1 module. Declare the "
+                "component without the Flow parameter, and call it from a flow as a step."
             )
         return program
 

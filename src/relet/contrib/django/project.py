@@ -151,7 +151,7 @@ def jobs_of_test() -> ProjectHarness:
     app.rehearse()
     if app.harness is None:
         raise UsageError(
-            "This test has moved the app to a store of its own, so jobs_of_test() cannot see its jobs. Use the "
-            "harness that relet_test(app) returned."
+            "This test has called relet_test(app), which gives the app a store of its own, so jobs_of_test() cannot "
+            "see its jobs. Use the harness that relet_test(app) returned."
         )
     return app.harness

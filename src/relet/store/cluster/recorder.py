@@ -204,8 +204,9 @@ class ChangeRecorder:
             if before < cookie:
                 if after_rows and not _INDEPENDENT_OF_ROWS.match(sql):
                     raise UsageError(
-                        f"In a cluster, `{sql.strip()}` has to come before the first row that its transaction writes. "
-                        "Nothing was written. Move it to the start, or into a transaction of its own."
+                        f"In a cluster, `{sql.strip()}` has to come before the first row that its transaction writes, "
+                        "because it changes the schema. Nothing was written. Move it to the start, or into a "
+                        "transaction of its own."
                     )
                 effective.insert(0, sql)
                 cookie = before

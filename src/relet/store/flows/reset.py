@@ -62,9 +62,9 @@ def _refuse_lost_effects(tx: Tx, flow: FlowRow, rows: Sequence[StepRow]) -> None
     needed = [children[job_id] for (job_id,) in tx.each("undo_needed", [{"job_id": job_id} for job_id in held])]
     if in_effect := [*steps_to_undo(rows), *needed]:
         raise Refused(
-            f"{prefix}: the retry would forget these steps, so their effects could then no longer be undone: "
-            f"{listed([row.label for row in in_effect])}. Nothing was changed. Choose a later step, or undo the flow "
-            f"and retry it from the beginning: relet dead undo {id_text(flow.job_id)}"
+            f"{prefix}: the retry would discard the saved results of these steps, so their effects could then no "
+            f"longer be undone: {listed([row.label for row in in_effect])}. Nothing was changed. Choose a later step, "
+            f"or undo the flow and retry it from the beginning: relet dead undo {id_text(flow.job_id)}"
         )
 
 

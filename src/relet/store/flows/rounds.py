@@ -28,7 +28,7 @@ def begin_next_round(tx: Tx, record: StepRecord, next_round: NextRound) -> None:
         raise UsageError(
             f"flow.again was called while the child job {f'{name}[{key}]' if key else name} is unfinished. It "
             "restarts the flow from the top, which would abandon that job. Wait for the job first, or enqueue it "
-            "with flow.start."
+            "with flow.start, whose jobs are independent of the flow."
         )
     _save_cursors(tx, row, next_round)
     # The order matters, because `round_begin` overwrites the columns that the statements before it read.

@@ -28,9 +28,9 @@ def skip_step(tx: Tx, job_id: bytes, step: str, by: str) -> StepRow:
         raise Refused(f"The step {row.label} cannot be skipped, because it is neither a sleep nor a wait for an event.")
     if row.due_at is None and row.state is StepState.OPEN:
         raise Refused(
-            f"The wait for {row.label} has no timeout, so the flow needs a value in order to continue. Nothing was "
-            f"changed. Emit the event {row.event!r} instead."
+            f"The wait for {row.label} cannot be skipped. Skipping makes a wait time out, but this one has no "
+            f"timeout. Nothing was changed. Emit the event {row.event!r} instead."
         )
     if not any(tx.many("step_skip", [wait_params_of(row) | {"by": storable(by)}])):
-        raise Refused(f"The step {row.label} has already ended. Nothing was changed.")
+        raise Refused(f"The step {row.label} has already ended, so it cannot be skipped. Nothing was changed.")
     return row

@@ -81,13 +81,15 @@ def refuse_retry(flow: FlowRow, *, other_arguments: bool = False) -> None:
         )
     if flow.abandoned:
         raise Refused(
-            f"{name} cannot be retried: its undo job was deleted or cancelled before it had succeeded, so steps that "
-            "were not undone would be done twice. Nothing was changed. Undo the rest by hand, then enqueue a new flow."
+            f"{name} cannot be retried: its undo job was deleted or cancelled before it had reversed all finished "
+            "steps. A retry starts from the beginning, so steps that were not undone would be done twice. Nothing "
+            "was changed. Undo the rest by hand, then enqueue a new flow."
         )
     if flow.released and flow.undo_id is not None and flow.undo_state is not State.SUCCEEDED:
         raise Refused(
-            f"{name} is being undone: its undo job {id_text(flow.undo_id)} is {flow.undo_state}. Nothing was changed. "
-            "Retry the flow when that job has succeeded, or enqueue a new one."
+            f"{name} cannot be retried while it is being undone. Job {id_text(flow.undo_id)}, which reverses its "
+            f"finished steps, is {flow.undo_state}. Nothing was changed. Retry the flow when that job has succeeded, "
+            "or enqueue a new one."
         )
 
 
@@ -132,11 +134,13 @@ def refuse_delete(tx: Tx, flow: FlowRow) -> None:
     undo = id_text(flow.undo_id)
     if flow.undo_state is not State.WAITING:
         raise Refused(
-            f"Flow {id_text(job_id)} is being undone: its undo job {undo} is {flow.undo_state}. It was not deleted. "
-            "Delete it when that job has succeeded."
+            f"Flow {id_text(job_id)} was not deleted, because it is being undone. Job {undo}, which reverses its "
+            f"finished steps, is {flow.undo_state}. Delete the flow when that job has succeeded."
         )
     if tx.all("undo_needed", job_id=job_id):
         raise Refused(
-            f"Flow {id_text(job_id)} has steps that were not undone. It was not deleted. Undo them first (relet dead "
-            f"undo {id_text(job_id)}), or keep their effects (relet jobs cancel {undo})."
+            f"Flow {id_text(job_id)} was not deleted, because it has steps that were not undone, and deleting it "
+            f"would make that impossible. To reverse those steps, run `relet dead undo {id_text(job_id)}`. To keep "
+            f"their effects, cancel the job that would reverse them with `relet jobs cancel {undo}`. Then delete the "
+            "flow."
         )

@@ -40,8 +40,8 @@ class KeyedLimitMethods(QueueLimitMethods):
     def set_limit(self, name: str, rule: QueueRule, by: str, keep: Collection[str] = ()) -> QueueRule:
         if queue_of(name) is not None:
             raise UsageError(
-                f"The name {name!r} is reserved for a queue's own limit. Nothing was changed. Use limit_queue to "
-                "change the limit of a queue."
+                f"The name {name!r} is reserved for a queue's own limit. Nothing was changed. To change the limit of "
+                "a queue, use `relet queues limit` or app.queues[…].limit(…)."
             )
         stored_rule = self._change_limit(name, rule, by, keep)
         self._admit_waiting_jobs()

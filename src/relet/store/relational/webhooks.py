@@ -345,7 +345,11 @@ def _check_can_resend(tx: Tx, delivery: DeliveryRow) -> None:
     rows = tx.all("webhook_rows", webhook=delivery.webhook) if delivery.webhook else []
     if delivery.webhook and not rows:
         raise Refused(
-            f"This message was for webhook {delivery.webhook!r}, which has been deleted. Nothing was changed."
+            f"This message was for webhook {delivery.webhook!r}, which has been deleted, so it cannot be resent. "
+            "Nothing was changed."
         )
     if rows and not _webhook_row(rows[0]).active:
-        raise Refused(f"Webhook {delivery.webhook!r} is disabled. Nothing was changed. Enable it first.")
+        raise Refused(
+            f"Webhook {delivery.webhook!r} is disabled, so the message cannot be resent. Nothing was changed. Enable "
+            "the webhook first."
+        )

@@ -125,8 +125,8 @@ class ScheduleMethods(StoreMethods, ABC):
             if declaring_workers:
                 raise Refused(
                     f"Routine {schedule!r} is declared by code, and {_describe_workers(declaring_workers)} would "
-                    "declare it again if it were deleted. Nothing was changed. Remove it from the code first, or "
-                    "disable it."
+                    "declare it again if it were deleted. It was therefore not deleted. Remove it from the code "
+                    "first, or disable it."
                 )
             return tx.run("schedule_delete", schedule=schedule) > 0
 
@@ -255,13 +255,13 @@ def _refuse_other_kind(row: ScheduleRow, schedule: Schedule) -> None:
     name = schedule.name
     if schedule.kind is ScheduleKind.SCHEDULE:
         raise Refused(
-            f"There is a routine named {name!r}, last declared in code by {row.changed_by}. Nothing was "
-            "changed. Give the schedule another name."
+            f"The schedule cannot be added, because its name is taken. There is a routine named {name!r}, a periodic "
+            f"task that {row.changed_by} last declared in code. Nothing was changed. Give the schedule another name."
         )
     raise Refused(
-        f"There is a schedule named {name!r}, which {row.changed_by} added at run time. The schedule was not changed, "
-        "and the routine of that name will not fire. "
-        f"Give the routine another name, or delete the schedule: relet schedules delete {name}"
+        f"The periodic task {name!r} in your code (@app.routine) will not run, because its name is taken. There is a "
+        f"schedule named {name!r}, which {row.changed_by} added at run time. That schedule was not changed. Give the "
+        f"routine another name, or delete the schedule: relet schedules delete {name}"
     )
 
 
@@ -394,8 +394,8 @@ def _check_backfill(row: ScheduleRow, start_at: int, end_at: int, now: int) -> N
         raise UsageError(row.unreadable)
     if row.definition.rule is None:
         raise UsageError(
-            f"{title} has no due times: it is {row.definition.mode}, so there are no past runs to backfill. Nothing "
-            "was enqueued."
+            f"{title} cannot be backfilled. A backfill makes up for missed scheduled runs, but this periodic task has "
+            f"no interval or cron expression (its mode is {row.definition.mode}). Nothing was enqueued."
         )
     if not start_at < end_at <= now:
         raise UsageError(

@@ -63,7 +63,9 @@ def open_session_for_known_tasks(call: RemoteCall, worker: NewSession) -> tuple[
     known = list(filter(call.server.offers, worker.tasks))
     warnings = unserved_reasons(call.server, worker.tasks, known)
     if not known:
-        raise StoreUnavailable(f"{warnings[0]} The worker gets no jobs until the server declares one of its tasks.")
+        raise StoreUnavailable(
+            f"{warnings[0]} The remote worker gets no jobs, because it may not run any of the tasks that it asked for."
+        )
     return open_session(call, replace(worker, tasks=known)).session, warnings
 
 

@@ -142,8 +142,9 @@ def _refuse_own_unique_key(job: NewJob, flow: Recorder) -> None:
     key = job.options.unique
     if key is not None and (job.task, key) == (flow.run.claim.task, flow.run.options.unique):
         raise UsageError(
-            f"flow.start cannot start {job.task} with the unique key {key!r}, because the running flow has the "
-            "same task and key. Nothing was enqueued. To restart this flow with other arguments, call flow.again(…)."
+            f"flow.start cannot start {job.task} with the unique key {key!r}, because the running flow has the same "
+            "task and key, so the new job would count as its duplicate. Nothing was enqueued. To restart this flow "
+            "with other arguments, call flow.again(…)."
         )
 
 
@@ -173,8 +174,8 @@ def _refuse_same_key(jobs: Sequence[NewJob]) -> None:
     for (task, key), count in keys.most_common(1):
         if count > 1:
             raise UsageError(
-                f"run_all: {count} calls of {task} have the unique key {key!r}, so they can never be enqueued together. "
-                "Run them one at a time with flow.run."
+                f"flow.run_all cannot enqueue its jobs: {count} calls of {task} have the unique key {key!r}, and only "
+                "one unfinished job may have that key. Run them one at a time with flow.run."
             )
 
 
@@ -182,13 +183,14 @@ def _refuse_deadlock(jobs: Sequence[NewJob], flow_id: bytes, order: str | None) 
     for job in jobs:
         if any(after.parent_id == flow_id for after in job.after):
             raise UsageError(
-                f"{job.task} depends on this flow, and the flow waits for that job, so each would wait for the other "
-                "forever. "
-                "Enqueue it with flow.start instead."
+                f"{job.task} cannot run as a child job, because it depends on this flow and would start only when the "
+                "flow has ended. flow.run and flow.run_all wait for their jobs, so each would wait for the other "
+                "forever. Use flow.start instead, which enqueues the job without waiting for it."
             )
         if order is not None and job.options.order == order:
             raise UsageError(
-                f"{job.task} has the order key of this flow, {order!r}. Jobs with the same order key run one at a "
-                "time, so each would wait for the other forever. Call it without that key. Later jobs with the key "
-                "still wait until the flow has finished."
+                f"{job.task} cannot run as a child job, because it has the order key of this flow, {order!r}. Jobs "
+                "with the same order key run one at a time, so the job and the flow would wait for each other "
+                "forever. Call it with options(order=False). The order is still kept, because later jobs with the "
+                "key wait for the whole flow."
             )

@@ -174,8 +174,8 @@ class StepFactory:
             return {"task": call and call.task.name}
         if call is None or not isinstance(undo, Task) or undo.app is not self.app:
             raise UsageError(
-                "Another worker may have to undo this step, so both the step and its undo must be tasks of this app: "
-                "flow.step(charge.call(…), undo=refund)."
+                "With undo=, both the step and its undo must be tasks of this app, because another worker may have "
+                "to look them up to reverse the step. For example: flow.step(charge.call(…), undo=refund)."
             )
         try:
             undo.codec.signature.bind(None)

@@ -122,7 +122,10 @@ class Undo:
     def _read_and_cancel(self) -> list[StepRow]:
         own_flow = self._flow.journal.flow
         if own_flow is None or own_flow.undoes is None:
-            raise Reject("This undo job does not belong to a flow. To undo a dead flow, use: relet dead undo JOB.")
+            raise Reject(
+                "This task reverses the steps of a flow, but the job does not belong to a flow, so it has nothing to "
+                "undo. To undo a dead flow, use: relet dead undo JOB."
+            )
         with self._app.shared.use() as store:
             rows = [row for row in store.insights.steps(own_flow.undoes) if row.round == own_flow.round]
             self._generations = store.insights.step_generations(own_flow.undoes, own_flow.round)

@@ -250,9 +250,9 @@ class RunContextBackend(ABC):
     def begin_effects(self) -> EffectsTransaction:
         if self.registered.spec.idle_us is not None:
             raise UsageError(
-                "ctx.transaction() is not available in a continuous routine, because it commits when the job succeeds "
-                "and a continuous job keeps running after each call. Enqueue a task for these writes, or use your own "
-                "connection."
+                "ctx.transaction() is not available in a continuous routine (continuous=True). The transaction "
+                "commits when the job succeeds, but such a job calls its function in an endless loop. Enqueue a task "
+                "for these writes, or use your own connection."
             )
         self._entered_again = self.effects is not None
         if self.effects is None:
