@@ -101,5 +101,5 @@ def test_malformed_capability_on_the_command_line_is_refused(text: str) -> None:
 
 
 def test_error_message_names_the_capability_whose_value_is_invalid() -> None:
-    with pytest.raises(UsageError, match="capability 'gpu': its value is a float"):
+    with pytest.raises(UsageError, match="capability 'gpu' is not valid: its value is a float"):
         tokens({"gpu": 1.5})  # pyright: ignore[reportArgumentType]  the mistake is the test

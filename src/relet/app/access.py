@@ -45,7 +45,10 @@ class ApiTokens(AdminNamespace):
         return run_operation(self._app, access.add, by, name=name, role=role, scopes=scopes, lasts=lifetime)
 
     def revoke(self, token_id: str, *, by: str = "") -> None:
-        """Revoke a token, and end the sign-ins that were made with it. Raises NotFound."""
+        """Revoke a token, and end the sign-ins that were made with it.
+
+        Raises NotFound if the token does not exist or is already revoked.
+        """
         run_operation(self._app, access.revoke, by, id=token_id)
 
 

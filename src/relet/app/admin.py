@@ -65,7 +65,7 @@ class BulkActions(AdminNamespace):
         )
 
     def get(self, action_id: UUID | str) -> BulkAction:
-        """Return the progress of a bulk action. Raises NotFound."""
+        """Return the progress of a bulk action. Raises NotFound if no bulk action has this id."""
         return run_operation(self._app, bulk_actions.show, id=action_id)
 
     def jobs(
@@ -83,14 +83,14 @@ class BulkActions(AdminNamespace):
     def stop(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
         """Stop a bulk action after the chunk of jobs that it is changing now.
 
-        Raises NotFound, and Refused if the action is not running.
+        Raises NotFound if the bulk action does not exist, and Refused if the action is not running.
         """
         return run_operation(self._app, bulk_actions.stop, by, id=action_id)
 
     def undo(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
         """Undo a bulk action. Jobs that it cancelled are enqueued again as copies.
 
-        Raises NotFound, and Refused if the action was already undone.
+        Raises NotFound if the bulk action does not exist, and Refused if the action was already undone.
         """
         return run_operation(self._app, bulk_actions.undo, by, id=action_id)
 
@@ -102,8 +102,9 @@ class BulkActions(AdminNamespace):
 class Customers(AdminNamespace):
     """`app.customers`: inspect, pause and throttle jobs by customer.
 
-    In each method, the parameter `field` says where a job carries its customer's id. It is "customer", "tenant", or the
-    path of a task argument, such as "args.shop.id".
+    In each method, the parameter `field` says how to tell which customer a job belongs to. With "tenant", it is the
+    job's tenant, from the option `fair_by`. With "customer", it is the tenant or else an argument such as
+    `customer_id`. With a path such as "args.shop.id", it is the value of that task argument.
     """
 
     def hold(
@@ -119,7 +120,8 @@ class Customers(AdminNamespace):
         """Pause or throttle one customer's jobs in all queues. Running jobs continue.
 
         - `value`: the customer's id.
-        - `field`: where jobs carry that id: "customer" (the default), "tenant", or an argument such as "args.shop.id".
+        - `field`: the part of each job to compare with `value`. Pass "tenant", or a task argument such as
+          "args.shop.id". The default, "customer", means the job's tenant, or else an argument such as `customer_id`.
         - `rate`: how often the customer's jobs may start, such as "10/min". By default, none may start.
         - `until`: when to resume automatically, as a datetime or a duration from now.
         """
@@ -153,7 +155,7 @@ class Views(AdminNamespace):
         return run_operation(self._app, views.save, by, name=name, query=query)
 
     def delete(self, name: str, *, by: str = "") -> None:
-        """Delete a saved dashboard search (a view). Raises NotFound."""
+        """Delete a saved dashboard search (a view). Raises NotFound if none has this name."""
         run_operation(self._app, views.delete, by, name=name)
 
     def list(self) -> list[SavedView]:

@@ -56,11 +56,14 @@ class Alerts(AdminNamespace):
         )
 
     def test(self, name: str, *, by: str = "") -> AlertChannel:
-        """Send a test alert to a channel now. Raises Refused if it is not delivered, or NotFound."""
+        """Send a test alert to a channel now.
+
+        Raises NotFound if no channel has this name, and Refused if the alert is not delivered.
+        """
         return run_operation(self._app, alerts.test, by, name=name)
 
     def delete(self, name: str, *, by: str = "") -> AlertChannel:
-        """Delete a channel. Raises NotFound."""
+        """Delete an alert channel. Raises NotFound if no channel has this name."""
         return run_operation(self._app, alerts.delete, by, name=name)
 
     def list(self) -> list[AlertChannel]:

@@ -141,7 +141,10 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         return await self.job(job_id).acancel(reason, grace=grace, by=by)
 
     def why(self, job_id: UUID | str) -> list[str]:
-        """Explain why a job is not running, or how it ended, in sentences with the main reason first. Raises NotFound."""
+        """Explain why a job is not running, or how it ended, in sentences with the main reason first.
+
+        Raises NotFound if the job does not exist.
+        """
         from relet.operations import why
 
         return run_operation(self, why.why, id=as_uuid(job_id)).why
@@ -222,7 +225,9 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         full amount, and only the jobs of a tenant that has done so are stopped.
 
         Each worker of this app saves the declared budget in the store when it starts. A change made at run time
-        (`app.budgets["claude"].set(…)`, `relet budgets set`) takes precedence. Raises UsageError.
+        (`app.budgets["claude"].set(…)`, `relet budgets set`) takes precedence.
+
+        Raises UsageError for an invalid name, amount or option, or if the budget would stop no queue and no `Limit`.
         """
         check_option_names("app.budget()", BudgetOptions, given)
         checked_name = budget_name(name)
@@ -241,9 +246,12 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         """Declare a periodic task: `@app.routine(every="1m", depends_on=["fetch-data"])`. You can also pass a `Routine`
         class: `clean_up = app.routine(CleanUp)`.
 
-        The periodic task is named after its function or class, with hyphens. Each run is an ordinary job. No separate
-        scheduler is needed: a worker saves the schedule when it starts, and the workers together create one job each
-        time it is due. Control the task with `app.routines["fetch-data"]`. Raises DefinitionError.
+        The periodic task is named after its function or class, so `fetch_data` becomes "fetch-data". Each run is an
+        ordinary job. No separate scheduler is needed: a worker saves the schedule when it starts, and the workers
+        together create one job each time it is due. Control the task with `app.routines["fetch-data"]`.
+
+        Raises DefinitionError for an invalid option, if the name is taken, or if the function has required parameters
+        besides a `Context`.
         """
         check_option_names("app.routine()", RoutineOptions, given)
 
@@ -454,7 +462,9 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         ).asgi
 
     def inline(self) -> AbstractContextManager[Harness]:
-        """For tests: within this block, each job runs to completion as soon as it is enqueued. See `relet.testing.inline`."""
+        """For tests: within a `with app.inline():` block, each job runs to completion as soon as it is enqueued. See
+        `relet.testing.inline`.
+        """
         from relet.testing import inline
 
         return inline(self)

@@ -114,7 +114,10 @@ class Batch:
         return self
 
     def progress(self) -> BatchInfo:
-        """Return how many of the batch's jobs have finished, by outcome. Raises NotFound."""
+        """Return how many of the batch's jobs have finished, by outcome.
+
+        Raises NotFound if the batch is not enqueued and committed yet, or has been deleted.
+        """
         try:
             return run_operation(self._app, batches.show, id=self.id).batch
         except NotFound:
@@ -128,8 +131,11 @@ class Batch:
         return await self._app.threads.run(self.progress)
 
     def wait(self, timeout: Duration | None = None) -> BatchInfo:
-        """Wait until all jobs of the batch have ended, successfully or not. Raises ResultTimeout (the batch continues) and
-        NotFound."""
+        """Wait until all jobs of the batch have ended, successfully or not.
+
+        If `timeout` passes first, this raises ResultTimeout, and the batch continues. Raises NotFound if the batch is
+        not in the store.
+        """
         return wait(self._until_ended(timeout), self.progress)
 
     async def await_(self, timeout: Duration | None = None) -> BatchInfo:  # noqa: ASYNC109  the same signature as wait
@@ -195,7 +201,7 @@ class Batches:
         self._app = app
 
     def __getitem__(self, batch_id: UUID | str) -> Batch:
-        """Return the handle of the batch with this id. Raises NotFound."""
+        """Return the handle of the batch with this id. Raises NotFound if it does not exist."""
         uuid = as_uuid(batch_id, "batch")
         batch = Batch(self._app, uuid.bytes, written=True)
         batch.label = batch.progress().label

@@ -76,7 +76,7 @@ class Circuit:
 
     # ── administration ────────────────────────────────────────────────────────────────────────────────────────────
     def status(self) -> BreakerStatus:
-        """Return the circuit breaker's configuration and current state. Raises NotFound."""
+        """Return the circuit breaker's configuration and current state. Raises NotFound if the breaker does not exist."""
         return self._run_operation(breakers.show)
 
     def open(self, reason: str = "", *, until: datetime | Duration | None = None, by: str = "") -> None:
@@ -94,13 +94,15 @@ class Circuit:
     def close(self, *, by: str = "") -> None:
         """Close the circuit breaker, so that jobs or calls are allowed again, and reset its failure count.
 
-        Raises NotFound.
+        Raises NotFound if the breaker does not exist.
         """
         self._run_operation(breakers.close, by)
         self._calls.refresh()
 
     def reset(self, *, by: str = "") -> None:
-        """Close the breaker, and also forget how often and why it has opened. Raises NotFound."""
+        """Close the breaker, and also forget how often and why it has opened. Raises NotFound if the breaker does not
+        exist.
+        """
         self._run_operation(breakers.reset, by)
         self._calls.refresh()
 

@@ -26,9 +26,10 @@ class Budget(Handle):
     def set(self, amount: str | None = None, *, by: str = "", **given: Any) -> None:
         """Change or create the budget for all workers, overriding its declaration in code: `set("30 USD/day")`.
 
-        This takes the options of `app.budget`, and omitted options keep their values. A used-up budget stops jobs,
-        either by queue or by the `Limit` that they share. After this call those jobs may run again, until the changed
-        budget is used up. Raises UsageError.
+        This takes the options of `app.budget`, and omitted options keep their values. If the budget was used up and was
+        stopping jobs, this call lets them run again until the changed budget is used up.
+
+        Raises UsageError for an invalid amount or option.
         """
         check_option_names("set()", BudgetOptions, given)
         if (closes := given.get("closes")) is not None:
@@ -55,13 +56,13 @@ class Budget(Handle):
         return bool(run_and_count(self._app, budgets.lift, by, name=self.name, key=key))
 
     def info(self) -> BudgetInfo:
-        """Return the budget's definition. Raises NotFound."""
+        """Return the budget's definition. Raises NotFound if the budget does not exist."""
         return run_operation(self._app, budgets.show, name=self.name, limit=1).budget
 
     def status(self, key: str = "") -> BudgetUse:
         """Return the budget's spending in the current period.
 
-        For a per-tenant budget, pass the tenant as `key`. Raises NotFound.
+        For a per-tenant budget, pass the tenant as `key`. Raises NotFound if the budget does not exist.
         """
         return run_operation(self._app, budgets.show, name=self.name, key=key, limit=1).budget.use
 

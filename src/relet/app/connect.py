@@ -83,7 +83,7 @@ class ConnectionMixin:
 
     @property
     def settings(self) -> Settings:
-        """All settings, read at first use. Raises SettingsError."""
+        """All settings, read at first use. Raises SettingsError if a setting or its file is invalid."""
         settings = self._settings
         if settings is None:
             # Block forks while the settings load, because a fork in the middle of an import is unsafe.
@@ -151,7 +151,11 @@ class ConnectionMixin:
         return health_at(self.settings.url)
 
     def open(self) -> Self:
-        """Open the store now instead of at first use. This creates a SQLite file, or checks PostgreSQL. Raises StoreError."""
+        """Open the store now instead of at first use.
+
+        This creates a SQLite file, or checks PostgreSQL. Raises StoreError if the database cannot be reached, or if its
+        schema does not fit this version of Relet.
+        """
         with self.shared.use():
             return self
 

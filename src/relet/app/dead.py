@@ -92,7 +92,7 @@ class Dead(AdminNamespace):
 
         Relet enqueues a job that calls each step's `undo` task, such as a refund for a charge. Returns that job's id.
 
-        Raises NotFound, and Refused if there is nothing to undo.
+        Raises NotFound if the job is not a dead letter, and Refused if there is nothing to undo.
         """
         from relet.operations import flows
 
@@ -103,7 +103,7 @@ class Dead(AdminNamespace):
         return run_operation(self._app, dead.ls, **_filter_arguments(query), limit=1).total or 0
 
     def get(self, job_id: UUID | str) -> DeadJob:
-        """Return the dead letter of this job. Raises NotFound."""
+        """Return the dead letter of this job. Raises NotFound if the job is not a dead letter."""
         return run_operation(self._app, dead.show, id=as_uuid(job_id))
 
     def stats(self) -> list[DeadStats]:
@@ -113,7 +113,8 @@ class Dead(AdminNamespace):
     def retry(self, job_id: UUID | str, *, patch: Mapping[str, Any] | None = None, by: str = "") -> None:
         """Run a dead job again with its attempts reset; `patch` overrides arguments by name.
 
-        Raises NotFound, PayloadError (the patch does not fit the task) and UniqueConflict (another job holds its unique key).
+        Raises NotFound if the job is not a dead letter, PayloadError if the patch does not fit the task, and
+        UniqueConflict if another job has its unique key.
         """
         run_operation(self._app, dead.retry, by, id=as_uuid(job_id), patch=dict(patch or {}))
         self._app.shared.note_written(as_uuid(job_id).bytes)
@@ -186,16 +187,16 @@ class Dead(AdminNamespace):
     def resolve(self, job_id: UUID | str, *, by: str = "", note: str = "") -> None:
         """Mark a dead letter as dealt with, so that it is deleted after the retention period `keep_dead`.
 
-        Raises NotFound.
+        Raises NotFound if the job is not a dead letter.
         """
         run_operation(self._app, dead.resolve, by, id=as_uuid(job_id), note=note)
 
     def reopen(self, job_id: UUID | str, *, by: str = "", note: str = "") -> None:
-        """Mark a resolved dead letter as unresolved again. Raises NotFound."""
+        """Mark a resolved dead letter as unresolved again. Raises NotFound if the job is not a dead letter."""
         run_operation(self._app, dead.resolve, by, id=as_uuid(job_id), resolved=False, note=note)
 
     def delete(self, job_id: UUID | str, *, by: str = "") -> None:
-        """Permanently delete a dead letter and its job. Raises NotFound."""
+        """Permanently delete a dead letter and its job. Raises NotFound if the job is not a dead letter."""
         run_operation(self._app, dead.delete, by, id=as_uuid(job_id))
 
     def causes(self, *, task: AnyTask | str | None = None, queue: str | None = None) -> list[CauseInfo]:
@@ -216,7 +217,7 @@ class Dead(AdminNamespace):
         """Silence a known error: mark all present and future dead letters with the same task and error as resolved.
 
         `cause` is the key of a group of similar failures, from `app.dead.causes()`. Returns the number of dead letters
-        that were resolved now. Raises NotFound.
+        that were resolved now. Raises NotFound if no unresolved dead letter has this cause.
         """
         return run_operation(self._app, causes.mute, by, causes=[cause], note=note).jobs
 
@@ -226,7 +227,7 @@ class Dead(AdminNamespace):
         `cause` is the group's key, from `app.dead.causes()`. The note is kept, and shown again if the error recurs
         later.
 
-        Raises NotFound.
+        Raises NotFound if no group has this key.
         """
         run_operation(self._app, causes.note, by, cause=cause, note=note)
 
@@ -278,7 +279,10 @@ class DeadHooks:
         self._is_thread_running = False
 
     def add(self, task: AnyTask | str | None, hook: H) -> H:
-        """Register `hook` for the dead jobs of `task`, or of all tasks if that is None. Raises DefinitionError."""
+        """Register `hook` for the dead jobs of `task`, or of all tasks if that is None.
+
+        Raises DefinitionError if `hook` is async or is not callable.
+        """
         if not callable(hook) or inspect.iscoroutinefunction(hook):
             raise DefinitionError(
                 f"app.on_dead cannot register {hook!r}, because it is not a plain function. Pass a function that "

@@ -140,11 +140,12 @@ class TaskMixin(Producer):
                     yield                               # the function runs here; what it raises is raised here
 
         If the hook raises before the `yield`, the task is not called, and the run fails. An exception that the hook
-        raises after the `yield` is only logged. The exceptions that control a job, such as `RetryLater` and `Reject`,
-        still take effect there.
+        raises after the `yield` is only logged. However, if it raises one of the exceptions that control a job, such as
+        `RetryLater` or `Reject`, that still takes effect.
 
-        An `async` hook can wrap only async tasks. The hook that was declared first is the outermost. Raises
-        DefinitionError.
+        An `async` hook can wrap only async tasks. The hook that was declared first is the outermost.
+
+        Raises DefinitionError if the hook is not a generator function, or requires more than one parameter.
         """
         if len(given) == 1 and not isinstance(given[0], (Task, str)):
             self.around.runs.append(Hook(given[0], "run"))
@@ -160,21 +161,26 @@ class TaskMixin(Producer):
         return declare
 
     def around_enqueue(self, hook: AroundEnqueue, /) -> AroundEnqueue:
-        """Register a generator that wraps each enqueue, to pass the caller's context to its jobs.
+        """Register a generator function that wraps each enqueue, for example to pass a request id on to the jobs.
 
             @app.around_enqueue
             def send_request_id(enqueue: Enqueue) -> Iterator[None]:
                 enqueue.headers["request_id"] = request_id.get()    # the job reads ctx.headers["request_id"]
                 yield                                               # the jobs are written here
 
-        The hook runs once for each call, in the caller's context. If it raises before the `yield`, nothing is enqueued.
-        Exceptions that it raises after the `yield` are only logged. Raises DefinitionError.
+        The hook runs once for each call that enqueues jobs, in the thread or asyncio task that makes the call. If it
+        raises before the `yield`, nothing is enqueued. Exceptions that it raises after the `yield` are only logged.
+
+        Raises DefinitionError if the hook is async, is not a generator function, or requires more than one parameter.
         """
         self.around.enqueues.append(Hook(hook, "enqueue"))
         return hook
 
     def around_worker(self, hook: AroundWorker, /) -> AroundWorker:
-        """Register a generator that sets up and tears down each process that runs jobs, child processes included.
+        """Register setup and cleanup code for workers, for example to open and close a connection pool.
+
+        Write the hook as a generator function. The code before its `yield` runs when a worker starts, and the code
+        after it runs when the worker shuts down. Each child process that runs jobs also runs the hook.
 
             @app.around_worker
             async def pools() -> AsyncIterator[None]:
@@ -182,7 +188,9 @@ class TaskMixin(Producer):
                     yield
 
         If the hook raises before the `yield`, the worker does not start. An `async` hook runs on the same event loop as
-        the async tasks. A synchronous hook runs in a thread of its own. Raises DefinitionError.
+        the async tasks. A synchronous hook runs in a thread of its own.
+
+        Raises DefinitionError if the hook is not a generator function, or has required parameters.
         """
         self.around.workers.append(Hook(hook, "worker"))
         return hook

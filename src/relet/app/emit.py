@@ -26,7 +26,8 @@ class EventMixin(EnqueueMixin):
         has already ended the wait. Inside a transaction, nothing wakes up before the commit, so the result is the
         number of calls that are waiting now.
 
-        Raises PayloadError, UsageError and StoreError.
+        Raises PayloadError if the value is too large or cannot be stored as JSON, UsageError for an invalid name or
+        `tx`, and StoreError if the database fails.
         """
         new = self._build_event(event, value, by)
         tx = self._resolve_transaction(tx)

@@ -89,7 +89,8 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
     def enqueue_many(self, calls: Iterable[Call[R]], *, tx: object | None = None) -> list[Job[R]]:
         """Enqueue all calls or none, in one transaction, and return their jobs in order.
 
-        An error names the position of the call, from 0: "call 17: …". Raises what `task.enqueue` raises.
+        Raises the same errors as `task.enqueue`. The message begins with the index of the call that caused the error,
+        counted from 0: "call 17: …".
         """
         call_list = check_calls(self, calls)
         tx = _common_transaction(call_list, tx)

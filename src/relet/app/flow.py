@@ -110,11 +110,12 @@ class FlowContext(Context):
         return from_at(self._created_at)
 
     def under(self, key: Key) -> Self:
-        """Return a copy of this `Flow` object that adds the prefix `key` to the identifier of every step.
+        """Return a copy of this `Flow` object whose steps are saved separately, so that you can repeat a group of
+        steps.
 
-        A flow finds a step's saved result by that identifier. If you call a helper function with steps several times,
-        pass it `flow.under(…)` with a different key each time. Each call then saves its own results, instead of reusing
-        those of the first call.
+        A flow saves each step's result under the step's name and key, so it cannot use the same pair twice. The copy
+        adds the prefix `key` to the key of each of its steps. If a helper function contains steps, give each call of
+        the helper a different copy: `ship(flow.under(order.id), order)`.
         """
         scoped = copy.copy(self)
         scoped._prefix = self._full_key(key)
@@ -310,11 +311,13 @@ class Flow(FlowContext):
     def each(
         self, event: str, type_: Any = Any, /, *, idle: Duration | None = None, key: Key | None = None
     ) -> Iterator[tuple[Self, Any]]:
-        """Handle a stream of events in a loop: `for turn, value in flow.each("message")`.
+        """Loop over the events that `app.emit` sends under one name: `for turn, value in flow.each("message")`.
 
-        Each iteration yields a `Flow` object for that iteration (`turn` in the example) and the event's value. In the
-        loop, write `turn.step(…)` instead of `flow.step(…)`, so that each iteration saves its own results. For the n-th
-        event, that object is `flow.under(n)`.
+        The loop waits for the next event, and then yields a pair. `value` is the event's value. `turn` is a copy of
+        `flow` for this one iteration, which is `flow.under(n)` for the n-th event.
+
+        Inside the loop, write `turn.step(…)` instead of `flow.step(…)`. A flow saves a step's result under the step's
+        name, and `turn` adds the iteration's number, so that the same step can run again for each event.
 
         - `event`: the event's name. The loop gets every such event since the flow was enqueued, in order.
         - `type_`: the expected type of the value. An event that does not fit is skipped, and noted in the job's log.
@@ -330,7 +333,8 @@ class Flow(FlowContext):
         """Restart the flow from its beginning with these arguments, and forget the results of its steps.
 
         Use `flow.again` in a flow that repeats forever, so that its history does not keep growing. Each pass is called
-        a round. The job keeps its id, keys and deadline. Steps of earlier rounds can no longer be undone (rolled back).
+        a round. The job keeps its id, its deadline, and any unique key or order key. Steps of earlier rounds can no
+        longer be undone (rolled back).
 
         Wait for the flow's child jobs and other asyncio tasks before you restart it. Otherwise the current attempt
         fails.

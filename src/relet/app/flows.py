@@ -41,7 +41,7 @@ class Flows:
         """Return a durable flow with its steps. If the flow was rolled back, the steps that reversed its work are
         included.
 
-        Raises NotFound.
+        Raises NotFound if the job does not exist.
         """
         return run_operation(self._app, flows.steps, id=job_id)
 

@@ -138,7 +138,7 @@ class Job(JobAdvice, Generic[R_co]):
 
     @property
     def state(self) -> State:
-        """The job's current `State`. Raises NotFound."""
+        """The job's current `State`. Raises NotFound if the job does not exist."""
         self._app.warn_on_loop("job.state", "job.ainfo()", 3)
         return self._read_row().state
 
@@ -146,14 +146,15 @@ class Job(JobAdvice, Generic[R_co]):
     def progress(self) -> Progress | None:
         """The percentage and message that the running job last passed to `ctx.progress`, or None.
 
-        A flow (a durable workflow) keeps its last progress while it is suspended in a wait. Raises NotFound.
+        A flow (a durable workflow) keeps its last progress while it is suspended in a wait. Raises NotFound if the job
+        does not exist.
         """
         self._app.warn_on_loop("job.progress", "job.ainfo()", 3)
         row = self._read_row()
         return None if row.percent is None else Progress(row.percent, row.message or "")
 
     def info(self) -> JobInfo:
-        """Return a snapshot of the job's stored fields. Raises NotFound."""
+        """Return a snapshot of the job's stored fields. Raises NotFound if the job does not exist."""
         self._app.warn_on_loop("job.info()", "job.ainfo()", 3)
         return JobInfo.of(self._read_row())
 

@@ -45,7 +45,7 @@ class Received(msgspec.Struct, frozen=True):
         return self.json()
 
     def json(self) -> Any:
-        """Decode the request body as JSON. Raises ValueError.
+        """Decode the request body as JSON. Raises ValueError if it is not valid JSON.
 
         By default, GitHub sends an HTML form with the JSON in the field `payload`. For such a form, that field is
         decoded. Any other form is returned as a dictionary of its fields.

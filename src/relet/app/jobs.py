@@ -177,8 +177,8 @@ class Jobs(AdminNamespace):
         return self._change_matching(reorder.snooze_many, by, query, dry_run, due=due)
 
     def release_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
-        """Take the matching running jobs from their workers and requeue them, as `release` does, and return their
-        number.
+        """Take the matching running jobs from their workers and requeue them, as `app.jobs.release` does, and return
+        their number.
 
         With `dry_run`, only count the jobs. Raises UsageError without a filter.
         """
@@ -224,7 +224,10 @@ class Jobs(AdminNamespace):
         return unfinished
 
     def prioritize(self, job_id: UUID | str, priority: Priority, *, by: str = "") -> None:
-        """Change the priority of a job that waits. Raises NotFound, and Refused if it is running or has ended."""
+        """Change the priority of a job that is waiting to run.
+
+        Raises NotFound if the job does not exist, and Refused if it is running or has ended.
+        """
         _raise_if_unchanged(run_operation(self._app, reorder.prioritize, by, id=as_uuid(job_id), priority=priority))
 
     def snooze(self, job_id: UUID | str, until: datetime | Duration | None = None, *, by: str = "") -> None:
@@ -244,18 +247,23 @@ class Jobs(AdminNamespace):
         attempt.
 
         The hung code is not stopped, so the job's side effects may happen twice. If that code continues, the database
-        rejects its writes. Raises NotFound, and Refused if the job is not running.
+        rejects its writes. Raises NotFound if the job does not exist, and Refused if it is not running.
         """
         _raise_if_unchanged(run_operation(self._app, reorder.release, by, id=as_uuid(job_id)))
 
     def delete(self, job_id: UUID | str, *, by: str = "") -> None:
-        """Remove a job that succeeded or was cancelled, with its history. Raises NotFound and Refused."""
+        """Remove a job that succeeded or was cancelled, with its history.
+
+        Raises NotFound if the job does not exist. Raises Refused if it is in another state, or if an unfinished job
+        still needs its outcome.
+        """
         run_operation(self._app, jobs.delete, by, id=as_uuid(job_id))
 
     def again(self, job_id: UUID | str, *, patch: Mapping[str, Any] | None = None, by: str = "") -> Job[Any]:
         """Enqueue a copy of a job, with the same task and options. `patch` overrides arguments by name.
 
-        Raises NotFound, PayloadError (the arguments do not fit the task), and Refused (they cannot be read).
+        Raises NotFound if the job does not exist, PayloadError if the arguments do not fit the task, and Refused if the
+        stored arguments cannot be read.
         """
         copy = run_operation(self._app, rerun.run_again, by, id=as_uuid(job_id), patch=patch or {})
         return Job(self._app, copy.id.bytes, self._app.tasks.get(copy.task), copy.created)

@@ -44,7 +44,8 @@ class SharedLimit(Handle):
     def forget(self, *, by: str = "") -> bool:
         """Remove the limit. If it is declared in code, the next worker that starts creates it again.
 
-        Returns False if the limit had neither a concurrency nor a rate set. Raises NotFound.
+        Returns False if the limit had neither a concurrency nor a rate set. Raises NotFound if the limit does not
+        exist.
         """
         return bool(run_and_count(self._app, limits.forget, by, name=self.name))
 
@@ -68,14 +69,14 @@ class SharedLimit(Handle):
     def resume(self, key: str | None = None, *, by: str = "") -> bool:
         """End a pause of this limit, for one `key` (such as a customer id) or for the whole limit.
 
-        Returns False if there was no such pause. Raises NotFound.
+        Returns False if there was no such pause. Raises NotFound if the limit does not exist.
         """
         return bool(run_and_count(self._app, limits.resume, by, name=self.name, key=key))
 
     def status(self) -> LimitInfo:
         """Return the limit's concurrency and rate, and how many jobs it has admitted or is holding back.
 
-        Raises NotFound.
+        Raises NotFound if the limit does not exist.
         """
         return run_operation(self._app, limits.show, name=self.name, limit=1).limit
 

@@ -21,8 +21,8 @@ class Queue(Handle):
     def pause(self, reason: str = "", *, until: datetime | Duration | None = None, by: str = "") -> None:
         """Stop workers from starting this queue's jobs. Running jobs continue, and you can still enqueue new ones.
 
-        `until` is when the pause ends, as a datetime or a duration from now. Either may be given as text. By default,
-        the queue stays paused until you call `resume`.
+        `until` is when the pause ends, as a datetime or a duration from now. Either may be given as text, such as "2h".
+        By default, the queue stays paused until you call `resume`.
         """
         run_operation(self._app, queues.pause, by, name=self.name, reason=reason, until=until)
 
@@ -66,8 +66,8 @@ class Queue(Handle):
     def unlimit(self, *, forget: bool = False, by: str = "") -> None:
         """Remove the queue's concurrency and rate limits, including those that are declared in code.
 
-        With `forget=True`, the removal is not remembered, so the next worker that starts restores the limits from the
-        code.
+        By default, the removal also overrides the code when workers restart. With `forget=True`, the next worker that
+        starts restores the limits from the code.
         """
         run_operation(self._app, queues.unlimit, by, name=self.name, forget=forget)
 

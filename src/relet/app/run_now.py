@@ -40,7 +40,10 @@ class Trial(Generic[R]):
     usage: tuple[UsageEntry, ...]
 
     def spent(self, kind: str) -> Decimal:
-        """Return the total usage of this kind that the function reported."""
+        """Add up the amounts that the task reported under the name `kind`.
+
+        For example, after the task has called `ctx.usage(pages=4)` twice, `spent("pages")` is 8.
+        """
         return sum((entry.amount for entry in self.usage if entry.kind == kind), Decimal(0))
 
 

@@ -224,8 +224,9 @@ class Task(TaskAdvice, Generic[P, R]):
         """Store a job that calls the task with these arguments, and return its `Job`. Once it is committed, the job survives any
         crash.
 
-        Raises PayloadError (an argument does not match its type hint), UniqueConflict, Refused (the queue is drained) and
-        StoreError.
+        Raises PayloadError if an argument does not match its type hint, and UniqueConflict if the job is a duplicate
+        and `on_conflict` is "raise". Raises Refused if the queue is closed to new jobs (drained), and StoreError if the
+        database fails.
         """
         return self.app.submit(Call(self, args, kwargs))
 
@@ -234,7 +235,10 @@ class Task(TaskAdvice, Generic[P, R]):
         return await self.app.asubmit(Call(self, args, kwargs))
 
     def options(self, **given: Unpack[CallOptions]) -> Self:
-        """Return a copy of the task with options for its jobs: `send.options(delay="5m").enqueue(7)`. Raises UsageError."""
+        """Return a copy of the task with options for its jobs: `send.options(delay="5m").enqueue(7)`.
+
+        Raises UsageError for an invalid value, or for options that cannot be combined.
+        """
         check_option_names(f"{self.name}.options()", CallOptions, given)
         task = copy.copy(self)
         task._call_options = apply_call_options(self._call_options, self.name, self.codec.signature, given)

@@ -39,7 +39,10 @@ class WebhookHandle(Handle):
     _noun = "Webhook"
 
     def info(self) -> WebhookInfo:
-        """Return the webhook's definition and state. Raises NotFound, as do the other methods."""
+        """Return the webhook's definition and state.
+
+        Like the other methods, this raises NotFound if the webhook does not exist.
+        """
         return run_operation(self._app, webhooks.show, name=self.name)
 
     def test(self, *, by: str = "") -> UUID:
@@ -49,7 +52,9 @@ class WebhookHandle(Handle):
     def rotate(self, secret: str | None = None, *, keep: Duration = ROTATION_US / 1e6, by: str = "") -> str:
         """Replace the signing secret, and return the new one.
 
-        For the duration `keep` (a day by default), messages are signed with the old secret as well. Raises UsageError.
+        For the duration `keep` (a day by default), messages are signed with the old secret as well.
+
+        Raises UsageError if `secret` or `keep` is invalid.
         """
         return run_operation(self._app, webhooks.rotate, by, name=self.name, secret=secret, keep=keep).secret
 
@@ -130,14 +135,14 @@ class Webhooks(Handles[WebhookHandle]):
         return run_operation(self._app, webhooks.deliveries, webhook=webhook, state=state, **page).deliveries
 
     def attempts(self, delivery_id: UUID | str) -> list[DeliveryTry]:
-        """Return the attempts to send a message, oldest first. Raises NotFound."""
+        """Return the attempts to send a message, oldest first. Raises NotFound if the message does not exist."""
         return run_operation(self._app, webhooks.delivery, id=delivery_id).tries
 
     def redeliver(self, delivery_id: UUID | str, *, job_id: UUID | None = None) -> UUID:
         """Send a webhook message again with the same id and body, and return the id of the job that sends it.
 
         `job_id` is an id for that job, which makes the call safe to repeat. The same id never creates a second job.
-        Raises NotFound, and Refused if the message is still being sent or its webhook is disabled.
+        Raises NotFound if the message does not exist, and Refused if it is still being sent or its webhook is disabled.
         """
         sender_id = UUID(bytes=self._app.ids.job()) if job_id is None else job_id
         return UUID(run_idempotent(self._app, webhooks.redeliver, sender_id, id=delivery_id).job_id)

@@ -40,12 +40,13 @@ class Workers(AdminNamespace):
     def drain(self, worker: UUID | str, *, by: str = "") -> list[UUID]:
         """Ask a worker, by id or name, to take no new jobs, finish its running ones, and exit.
 
-        Several workers may have the same name, so it returns their ids. Raises NotFound.
+        Several workers may have the same name, so the call returns the ids of all that it asked. Raises NotFound if
+        there is no such worker.
         """
         return run_operation(self._app, workers.drain, by, worker=worker).sessions
 
     def stop(self, worker: UUID | str, *, by: str = "") -> list[UUID]:
-        """Ask a worker to requeue its running jobs and exit now. Raises NotFound."""
+        """Ask a worker to requeue its running jobs and exit now. Raises NotFound if there is no such worker."""
         return run_operation(self._app, workers.stop, by, worker=worker).sessions
 
     def promote(self, worker: UUID | str, *, by: str = "") -> UUID:
@@ -54,7 +55,7 @@ class Workers(AdminNamespace):
         Workers with the same `seat` setting form a failover group, in which only one worker runs jobs. The worker that
         was active until now finishes its running jobs, and takes no new ones.
 
-        Raises NotFound, and Refused if the given worker is not a standby.
+        Raises NotFound if there is no such worker, and Refused if it is not a standby.
         """
         return run_operation(self._app, workers.promote, by, worker=worker).sessions[0]
 

@@ -299,7 +299,7 @@ class Context:
             raise Cancel(reason)
 
     def is_final(self, error: BaseException) -> bool:
-        """Return True if `error` would make the job fail permanently, instead of being retried.
+        """Return True if raising `error` in this run would make the job fail permanently, instead of being retried.
 
         Use it in a hook that should report only a job's last error. The call changes nothing.
         """
@@ -369,14 +369,21 @@ class Context:
         provider: str = "",
         **details: object,
     ) -> Decimal | None:
-        """Record the tokens of a call to a language model, and return their cost, or None if the model has no price.
+        """Record how many tokens a call to a language model has used, for cost reports and budgets.
+
+        This method does not call the model. Use it after your own call:
 
             reply = client.messages.create(…)
             ctx.llm(reply.model, input_tokens=reply.usage.input_tokens, output_tokens=reply.usage.output_tokens)
 
-        `input_tokens` must include the tokens that were read from or written to the provider's prompt cache. The price
-        comes from `app.prices`, and is stored with the cost. If the model has no price, its tokens are still counted.
-        Cost reports then also list them under the unit "unpriced tokens". Raises UsageError.
+        `input_tokens` is the whole input. It must include `cache_read_tokens` and `cache_write_tokens`, the parts that
+        were read from or written to the provider's prompt cache.
+
+        Relet looks up the model's price in `app.prices`, stores the cost together with that price, and returns the
+        cost. If the model has no price, the method returns None. The tokens are still counted, and cost reports also
+        list them under the unit "unpriced tokens".
+
+        Raises UsageError if a count is not an integer from 0 to 10^12, or if the cached tokens exceed `input_tokens`.
         """
         tokens = tokens_of(input_tokens, output_tokens, cache_read_tokens, cache_write_tokens)
         return self._spending.model(model, provider, tokens, self._backend.now(), details)

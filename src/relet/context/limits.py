@@ -40,7 +40,7 @@ class PassedLimit:
 
         `until` is a datetime, a duration from now (also a number of seconds), or an HTTP date. The pause applies to all
         workers, and takes effect when this worker next writes to the database. It never shortens an existing pause.
-        Raises UsageError.
+        Raises UsageError if `until` has none of these forms.
         """
         self._note(LimitPause(self.name, self.key, *span_or_at(until, name="until")))
 

@@ -20,6 +20,9 @@ from enum import StrEnum
 class State(StrEnum):
     """The state of a job: waiting, scheduled, ready, running, succeeded, cancelled or dead.
 
+    A "waiting" job waits for other jobs or for a limit, and a "scheduled" job for its start time. A "ready" job needs
+    only a free worker. A "dead" job has failed permanently.
+
     A job has exactly one state, which is stored as one row in the table of that name.
     """
 

@@ -21,10 +21,10 @@ from relet.runtime.clock import SECOND, Clock
 from relet.runtime.forksafe import ProcessLock
 
 BURST = 20
-"""The most log lines per second for a type of event that is about one object, such as a job, a process or a cluster
-node.
+"""The rate limit, in log lines per second, for each type of event that names a job, a process or a similar object.
 
-Every other type of event is limited to one line per second.
+Such lines differ from each other, because each is about another object. Every other type of event is limited to one
+line per second.
 """
 FULL_TRACEBACK_EVERY_US = 600 * SECOND
 """How often the full traceback of a repeating error is logged. In between, the log has a shortened one."""

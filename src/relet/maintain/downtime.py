@@ -72,10 +72,12 @@ class DowntimeTracker:
             self._cpu_used_us = used
 
     def unrecorded(self, delays: Sequence[tuple[int, int]]) -> list[Downtime]:
-        """Return the periods in which this process could not work, except those already written to the store.
+        """Return the periods of downtime that this process has noticed, but has not yet saved in the database.
 
-        This may be called during an outage, which later calls then return with a later end. `delays` adds the (start,
-        end) periods in which the store connection reported delayed writes.
+        Downtime means that the process was suspended, or could not write to the database. A period that is still going
+        on is included, and later calls return it again with a later end.
+
+        `delays` lists further (start, end) periods to count, in which the database connection reported delayed writes.
         """
         self.beat()
         for since, until in delays:

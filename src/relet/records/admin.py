@@ -66,11 +66,19 @@ class BulkJob(Record, frozen=True):
 
 
 class HoldInfo(Record, frozen=True):
-    """A pause or throttle on the jobs of one customer, also called a hold."""
+    """A rule that pauses one customer's jobs in all queues, or limits how often they may start.
+
+    Commands and the API call such a rule a hold. It applies to the jobs in which `field` equals `value`.
+    """
 
     field: str
-    """Where jobs carry the customer's id: "customer", "tenant", or the path of a task argument, such as "args.shop"."""
+    """The part of a job that identifies its customer.
+
+    "tenant" means the job's tenant, from the option `fair_by`. "customer" means the tenant, or else an argument such as
+    `customer_id`. A path such as "args.shop" means that task argument.
+    """
     value: RedactedText
+    """The customer's id."""
     rate: str | None
     """The rate at which the customer's jobs may start, or None if they are paused."""
     reason: RedactedText

@@ -46,7 +46,9 @@ class StepInfo(Record, frozen=True):
     flow ended.
     """
     detail: RedactedText
-    """What the step is waiting for. For a wait that has ended, who sent the event or skipped the wait."""
+    """A description of what the step is waiting for. If a wait has ended, it says who sent the event or skipped the
+    wait.
+    """
     started_at: datetime
     ended_at: datetime | None
     due_at: datetime | None
@@ -174,7 +176,8 @@ class FlowInfo(Record, frozen=True):
     undo_state: State | None
     """The state of the job that rolls back the flow's finished steps.
 
-    `waiting` means that no rollback has begun. That job runs only if the flow is abandoned.
+    That job is created in advance, and runs only if the flow is given up. `waiting` therefore means that no rollback
+    has begun.
     """
 
     @property

@@ -103,7 +103,9 @@ class Span(Record, frozen=True):
     """
     down_seconds: float
     left_seconds: float
-    """The additional downtime that the uptime target allows in this period. It is negative if the target was missed."""
+    """How much more downtime this period may have before the uptime target is missed. It is negative if the target was
+    missed.
+    """
     since: datetime | None
     """The start of the period, or the time at which uptime monitoring began if that is later."""
     paused_seconds: float

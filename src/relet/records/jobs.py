@@ -61,7 +61,8 @@ class JobInfo(Record, frozen=True):
     yet.
     """
     needs: list[str] = field(default_factory=list[str])
-    """The capabilities that a worker must offer to run the job."""
+    """The capabilities, such as a GPU, that a worker must offer to run the job. They come from the option `requires`.
+    """
     suspicions: int = 0
     """The number of times that a worker died while it was running this job. A high number suggests that the job is the
     cause.
@@ -71,7 +72,7 @@ class JobInfo(Record, frozen=True):
     order: RedactedText | None = None
     """The key from the job's `order` option, if any. Jobs with the same key run one at a time, in order."""
     encrypted_with: str | None = None
-    """The fingerprint of the key that the job's arguments are encrypted with."""
+    """The fingerprint (a short id) of the encryption key that the job's arguments are encrypted with."""
 
     @classmethod
     def of(cls, row: JobRow) -> JobInfo:
@@ -94,28 +95,27 @@ class JobInfo(Record, frozen=True):
 
 
 class BondInfo(Record, frozen=True):
-    """One dependency of a job. The record describes the job or batch at the other end.
+    """A job or batch that is linked to a given job by a dependency, as listed in `job.parents` or `job.children`.
 
-    In a job's list of parents, that is a job or batch that it waits for. In its list of children, that is a job that
-    waits for it.
+    A parent is a job or batch that the given job waits for. A child is a job that waits for the given job.
     """
 
     id: UUID
-    """The id of the job or batch at the other end of the dependency."""
+    """The id of the listed parent or child."""
     name: RedactedText | None
-    """The task name or batch label at the other end of the dependency, or None if that job or batch has
-    been deleted.
-    """
+    """The task name or batch label of the listed parent or child, or None if it has been deleted."""
     is_batch: bool = field(name="batch")
     state: str | None
-    """The state of the job at the other end of the dependency. For a batch, it is open, succeeded or failed."""
+    """The current state of the listed parent or child. For a batch, it is open, succeeded or failed."""
     on_failure: str
     """What happens to the waiting job if the job that it depends on does not succeed.
 
     "skip" cancels the waiting job, and "run" runs it anyway. "hold" keeps it waiting until the failed job is retried.
     """
     outcome: str | None
-    """How the job that is waited for (the parent) has ended, as recorded for this dependency. None if it has not ended.
+    """How the parent ended, as saved when the child stopped waiting for it. None while the child still waits.
+
+    Unlike `state`, this is always about the parent, even in a list of children.
     """
 
     @classmethod
@@ -143,7 +143,7 @@ class AttemptInfo(Record, frozen=True):
     seconds: float = 0.0
     """The time from when a worker picked up the job to the end of the run, or 0 if the clock was set back meanwhile."""
     wait_seconds: float | None = None
-    """The time for which the job was ready before it was claimed. Null if an older version of Relet ran the attempt."""
+    """How long the job was ready before a worker picked it up. Null if an older version of Relet ran the attempt."""
 
     @property
     def took(self) -> timedelta:
@@ -280,7 +280,7 @@ class LineInfo(Record, frozen=True):
 
     key: RedactedText
     head: JobInfo
-    """The first job in this group of jobs that run in order, and the only one that may run now."""
+    """The first job of the group, and the only one that may run now."""
     waiting: int
     """The number of jobs waiting behind the first job, counted up to 10,000."""
     blocked: bool

@@ -49,11 +49,12 @@ class RoutineStatus(Record, frozen=True):
     Another task can also exclude this one through its own `blocks` option. Such a task is not listed here.
     """
     waits_for: tuple[str, ...]
-    """The periodic tasks that this one depends on and still waits for. Each must succeed once after this task's last
-    run was created.
+    """The periodic tasks from the option `depends_on` that have not succeeded since this task last created a job.
+
+    This task's next run waits until they have.
     """
     due_since: datetime | None
-    """If a run is due but waits for the periodic tasks that it depends on, the time at which the run became due."""
+    """The time at which the next run became due, if that run is still waiting for the tasks in `depends_on`."""
     next_due_at: datetime | None
     consecutive_failures: int
     successes: int
@@ -167,7 +168,8 @@ class Backfill(Record, frozen=True):
     had: int
     """The number of scheduled times in the period that needed no backfill, because they already had a run."""
     next_at: datetime | None = field(name="next")
-    """If the backfill reached its limit of runs before the end of the period, the start time for the next backfill."""
+    """The time from which to continue with another backfill. It is set if this one stopped early, at its limit of runs.
+    """
     name: str = ""
 
     def __add__(self, more: BackfillResult | BackfillPreview) -> Backfill:

@@ -36,7 +36,7 @@ class SlotInfo(Record, frozen=True):
     lease_age_seconds: float | None
     """The time since the worker's lease was last renewed, or null if it has no lease."""
     draining: int
-    """The number of old processes that this process has replaced, but that are still finishing their jobs."""
+    """The number of earlier processes that are still finishing their jobs after this process has replaced them."""
     cpu_percent: float | None
     """The CPU usage of the process and its descendants, in percent of one core."""
     rss_bytes: int | None

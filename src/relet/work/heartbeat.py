@@ -125,7 +125,10 @@ class Heartbeat:
         return HeartbeatPlan(HeartbeatStep.SLEEP, min(self._renew_at, listen_at, self.deadline))
 
     def opened(self, sent_at: int) -> None:
-        """Record that a session was opened by a call sent at `sent_at`."""
+        """Note that the worker has registered in the database, and so holds a new lease.
+
+        `sent_at` is when the worker sent the request to register. The next heartbeat is timed from that moment.
+        """
         self.live = True
         self._lost = False
         self.loss_reason = NOT_RENEWED

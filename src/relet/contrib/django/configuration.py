@@ -65,7 +65,10 @@ def cron_zone() -> str | None:
 
 
 def inline_tests() -> bool:
-    """Return whether tests run each job as soon as it is enqueued. Raises SettingsError."""
+    """Return whether tests run each job as soon as it is enqueued.
+
+    Raises SettingsError if `settings.RELET` is invalid.
+    """
     return bool(_read_relet_setting().get("inline_tests"))
 
 

@@ -1,4 +1,4 @@
-"""Load the named SQL statements from `.sql` files, and adapt them to each engine.
+"""Load the named SQL statements from `.sql` files, and translate them for SQLite or PostgreSQL.
 
 A file is a list of blocks, each with a name and a description:
 
@@ -6,14 +6,17 @@ A file is a list of blocks, each with a name and a description:
     -- Insert the job's row in `finished`, but only while the claim is valid.
     insert into relet.finished ...
 
-Portable files are in `sql/`. The files in an engine's subfolder replace statements of the same name.
+The files in `sql/` work on both databases. A file in the subfolder of one database replaces the statements of the same
+name for that database.
 
-Tables are written as `relet.job`, which becomes a schema on PostgreSQL and a prefix (`relet_job`) on SQLite. Parameters
-are written as `:name`. A call such as `relet.job_rows()` is replaced by the block of that name, if it is one of the
-`SHARED_BLOCKS`. An argument, as in `relet.needed_by(f.job_id)`, takes the place of `{id}` in the block.
+The files use four notations that the loader translates:
 
-`lookup join relet.job j on ...`, optionally after `left`, is a join that looks up its table once for each row before
-it, whatever the planner estimates. Its condition extends to the end of the line.
+- A table is written as `relet.job`. That stays a table in a schema on PostgreSQL, and becomes `relet_job` on SQLite.
+- A parameter is written as `:name`.
+- `relet.job_rows()` is a macro, which is replaced by the SQL of the block `job_rows`. Only the blocks in
+  `SHARED_BLOCKS` can be used in this way. An argument, as in `relet.needed_by(f.job_id)`, replaces `{id}` in the block.
+- `lookup join relet.job j on ...` (or `left lookup join`) forces a nested loop: the database looks up the joined table
+  once for each row so far, whatever its planner estimates. The join's condition runs to the end of the line.
 """
 
 from __future__ import annotations

@@ -27,10 +27,14 @@ Successors = dict[bytes, bytes]
 
 
 def inherit_keys(flow_ids: Iterable[bytes]) -> SqlScript[Successors]:
-    """Pass the unique key and order key of each failed flow to the job that is about to roll the flow back.
+    """Give each failed flow's unique key and order key to the job that will reverse the flow's steps (its undo job).
 
-    The next flow with the same key then waits for the rollback. Call this before the rollback jobs are told that their
-    flows have ended. Pass the result to `pass_lines` later, when the lock order allows locking order keys.
+    These keys keep two flows from working on the same data at once. When the undo job has them, the next flow with the
+    same key waits until the steps are reversed.
+
+    Call this before the undo jobs are released to run. The result maps each flow to the undo job that takes its place
+    as the first job of its order key. Pass it to `pass_lines` later in the transaction, because order keys must be
+    locked after other rows to avoid deadlocks.
     """
     successors: Successors = {}
     rows = yield SqlStep("undo_to_release", [{"job_id": flow_id} for flow_id in flow_ids], fetch=True)

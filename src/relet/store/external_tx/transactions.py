@@ -363,10 +363,11 @@ class Transactions:
 
 
 def _raise_cancellation() -> ExternalScript[None]:
-    """Make PostgreSQL raise a "query cancelled" error, so that the caller gets its driver's usual exception.
+    """Run a statement that fails with PostgreSQL's "query cancelled" error, to report that an enqueue was cancelled.
 
-    This is used after the server has cancelled an enqueue. The SQL function `enqueue_single` catches that original
-    error and only returns a status.
+    The server can cancel an enqueue, for example because of `statement_timeout`. The SQL function `enqueue_single`
+    catches that error and only returns a status. Raising the error again gives the application the exception that its
+    database driver normally raises.
     """
     yield (
         "do $$ begin raise query_canceled using message = "

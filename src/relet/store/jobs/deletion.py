@@ -56,9 +56,10 @@ def unneeded(tx: Tx, job_ids: Sequence[bytes], *, is_dead: bool) -> list[bytes]:
 
 
 def abandon_batches(tx: Tx, dead: Iterable[bytes]) -> list[bytes]:
-    """Record that the batches of these dead jobs can no longer succeed, because the jobs are being deleted.
+    """Mark the batches of these permanently failed jobs as unable to succeed, because the jobs are being deleted.
 
-    Return the batches that have no open jobs.
+    Until now, a retry of the jobs could still have made their batches succeed. Returns the ids of those marked batches
+    in which all jobs have ended.
     """
     batch_ids = {batch for (batch,) in tx.each("batch_of_job", [{"job_id": job_id} for job_id in dead])}
     batches = tx.each("batch_abandon", [{"batch_id": batch} for batch in sorted(batch_ids)])

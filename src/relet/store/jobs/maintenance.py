@@ -52,10 +52,13 @@ class MaintenanceMethods(StoreMethods):
         return sum(counts, Counter[str]())
 
     def _promote(self, tx: Tx, limit: int) -> list[Row]:
-        """Move jobs that have become due out of the table `scheduled`, and return one row for each.
+        """Take delayed jobs whose start time has come out of the table `scheduled`, and return one tuple for each.
 
-        The row is (queue, None, 0) if the job is now ready. It is (queue, id, flags) if the job needs more work first,
-        because it has per-key limits or is in a fair-share queue. Engines may override this with a faster version.
+        An ordinary job is made ready here, and its tuple is (queue, None, 0). Other jobs must first pass a limit, or
+        get a position among the jobs of other tenants. The caller does that, so their tuple is (queue, job id, job
+        flags).
+
+        A database engine may override this method with a faster version.
         """
         promoted = tx.all("promote_due", limit=limit) + tx.all("promote_special", limit=limit)
         if promoted:

@@ -39,9 +39,10 @@ class MoveRecord(msgspec.Struct, frozen=True):
 
     phase: Phase
     move_id: str
-    """An id that changes each time the source store starts to refuse work for a move.
+    """The id of one period in which the source database refuses work, so that `relet move` can copy its jobs.
 
-    If the source accepts work again in between, a copy with the old id is out of date.
+    If the source accepts work again, its jobs change, and the next such period gets a new id. A copy that was made
+    under an older id is therefore known to be out of date.
     """
     origin: str
     """The unique id of the store that is being moved, from its table `origin`."""

@@ -268,10 +268,15 @@ class AdminInsights(Protocol):
     def older_customer_jobs(
         self, state: State, skip: int, without: str, cap: int
     ) -> list[tuple[str, str, str, str | None, str]]:
-        """Return up to `cap` of the oldest jobs in a pending state, in the form that `customer_jobs` returns.
+        """Return (state, task, args, options, error) for up to `cap` of the oldest jobs that wait to run in this
+        `state`.
 
-        The newest `skip` jobs are left out, and so are the jobs whose arguments or options contain the text `without`.
-        At most ten times `cap` jobs are examined.
+        `customer_jobs` reads only the newest jobs, and one busy customer may own all of those. This method finds the
+        jobs of the other customers.
+
+        It leaves out the newest `skip` jobs, which the caller has already read. It also leaves out jobs whose arguments
+        or options contain the text `without`, which is the busy customer's id. At most ten times `cap` jobs are
+        examined.
         """
         ...
 

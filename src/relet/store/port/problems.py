@@ -56,9 +56,10 @@ class ProblemInsights(Protocol):
     """The read-only queries for the list of problems."""
 
     def problem_facts(self, cap: int, schedules: int) -> ProblemFacts:
-        """Read the data from which problems are detected. Examines up to `cap` jobs for each `StuckReason`.
+        """Read the data that Relet needs to list problems for operators, such as stuck jobs and failing queues.
 
-        Up to `schedules` schedules are returned: first the failing ones, and then the ones that are due soonest.
+        `cap` is the most jobs to examine for each reason why a job can be stuck. `schedules` is the most periodic tasks
+        to return. Failing ones come first, and then the ones that are due soonest.
         """
         ...
 

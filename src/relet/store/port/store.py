@@ -330,7 +330,11 @@ class Store(
         ...
 
     def set_session_offers(self, session_id: bytes, offers: Sequence[str]) -> None:
-        """Replace the labels that a worker offers to jobs with requirements. They include its encryption keys."""
+        """Replace a worker's list of capabilities, such as "gpu=a100".
+
+        A job that requires a capability runs only on workers that list it. The list also says which encryption keys the
+        worker has.
+        """
         ...
 
     def report_session_stats(self, session_id: bytes, beat: SessionStats) -> None:

@@ -144,13 +144,16 @@ class QueuePause(NamedTuple):
     delay_us: int
     """The length of the pause, counted from the store's current time."""
     resume_at: int | None
-    """The wall-clock time at which the pause ends. Takes precedence over `delay_us`."""
+    """The time at which the pause ends, in microseconds since 1970. If it is set, `delay_us` is ignored."""
     by: str
     reason: str
 
 
 class LimitPause(NamedTuple):
-    """A running job's request to pause a per-key limit for a while, only for the job's own key, such as its customer.
+    """A running job's request to pause a rate or concurrency limit for a while, from `ctx.limits[…].pause(…)`.
+
+    A limit can count jobs separately by a key, such as the customer. Only jobs with the same key as this job are
+    paused.
 
     The request never ends or shortens an existing pause.
     """
@@ -160,11 +163,11 @@ class LimitPause(NamedTuple):
     delay_us: int
     """The length of the pause, counted from the store's current time."""
     resume_at: int | None
-    """The wall-clock time at which the pause ends. Takes precedence over `delay_us`."""
+    """The time at which the pause ends, in microseconds since 1970. If it is set, `delay_us` is ignored."""
 
 
 JobUpdate = JobProgress | LogLine | JobUsage | QueuePause | LimitPause | StepRecord
-"""Any single update that a running job sends to the store."""
+"""One thing that a running job asks to have saved, such as its progress, a log line or the result of a flow's step."""
 
 
 class JobUpdates(msgspec.Struct, frozen=True):

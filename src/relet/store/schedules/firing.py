@@ -231,7 +231,11 @@ def _planned_runs(planned: _Planned) -> list[PlannedRun]:
 
 
 def fire(tx: Tx, runs: Sequence[PlannedRun], ids: MakeIds, statement: str = "firing_new") -> list[NewJob]:
-    """Create a job for each run whose due time has no job yet. Raises Refused if the queue is closed."""
+    """Enqueue one job for each of these planned runs of periodic tasks, and return the new jobs.
+
+    A run is skipped if its task already has a job for the same scheduled time. Raises Refused if a job's queue is
+    closed to new jobs.
+    """
     if not runs:
         return []
     runs_with_ids = list(zip(runs, ids(len(runs)), strict=True))

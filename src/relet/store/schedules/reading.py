@@ -84,9 +84,10 @@ def unmet(schedule: Schedule, seen: Mapping[str, int], success_counts: Mapping[s
 
 
 def encode_seen_successes(schedule: Schedule, success_counts: Mapping[str, int]) -> str:
-    """Return, as JSON, how many successful runs each schedule that this one depends on has had so far.
+    """Return a JSON object with the current number of successful runs of each periodic task in `schedule.depends_on`.
 
-    This is stored when the schedule creates a job, to tell later whether its dependencies have succeeded again.
+    These counts are saved whenever the schedule creates a job. Its next job waits until every count has risen, which
+    shows that each of those tasks has succeeded again.
     """
     return msgspec.json.encode(
         {name: success_counts[name] for name in schedule.depends_on if name in success_counts}

@@ -18,7 +18,11 @@ from relet.store.db.db_connection import Tx
 from relet.store.port.rows import ScheduleRow
 
 RECHECK_US = MINUTE
-"""How often to check a schedule that was disabled by failures, while its trial run is unfinished or cannot start."""
+"""How long to wait before looking again at a periodic task that was disabled after repeated failures.
+
+Relet occasionally runs such a task once, to see whether it works again. This interval applies while that trial run is
+unfinished or cannot start.
+"""
 
 
 class TrialChecks(NamedTuple):

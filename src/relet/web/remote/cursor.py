@@ -105,10 +105,11 @@ class WorkCall:
         )
 
     def replace_session(self, call: RemoteCall, answer: TurnAnswer | None) -> WorkAnswer:
-        """Deregister the worker, and register it again under a new session id unless it should stop.
+        """End a remote worker's registration (its session), and start a new one unless the worker is to shut down.
 
-        The response contains no jobs. If the response were lost, the worker would never learn its new session id, and
-        jobs claimed under that id would be stuck.
+        The response tells the worker its new session id, and deliberately gives it no jobs yet. The response could get
+        lost on the way. Any jobs in it would then be stuck, because they would belong to a session that no worker
+        knows.
         """
         session = self._cursor.session
         stops = self._request.drain

@@ -55,7 +55,10 @@ class ConcurrentCall:
         self.result: Sequence[StepKey] = ()
         """The keys of the finished steps whose values this call returns."""
         self.number = 0
-        """The sequence number that decides when the flow receives this call's result, or 0 if not assigned yet."""
+        """This call's place in the order in which the flow receives results, or 0 if it has no place yet.
+
+        Concurrent calls return lowest number first. The number is saved, so that a resumed flow sees the same order.
+        """
         self.was_finished = False
         """True if the call's result was available immediately, with nothing to run or wait for."""
         self.is_new = False
@@ -104,10 +107,11 @@ class ConcurrentCall:
             self._resumed.set_result(None)
 
     def cancel(self) -> None:
-        """Cancel the call. If it is writing to the database, let that write finish first.
+        """Cancel this call of a flow method, such as `flow.step`, but do not interrupt a database write that it has
+        begun.
 
-        Cancelling can delete the call's stored step. A write that completed after the deletion would create the step
-        again.
+        The cleanup after a cancellation can delete the step's row. An interrupted write could still reach the database
+        after that deletion, and would then bring the row back.
         """
         self.cancelled = True
         if self.phase not in _UNINTERRUPTIBLE:

@@ -91,9 +91,12 @@ class Recorder:
         return self.journal.get_or_create(kind, name, key)
 
     async def before_work(self, rows: Sequence[StepRow]) -> None:
-        """Check that the flow may continue, just before these steps start their work. Never returns if it must stop.
+        """Wait until the flow may start the work of these steps. Call this just before that work begins.
 
-        The dry run of `relet flows check` overrides this method, so that it always stops here.
+        If the flow's current run must stop instead, this coroutine never returns, so that no more of the flow's code
+        runs.
+
+        `relet flows check` replays a flow without doing any new work. It overrides this method to always stop here.
         """
         await self.wait_to_begin(rows[0], Phase.WRITING)
 

@@ -30,12 +30,17 @@ CallOutcome = asyncio.Future[tuple[Any, BaseException | None]]
 
 
 class ResultOrder:
-    """Runs the concurrent calls of one run of an async flow, and decides when each begins and returns."""
+    """Makes the concurrent steps of an async flow return their results in the same order each time the flow resumes.
+
+    A flow can await several calls such as `flow.step` at once, for example with `asyncio.gather`. This class runs those
+    calls, and decides when each starts its work and when it returns. Each run of the flow has its own instance.
+    """
 
     def __init__(self, flow: Recorder) -> None:
         self.reaction = Reaction()
         self.callers: dict[Branch | None, ConcurrentCall] = {}
-        """For each asyncio task of the flow, the call (such as `flow.step`) that it is awaiting."""
+        """Maps each asyncio task that runs the flow's own code to the call, such as `flow.step`, that it is awaiting.
+        """
         self.tasks: set[Branch] = set()
         """The asyncio tasks of all calls, including those of cancelled calls that have not ended yet."""
         self.dispatcher: asyncio.Task[None] | None = None
