@@ -39,7 +39,7 @@ _FIELD_ALIASES = {
 _REWORDED = {
     "would not stop any job": ("queue", "choose the queue that this budget pauses."),
     "missing required field `events`": ("events", "tick at least one event."),
-    "give due, which is a required field": ("due", 'enter a time, a duration such as 2h, or "now".'),
+    "To snooze jobs, give due": ("due", 'enter a time, a duration such as 2h, or "now".'),
 }
 """Maps a technical phrase in an error message to the form field concerned and a friendlier text to show there."""
 
