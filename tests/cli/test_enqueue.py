@@ -120,7 +120,7 @@ def test_nested_json_arguments_are_read_from_stdin(
         (["greet", "{broken"], 2, "not valid JSON"),
         (["greet", "x", "--priority", "hgih"], 2, "priority"),
         (["greet", "x", "--delay", "soon"], 2, "delay"),
-        (["greet", "x", "--at", "someday"], 2, "at: 'someday' is not a time"),
+        (["greet", "x", "--at", "someday"], 2, "at='someday' is not a time"),
         (["greet", "x", "--queue", "*"], 2, "queue"),
         (["greet", "x", "--unique", "{nothing}"], 2, "nothing"),
     ],

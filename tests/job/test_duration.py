@@ -48,7 +48,7 @@ def test_every_duration_notation_is_parsed(written: Duration, us: int) -> None:
     ],
 )
 def test_invalid_duration_is_refused_with_an_error_that_names_the_option(written: Duration) -> None:
-    with pytest.raises(UsageError, match=r"^timeout: .*1h30m") as refusal:
+    with pytest.raises(UsageError, match=r"^timeout=.*1h30m") as refusal:
         to_us(written, name="timeout")
     assert len(str(refusal.value)) < 300
 

@@ -32,7 +32,7 @@ def test_earliest_and_latest_supported_timestamps_convert_to_the_years_1970_and_
 
 
 def test_naive_datetime_is_refused_with_an_error_that_shows_how_to_add_a_time_zone() -> None:
-    with pytest.raises(UsageError, match=r"at: .*no time zone.*datetime\.now\(UTC\)"):
+    with pytest.raises(UsageError, match=r"at=.*no time zone.*datetime\.now\(UTC\)"):
         to_at(datetime(2030, 1, 1), name="at")  # noqa: DTZ001
 
 

@@ -210,9 +210,9 @@ def test_schedule_with_an_unknown_time_zone_can_be_described_but_computing_its_n
     [
         ({}, "either an interval or a cron expression"),
         ({"every": 5, "cron": "@daily"}, "either an interval or a cron expression"),
-        ({"every": 0}, "every= must not be zero"),
+        ({"every": 0}, "the interval must not be zero"),
         ({"every": 0.5}, "500ms is not between 1 second and 100 years"),
-        ({"every": "soon"}, "every: 'soon' is not a duration"),
+        ({"every": "soon"}, "every='soon' is not a duration"),
         ({"cron": ""}, "it has 0 fields"),
         ({"cron": "0 25 * * *"}, "hour '25' at character 3"),
         ({"every": 5, "anchor_at": -1}, "outside of the years"),

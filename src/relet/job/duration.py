@@ -56,11 +56,11 @@ def to_us(d: Duration, *, name: str) -> int:
     """
     us = _parse_us(d)
     if us is None:
-        raise UsageError(f"{name}: {shown(d)} is not a duration. {_FORMAT_ADVICE}")
+        raise UsageError(f"{name}={shown(d)} is not a duration. {_FORMAT_ADVICE}")
     if us < 0:
-        raise UsageError(f"{name}: {shown(d)} is negative. A duration must be zero or more. {_FORMAT_ADVICE}")
+        raise UsageError(f"{name}={shown(d)} is negative. A duration must be zero or more. {_FORMAT_ADVICE}")
     if us > MAX_US:
-        raise UsageError(f"{name}: {shown(d)} is longer than 100 years, the longest duration. {_FORMAT_ADVICE}")
+        raise UsageError(f"{name}={shown(d)} is longer than 100 years, the longest duration. {_FORMAT_ADVICE}")
     return us
 
 

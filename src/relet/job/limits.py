@@ -297,7 +297,7 @@ def limit_name(text: str) -> str:
     """Validate and return a limit name. Names with a colon are reserved for Relet. Raises UsageError."""
     if ":" in checked_name("limit name", text, LIMIT_BYTES):
         raise UsageError(
-            f"A limit cannot be named {shown(text)}, because names with a colon are reserved for Relet. Remove the "
+            f"limit name {shown(text)} is not valid, because names with a colon are reserved for Relet. Remove the "
             "colon."
         )
     return text

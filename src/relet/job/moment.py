@@ -29,10 +29,10 @@ def to_at(when: datetime, *, name: str) -> int:
     if not isinstance(when, datetime):  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
         raise UsageError(f"{name}: expected a datetime with a time zone, got {type(when).__name__}. {_ADVICE}")
     if when.utcoffset() is None:
-        raise UsageError(f"{name}: {when.isoformat()} has no time zone, so it is not a point in time. {_ADVICE}")
+        raise UsageError(f"{name}={when.isoformat()} has no time zone, so it is not a point in time. {_ADVICE}")
     at = (when - _EPOCH) // _MICROSECOND
     if not 0 <= at <= LAST_AT:
-        raise UsageError(f"{name}: {when.isoformat()} is outside of the years 1970 to 9999 (UTC).")
+        raise UsageError(f"{name}={when.isoformat()} is outside of the years 1970 to 9999 (UTC).")
     return at
 
 

@@ -28,8 +28,8 @@ def to_priority(priority: Priority) -> int:
     number = _number(priority)
     if number is None or not LOWEST <= number <= HIGHEST:
         raise UsageError(
-            f"{shown(priority)} is not a priority. Give low, normal, high, critical, or an integer from {LOWEST} to "
-            f"{HIGHEST}; higher goes first."
+            f"priority={shown(priority)} is not a priority. Give low, normal, high, critical, or an integer from "
+            f"{LOWEST} to {HIGHEST}; higher goes first."
         )
     return number
 

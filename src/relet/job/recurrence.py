@@ -68,8 +68,8 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             parse(self.cron)
         elif not SECOND <= self.every_us <= MAX_US:
             raise UsageError(
-                f"The interval every={_format_duration(self.every_us)} is not between 1 second and 100 years. Use "
-                f"{_EXAMPLES}."
+                f"every={_format_duration(self.every_us)} is not between 1 second and 100 years, the shortest and "
+                f"longest interval of a schedule. Use {_EXAMPLES}."
             )
         if not 0 <= self.anchor_at <= LAST_AT:
             raise UsageError(
@@ -99,7 +99,7 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         zone_of(tz)
         every_us = 0 if every is None else to_us(every, name="every")
         if every is not None and not every_us:
-            raise UsageError(f"The interval in every= must not be zero. Use {_EXAMPLES}.")
+            raise UsageError(f"every=0 is not valid, because the interval must not be zero. Use {_EXAMPLES}.")
         jitter_us = to_us(jitter, name="jitter")
         return cls(
             every_us=every_us,
@@ -193,8 +193,8 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if not 0 <= self.jitter_us <= longest:
             limit = "the interval" if self.every_us else "a day"
             raise UsageError(
-                f"The random delay jitter={_format_duration(self.jitter_us)} is not between 0 and {limit}, which is "
-                f"{format_us(longest)}."
+                f"jitter={_format_duration(self.jitter_us)} is not between 0 and {limit}, which is "
+                f"{format_us(longest)}. The jitter is the longest random delay before each run."
             )
 
 

@@ -269,7 +269,7 @@ def _content_predicates(store: Callable[[], Store], query: JobQuery) -> Iterator
         path, _, value = condition.partition("=")
         if not (path and value):
             raise UsageError(
-                f"{condition!r} is not a valid filter on the arguments of jobs (args). Write PATH=VALUE, for example "
+                f"args={condition!r} is not a valid filter on the arguments of jobs. Write PATH=VALUE, for example "
                 "user.id=42."
             )
         yield partial(_has_argument, store, path.split("."), value)
