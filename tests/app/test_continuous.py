@@ -262,11 +262,11 @@ def does_nothing() -> None: ...
 @pytest.mark.parametrize(
     ("given", "message"),
     [
-        ({"every": "1s"}, "every: a continuous routine runs all the time"),
-        ({"cron": "* * * * *", "jitter": "1s"}, "cron, jitter: a continuous routine"),
-        ({"depends_on": ["other"]}, "depends_on: a continuous routine"),
-        ({"overlap": "allow", "deadline": "1m"}, "overlap, deadline: a continuous"),
-        ({"executor": "process", "cpu": "1m"}, "cpu: a continuous"),
+        ({"every": "1s"}, "every cannot be used: a continuous routine runs all the time"),
+        ({"cron": "* * * * *", "jitter": "1s"}, "cron, jitter cannot be used: a continuous routine"),
+        ({"depends_on": ["other"]}, "depends_on cannot be used: a continuous routine"),
+        ({"overlap": "allow", "deadline": "1m"}, "overlap, deadline cannot be used: a continuous"),
+        ({"executor": "process", "cpu": "1m"}, "cpu cannot be used: a continuous"),
         ({"standby": -1}, "standby=-1 is below 0"),
         ({"replicas": 0}, "replicas=0 is not valid. Use 1 to 1,000"),
         ({"idle": "soon"}, "'soon' is not a duration"),

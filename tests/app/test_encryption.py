@@ -310,5 +310,5 @@ def test_error_says_how_to_fix_an_openssl_that_lacks_the_required_cipher(monkeyp
         raise UnsupportedAlgorithm("AES-GCM-SIV is not supported by this version of OpenSSL")
 
     monkeypatch.setattr("relet.store.db.keyring.AESGCMSIV", unsupported)
-    with pytest.raises(SettingsError, match=r"lacks AES-GCM-SIV.*--only-binary"):
+    with pytest.raises(SettingsError, match=r"lacks the cipher AES-GCM-SIV.*--only-binary"):
         Keyring(["A" * 43])

@@ -234,8 +234,8 @@ def idle_us(given: Mapping[str, Any]) -> int | None:
         return None
     if conflicting := [name for name in _NOT_FOR_CONTINUOUS_OPTIONS if name in given]:
         raise UsageError(
-            f"{', '.join(conflicting)}: a continuous routine runs all the time, so this option does not apply to it. "
-            "Leave it out, or use every= or cron= instead of continuous=True."
+            f"The option {', '.join(conflicting)} cannot be used: a continuous routine runs all the time, so the "
+            "option does not apply to it. Leave it out, or use every= or cron= instead of continuous=True."
         )
     if given.get("standby", 0) < 0:
         raise UsageError(f"standby={given['standby']} is below 0. Give 0 or more standby workers.")

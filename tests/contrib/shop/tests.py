@@ -201,7 +201,7 @@ class Commands(TestCase):
     def test_system_checks_report_invalid_settings(self):
         for setting, message in (
             ({"databse": "default"}, "Did you mean 'database'"),
-            ({"database": "jobs"}, "DATABASES has default"),
+            ({"database": "jobs"}, "DATABASES has only default"),
             ({"database": "default", "URL": "sqlite:///x.db"}, "both"),
             ({"slots": "many"}, "settings.RELET"),
             ({"url": "redis://localhost"}, "redis"),

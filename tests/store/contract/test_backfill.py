@@ -125,7 +125,7 @@ def test_a_scheduled_run_that_is_waiting_for_another_schedule_can_be_backfilled(
     [
         ({}, 0, 10 * MINUTE, "must not end in the future"),
         ({}, MINUTE, MINUTE, "must start before it ends"),
-        ({"mode": Mode.TRIGGERED}, 0, MINUTE, "has no due times: it is triggered"),
+        ({"mode": Mode.TRIGGERED}, 0, MINUTE, "cannot be backfilled.*its mode is triggered"),
     ],
 )
 def test_invalid_backfill_is_rejected(
