@@ -56,14 +56,15 @@ _LOCK = re.compile(
     r"\bfor (?:no key update|update|key share|share)(?: of \w+)?(?: skip locked| nowait)?", re.IGNORECASE
 )
 
-_FREE_PLACE = """(with recursive free(n) as (
-    select :seq union all
-    select n + 1 from free
+_FREE_PLACE = """(with recursive free(n, jump) as (
+    select :seq, 1 union all
+    select n + jump, jump + 1 from free
     where exists (select 1 from relet.ready t where t.queue = :queue and t.rank = :rank and t.seq = n))
 select max(n) from free)"""
-"""A SQL expression that finds a free position in a queue: the first from `:seq` on that no ready job has.
+"""A SQL expression that finds a position in a queue that no ready job has, at `:seq` or shortly behind it.
 
-Positions are counted separately for each queue and priority.
+Positions are counted separately for each queue and priority. The search takes ever longer jumps, because thousands of
+tenants can fill thousands of consecutive positions.
 """
 
 

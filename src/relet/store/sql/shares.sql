@@ -59,7 +59,7 @@ where job_id = :job_id and flags & 64 = 0 and exists (select 1 from relet.queue 
 returning job_id;
 
 -- name: share_free
--- Copy a job from `waiting` to `ready`, at this position or the first free position behind it.
+-- Copy a job from `waiting` to `ready`, at this position or at a free position shortly behind it.
 insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at, tenant)
 select w.queue, w.rank,
        relet.free_place(),

@@ -117,7 +117,7 @@ values (?, ?, ?, ?, ?, ?, ?, ?, ?, 0, 0, 0, 0, 0)
 on conflict (queue, rank, seq) do nothing;
 
 -- name: fresh_shared
--- Make one job ready that `fresh_placed` has skipped, at the first free position behind its assigned one.
+-- Make one job ready that `fresh_placed` has skipped, at a free position shortly behind its assigned one.
 insert into relet.ready (queue, rank, seq, job_id, task, needs, ready_at, flags, tenant, epoch, attempt, crashes, suspicions, releases)
 select :queue, :rank,
        relet.free_place(),
