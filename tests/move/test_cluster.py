@@ -19,6 +19,7 @@ from tests.cli.conftest import Cli
 from tests.move.conftest import NewStore, with_jobs
 from tests.move.office import Office, dump, run_sql
 from tests.support import warm
+from tests.support.receiver import Receiver
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures("etcd")]
@@ -88,7 +89,8 @@ def test_jobs_run_unchanged_after_interrupted_moves_between_sqlite_postgres_and_
     first, last = new_store("sqlite"), f"sqlite:///{Path.cwd()}/last.db"
     office.begin(first)
     assert cli("tokens", "add", "deploy", "--url", first).status == Exit.OK
-    assert cli("alerts", "add", "slack", office.receiver.url, "--url", first).status == Exit.OK
+    with Receiver() as chat:  # Adding a channel sends a test message, which the office must not count.
+        assert cli("alerts", "add", "slack", chat.url, "--url", first).status == Exit.OK
     with closing(open_store(first)) as store:
         store.set_weight("shared", "acme", 3, "ann")
         store.common_secret("cookies", "secret")
@@ -110,7 +112,7 @@ def test_jobs_run_unchanged_after_interrupted_moves_between_sqlite_postgres_and_
     after = dump(last)
     assert [table for table, rows in before.items() if not set(rows) <= set(after[table])] == []
     with office.app(last) as app:
-        app.alerts.delete("slack")  # The office expects only its webhook's messages.
+        app.alerts.delete("slack")  # Its receiver has stopped.
     office.finish(last)
     assert office.runs["sell"] == list(range(len(producer.accepted_by)))
 
