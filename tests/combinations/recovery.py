@@ -116,7 +116,13 @@ def _give_up_a_flow(play: Player) -> bool:
 def _is_held_by_a_dead_flow(play: Player, job: KnownJob) -> bool:
     dead = [other for other in play.model.known_jobs() if other.is_dead and _involves_a_flow(other)]
     explanation = " ".join(play.app.why(job.info.id)) if dead else ""
-    return any(f"relet dead retry {other.info.id}; or cancel this one" in explanation for other in dead)
+    dead_ids = {other.info.id for other in dead}
+    batches = [batch_id for batch_id, members in play.model.batches.items() if not dead_ids.isdisjoint(members)]
+    advice = [
+        *(f"relet dead retry {job_id}; or cancel this one" for job_id in dead_ids),
+        *(f"relet batches show {batch_id}), or cancel this one" for batch_id in batches),
+    ]
+    return any(sentence in explanation for sentence in advice)
 
 
 def _involves_a_flow(job: KnownJob) -> bool:

@@ -98,3 +98,14 @@ def test_harness_continues_ordered_jobs_after_the_first_is_cancelled_while_it_ru
         play.start()
         play.cancel("head")
         play.enqueue(call("next", order="line1", after=["parent"]))
+
+
+def test_flow_whose_undo_waits_for_its_order_key_is_reported_as_being_undone(stage: Stage):
+    with stage.players() as (play,):
+        play.enqueue(call("flow", task="flow", order="line1", order_on_dead="continue", does="fail", max_attempts=1))
+        play.enqueue(call("next", order="line1", delay=20))
+        play.work()
+        play.undo_flow("flow")
+        play.delete("flow")
+
+        assert "because it is being undone" in str(play.refusal)

@@ -132,12 +132,14 @@ def refuse_delete(tx: Tx, flow: FlowRow) -> None:
     if flow.undo_id is None or flow.undo_state in (State.SUCCEEDED, State.CANCELLED):
         return
     undo = id_text(flow.undo_id)
-    if flow.undo_state is not State.WAITING:
+    is_needed = bool(tx.all("undo_needed", job_id=job_id))
+    # An undo job that was started can still be waiting, behind other jobs with the flow's order key.
+    if flow.undo_state is not State.WAITING or (is_needed and flow.released):
         raise Refused(
             f"Flow {id_text(job_id)} was not deleted, because it is being undone. Job {undo}, which reverses its "
             f"finished steps, is {flow.undo_state}. Delete the flow when that job has succeeded."
         )
-    if tx.all("undo_needed", job_id=job_id):
+    if is_needed:
         raise Refused(
             f"Flow {id_text(job_id)} was not deleted, because it has steps that were not undone, and deleting it "
             f"would make that impossible. To reverse those steps, run `relet dead undo {id_text(job_id)}`. To keep "
