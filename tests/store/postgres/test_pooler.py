@@ -9,7 +9,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from urllib.parse import urlsplit, urlunsplit
 
@@ -250,9 +250,7 @@ def test_store_falls_back_to_polling_when_a_session_mode_pooler_has_no_spare_con
     assert all(len(other.ranks(())) == 1 for other in taken)
 
 
-def test_pooler_in_transaction_mode_is_detected_while_other_clients_are_using_it(
-    pooled_url: str, open_store: Open, raw: Raw
-):
+def test_pooler_in_transaction_mode_is_detected_while_other_clients_are_using_it(pooled_url: str, open_store: Open):
     over = threading.Event()
 
     def use(store: PostgresStore) -> None:
@@ -268,6 +266,16 @@ def test_pooler_in_transaction_mode_is_detected_while_other_clients_are_using_it
         over.set()
         for other in others:
             other.join()
+
+
+def test_detecting_transaction_mode_leaves_no_server_connection_listening(pooled_url: str, open_store: Open):
+    """No other client may be active, because the pooler could then keep giving it the connection to clean up."""
+    with ExitStack() as clients:
+        for _ in range(3):  # Each open transaction makes the pooler open another server connection.
+            clients.enter_context(psycopg.connect(pooled_url, prepare_threshold=None)).execute("select 1")
+
+    assert open_store(pooled_url).notifier() is None
+
     for _ in range(8):
         with psycopg.connect(pooled_url, autocommit=True, prepare_threshold=None) as client:
             assert client.execute("select count(*) from pg_listening_channels()").fetchone() == (0,)
