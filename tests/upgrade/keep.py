@@ -33,6 +33,7 @@ def main(commit: str) -> None:
             kept = HERE / "stores" / f"{version:04}.{engine}.sql.gz"
             said = _filled(source, url, folder)
             text = _sqlite_text(folder / "shop.db") if engine == "sqlite" else _postgres_text(server, url)
+            text = text.replace(str(HERE.parents[1]), "/project").replace(name, "/data")
             kept.write_bytes(gzip.compress(f"-- {json.dumps(said)}\n{text}".encode(), mtime=0))
             print(kept, kept.stat().st_size)
 
