@@ -109,3 +109,11 @@ def test_flow_whose_undo_waits_for_its_order_key_is_reported_as_being_undone(sta
         play.delete("flow")
 
         assert "because it is being undone" in str(play.refusal)
+
+
+def test_job_in_a_fair_queue_waits_for_the_parent_of_a_duplicate_in_the_same_call(stage: Stage):
+    with stage.players() as (play,):
+        play.enqueue(call("tenant", fair_by="{customer}"), call("parent"))
+        play.enqueue(call("first", unique="key1"), call("duplicate", unique="key1", after=["parent"]))
+
+        assert play.model.jobs[play.model.ids["first"]].info.state == "waiting"

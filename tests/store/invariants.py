@@ -70,6 +70,7 @@ class _Snapshot:
             self.slots,
             gates,
             rules,
+            self.retried,
         ) = bed.all_rows(
             [f"select {columns} from relet.{name}" for name, columns in selects.items()]
             + [f"select distinct job_id from relet.{name}" for name in left]
@@ -85,6 +86,7 @@ class _Snapshot:
             + ["select limit_name, key, job_id from relet.slot where epoch >= 0"]
             + ["select limit_name, key, next_at, paused_until from relet.gate"]
             + ["select name, concurrency, rates, paused_until from relet.limit_rule"]
+            + ["select job_id from relet.log_line where substr(message, 1, 21) = 'retried from the dead'"]
         )
         read = {
             name: {row[0]: dict(zip(columns.split(", "), row, strict=True)) for row in rows}
@@ -179,7 +181,8 @@ def _check_edges(found: _Snapshot) -> None:
                 assert known, f"{name} is not known to its parent (I10)"
         elif row := next((found.places[place][child] for place in NOT_SKIPPED if child in found.places[place]), None):
             several = row["flags"] & Flag.MERGED  # A merged job may rely on the parents of another call.
-            fits = several or satisfied(need, outcome)
+            was_retried = (child,) in found.retried  # The retry of a dead job clears that flag.
+            fits = several or was_retried or satisfied(need, outcome)
             assert fits, f"{name} is unsatisfied ({outcome}), but its child was not skipped (I10)"
     for child, (count, told) in waiting.items():
         assert count == open_edges[child] + (told == BEHIND_HEAD), (

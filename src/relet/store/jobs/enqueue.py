@@ -113,9 +113,9 @@ def write_waiting_jobs_and_batches(
     yield from _refuse_waiting_for_own_flow(jobs)
     if not external:
         tenant_jobs = [job for job in jobs if has_share(job) and not job.waits]
-        yield from free_shared(
-            job.id for job in tenant_jobs if answers[job.id].created and not needs_resolving(answers[job.id])
-        )
+        # This includes a job that has got parents from a later call with the same unique key.
+        unresolved = {answer.job_id for answer in answers.values() if needs_resolving(answer)}
+        yield from free_shared(job.id for job in tenant_jobs if answers[job.id].created and job.id not in unresolved)
 
 
 def _link_to_batches_and_lines(jobs: Sequence[NewJob], answers: Mapping[bytes, Enqueued]) -> SqlScript[None]:
