@@ -432,6 +432,22 @@ class InitWithArgument(Routine):
     def run(self, ctx: Context) -> None: ...
 
 
+def test_class_based_scheduled_task_inherits_the_options_that_it_does_not_override(lite: App) -> None:
+    class Urgent(CleanUp):
+        priority = 7
+
+    job = lite.routine(Urgent).enqueue().info()
+    assert (job.queue, job.priority) == ("house", 7)
+
+
+def test_misspelt_option_is_also_rejected_in_the_base_class_of_a_scheduled_task(lite: App) -> None:
+    class Derived(Misspelt):
+        every = "5m"
+
+    with pytest.raises(DefinitionError, match="'evry' is not an option"):
+        lite.routine(Derived)
+
+
 def test_class_based_scheduled_tasks_support_every_option_of_the_routine_decorator() -> None:
     assert set(RoutineOptions.__annotations__) <= set(Routine.__annotations__)
 

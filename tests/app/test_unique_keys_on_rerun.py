@@ -123,6 +123,19 @@ def test_bulk_rerun_enqueues_only_the_newest_job_for_each_unique_key(app: App) -
     assert app.jobs.list(state="ready") == []
 
 
+@pytest.mark.parametrize("undoable", [False, True])
+def test_bulk_rerun_copies_the_jobs_of_different_tasks_that_have_the_same_unique_key(app: App, undoable: bool) -> None:
+    @app.task(name="index", unique="save:{number}")
+    def index(number: int) -> None: ...
+
+    saving(app).enqueue(7, "text").cancel()
+    index.enqueue(7).cancel()
+
+    _ = app.bulk.start("again", state="cancelled") if undoable else app.jobs.again_all(state="cancelled")
+
+    assert sorted(job.task for job in app.jobs.list(state="ready")) == ["index", "save"]
+
+
 def test_bulk_rerun_does_not_overwrite_the_arguments_of_a_newer_queued_job_with_the_same_unique_key(app: App) -> None:
     save = saving(app, rerun=True)
     save.enqueue(7, "old").cancel()

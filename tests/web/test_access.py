@@ -444,6 +444,16 @@ def test_secrets_in_the_reason_given_for_an_action_are_redacted_in_the_audit_log
     assert "hunter2" not in open_site.get(f"{API}/audit").text
 
 
+def test_audit_log_redacts_secrets_before_it_stores_them(app: App, open_site: TestClient):
+    reason = "password=hunter2 leaked"
+    open_site.post(f"{API}/queues/email/pause", json={"reason": reason}, headers={"x-relet-reason": reason})
+    with app.shared.use() as store:
+        (row,) = store.audits()
+    assert "password=" in row.reason
+    assert "password=" in row.asked
+    assert "hunter2" not in repr(row)
+
+
 def test_repeating_a_create_token_request_with_the_same_idempotency_key_does_not_reveal_the_secret(
     app: App, open_site: TestClient
 ):

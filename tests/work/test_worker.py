@@ -660,3 +660,12 @@ def test_job_counts_of_a_worker_reach_the_store_without_waiting_for_the_next_lea
         return row.done, row.failed, row.dead
 
     until(lambda: counts() == (1, 3, 1))
+
+
+@pytest.mark.slow
+def test_reported_lag_returns_to_zero_once_the_worker_finds_no_job(sandbox: Sandbox) -> None:
+    job = tasks.nap.enqueue(sandbox.ledger, 60)
+    worker = sandbox.worker(slots=1)
+    until(lambda: worker.status().lag_seconds > 0)
+    job.cancel()
+    until(lambda: worker.status().lag_seconds == 0)

@@ -111,6 +111,14 @@ def test_completed_steps_are_undone_when_a_wasm_workflow_gives_up_but_not_when_i
     assert sum(ledger.values()) == left
 
 
+def test_child_job_is_undone_when_a_wasm_workflow_gives_up(app, t, tmp_path):
+    pay = flow_request("run", task="charge", args={"cents": 5}, undo="refund")
+    durable, ledger = declare(app, tmp_path, pay + status(65))
+    durable.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert [*ledger.values()] == [5, -5]
+
+
 def test_wasm_workflow_can_catch_the_failure_of_one_of_its_steps(app, t, tmp_path):
     job = declare(app, tmp_path, flow_request("step", task="double", args={"n": -1}, catch=True))[0].enqueue()
     t.run_until_idle()

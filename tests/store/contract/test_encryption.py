@@ -105,6 +105,12 @@ def test_searchable_arguments_are_found_before_and_after_rotation(bed: Bed):
     assert keyed(bed, NEW).find_encrypted(["user.id=42"], None, 100) == [found]
 
 
+def test_search_of_encrypted_jobs_finds_only_those_that_match_every_term(bed: Bed):
+    store, named = keyed(bed, OLD), Options(searchable=("a", "b"))
+    found, *_ = put(store, *[new(args=f'{{"a":{a},"b":{b}}}', options=named) for a, b in ((1, 2), (1, 0), (0, 2))])
+    assert store.find_encrypted(["a=1", "b=2"], None, 100) == [found]
+
+
 def test_scanning_encrypted_values_rejects_an_invalid_pagination_cursor(store: Store):
     for after in ("x", "00", "927f90", "92019101"):
         with pytest.raises(UsageError, match="earlier response"):

@@ -231,6 +231,14 @@ def test_clicking_a_column_heading_sorts_the_table_in_either_direction(open_site
         page = open_site.get(unescape(re.findall(r'href="([^"]+)">Ready<', page.text)[0]))
 
 
+def test_sorting_by_age_starts_with_the_oldest_and_always_ends_with_empty_rows(open_site: TestClient, app: App):
+    for queue in "bac":
+        send(app, "ann", queue=queue)
+    send(app, "ann", queue="0", delay="1h")
+    assert rows(open_site.get(f"{BASE}/queues?sort=-oldest")) == ["b", "a", "c", "0"]
+    assert rows(open_site.get(f"{BASE}/queues?sort=oldest")) == ["c", "a", "b", "0"]
+
+
 def test_workflow_page_shows_step_logs_and_says_when_an_approval_was_already_answered(open_site: TestClient, app: App):
     @app.task(name="note")
     def note(ctx: Context, text: str) -> str:

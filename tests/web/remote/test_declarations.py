@@ -40,6 +40,9 @@ def test_queue_limits_from_a_python_worker_override_the_web_servers_until_that_w
             assert [gate[0] for gate in store.insights.schedule("tidy").definition.options.gates] == [ROUTINES]
             store.end_session(worker.id, "drained")
         assert not _sender_settings(app.settings).queue_limits, "the server's webhook sender would declare these limits"
-        site.advance(3601)
+        site.advance(3500)  # For an hour, the server assumes that the worker is only restarting.
+        site.open()
+        assert store.insights.queue("images").limit.rule.concurrency == 2
+        site.advance(101)
         site.open()
         assert store.insights.queue("images").limit.rule.concurrency == 9
