@@ -242,7 +242,7 @@ class CommandHost(ExitStack):
             return
         now = self.now
         stdin = self._out.stdin  # It is None if the caller has closed it.
-        is_script = self._args.no_input or not (stdin and stdin.isatty())
+        is_script = getattr(self._args, "no_input", False) or not (stdin and stdin.isatty())
         parse = parse_future_time if is_script and field == "due" else require_future
         at = parse(text, now, name=f"--{field}")
         effect = "; that is in the past, so it takes effect now" if at < now else ""
