@@ -117,3 +117,14 @@ def test_job_in_a_fair_queue_waits_for_the_parent_of_a_duplicate_in_the_same_cal
         play.enqueue(call("first", unique="key1"), call("duplicate", unique="key1", after=["parent"]))
 
         assert play.model.jobs[play.model.ids["first"]].info.state == "waiting"
+
+
+def test_plain_job_can_be_enqueued_behind_a_job_that_was_merged_from_a_fair_queue(stage: Stage):
+    with stage.players() as (play,):
+        play.enqueue(call("tenant", queue="other", fair_by="{customer}"))
+        play.enqueue(call("first", unique="key1"), call("plain"))
+        play.enqueue(call("merged", queue="other", unique="key1", rerun=True))
+        play.enqueue(call("later"), call("last"))
+        play.work()
+
+        assert play.model.unfinished() == []
