@@ -82,6 +82,6 @@ def test_a_replica_reports_damage_if_a_replayed_statement_changes_more_rows_than
     other = bed.db()
     other.copy.driver.execute("insert into t values (2, 1)")
     write(bed.db(), DOUBLE)
-    with pytest.raises(Damaged, match="2 rows, not 1"):
+    with pytest.raises(Damaged, match="changed 2 rows on this node, but 1 on the node"):
         other.follow()
     other.copy.driver.execute("delete from t where id = 2")

@@ -182,7 +182,7 @@ class Replica:
                 if self.driver.changes() != part.rows:
                     raise Damaged(
                         f"a replicated SQL statement changed {self.driver.changes()} rows on this node, but "
-                        f"{part.rows} rows on the node that first ran it"
+                        f"{part.rows} on the node that first ran it"
                     )
             elif part:
                 apsw.Changeset.apply(part, self.raw)  # pyright: ignore[reportUnknownMemberType]  its stub needs 3.12
