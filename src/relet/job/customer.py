@@ -74,16 +74,17 @@ def field_values(field: str, args: Sequence[str], options: Sequence[str | None])
         values = [arguments.get(first) for arguments in _decode_arguments(args)]
         return list(map(_scalar_text, [argument(item, path) for item in values] if path else values))
     tenants = {item: tenant_of(options_of(item)) if item else "" for item in set(options)}
-    values = list(map(tenants.__getitem__, options))
+    values = [tenants[item] for item in options]
     if field == TENANT or all(values):
         return values
     decoded = _decode_arguments(args)
     # One pass for each name that occurs at all is much faster than trying every name for each of thousands of jobs.
-    for name in filter(set[str]().union(*decoded).__contains__, CUSTOMER_ARGUMENTS):
-        values = [
-            value or (found if type(found := arguments.get(name, "")) is str else _scalar_text(found))
-            for value, arguments in zip(values, decoded, strict=True)
-        ]
+    names_in_use = set[str]().union(*decoded)
+    for name in CUSTOMER_ARGUMENTS:
+        if name in names_in_use:
+            values = [
+                value or _scalar_text(arguments.get(name, "")) for value, arguments in zip(values, decoded, strict=True)
+            ]
     return values
 
 
