@@ -54,7 +54,7 @@ def test_lock_timeout_followed_by_another_wait_for_a_lock_is_recorded_as_one_per
     process: Process,
 ) -> None:
     process.live(30 * SECOND)
-    process.refused(Contended("somebody writes"), 30 * SECOND)
+    process.refused(Contended("the database is locked"), 30 * SECOND)
     process.live(20 * SECOND)
     now = process.clock.steady()
     assert process.unrecorded((now - 18 * SECOND, now)) == [Downtime(50 * SECOND, 0, REFUSED)]
@@ -69,7 +69,7 @@ def test_short_waits_and_unrelated_errors_are_not_downtime(process: Process) -> 
 
 
 def test_downtime_stays_pending_until_it_is_marked_as_written_to_the_database(process: Process) -> None:
-    process.refused(Contended("somebody writes"), 10 * SECOND)
+    process.refused(Contended("the database is locked"), 10 * SECOND)
     assert process.unrecorded() == process.unrecorded(), "the store did not hear it"
     process.tracker.mark_recorded()
     assert process.unrecorded() == []
@@ -107,7 +107,7 @@ def test_outage_stays_one_period_when_downtime_is_read_during_it(process: Proces
 
 
 def test_outage_that_continues_after_it_was_written_is_reported_again_with_its_original_start(process: Process) -> None:
-    process.refused(Contended("somebody writes"), 10 * SECOND)
+    process.refused(Contended("the database is locked"), 10 * SECOND)
     process.unrecorded()
     process.tracker.mark_recorded()
     process.live(2 * SECOND, lambda: process.refused(StoreUnavailable("it restarts")))
@@ -115,8 +115,8 @@ def test_outage_that_continues_after_it_was_written_is_reported_again_with_its_o
 
 
 def test_outages_with_a_long_gap_between_them_stay_separate(process: Process) -> None:
-    process.refused(Contended("somebody writes"), 10 * SECOND)
+    process.refused(Contended("the database is locked"), 10 * SECOND)
     process.unrecorded()
     process.live(MINUTE)
-    process.refused(Contended("somebody writes"), 10 * SECOND)
+    process.refused(Contended("the database is locked"), 10 * SECOND)
     assert process.unrecorded() == [Downtime(70 * SECOND, MINUTE, REFUSED), Downtime(10 * SECOND, 0, REFUSED)]

@@ -126,7 +126,7 @@ class Job(JobAdvice, Generic[R_co]):
         self.created = created
         """True if the enqueue created a new job, and False if it returned an existing job with the same unique key.
 
-        The existing job keeps its own arguments. Only the options `debounce` and `rerun` give it those of the new call.
+        The existing job keeps its own arguments. Only the options `debounce` and `rerun` replace them.
         """
         self.in_transaction = in_transaction
         """True if the job was written in the caller's transaction, so that it exists only after that commits."""

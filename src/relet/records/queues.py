@@ -67,7 +67,7 @@ class QueueInfo(Record, frozen=True):
 
 
 class ShareInfo(Record, frozen=True):
-    """One tenant (such as a customer) among those that share a queue.
+    """One of the tenants (such as customers) that share a queue.
 
     A tenant is listed if it has jobs in the queue, had some recently, or was given a weight that sets its share.
     """

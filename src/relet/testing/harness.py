@@ -412,8 +412,7 @@ class Harness:
         return worker.killed
 
     def zombie(self, task: Task[..., R], for_: Duration = "3m") -> Job[R]:
-        """Simulate a worker that takes the task's next job and then freezes for so long that another worker runs the
-        job.
+        """Simulate a worker that takes the task's next job and then freezes until another worker runs the job.
 
         `for_` is how long the worker is frozen. It then wakes up and runs the task's function too. This method asserts
         that the database rejects the frozen worker's late result.

@@ -242,7 +242,7 @@ class Quarantine(Isolation):
         return None
 
     def _due(self, piece: _FailingItems, candidates: Sequence[Item]) -> list[Item]:
-        """Return those of the known bad items in `candidates` that are due for a retry, the most overdue first.
+        """Return the known bad items in `candidates` that are due for a retry, the most overdue first.
 
         All candidates are also marked as seen, so that they are not forgotten.
         """

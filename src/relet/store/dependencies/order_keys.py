@@ -137,7 +137,7 @@ def leave(job_ids: Sequence[bytes]) -> SqlScript[Heads]:
 
 
 def continuing(dead: Sequence[bytes]) -> SqlScript[list[bytes]]:
-    """Return those of the dead jobs that do not block later jobs with their order key, according to their options."""
+    """Return the dead jobs whose options let later jobs with the same order key run."""
     rows = yield SqlStep("job_options", [{"job_id": job_id} for job_id in dead], fetch=True)
     return [job_id for job_id, options in rows if options_of(options).order_continues]
 

@@ -208,9 +208,7 @@ def notify_remaining_children(db: DbConnection, parents: Iterable[bytes]) -> Non
 
 
 def _notify_selected_children(parent: bytes, tx: Tx, selection: Selection) -> bool:
-    """Pass an ended job's outcome to those of its dependent jobs that `selection` allows. Return whether there were
-    any.
-    """
+    """Pass an ended job's outcome to the dependent jobs that `selection` allows. Return whether there were any."""
     for _, outcome, past in tx.all("isolated_fan_out", parent_id=parent):
         _notify_chunk(tx, parent, outcome, past, selection)
     return bool(selection.taken)

@@ -125,8 +125,7 @@ class _Search:
         return awaited
 
     def _ahead_of_position(self, key: str, place: int) -> SqlScript[set[bytes]]:
-        """Return the jobs to visit next in the search, out of those with this order key that run before position
-        `place`.
+        """Return the jobs to search next. They have this order key, and run before position `place`.
 
         Only the jobs that are searched for, or that could lead to one of them, are included.
         """
@@ -143,7 +142,7 @@ class _Search:
         return {job_id for (job_id,) in rows}
 
     def _ahead_of_line_end(self, key: str, job_id: bytes | None = None) -> SqlScript[set[bytes]]:
-        """Return the jobs to visit next in the search, out of those that a new job with this order key would run after.
+        """Return the jobs to search next. They would run before a new job with this order key.
 
         `job_id` is that new job, if this transaction has already written it.
         """

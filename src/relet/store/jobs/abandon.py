@@ -16,7 +16,7 @@ from relet.store.jobs.reorder import PENDING_STATES
 
 
 def abandon_records(tx: Tx, rows: Sequence[StepRow]) -> list[StepRow]:
-    """Delete those of a flow's steps in `rows` that are unfinished, and cancel their child jobs.
+    """Delete the unfinished flow steps among `rows`, and cancel their child jobs.
 
     A child job that has already started keeps running, and its step is kept. If the job is cancelled, its step is
     deleted. When the flow next resumes, it can then enqueue the job again instead of failing with JobCancelled.

@@ -121,7 +121,7 @@ class MaintenanceMethods(StoreMethods):
 
 
 def _admit_promoted(tx: Tx, promoted: Sequence[Row], due_gates: Iterable[Row]) -> Counter[str]:
-    """Finish making due jobs ready, for those that have per-key limits or are in a fair-share queue.
+    """Finish making due jobs ready if they have per-key limits or are in a fair-share queue.
 
     `promoted` holds the rows that `_promote` returned. Returns the number of all jobs that became ready, by queue.
     """

@@ -320,7 +320,7 @@ def _relax_parents(job: NewJob, holder: KeyHolder) -> SqlScript[bool]:
     met = {parent for parent, outcome in ended if satisfied(others[parent], outcome)}
     params = {after.parent_id: after.when for after in job.after if after.parent_id not in met}
     # Nothing to change if several enqueue calls with parents were merged into this job. Each call's parents are tracked
-    # separately, and the job runs if those of any one call allow it.
+    # separately, and the job runs if the parents of any one call allow it.
     if params and holder.flags & Flag.MERGED:
         return False
     needs |= {row[0]: row[1] for row in (yield SqlStep("edge_needs", [holder_params], fetch=True))}

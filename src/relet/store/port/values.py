@@ -83,7 +83,7 @@ class ClaimRequest(msgspec.Struct, frozen=True):
     It is set for a reserve worker (setting `tier` above 0), which takes only jobs that other workers have left waiting.
     """
     limited: tuple[str, ...] = ()
-    """Those of the requested queues that the worker knows to have a concurrency or rate limit.
+    """The requested queues that the worker knows to have a concurrency or rate limit.
 
     On PostgreSQL, where workers claim concurrently, no jobs are claimed from a limited queue unless it is listed here.
     The store's reply names any queue that was missing, so that the worker can list it next time.

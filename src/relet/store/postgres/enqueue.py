@@ -150,7 +150,7 @@ def insert_with_dependencies(
 def _write_fair_share_jobs(
     tx: PostgresTx, schema: str, jobs: Sequence[NewJob], answers: Mapping[bytes, Enqueued], *, repeatable: bool
 ) -> None:
-    """Write those of the jobs that go to a fair-share queue and wait for no other job or limit.
+    """Write only the jobs that go to a fair-share queue and wait for no other job or limit.
 
     Any unique keys must already have been acquired. Call this last. It locks the tenants' rows in the table `share`,
     and to avoid deadlocks these must be a transaction's last locks.
@@ -225,7 +225,7 @@ def _write_waiting_jobs(
     *,
     repeatable: bool,
 ) -> None:
-    """Write those of the jobs that must wait for parent jobs or per-key limits.
+    """Write only the jobs that must wait for parent jobs or per-key limits.
 
     Any unique keys must already have been acquired. Duplicates of existing jobs are skipped, and so are the jobs in
     `already_written`.

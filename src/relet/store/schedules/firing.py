@@ -78,7 +78,7 @@ def merge_rounds(rounds: Sequence[FiringRound]) -> FiringRound:
 
 
 def check_schedules(tx: Tx, names: Sequence[str], ids: MakeIds) -> tuple[FiringRound, list[NewJob]]:
-    """Create the jobs of those of these schedules that are due. Return a summary and the new jobs.
+    """Create the jobs for each of these schedules that is due. Return a summary and the new jobs.
 
     The caller must have locked the schedules.
     """

@@ -53,7 +53,7 @@ def open_session(call: RemoteCall, request: NewSession) -> OpenedSession:
 
 
 def open_session_for_known_tasks(call: RemoteCall, worker: NewSession) -> tuple[UUID, list[str]]:
-    """Register a remote worker for those of its tasks that this server knows.
+    """Register a remote worker for the tasks that both the worker and this server know.
 
     Returns the session id, and a warning for each unknown task.
 

@@ -36,7 +36,7 @@ def check_ports(own: NodeAddress, member: NodeAddress, context: SSLContext) -> N
 
 
 def unreachable_ports(node: NodeAddress) -> list[int]:
-    """Return those of a node's three ports that accept no connection from this machine."""
+    """Return each of a node's three ports that accepts no connection from this machine."""
     ports: list[int] = []
     for address in (node, node.client, node.peer):
         try:
