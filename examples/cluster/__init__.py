@@ -1,1 +1,1 @@
-"""An order workflow on a three-node cluster that survives two failures while it runs."""
+"""A flow that processes orders on a three-node cluster that survives two failures while it runs."""

@@ -60,7 +60,9 @@ class PayloadError(UsageError):
         super().__init__(message)
         self.path = path
         self.stored = stored
-        """The JSON of a task result that was rejected because it would not decode to the same value. Otherwise None."""
+        """The JSON of the task's rejected result, if the result could be encoded but not read back unchanged. Otherwise
+        None.
+        """
 
 
 class SettingsError(UsageError):
@@ -80,10 +82,12 @@ class Refused(ReletError):
 
 
 class UniqueConflict(Refused):
-    """An unfinished job (`holder`) has the same unique key, so nothing was enqueued.
+    """An unfinished job has the same unique key, so nothing was enqueued. `holder` is that job's id.
 
-    This is raised if the enqueue used `on_conflict="raise"`. With other values of `on_conflict`, it is raised if the
-    existing job cannot take the place of the new one.
+    An enqueue with `on_conflict="raise"` raises this for a duplicate. Other enqueues raise it only if they cannot reuse
+    the existing job. For example, the new job must wait for a dependency, but the existing job is already running.
+
+    Retrying a dead job or undoing a dead flow also raises this, if another job has taken the unique key meanwhile.
     """
 
     def __init__(self, message: str, *, key: str, holder: UUID) -> None:
@@ -101,11 +105,10 @@ class StoreUnavailable(StoreError):
 
 
 class StoreMoved(StoreUnavailable):
-    """This database is closed because `relet move` is moving, or has moved, jobs between databases. Nothing was
-    written.
+    """This database refuses writes because of `relet move`. Nothing was written.
 
-    The message names the other database. That is either the replacement for this one, or the source from which this one
-    is still receiving jobs.
+    Either this is the old database, whose jobs are moving or have moved away. Or it is the new database, and the jobs
+    are still being copied into it. The message names the other database.
     """
 
 

@@ -88,7 +88,7 @@ class BulkActions(AdminNamespace):
         return run_operation(self._app, bulk_actions.stop, by, id=action_id)
 
     def undo(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
-        """Undo a bulk action. Jobs that it cancelled are enqueued again as copies.
+        """Undo a bulk action. Jobs that it cancelled are enqueued again as copies. Deleted flows are not restored.
 
         Raises NotFound if the bulk action does not exist, and Refused if the action was already undone.
         """
@@ -102,9 +102,11 @@ class BulkActions(AdminNamespace):
 class Customers(AdminNamespace):
     """`app.customers`: inspect, pause and throttle jobs by customer.
 
-    In each method, the parameter `field` says how to tell which customer a job belongs to. With "tenant", it is the
-    job's tenant, from the option `fair_by`. With "customer", it is the tenant or else an argument such as
-    `customer_id`. With a path such as "args.shop.id", it is the value of that task argument.
+    In each method, the parameter `field` names the part of a job that identifies its customer:
+
+    - "tenant": the job's tenant, which the task option `fair_by` sets.
+    - "customer": the tenant if the job has one, or else an argument such as `customer_id`.
+    - A path such as "args.shop.id": the value of that task argument.
     """
 
     def hold(

@@ -34,9 +34,10 @@ class Pause(NamedTuple):
 
 
 Waiting = Generator[Pause, Polled, T]
-"""A generator that holds the logic of a polling loop, such as waiting for a job's result.
+"""A polling loop written as a generator, so that sync and async code can share it.
 
-It yields a `Pause`, receives the result of the next poll, and returns when the wait is over.
+The generator yields how long to sleep (a `Pause`), and is then sent the result of the next poll. It returns when the
+wait is over, for example when a job has finished.
 """
 
 THREADS = 4
@@ -107,9 +108,9 @@ def _tolerate_outages(poll: Callable[[], Polled]) -> Callable[[], Polled]:
 
 
 def wait(waiting: Waiting[Polled, T], poll: Callable[[], Polled]) -> T:
-    """Run a polling loop in the calling thread, and return its result.
+    """Call `poll()` repeatedly, blocking this thread, until the generator `waiting` returns a result.
 
-    The generator `waiting` yields how long to sleep. After each sleep, it is sent the result of `poll()`.
+    The generator controls the loop. It yields how long to sleep before each poll, and receives what `poll()` returned.
     """
     poll = _tolerate_outages(poll)
     with closing(waiting):
@@ -127,10 +128,10 @@ def wait(waiting: Waiting[Polled, T], poll: Callable[[], Polled]) -> T:
 
 
 async def await_(waiting: Waiting[Polled, T], poll: Callable[[], Polled], threads: Threads) -> T:
-    """Run a polling loop on the event loop, and return its result.
+    """Call `poll` repeatedly in a thread, without blocking the event loop.
 
-    The generator `waiting` yields how long to sleep. After each sleep, it is sent the result of `poll()`, which runs in
-    a thread.
+    The generator `waiting` controls the polling. It yields how long to sleep before each poll, receives each poll's
+    result, and returns the final result.
     """
     import asyncio
 

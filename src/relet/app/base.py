@@ -20,7 +20,7 @@ PAGE = 500
 
 
 AdminApp = HandleApp
-"""The protocol for the attributes of `App` that the administration API (`app.queues` and so on) needs."""
+"""A protocol with the parts of `App` that `app.queues`, `app.jobs` and similar objects use."""
 
 
 class AdminNamespace:
@@ -73,7 +73,8 @@ def task_name_of(task: AnyTask | str | None) -> str | None:
 def reject_empty_filters(method: str, query: Mapping[str, object]) -> None:
     """Raise UsageError if a filter is None or an empty string.
 
-    An unset variable must not silently widen an action to more jobs.
+    Ignoring such a filter would be dangerous. If the caller passes `queue=name` and `name` is None by mistake, the
+    action would apply to the jobs of every queue.
     """
     for name, value in query.items():
         if value is None or value == "":

@@ -57,11 +57,11 @@ class BackgroundWriter:
         self._work: deque[tuple[Future[Any], Callable[[Store], Any]]] = deque()
         self._changed = Condition()
         self._pid = 0
-        """The id of the process in which the thread is running, or 0 if it is not running."""
+        """The id of the process that started the background thread, or 0 while the thread is not running."""
 
     @property
     def busy(self) -> bool:
-        """Whether the thread is running in this process, so that some work may be unfinished."""
+        """Whether the background thread is running in this process, and so may still have database calls to make."""
         return self._pid == os.getpid()
 
     def submit(self, action: Callable[[Store], Any]) -> Future[Any]:
@@ -126,7 +126,9 @@ class BreakerCalls:
     # ── before and after a call ───────────────────────────────────────────────────────────────────────────────────
     @property
     def can_enter_without_store(self) -> bool:
-        """Whether the circuit breaker's cached state is recent and closed, so that `enter` needs no database access."""
+        """Whether a call may pass the circuit breaker without a database query, because the breaker was recently seen
+        closed.
+        """
         return self._is_cache_fresh() and self._status.opened_at is None
 
     def enter(self) -> bytes | None:
@@ -170,9 +172,10 @@ class BreakerCalls:
                 self._send_unreported()
 
     def _add_unreported(self, outcome: int) -> None:
-        """Buffer a call's outcome (1 for a success, -1 for a failure) until it is written to the store.
+        """Buffer the outcome of a call through the circuit breaker, until it can be written to the store.
 
-        Consecutive equal outcomes are summed into one entry, and only the most recent entries are kept.
+        `outcome` is 1 for a success and -1 for a failure. Repeats share one entry, so three failures in a row become
+        -3. Only the most recent entries are kept.
         """
         if self._unreported and self._unreported[-1] * outcome > 0:
             self._unreported[-1] += outcome
@@ -217,7 +220,7 @@ class BreakerCalls:
         out.
         """
         with suppress(StoreError, FutureTimeout):
-            # Wait twice. Calls that finish during the first database write are saved in a second write.
+            # Wait twice, because outcomes that arrive during the current write are only saved by the next write.
             for _ in range(2):
                 if self._writer.busy:
                     self._writer.submit(_do_nothing).result(WRITER_TIMEOUT_S)
@@ -247,7 +250,7 @@ class BreakerCalls:
             self._send(tuple(self._unreported))
 
     def _send(self, outcomes: tuple[int, ...], verdicts: tuple[values.ProbeOutcome, ...] = ()) -> None:
-        """Queue the successes and failures of calls, so that the background thread writes them to the store.
+        """Hand this circuit breaker's successes and failures to the background thread, which saves them to the store.
 
         The caller must hold this object's lock.
         """
@@ -312,8 +315,7 @@ def _do_nothing(_: Store) -> None:
 
 
 ACTIVE_CALL_TOKENS: ContextVar[tuple[bytes | None, ...]] = ContextVar("relet_passes", default=())
-"""A stack with one entry for each `with breaker:` block that the current code is inside. The innermost is last.
+"""A stack with one entry for each `with breaker:` block that the current code is inside, innermost last.
 
-The entry is None for an ordinary call. For a trial call, which tests whether the service has recovered, the entry is
-the token that identifies the trial.
+The entry is None for an ordinary call. For the trial call of a half-open circuit breaker, it is the trial's token.
 """

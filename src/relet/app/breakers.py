@@ -107,10 +107,9 @@ class Circuit:
         self._calls.refresh()
 
     def _run_operation(self, operation: Operation[BreakerStatus], by: str = "", **given: Any) -> BreakerStatus:
-        """Run an administrative command, such as open or close, on this circuit breaker, and return the breaker's
-        status.
+        """Apply a command such as "open" or "close" to this circuit breaker, and return its status.
 
-        This process's buffered call successes and failures are saved first.
+        This process counts successful and failed calls in memory. Those counts are saved before the command runs.
         """
         self._calls.flush()
         return run_operation(self._app, operation, by, name=self.name, **given)

@@ -26,8 +26,8 @@ class Budget(Handle):
     def set(self, amount: str | None = None, *, by: str = "", **given: Any) -> None:
         """Change or create the budget for all workers, overriding its declaration in code: `set("30 USD/day")`.
 
-        This takes the options of `app.budget`, and omitted options keep their values. If the budget was used up and was
-        stopping jobs, this call lets them run again until the changed budget is used up.
+        This takes the options of `app.budget`, and omitted options keep their values. Any jobs that the old budget was
+        blocking can run again, until the new budget is used up.
 
         Raises UsageError for an invalid amount or option.
         """

@@ -99,13 +99,16 @@ def _as_iterable(step: Any) -> Iterable[Any]:
 def _link(
     step: Step, parents: tuple[Call[Any], ...], results: CallResults | None
 ) -> tuple[tuple[Call[Any], ...], CallResults | None]:
-    """Make a step of a chain depend on the step before it.
+    """Make one step of a chain wait for the previous step.
 
-    `parents` are the calls that this step must wait for. `results` names the calls whose results become its first
-    argument. Returns the same two values for the step that follows.
+    - `parents`: the task calls that must finish before this step starts.
+    - `results`: the task calls whose return values become this step's first argument, if it is a `task.partial(…)`.
+
+    Returns the `parents` and `results` to use for the next step.
     """
     if isinstance(step, Call):
-        linked = set(step.parents)  # Skip existing dependencies: a nested chain linked its steps when it was created.
+        # Skip dependencies that the step already has, as it may if it belongs to a nested chain.
+        linked = set(step.parents)
         step.after(*(parent for parent in parents if parent not in linked))
         if isinstance(step, PartialCall) and results is not None:
             step.input = results

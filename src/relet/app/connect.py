@@ -62,8 +62,9 @@ class ConnectionMixin:
         )
         """Whether the store's URL was passed by a test, rather than by the program's own code or settings."""
         self._configured_url = ""
-        """The database URL from the program's own settings. Empty until the settings are loaded, or if a test passed
-        the URL.
+        """The database URL that the application is configured with.
+
+        It is empty until the settings are loaded. It also stays empty if a test created the app with its own URL.
         """
         self._settings = settings
         self._folder: Path | None = None
@@ -109,12 +110,11 @@ class ConnectionMixin:
         """Create the store connection that all threads share. It refers to the app weakly, so the app can be
         garbage-collected.
         """
-        # This weak proxy is safe: only the app uses the connection, so the app is alive whenever it is used.
+        # A weak reference to the app is enough, because only the app itself uses this connection.
         weak_app = weakref.proxy(self)
 
         def open_app_store() -> Store:
-            # Use a wrapper function, because the bound method `weak_app.open_store` would hold a strong reference to
-            # the app.
+            # This wrapper is needed because the bound method `weak_app.open_store` would keep the app alive.
             return weak_app.open_store()
 
         return SharedStore(open_app_store, lambda: weak_app.url)
@@ -213,16 +213,17 @@ class StoreOverrideMixin(ConnectionMixin):
         """The URL of the program's real store while the app is switched to a test store. Empty otherwise."""
         self._override_lock = ProcessLock()
         self._memory_store_stack = ExitStack()
-        """Keeps the in-memory database open until the tests have finished. The app uses it for tests that chose no
-        database.
+        """Keeps the in-memory test database open until the tests have finished.
+
+        The app falls back to that database if a test uses the app without configuring one.
         """
 
     @property
     def _uses_override_store(self) -> bool:
-        """Whether the app is currently using the temporary test database that `App.moved` switched it to.
+        """Whether the app is still using the temporary database to which a test switched it (see `App.moved`).
 
-        This becomes False if a test then sets its own database URL. In that case, enqueues join the caller's database
-        transaction, as they do in production.
+        This becomes False if the test sets its own database URL. Enqueues then join the caller's transaction, as they
+        do in production.
         """
         return self._is_overridden and self.url == self._override_url
 
@@ -251,8 +252,7 @@ class StoreOverrideMixin(ConnectionMixin):
             moved = self.moved(url, self.clock, mocks=False)
             previous_shared = self.shared
             self._memory_store_stack.enter_context(moved)
-            # Another thread may still be opening the in-memory test database through the connection that the app used
-            # before the switch. So close that previous connection too when the tests end.
+            # Another thread may still use the connection to the real database, so close it only after the tests.
             self._memory_store_stack.callback(previous_shared.close)
             # An in-memory database disappears with its last connection, so keep one open.
             keep_alive = self.open_store()
@@ -301,10 +301,10 @@ class StoreOverrideMixin(ConnectionMixin):
             self._on_settings_changed(settings)
 
     def follow(self, answers: Sequence[Enqueued]) -> None:
-        """In a test, register newly enqueued jobs for removal in case the open Django transaction is rolled back.
+        """In a test, delete these new jobs if the Django transaction in which they were enqueued is rolled back.
 
-        In production, the jobs are part of that transaction, so the rollback removes them. In a test they are in a
-        separate database, so Relet must remove them itself. `answers` holds the results of the enqueue.
+        This imitates production, where jobs are rows written in Django's transaction and so disappear with a rollback.
+        A test keeps its jobs in a separate database, which the rollback does not reach. `answers` lists the jobs.
         """
         connection = find_django_transaction(lambda: StoreLocation(self._program_url), in_test=True)
         if connection is not None:
@@ -312,7 +312,7 @@ class StoreOverrideMixin(ConnectionMixin):
             created_ids = [job_id for job_id, created in answers if created]
 
             def undo() -> None:
-                # Skip the removal if the app has switched stores, because the test store is then closed.
+                # Delete the rolled-back jobs only if the app still uses the test database, which is otherwise closed.
                 if shared is self.shared:
                     with shared.use() as store:
                         remove_rolled_back_jobs(store, created_ids)

@@ -88,7 +88,7 @@ class Dead(AdminNamespace):
         return iterate_items(self._app, dead.ls, lambda page: page.dead, counted=False, **_filter_arguments(query))
 
     def undo(self, job_id: UUID | str, *, by: str = "") -> UUID:
-        """Give up on a flow (a durable workflow) that has failed permanently, and roll back its finished steps.
+        """Give up on a flow (a durable workflow) that has failed permanently, and undo its finished steps.
 
         Relet enqueues a job that calls each step's `undo` task, such as a refund for a charge. Returns that job's id.
 
@@ -232,10 +232,10 @@ class Dead(AdminNamespace):
         run_operation(self._app, causes.note, by, cause=cause, note=note)
 
     def unmute(self, cause: str, *, reopen: bool = False, by: str = "") -> bool:
-        """Reverse `mute`: new dead letters with this task and error are no longer marked as resolved automatically.
+        """Stop silencing an error, so that its new dead letters stay unresolved. This reverses `mute`.
 
-        `cause` is the key of that group of failures. With `reopen=True`, the dead letters that `mute` resolved become
-        unresolved again.
+        `cause` identifies the task and the error, as in `mute`. With `reopen=True`, the dead letters that `mute`
+        resolved become unresolved again.
 
         Returns False if the error was not muted.
         """

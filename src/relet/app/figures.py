@@ -61,7 +61,7 @@ class FigureInfo(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, figure: RunCounters, queue: str, task: str, since_at: int | None) -> FigureInfo:
-        """Build a `FigureInfo` from the stored statistics of finished runs."""
+        """Convert the stored counters of finished runs to the statistics that the public API returns."""
         return cls(
             queue=queue,
             task=task,

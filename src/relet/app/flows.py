@@ -38,8 +38,7 @@ class Flows:
         return [*iterate_items(self._app, flows.ls, lambda page: page.flows, before=before, limit=limit, **filters)]
 
     def show(self, job_id: UUID | str) -> FlowSteps:
-        """Return a durable flow with its steps. If the flow was rolled back, the steps that reversed its work are
-        included.
+        """Return a durable flow with its steps. If the flow was undone, the steps that reversed its work are included.
 
         Raises NotFound if the job does not exist.
         """

@@ -71,10 +71,10 @@ class Limit:
 
 
 class TaskLimit(msgspec.Struct, frozen=True):
-    """A shared `Limit` bound to one task.
+    """A shared concurrency or rate limit (`Limit`), as it applies to one task.
 
-    The limit's options `per` and `units` can be templates such as "{customer_id}". Here they have been checked against
-    the task's parameters.
+    `per` and `units` are templates, such as "{customer_id}", that are filled in from a job's arguments. They have been
+    validated against this task's parameters.
     """
 
     limit: Limit

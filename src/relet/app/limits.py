@@ -74,7 +74,7 @@ class SharedLimit(Handle):
         return bool(run_and_count(self._app, limits.resume, by, name=self.name, key=key))
 
     def status(self) -> LimitInfo:
-        """Return the limit's concurrency and rate, and how many jobs it has admitted or is holding back.
+        """Return the limit's concurrency and rate, how many jobs it has allowed to start, and how many wait for it.
 
         Raises NotFound if the limit does not exist.
         """

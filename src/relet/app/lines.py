@@ -30,7 +30,7 @@ class OrderLine:
         self.key = key
 
     def status(self) -> LineInfo:
-        """Return the first of the unfinished jobs that share this `order` key, and how many jobs wait behind it."""
+        """Return the first job of this group of jobs that run in order, and how many jobs wait behind it."""
         return run_operation(self._app, lines.show, key=self.key, limit=1).line
 
     def waiting(self, *, limit: int = 50) -> list[JobInfo]:
@@ -38,8 +38,7 @@ class OrderLine:
         return run_operation(self._app, lines.show, key=self.key, limit=page_size(limit)).jobs
 
     def retry(self, *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Retry the first of the jobs that run in order under this `order` key. It runs now, and the others still wait
-        for it.
+        """Retry the first job of this group of jobs that run in order. It runs now, and the others still wait for it.
 
         Raises Refused unless that job has failed permanently or is scheduled for later.
         """

@@ -105,35 +105,32 @@ class DetachedRun:
 
     @property
     def transaction(self) -> SharedConnection | None:
-        """The database transaction of the running job that called this task as an ordinary function. None if there is
-        none.
-        """
+        """The open database transaction of the job that called this task inline, or None if there is none."""
         return None if self._enclosing_run is None else self._enclosing_run.transaction
 
     @property
     def flow_claim(self) -> Claim | None:
-        """The job record (`Claim`) of the running flow that called this task as an ordinary function.
-
-        None if the caller is not a flow (a durable workflow).
-        """
+        """The job of the flow that called this task as a plain function, or None if the caller is not a flow."""
         return None if self._enclosing_run is None else self._enclosing_run.flow_claim
 
     @property
     def between_steps(self) -> ReplayedCode | None:
-        """The running flow, if it called this task as an ordinary function and outside `flow.step`. Otherwise None.
+        """The calling flow, if a flow called this task without wrapping the call in `flow.step`. Otherwise None.
 
-        Code outside a step runs again each time the flow resumes.
+        The result of such a call is not saved, so the task runs again each time the flow resumes.
         """
         return None if self._enclosing_run is None else self._enclosing_run.between_steps
 
     def wait_for(self, job_id: bytes) -> None:
-        """Do nothing. When a real job waits for another job, this lets its worker run more jobs, but there is no worker
-        here.
+        """Do nothing, because a task that is called directly has no worker to notify.
+
+        A normal job calls this before it waits for another job, so that its worker can run one extra job meanwhile.
         """
 
     def stop_waiting_for(self, job_id: bytes) -> None:
-        """Do nothing. A real job tells its worker here that it has stopped waiting for another job, but there is no
-        worker.
+        """Do nothing, because this task runs without a worker.
+
+        A real job calls this to tell its worker that it no longer waits for another job.
         """
 
 

@@ -1,7 +1,8 @@
-"""Handle two risks of calling `task.enqueue` inside a durable flow.
+"""Handle two risks of calling `task.enqueue` inside a flow.
 
-First, a flow's code runs again each time it resumes, so the enqueue may be repeated. Second, a flow may enqueue a new
-job of its own task with the same unique key. That job would be dropped as a duplicate of the running flow.
+- The job may be enqueued twice, because a flow reruns its code each time it resumes.
+- The job may be lost. If a flow with a unique key enqueues itself again, the new job looks like a duplicate of the
+  running one.
 """
 
 from __future__ import annotations
@@ -15,12 +16,13 @@ from relet.store.connections.current import RUNNING
 
 
 def after_running_flow(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
-    """Return the jobs to enqueue, adjusted if the caller is a running flow (a durable workflow).
+    """Let a running flow enqueue its own task again with the same unique key. Return the jobs to enqueue.
 
-    A new job with the flow's own task and unique key would be dropped as a duplicate. If its arguments differ from the
-    flow's, it gets the option `rerun`, which makes it run after the flow has ended.
+    Normally the new job would be dropped as a duplicate of the running flow. If the job has different arguments, this
+    function sets its option `rerun`, so that it runs after the flow has ended.
 
-    An enqueue outside `flow.step` is repeated whenever the flow resumes, so it also adds a warning to the flow's log.
+    This function also logs a warning if a flow enqueues outside `flow.step`, because that enqueue is repeated whenever
+    the flow resumes.
     """
     run = RUNNING.get(None)
     if run is not None and run.between_steps is not None and jobs:

@@ -12,7 +12,8 @@ from typing import Any
 def import_name(task: Any) -> str:
     """Return `module:name` for a task. Raises PicklingError if importing that name would not give this task."""
     module = getattr(task.fn, "__module__", "")
-    # After `task = app.task(function)`, the task's variable and its function have different names, so try both.
+    # A task is usually importable under its function's name, but not after `other_name = app.task(function)`.
+    # So also try the module's variables that refer to the task.
     variables = vars(sys.modules[module]) if module in sys.modules else {}
     names = (getattr(task.fn, "__qualname__", ""), *(name for name, value in variables.items() if value is task))
     for name in names:

@@ -85,10 +85,10 @@ def _stack_includes(frame: FrameType | None, modules: Sequence[str]) -> bool:
 
 
 def is_chosen_by_test(url_or_settings: object) -> bool:
-    """Return whether this database URL or `Settings` object was given to the app by a test or a test's helper.
+    """Return whether test code passed this database URL or `Settings` object to the app.
 
-    The answer comes from the call stack. A URL that is written literally in the program's own code counts as the
-    program's choice, even if a test called that code.
+    This searches the call stack for a test or a test helper. It returns False for a URL that is hard-coded in the
+    application, even if a test called the application.
     """
     if not any(runner in sys.modules for runner in _RUNNERS):
         return False
@@ -96,8 +96,7 @@ def is_chosen_by_test(url_or_settings: object) -> bool:
     while frame is not None and frame.f_globals.get("__name__") in _APP_MODULES:
         frame = frame.f_back
     if frame is not None and _package(frame) == "relet":
-        # Relet itself is creating this app, for example for a CLI command. Treat the URL as chosen on purpose, so that
-        # it is not replaced by an in-memory database.
+        # An app that Relet itself creates, as for a CLI command, keeps its URL and gets no in-memory test database.
         return True
     is_literal = frame is not None and url_or_settings in frame.f_code.co_consts
     while frame is not None and _package(frame) not in ("importlib", "_frozen_importlib", *_RUNNERS):
@@ -136,8 +135,8 @@ def is_program_store(url: str, source: str, folder: Path | None) -> bool:
     """
     scheme, _, path = url.partition(":///")
     if path.startswith(":memory:"):
-        # An in-memory database has no real jobs, so tests may use it as it is. Django's tests still get a separate test
-        # database, so that their jobs are removed when the test's transaction rolls back.
+        # An in-memory database has no real jobs, so tests may use it as it is.
+        # Django tests still get a separate database, so that a test's jobs are removed when its transaction rolls back.
         return _is_django_in_tests()
     plugin = sys.modules.get(_PLUGIN)
     if plugin is None or plugin.url_and_cwd() == plugin.AT_START:
@@ -157,22 +156,23 @@ def is_program_store(url: str, source: str, folder: Path | None) -> bool:
 def _is_in_env_file(url: str, start: Path) -> bool:
     """Return whether the project's `.env` file sets RELET_URL to `url`.
 
-    Programs load that file when they are imported, which is after pytest has started. So RELET_URL changes during the
-    test run, and it would look as if a test had set it. This check recognizes it as the program's real URL.
+    A RELET_URL that is set after pytest has started normally names a test database. But if the application loaded it
+    from `.env`, it names the real database, which tests must not use.
     """
     from relet.settings.envfile import read_env_file
 
     for file in (folder / ".env" for folder in (start, *start.parents)):
         with suppress(UsageError):
             return read_env_file(file).get("RELET_URL") == url
-        # Relet could not parse the `.env` file, but other parsers may, so search its raw text for the URL.
+        # Relet could not parse the `.env` file, but the application may have loaded it with another parser.
+        # Fall back to searching the raw text for the URL.
         with suppress(OSError):
             return url.encode() in file.read_bytes()
     return False
 
 
 class StoreUnderTest(SharedStore):
-    """The connection to the in-memory store that an app uses during tests that have not chosen a store.
+    """An app's connection to the in-memory store that tests get by default.
 
     If the app is used after the tests have finished, it switches back to the program's real store.
     """
@@ -190,21 +190,24 @@ class StoreUnderTest(SharedStore):
         return super()._process_connection() if self._next is None else self._next._process_connection()
 
     def close(self, *, patience: float = -1) -> None:
-        """Close the current connection without switching databases.
+        """Close the current connection, whether it is to the test database or to the real one.
 
-        The other methods first check whether the tests have finished, and then switch back to the program's real
-        database.
+        Unlike the other methods, this never switches to the real database once the tests are over.
         """
         (super() if self._next is None else self._next)._process_connection().close(patience)
         self._close_pool()
 
 
 def remove_rolled_back_jobs(store: Store, job_ids: Sequence[bytes]) -> None:
-    """Remove a test's jobs without a trace, because their transaction was rolled back."""
+    """Delete the jobs that a Django test enqueued in a transaction that was then rolled back.
+
+    During tests, jobs are kept in a separate database, so Django's rollback does not remove them.
+    """
     for job_id in reversed(job_ids):
         store.cancel(job_id, "its transaction was rolled back", "test", 0)
     for job_id in reversed(job_ids):
-        with suppress(Refused):  # The deletion is refused if a job from outside the transaction still needs this job.
+        # Keep a job if the store refuses to delete it, which means that another job still depends on it.
+        with suppress(Refused):
             if store.delete_job(job_id) is State.DEAD:
                 store.delete_dead(job_id)
 

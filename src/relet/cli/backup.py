@@ -40,8 +40,8 @@ def run(host: CommandHost, args: Namespace, out: Output) -> int:
     folder = Path(args.folder)
     clock = SystemClock()
     while True:
-        # Wait until the next backup is due, even if this command has only just started. Otherwise a command that keeps
-        # restarting would write many backups quickly, and `--keep` would delete all older ones.
+        # Wait until the next backup is due, even if this command has only just started.
+        # Without the wait, a restart loop would write many backups quickly, and `--keep` would delete all older ones.
         if every_us and (backups := _list_backups(folder)):
             pause(max(0, int(backups[-1].stat().st_mtime * SECOND) + every_us - clock.now()))
         written, is_current = _write_backup(settings, folder, out)

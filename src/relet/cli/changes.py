@@ -31,18 +31,18 @@ MAX_IDS_PER_CALL = 500
 """The most job ids that are sent in one bulk request."""
 
 JSON_OUTCOMES = {"deleted": "removed", "given another priority": "prioritized"}
-"""Renames what an action did to a job, such as "deleted", from the HTTP API's wording to that of the CLI's JSON output.
+"""Translates result words of the HTTP API, such as "deleted", to the words that the CLI prints with `--json`.
 
-The two cannot be unified, because users' scripts depend on both.
+The API and the CLI cannot switch to the same words, because users' scripts depend on both.
 """
 TEXT_OUTCOMES = {"enqueued anew": "re-enqueued", "put off": "snoozed", "taken back": "released"}
 """Clearer words for what an action did to a job. They are used only in text output, not in JSON."""
 
 SingleAction = Operation[Change] | Callable[[CommandHost, str], Change]
-"""An action on one job, such as cancel.
+"""The type of an action that the CLI applies to one job, such as cancelling it.
 
-It is either an `Operation` that returns a `Change`, or a function that calls some other operation and builds the
-`Change`.
+The action must return a `Change`. An API operation that does so is used directly. Any other operation is wrapped in a
+function that converts its result.
 """
 
 
@@ -63,14 +63,17 @@ class JobAction:
     """
     noun: str = "job"
     single_inputs: Mapping[str, Any] = field(default_factory=dict[str, Any])
-    """Extra arguments for the action's single-job form, which is used when the user gives exactly one id."""
+    """Extra arguments for the single-job form of the command, which runs when the user gives exactly one job id."""
     bulk_inputs: Mapping[str, Any] = field(default_factory=dict[str, Any])
 
 
 def apply_action(
     host: CommandHost, args: Namespace, out: Output, action: JobAction, /, **inputs: Any
 ) -> tuple[int, list[Change]]:
-    """Apply the action to the selected jobs or dead letters. Return the exit status and the outcome for each one."""
+    """Run a command such as cancel or retry on the selected jobs or dead letters.
+
+    Return the command's exit status, and what happened to each job.
+    """
     conditions = {**action.read_filter(args), **({"all": True} if args.all else {})}
     ids = list(dict.fromkeys(action.resolve_id(host.store, text) for text in args.ids))
     if action.one is not None and len(ids) == 1 and not conditions and not args.dry_run:
@@ -88,7 +91,7 @@ def apply_action(
 
 
 def _apply_to_one(host: CommandHost, operation: SingleAction, item_id: str, inputs: dict[str, Any]) -> Change:
-    """Apply the action to one job. If the action is refused, return that as a `Change` instead of raising an error."""
+    """Run an operation such as cancel or retry on one job. A refusal is reported in the result, and is not raised."""
     try:
         return operation(host, item_id) if callable(operation) else host.perform(operation, id=item_id, **inputs)
     except (NotFound, PayloadError, Refused) as error:

@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
 PROGRESS_EVERY = 1_000
 _VARIABLE_PARTS = re.compile(r"\[.*?\]|:\S+|\d+")
-"""Matches the parts of a check's message that differ between flows: step keys, ids in event names, and numbers.
+"""Matches step keys, ids in event names, and numbers in the messages of `relet flows check`.
 
-These parts are ignored when similar messages are grouped.
+These parts differ from flow to flow, so they are ignored when similar messages are grouped.
 """
 
 

@@ -52,7 +52,7 @@ class _WatchedFlow:
 
     @property
     def is_finished(self) -> bool:
-        """Whether the flow has finished, and no rollback of its steps is running or waiting to run."""
+        """Whether the flow has finished, and has no undo job that is running or waiting to run."""
         undo = self.flow_steps.flow and self.flow_steps.flow.undo_state
         return self.flow_steps.state.ended and undo not in (State.READY, State.RUNNING, State.SCHEDULED)
 

@@ -58,7 +58,7 @@ def run(args: Namespace, out: Output) -> None:
     tasks = folder / "tasks.py"
     toml = folder / "relet.toml"
     is_new = _create_file(tasks, _TASKS)
-    # An existing tasks.py has an unknown App name and database. So write the settings `app` and `url` as comments.
+    # If tasks.py already existed, its App name and database are unknown, so comment out `app` and `url` in relet.toml.
     settings = _TOML if is_new else _TOML.replace("\nurl = ", "\n# url = ").replace("\napp = ", "\n# app = ")
     done = {tasks: is_new, toml: _create_file(toml, settings)}
     written = [str(file) for file, was_written in done.items() if was_written]
@@ -78,7 +78,8 @@ def _create_file(file: Path, text: str) -> bool:
         return False
     try:
         file.parent.mkdir(parents=True, exist_ok=True)
-        with file.open("x", encoding="utf-8") as stream:  # Mode "x" also protects a file that was created just now.
+        # Mode "x" fails instead of overwriting a file that another process has just created.
+        with file.open("x", encoding="utf-8") as stream:
             stream.write(text)
     except OSError as error:
         raise CommandError(Exit.REFUSED, f"{file} cannot be written", str(error)) from error

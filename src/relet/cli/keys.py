@@ -33,7 +33,7 @@ def run_ls(host: CommandHost, _args: Namespace, out: Output) -> None:
 
 
 def run_rotate(host: CommandHost, args: Namespace, out: Output) -> int:
-    """Re-encrypt all values. Exit with status 6 if some are still encrypted with other keys."""
+    """Re-encrypt all values with the current encryption key. Exit with status 6 if some still use another key."""
     report = host.perform_with_progress(keys.rotate, _Progress(out, host.clock), force=args.force)
     _print_report(out, report)
     out.info(f"{plural(report.rewritten, 'value')} re-encrypted, {report.left:,} left")
@@ -55,7 +55,7 @@ def _key_line(key: EncryptionKey) -> str:
 
 
 class _Progress:
-    """A callback that prints the progress of a scan every two seconds."""
+    """A callback that prints, every two seconds, how far the scan of encrypted values has come."""
 
     def __init__(self, out: Output, clock: Clock) -> None:
         self._out = out

@@ -1,4 +1,4 @@
-"""`relet migrate`: show the schema's version and pending steps, and upgrade it while workers keep running."""
+"""`relet migrate`: show the schema's version and pending migrations, and upgrade it while workers keep running."""
 
 from __future__ import annotations
 

@@ -206,8 +206,7 @@ class TopLoop:
         """Run until the user presses `q`."""
         due = 0
         while True:
-            # Do not refresh while the user is confirming an action. If the rows moved, the action would apply to
-            # another job.
+            # Do not refresh while the user confirms an action, or the selected row could become a different job.
             frozen = self.state.paused or bool(self.state.pending_action)
             if self._clock.steady() >= due and not frozen:
                 self._refresh()

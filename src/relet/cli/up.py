@@ -144,7 +144,7 @@ def _make_config_reader(args: Namespace, out: Output) -> Callable[[], list[Progr
 
     def read() -> list[Program]:
         # The configuration file may be missing briefly, for example during a git checkout.
-        # Refuse the reload in that case, instead of switching to the default programs.
+        # Refuse to reload without it, instead of switching to the default programs.
         if config_source is not None and not config_source[1].exists():
             raise SettingsError(
                 f"The configuration file {config_source[1]} is missing.\nNothing was changed.\nRestore it, and reload."
@@ -188,15 +188,13 @@ def _supervise(args: Namespace, read: Callable[[], list[Program]], settings: Set
     with ExitStack() as stack:
         printer = stack.enter_context(closing(ConsolePrinter(console, logs)))
         emit = stack.enter_context(logging_to(settings, replace(out, stderr=printer.supervisor_stream)))
-        # Detect a cluster from the URL's prefix here, because the supervisor process must not import Relet's database
-        # code.
+        # Recognize a cluster by its URL prefix, because the supervisor process must not import Relet's database code.
         if settings.url.startswith("cluster:"):
             from relet.cli.up_node import keep_node_running, wait_until_joined
 
             if not args.no_node:
                 stack.enter_context(keep_node_running(settings.url, printer))
-            # With `--daemon`, limit the wait for the other cluster nodes. The command that launched this daemon waits
-            # only `DAEMON_START_TIMEOUT_US` for it to start.
+            # `relet up --daemon` has a startup timeout, so spend at most half of it waiting for the other nodes.
             wait_until_joined(settings.url, out, DAEMON_START_TIMEOUT_US // 2 if out.quiet else None)
         supervisor = Supervisor(read, state_dir, printer, emit, patient=args.dev)
         if args.dev:

@@ -1,4 +1,7 @@
-"""Support `relet up --dev`: load .env files, turn on mock mode and coloured output, and reload on code changes."""
+"""Support `relet up --dev`: load .env files, colour the output, and reload on code changes.
+
+Functions that are decorated with `@app.mock` are also replaced by their mocks.
+"""
 
 from __future__ import annotations
 

@@ -155,9 +155,10 @@ def run_flush(args: Namespace, out: Output) -> None:
 
 
 def _slot_filter(names: Iterable[str]) -> Callable[[str], bool]:
-    """Return a predicate that selects supervised processes by their own name or by their program's name.
+    """Return a predicate that tests whether the name of a supervised process matches one of `names`.
 
-    If `names` is empty, it selects all processes.
+    "worker-2" matches only that process, and "worker" matches all processes of that program. If `names` is empty, every
+    process matches.
     """
     pattern = re.compile("|".join(rf"{re.escape(name)}(-\d+)?" for name in names) or ".*")
     return lambda slot: pattern.fullmatch(slot) is not None

@@ -36,10 +36,10 @@ if TYPE_CHECKING:
     from relet.work.worker import Worker
 
 SWITCH_SECONDS = 0.0005
-"""The interpreter's thread switch interval.
+"""The value that a worker passes to `sys.setswitchinterval`.
 
-With the default of 5 ms, CPU-bound tasks in threads would delay job starts and lease renewals by many times that
-interval.
+With Python's default of 5 ms, CPU-bound tasks hold the GIL for too long. They would delay job starts and lease renewals
+by many times that interval.
 """
 
 GC_THRESHOLDS = (20_000, 20, 50)
@@ -167,8 +167,7 @@ def _await_store(app: App, timeout_us: int, out: Output) -> None:
 def _run_worker(app: App, app_label: str, supervision: SupervisedWorker, burst: Burst | None, out: Output) -> int:
     clock = SystemClock()
     started_at = clock.steady()
-    # Log lines are written by a separate thread, so direct prints could appear out of order among them.
-    # Print directly only before logging starts and after it has stopped.
+    # Print directly only before the logging thread starts and after it stops, or lines could appear out of order.
     print_at_once()
     with logging_to(app.settings, out, app.settings.worker) as emit:
         tune_interpreter(app)

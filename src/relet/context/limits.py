@@ -21,8 +21,9 @@ class PassedLimit:
     def __init__(self, name: str, key: str, units: int, note: Callable[[JobUpdate], None]) -> None:
         self.name = name
         self.key = key
-        """The value, such as a customer id, by which the limit counts this job separately. "" if it counts all jobs
-        together.
+        """The group in which the limit counts this job, such as the customer id for a per-customer limit.
+
+        It is "" if the limit counts all jobs together.
         """
         self.units = units
         """How much of the rate limit this job uses. For example, a job with 5 units uses a tenth of the rate "50/min".

@@ -46,7 +46,7 @@ class Fire:
 
     @classmethod
     def of(cls, fired: Fired) -> Fire:
-        """Build the value of `ctx.fire` from the schedule details that are stored with a job."""
+        """Build `ctx.fire`, which tells a scheduled job when and why it was due, from the job's stored data."""
         previous = None if fired.previous_at is None else from_at(fired.previous_at)
         return cls(from_at(fired.due_at), previous, fired.missed, fired.cause, fired.schedule)
 

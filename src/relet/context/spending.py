@@ -77,7 +77,7 @@ class Spending:
         """
         info = self._info
         fields = storable_fields({**(extra or {}), **details}, FIELDS_CHARS)
-        # Oversized JSON is truncated, which can drop the model's name. In that case, leave out `extra` to make room.
+        # Long JSON is truncated, which can cut off the AI model's name. In that case, try again without `extra`.
         if extra and not model_of(fields):
             fields = storable_fields(details, FIELDS_CHARS)
         self._note(

@@ -56,10 +56,10 @@ def include_name(
 
 
 def _is_forbidden_store(connection: Connection, schema: str) -> bool:
-    """Return whether the schema contains Relet's tables, and Alembic's database role has no access to it.
+    """Return whether this is a schema with Relet's tables that Alembic's database user may not access.
 
-    Alembic must then skip the whole schema. Excluding its tables one by one would leave an empty list, which SQLAlchemy
-    takes to mean "all tables". SQLAlchemy would then try to read them, and PostgreSQL would deny that.
+    Alembic must skip such a schema as a whole. It cannot just exclude every table, because SQLAlchemy treats an empty
+    list of tables as "all tables", and would fail with a permission error.
     """
     if connection.dialect.name != "postgresql":
         return False

@@ -59,8 +59,8 @@ def rebuild(failed: StepFailed, model_name: str | None) -> Exception | None:
     if (details := _read_details(failed)) is not None:
         members = [_decode(member) for member in details["errors"]]
         return members[0] if details["group"] is None else FallbackExceptionGroup(details["group"], members)
-    # This step has no error details, because an older Relet version saved it. Rebuild the error from its class name, so
-    # that the flow still gets the same error each time it resumes.
+    # Older Relet versions saved failed steps without error details, so rebuild the error from its class name.
+    # A resumed flow must get the same error as in its earlier runs.
     if model_name is not None and issubclass(error_class, ModelAPIError):
         base_class = next(cls for cls in error_class.__mro__ if cls.__init__ is ModelAPIError.__init__)
         return base_class(model_name, failed.error)
@@ -68,7 +68,10 @@ def rebuild(failed: StepFailed, model_name: str | None) -> Exception | None:
 
 
 def _read_details(failed: StepFailed) -> dict[str, Any] | None:
-    """Decode the error details at the end of a failed step's traceback. Details of chained exceptions are ignored."""
+    """Read the AI provider's error details, which Relet appended as JSON to a failed step's traceback.
+
+    If the traceback has chained exceptions, only the last one is examined.
+    """
     for line in reversed(failed.stack.split("\n")):
         if line.startswith(_NOTE):
             try:
@@ -99,8 +102,8 @@ def _fits(value: object, limit: int) -> bool:
 
 
 def _decode(stored: dict[str, Any]) -> ModelAPIError:
-    # Choose the class by its public base classes and not by name. Some pydantic-ai HTTP errors have a private class
-    # that inherits from two public ones.
+    # Some pydantic-ai HTTP errors have a private class that inherits from two public ones.
+    # The exception class is therefore chosen by its public base classes, and not by its name.
     known = [cls for cls in vars(exceptions).values() if isinstance(cls, type) and issubclass(cls, ModelAPIError)]
     names = set(stored["classes"])
     fitting = [cls for cls in known if names.issuperset(_public_classes(cls))]

@@ -132,8 +132,8 @@ class _SentryHooks:
         if (step_error := step_errors.get(failed_step.step)) is not None:
             _capture(step_error, annotate=error, tags=tags)
         else:
-            # The step's exception object is not available, because the step timed out or failed before the flow last
-            # resumed. Send the saved traceback instead.
+            # A step that timed out, or that failed before the flow last resumed, has no exception object.
+            # Send its saved traceback instead.
             _capture(error, tags=tags, contexts={"relet_step": {"stack": redact_value(failed_step.stack)}})
 
 
@@ -157,8 +157,8 @@ def _redact_event(event: Event, _hint: Hint) -> Event:
             _redact_keys(entry, "value")
             for frame in entry.get("stacktrace", {}).get("frames", ()):
                 if (frame.get("module") or "").startswith("relet."):
-                    # Drop the local variables of Relet's own frames. Redaction recognizes secrets by name, and those
-                    # variables hold job arguments without their names.
+                    # Drop the local variables of Relet's own frames, which hold job arguments without their names.
+                    # Secrets are recognized by names such as "password", so one in an unnamed argument would leak.
                     frame.pop("vars", None)
                 _redact_keys(frame, "vars", "pre_context", "context_line", "post_context")
     return event
@@ -196,10 +196,10 @@ def _is_error(error: BaseException) -> bool:
 def _capture(
     error: BaseException, *, handled: bool = False, annotate: BaseException | None = None, **scope_fields: Any
 ) -> None:
-    """Send the error to Sentry, and add an exception note that marks it as reported.
+    """Send `error` to Sentry.
 
-    If `annotate` is given, that exception gets the note instead. `handled` is False if the error makes the job fail
-    permanently.
+    A note saying that it was sent is added to the exception `annotate`, which defaults to `error`. `handled` is False
+    if the error makes the job fail permanently.
     """
     # Sentry has no DSN, or `sentry_sdk.init` was not called in this process.
     if sentry_sdk.get_client().transport is None:
@@ -215,8 +215,8 @@ def _capture(
         event_id = sentry_sdk.capture_exception(error, **scope_fields)
     annotated = error if annotate is None else annotate
     annotated.add_note(f"{_CAPTURED_NOTE} as event {event_id}." if event_id else f"{_CAPTURED_NOTE}.")
-    # If a job runs in the main thread, this is a child process, which may be killed soon. So flush the Sentry event
-    # now.
+    # Send the Sentry event now if this is a worker's child process, which may be killed soon.
+    # Only child processes run jobs in their main thread.
     if current_thread() is main_thread():
         sentry_sdk.flush()
 
@@ -252,8 +252,9 @@ def _filter_log_events(app: App) -> None:
         return _omit_thread_stack(_redact_event(event, hint), hint) if is_ours else event
 
     sentry_sdk.get_global_scope().add_event_processor(process)
-    # In a Django project, Django also logs a failed task's exception. Make Sentry ignore those loggers. Dropping their
-    # events later would not work: Sentry would remember the exception as sent, and skip Relet's own report.
+    # Django logs a failed task's exception too, and Sentry drops an exception that it has already seen.
+    # Sentry must therefore ignore Django's task loggers, or it would drop Relet's report as a duplicate.
+    # Filtering out Django's report is not enough, because Sentry would still have seen the exception.
     if hasattr(app, "adopted"):
         # Version 3 of the Sentry SDK renamed `ignore_logger` to `ignore_logger_for_events`.
         ignore = getattr(sentry_logging, "ignore_logger_for_events", sentry_logging.ignore_logger)

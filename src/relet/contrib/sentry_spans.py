@@ -38,8 +38,7 @@ def run_span(ctx: Context) -> Generator[None]:
         "messaging.message.id": str(ctx.job_id),
         "messaging.message.retry.count": ctx.attempt - 1,
     }
-    # Start a fresh trace context. Otherwise all jobs that were enqueued without a trace would share that of the
-    # worker's thread.
+    # Start a new trace, or all jobs that were enqueued without one would share the worker thread's trace.
     for scope in (sentry_sdk.get_isolation_scope(), sentry_sdk.get_current_scope()):
         scope.set_new_propagation_context()
     if _HAS_TRANSACTIONS:

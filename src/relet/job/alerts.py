@@ -48,24 +48,28 @@ class Alert(msgspec.Struct, frozen=True):
     ended_at: int | None = None
     """The time at which the problem was first seen to be gone. If set, this is a "resolved" message."""
     reduced_to: Severity | None = None
-    """In a "resolved" message, the severity of a problem that still exists but is now too mild for the channel."""
+    """The new, lower severity, if the problem still exists but has become too minor for an alert.
+
+    Such a problem is reported as resolved.
+    """
 
 
 class AlertState(msgspec.Struct):
-    """The alerts that one channel has received, and the ones still to be sent. Stored as JSON with the channel."""
+    """The sent and unsent alerts of one alert channel, such as a Slack chat. Stored as JSON."""
 
     first_seen: dict[str, int] = {}
-    """When each problem was first seen, by problem key. Lists only problems that are waiting for an alert."""
+    """The problems for which no alert has been sent yet, as {problem key: time when it was first seen}."""
     announced: dict[str, Alert] = {}
     recovered: dict[str, int] = {}
-    """The recently resolved problems. Maps each problem's key to the time at which it was resolved.
+    """When each problem was last reported as resolved, by problem key.
 
-    If a key is also in `announced` (the ongoing problems that have had an alert), that problem has come back.
+    This detects flapping. If a problem comes back soon, it must stay away longer before it is reported as resolved
+    again.
     """
     explained: dict[str, int] = {}
-    """The problems that are side effects of another problem, for which an alert was already sent.
+    """The problems that need no alert, because they are side effects of a problem that was already reported.
 
-    Maps the key of each side effect to the time at which it was last seen.
+    An example is a backlog that has built up because no worker is running. Each entry is {problem key: time last seen}.
     """
     recent: list[tuple[int, Severity]] = []
     """The time and severity of each alert of the last hour."""
@@ -75,9 +79,11 @@ class AlertState(msgspec.Struct):
     def observe(self, problems: Sequence[Alert], ongoing: Collection[str], threshold: Severity, now: int) -> None:
         """Queue an alert for each new problem, and a "resolved" message for each problem that has gone.
 
-        `problems` are sorted by urgency. A reported problem gets one more alert if it becomes critical. A problem below
-        the severity `threshold` counts as gone, so that it is reported again if it gets worse. Problems whose keys are
-        in `ongoing` get neither message.
+        - `problems`: the current problems, most urgent first. A problem gets a second alert if it becomes critical.
+        - `ongoing`: the keys of problems that may still exist although `problems` does not list them. They get no
+          "resolved" message.
+        - `threshold`: the lowest severity to report. A problem that drops below it counts as resolved, and is reported
+          again if it gets worse.
         """
         if len(self.unsent) >= MAX_UNSENT:
             return
@@ -102,7 +108,10 @@ class AlertState(msgspec.Struct):
         self.explained |= {key: now for cause in self.announced for key in effects.get(cause, ())}
 
     def _announce_new(self, problems: Sequence[Alert], now: int) -> list[Alert]:
-        """Queue alerts for the problems that have lasted long enough. Return the ones that exceed the hourly limit."""
+        """Queue alerts for new problems, once they have lasted for `ALERT_AFTER_US`.
+
+        Returns the problems that got no alert because the maximum number of alerts per hour was reached.
+        """
         new = [problem for problem in problems if self._needs_alert(problem)]
         self.first_seen = {problem.key: min(now, self.first_seen.get(problem.key, now)) for problem in new}
         held_back: list[Alert] = []
@@ -118,7 +127,7 @@ class AlertState(msgspec.Struct):
         return held_back
 
     def _needs_alert(self, problem: Alert) -> bool:
-        """Return whether the channel has not heard of the problem, or has not heard that it is critical."""
+        """Return whether this problem needs an alert: none was sent for it yet, or it has since become critical."""
         earlier = self.announced.get(problem.key)
         return earlier is None or (problem.severity == "critical" and earlier.severity != "critical")
 
@@ -131,7 +140,7 @@ class AlertState(msgspec.Struct):
         for key, alert in list(self.announced.items()):
             if key in present:
                 self.announced[key] = replace(alert, ended_at=None)
-            # An end time in the future means that the clock was set back.
+            # Record when the problem disappeared. Overwrite a future time, which means that the clock was set back.
             elif alert.ended_at is None or alert.ended_at > now:
                 self.announced[key] = replace(alert, ended_at=now)
             elif now - alert.ended_at >= (RECOVER_FLAPPING_AFTER_US if key in self.recovered else RECOVER_AFTER_US):

@@ -193,7 +193,10 @@ class Bucket(NamedTuple):
     passed: int
     failed: int
     streak: int
-    """The number of failures in this time bucket that are part of the breaker's current series of failures in a row."""
+    """The number of failures in this time bucket that no success has followed yet.
+
+    The sum over all buckets is the number of failures in a row within the breaker's time window.
+    """
 
 
 class BreakerFacts(NamedTuple):
@@ -347,7 +350,10 @@ def decode_rule(text: str) -> BreakerRule:
 
 
 def encode_buckets(buckets: Sequence[Bucket]) -> str:
-    """Encode the time buckets of a breaker's sliding window as JSON: `[[step, passed, failed, streak]]`."""
+    """Encode a circuit breaker's recent successes and failures as JSON, with one list per time interval.
+
+    Each list holds the fields of a `Bucket`: `[step, passed, failed, streak]`.
+    """
     return msgspec.json.encode(buckets).decode()
 
 

@@ -19,9 +19,9 @@ LINE_CHARS = 300
 """The number of characters of an error's first line that are compared when failures are grouped by cause."""
 
 _SHORT_CHARS = 400
-"""Error texts up to this length are used unchanged as keys of the cache that groups similar failures.
+"""An error text longer than this is cut to its first line before it is used as a cache key for grouping failures.
 
-Longer texts are first cut to their first line. For a short text, that step would cost more time than it saves.
+Shorter texts are used as they are, because cutting them would cost more time than it saves.
 """
 
 UNREADABLE = "[encrypted]"
@@ -42,8 +42,8 @@ def mask_error(error: str) -> str:
 def _display_line(error: str) -> str:
     """Return the first line of an error with secrets hidden.
 
-    Call this before `mask_error`. That function replaces quoted text with placeholders, and secrets can no longer be
-    recognized without their names and quotes.
+    Do not pass the output of `mask_error`. A secret is recognized by the name beside it, as in `"password": hunter2`,
+    and `mask_error` replaces quoted names with placeholders.
     """
     return UNREADABLE if _first_line(error) == UNREADABLE else _first_line(redact(error))
 
@@ -80,7 +80,7 @@ class Cause(msgspec.Struct):
     times: list[int] = msgspec.field(default_factory=list[int])
     """The time of each failure, in the same order as `jobs`."""
     message: str = ""
-    """The first line of the newest error, with only its secrets hidden."""
+    """The first line of the newest error in this group of failures, with secrets hidden but otherwise unchanged."""
 
     @property
     def first_at(self) -> int:
@@ -109,10 +109,14 @@ class CauseHistory(msgspec.Struct, frozen=True):
 
 
 def update_history(known: CauseHistory | None, cause: Cause, *, complete: bool) -> CauseHistory:
-    """Update the stored history (`known`) of a group of similar failures, and return the new history.
+    """Return the updated record of when an error first occurred, last occurred and came back.
 
-    `cause` lists the group's unresolved failures, and `complete` says that none is missing from that list. If the list
-    is complete and holds only failures that are newer than the history, the error is recorded as having come back.
+    An error "comes back" when it occurs again after all its earlier failures were resolved.
+
+    - `known`: the error's record so far, or None if the error is new.
+    - `cause`: the unresolved failures that have this error.
+    - `complete`: True if `cause` includes every such failure. Only then can this function tell that the error has come
+      back.
     """
     if known is None:
         return CauseHistory(cause.key, cause.first_at, cause.last_at)

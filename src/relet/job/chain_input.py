@@ -17,10 +17,10 @@ from msgspec import Raw
 from relet.job import trailer
 
 InputShape = int | list[Any]
-"""Says which results a job in a chain receives from its parent jobs.
+"""Describes how a job in a chain builds its first argument from the results of its parent jobs.
 
-An integer is the index of one parent, and stands for that parent's result. A list, which may be nested, stands for the
-results of a group of parents.
+For example, `0` means the first parent's result, and `[0, 1]` means a list of the first two parents' results. Lists may
+be nested.
 """
 
 
@@ -30,11 +30,13 @@ def may_have_input(options: str | None) -> bool:
 
 
 def with_input(args: str, first: inspect.Parameter, shape: InputShape, results: Sequence[str]) -> str:
-    """Return a chained job's JSON arguments with the `results` of its parent jobs added as the first argument.
+    """Pass the results of earlier jobs in a chain to the next job, and return that job's new JSON arguments.
 
-    `first` is the task's first parameter, and `shape` selects the results. If an operator has already set a value for
-    that parameter, the operator's value is kept. If the parameter is `*args`, the results are inserted as its first
-    item. Raises IndexError if a parent's result is missing.
+    `first` is the task's first parameter, which receives the results. `shape` selects them: `0` passes `results[0]`,
+    and `[0, 1]` passes a list of the first two results. Raises IndexError if a result is missing.
+
+    If the first parameter is `*args`, the results are inserted at the front of `*args`. If it is an ordinary parameter
+    and an operator has already given it a value, that value is kept.
     """
     members = msgspec.json.decode(args, type=dict[str, Raw])
     details = trailer.read(args)

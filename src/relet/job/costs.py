@@ -39,9 +39,9 @@ These tokens are also included in the total of all tokens.
 
 _EXACT = Context(prec=80)
 _LABEL_BYTES = 400
-"""The maximum size of a label, such as a model or tenant name, by which cost totals are grouped.
+"""The maximum number of bytes in a name by which costs are grouped, such as a model or tenant name.
 
-All labels of a total together must fit into one database index key.
+The database combines several of these names in one index entry, which has a limited size.
 """
 
 CURRENCY_SIGNS = {"USD": "$", "EUR": "€", "GBP": "£"}
@@ -49,7 +49,7 @@ _PLACES = 4
 
 
 class Spent(NamedTuple):
-    """The labels, such as queue, task and tenant, by which cost totals are grouped."""
+    """The key by which cost totals are grouped: the queue, task, tenant and so on."""
 
     queue: str
     task: str
@@ -79,7 +79,10 @@ def amount_of(kind: str, amount: object) -> str:
 
 
 def total_of(amount: str) -> int | None:
-    """Convert a stored amount to a fixed-point total. Return None if it is not a number in the valid range."""
+    """Convert a cost such as "0.25" to an integer in units of 10^-12, the form in which totals are stored.
+
+    Return None if `amount` is not a number from 0 to `MAX_AMOUNT`.
+    """
     try:
         number = Decimal(amount)
     except InvalidOperation:
@@ -104,7 +107,7 @@ def sum_by_unit(entries: Iterable[tuple[str, Decimal]]) -> Sums:
 
 
 def unit_of(kind: str, unit: str) -> str:
-    """Return the unit of a usage amount that a job reported. Without a `unit`, use its `kind`, such as "pages"."""
+    """Return the unit for a job's reported usage. It defaults to the kind of usage, such as "pages"."""
     return unit or kind
 
 
@@ -127,8 +130,7 @@ def model_of(details: str | None) -> str:
 def tenant_of(options: Options) -> str:
     """Return the tenant that a job's costs are charged to.
 
-    This is the tenant used for sharing the job's queue fairly (`options.fair`), if set. Otherwise it is the job's tag
-    `tenant`.
+    The tenant comes from the option `fair_by` if the job has it, and otherwise from the job's `tenant` tag.
     """
     return options.fair if options.fair is not None else label_of(options.tags.get("tenant", ""))
 

@@ -27,7 +27,7 @@ CUSTOMER_ARGUMENTS = tuple(
 The first name that occurs in the job's arguments is used.
 """
 HOLD = "hold:"
-"""The prefix of the name under which a customer's pause or throttle is stored."""
+"""The prefix of the database key that records that a customer's jobs are paused or throttled."""
 PARKED_US = DAY
 """How long a job is postponed when its customer is paused or throttled.
 
@@ -78,7 +78,7 @@ def field_values(field: str, args: Sequence[str], options: Sequence[str | None])
     if field == TENANT or all(values):
         return values
     decoded = _decode_arguments(args)
-    # One pass for each name that occurs at all is much faster than trying every name for each of thousands of jobs.
+    # Skip argument names that none of the jobs use, which is much faster for thousands of jobs.
     names_in_use = set[str]().union(*decoded)
     for name in CUSTOMER_ARGUMENTS:
         if name in names_in_use:
@@ -131,16 +131,18 @@ class CustomerHold(NamedTuple):
 
     @property
     def ticket(self) -> str:
-        """A text that is stored in a job's options to record that this customer throttle has allowed the job to start.
+        """The id of this throttle (a rate limit on one customer's jobs).
 
-        The text includes the throttle's creation time, so it is no longer valid after the throttle has been changed.
+        When the throttle lets a job through, this id is saved on the job, so that the job is not throttled twice. The
+        id contains the time at which the throttle was set. So if an operator changes the throttle, its id changes, and
+        the job has to pass it again.
         """
         return f"{self.name}@{self.created_at}"
 
     def blocks_job(self, args: str, options: str | None) -> bool:
-        """Return whether this pause or throttle of a customer stops the job from starting.
+        """Return whether the job must wait because this customer is paused or throttled.
 
-        The customer id in `self.value` may be encrypted, so a hash of the job's customer is compared instead.
+        Customer ids are compared by hash, because the stored id (`self.value`) may be encrypted.
         """
         return (
             hold_name(self.field, field_value(self.field, args, options)) == self.name
@@ -178,9 +180,10 @@ def apply_holds(claims: Iterable[Claim], holds: Iterable[CustomerHold]) -> tuple
 
 
 def hold_name(field: str, value: str) -> str:
-    """Return the name under which a customer's pause or throttle is stored. It contains a hash of `field` and `value`.
+    """Return the name under which a customer's pause or throttle is stored.
 
-    A customer can therefore have only one pause or throttle at a time.
+    `field` and `value` identify the customer, and the name contains their hash. Pauses and throttles get the same name,
+    so a customer can have only one of them at a time.
     """
     from hashlib import blake2b
 

@@ -39,7 +39,7 @@ def mark_parents(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
 
 
 def _mark_parent(job: NewJob, *, is_parent: bool) -> NewJob:
-    """Return the job with `is_parent` set and with duplicate parents removed."""
+    """Return the job with its dependencies deduplicated, and marked with whether other jobs depend on it."""
     after = tuple({after.parent_id: after for after in job.after}.values())
     if job.is_parent is is_parent and len(after) == len(job.after):
         return job
@@ -73,10 +73,12 @@ def topological_order(jobs: Sequence[NewJob]) -> list[NewJob]:
 
 
 def _dependency_graph(jobs: Sequence[NewJob]) -> dict[bytes, set[bytes]]:
-    """Return a map from the id of each job in `jobs` to the ids that it must wait for.
+    """Return the dependency graph of `jobs`, as {job id: the ids that must finish before that job}.
 
-    If a job depends on a batch, that batch is added to the map as waiting for its member jobs. Jobs that share an order
-    key must run one after another, so each of them also waits for the previous one.
+    A job waits for its parents. If it has an order key, which makes jobs run one after another, it also waits for the
+    previous job with that key.
+
+    A job can also wait for a whole batch. The graph then has an entry {batch id: the ids of the batch's jobs}.
     """
     parent_ids = parents_of(jobs)
     graph: dict[bytes, set[bytes]] = {job.id: set() for job in jobs}

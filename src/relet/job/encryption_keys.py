@@ -16,10 +16,12 @@ The encryption keys that follow it are then used only to decrypt existing data.
 
 _KEY = r"[A-Za-z0-9+/_-]{43}=?"
 _FUNCTION = r"[^\W\d][\w.]*:[^\W\d]\w{0,41}"
-"""Matches a `keys` setting of the form `module:function`, which names a function that returns the encryption keys.
+"""Matches a `module:function` reference, such as "myapp.secrets:load_keys".
 
-The function name must be shorter than an encryption key. Otherwise a key mistakenly written as `name:KEY` would be
-treated as a function, and the import error would print the secret key.
+The `keys` setting may name such a function instead of listing the encryption keys.
+
+The function name is limited to 42 characters, because an encryption key has 43. This protects a user who writes
+`name:KEY` by mistake. Relet would otherwise try to import the key, and print it in the error message.
 """
 
 

@@ -1,8 +1,10 @@
-"""Match exceptions against lists of exception types, such as the errors that a task retries.
+"""Decide whether an exception matches a list of exception types, such as the errors that a task retries.
 
-The same rules are used for retries, for circuit breakers, for detecting that an external service is down, and for
-finding a `Snooze` or `Reject`. An exception group is matched by its members. An error raised with `raise ... from` is
-matched by its own type first. If that type is in none of the lists, the error is matched by its cause.
+An exception group is matched by the exceptions inside it. For `raise A from B`, A is checked first. B is checked only
+if A matches none of the lists.
+
+Retries and circuit breakers use these rules. Relet also uses them to detect that an external service is down, or that a
+task has raised `Snooze` or `Reject`.
 """
 
 from __future__ import annotations
@@ -18,9 +20,11 @@ from relet.job.textsafe import members_of
 ErrorTypes = tuple[type[BaseException], ...]
 
 _CATCH_ALL = (Exception, BaseException)
-"""The base classes that match any error.
+"""The exception classes that match every error.
 
-They are checked last, so that a more specific listed type can first match the error or its cause.
+They are checked only if no specific class matches. For example, take `Retry(on=Exception, give_up_on=KeyError)` and an
+error that was raised from a `KeyError`. If `Exception` were checked first, it would match, and the `KeyError` would
+never be noticed.
 """
 _MAX_DEPTH = 50
 
@@ -108,7 +112,7 @@ def is_final_flow_error(error: BaseException) -> bool:
 def is_defect(error: BaseException, give_up_on: ErrorTypes = ()) -> bool:
     """Return whether the error, or any member of an exception group, indicates a bug in the task's code.
 
-    In a workflow, this includes the failure of a step or child job that a bug caused. Exception types listed in
+    In a flow, this includes the failure of a step or child job that a bug caused. Exception types listed in
     `give_up_on` are not treated as bugs, because the task expects them.
     """
     listed = give_up_on if isinstance(give_up_on, tuple) else (give_up_on,)  # pyright: ignore[reportUnnecessaryIsInstance]  a single class is accepted too
@@ -140,10 +144,10 @@ def _verdict_precedence(verdict: Verdict) -> tuple[int, int]:
 def _match_explicitly(
     error: BaseException, include: ErrorTypes, exclude: ErrorTypes, prevails: bool, depth: int
 ) -> bool | None:
-    """Return True if the error matches a type in `include`, or False if it matches one in `exclude`.
+    """Return True if the error matches a type in `include`, False if it matches one in `exclude`, or else None.
 
-    Return None if neither list matches the error, its members or its causes. If the members of an exception group give
-    different results, return the value of `prevails`.
+    The error's causes and the members of an exception group are checked too. If one member of a group gives True and
+    another gives False, the result is the value of `prevails`.
     """
     if isinstance(error, exclude):
         return False

@@ -41,7 +41,7 @@ class Rules(msgspec.Struct, frozen=True):
     minimum: int = 20
     """The number of recent runs that a queue or worker needs before its failure rate is used to judge its health.
 
-    There is one exception. If more than `errors` runs have failed, the rate is used however few runs there were.
+    If the number of failed runs exceeds the field `errors`, the rate is used however few runs there were.
     """
 
 
@@ -81,7 +81,7 @@ class HealthPause(msgspec.Struct, frozen=True):
 
     @property
     def outage_reason(self) -> str:
-        """The text that explains the queue's downtime during this pause, including who paused it and why."""
+        """The reason to record for a paused queue's downtime, which says who paused the queue and why."""
         why = f": {self.reason}" if self.reason else "" if self.expected else UNEXPLAINED
         return f"{PAUSED}{self.by or 'somebody'}{why}"
 

@@ -16,10 +16,10 @@ import msgspec
 from relet.errors import DefinitionError, Refused
 
 Style = Literal["standard", "github", "plain"]
-"""The signature scheme of a sender.
+"""How an incoming webhook request is signed.
 
-- standard: The id or the timestamp is signed. The request's headers select Standard Webhooks 1.0, Svix, Stripe or
-  Slack.
+- standard: The signature also covers the message's id or timestamp. Relet detects the format from the headers: Standard
+  Webhooks 1.0, Svix, Stripe or Slack.
 - github: The signature is in `X-Hub-Signature-256`.
 - plain: One header holds the HMAC-SHA256 of the body, as hex or base64.
 """
@@ -65,10 +65,11 @@ class SenderKey(msgspec.Struct, frozen=True):
     Stripe and Slack use these as the HMAC key. Stripe does so even though its secrets begin with `whsec_`.
     """
     standard: tuple[bytes, ...]
-    """The HMAC keys that are accepted for a request in the Standard Webhooks format.
+    """The HMAC keys to try for a request in the Standard Webhooks format.
 
-    In that format, the key is the base64-decoded secret. A secret without the prefix `whsec_` may be either base64 or
-    plain text, so both the decoded and the undecoded bytes are accepted.
+    That format expects a base64 secret, and uses the decoded bytes as the key. If the secret lacks the usual prefix
+    `whsec_`, Relet cannot tell whether it is base64 or plain text. It then tries the secret both decoded and as
+    written.
     """
 
 
@@ -144,8 +145,7 @@ def _verify_standard(keys: Sequence[SenderKey], headers: Mapping[str, str], body
             "The request has no webhook-id header and no Svix, Stripe or Slack signature. Nothing was enqueued. "
             'If the sender signs only the body, set style="github" or style="plain".'
         )
-    # The signed text is "id.time.body". If ids could contain dots, two different events could have the same signed
-    # text, and so the same signature.
+    # Refuse ids with dots. The signed text is "id.time.body", so dots could give two events the same signature.
     if "." in event_id:
         raise Forged("The webhook-id contains a dot, which Standard Webhooks forbids. Nothing was enqueued.")
     _check_time(at, now_s)

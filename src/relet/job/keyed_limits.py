@@ -21,21 +21,25 @@ GateKey = tuple[str, str]
 """The name of a limit and the key for which it is counted, such as a customer id."""
 
 LimitRequest = tuple[str, str, int]
-"""A job's request to a concurrency or rate limit, as (limit name, key, units consumed)."""
+"""How much of a concurrency or rate limit a job needs, as (limit name, key such as a customer id, units)."""
 
 PRIORITY_HEAD_START_US = 600 * SECOND
-"""Jobs that wait for a concurrency or rate limit start oldest first. Each priority level adds this much age."""
+"""The advantage that each priority level gives a job that waits for a concurrency or rate limit.
+
+Such jobs start oldest first. A job whose priority is one level higher is treated as if it had waited this much longer.
+"""
 
 RESUMING_HEAD_START_US = 3_650 * DAY
-"""The age added to a flow (a resumable task) that continues after a wait.
+"""The head start that puts a resuming flow ahead of all other jobs that wait for the same rate limit.
 
-It is large enough to put the flow ahead of all other jobs that wait for the same rate limit.
+The job that has waited longest starts first, so Relet pretends that the flow has waited ten years.
 """
 
 BUSY_US = 50 * MS
-"""How long to wait before checking a limit again, if another transaction has locked a job that waits for it.
+"""How long to wait before trying again to make a job ready, if another transaction has locked the job's row.
 
-That transaction may belong to the user's application, and can stay open for a long time.
+This applies to jobs that were waiting for a concurrency or rate limit. The other transaction may belong to the user's
+application, and can stay open for a long time.
 """
 
 FOREVER = FAR_FUTURE
@@ -51,7 +55,7 @@ class Candidate(msgspec.Struct, frozen=True):
     asked: tuple[LimitRequest, ...]
     epoch: int
     fair: bool = False
-    """Whether the job's queue is one where tenants take turns, and the job has not been given its place there yet."""
+    """True if the job's queue lets tenants (customers) take turns, and the job has no place in that order yet."""
     due: bool = True
     """Whether the job is due. It is False if the job was postponed while it waited for a limit."""
     at: GateKey | None = None
@@ -67,23 +71,24 @@ class Candidate(msgspec.Struct, frozen=True):
         return self.order[1]
 
     def units_at(self, key: GateKey) -> int:
-        """Return the number of units that the job consumes from the rate limit identified by `key`."""
+        """Return how much of a rate limit's allowance this job uses, 1 by default. `key` identifies the rate limit."""
         return next((units for name, limit_key, units in self.asked if (name, limit_key) == key), 1)
 
 
 def waiting_position(rank: int, since: int) -> int:
-    """Return the sort key that orders a job among the jobs that wait for a limit. The lowest goes first.
+    """Return the sort key of a job that waits for a concurrency or rate limit. The lowest key starts first.
 
-    `since` is when the job began to wait, and `rank` is its priority, negated. A higher priority gives only a fixed
-    head start, so low-priority jobs do not starve.
+    Jobs are sorted by when they began to wait (`since`). Each priority level counts as a fixed amount of extra waiting
+    time, so low-priority jobs do not starve. `rank` is the negated priority.
     """
     return since + rank * PRIORITY_HEAD_START_US
 
 
 def in_lock_order(gates: Iterable[LimitRequest]) -> tuple[LimitRequest, ...]:
-    """Sort a job's concurrency and rate limits by name and key, which is the order in which they are locked.
+    """Sort a job's concurrency and rate limits into locking order: by name, then by key (such as a customer id).
 
-    If the same limit and key occur twice, keep the entry that uses the most units.
+    Each entry is (name, key, units of capacity that the job uses). Duplicates are merged, and the larger number of
+    units wins.
     """
     weights: dict[GateKey, int] = {}
     for name, key, units in gates:
@@ -102,14 +107,15 @@ class KeyedLimit(msgspec.Struct):
     """The number of jobs that this limit has let through and that are now ready or running."""
     tallies: list[LimitTally] = msgspec.field(default_factory=list[LimitTally])
     behind: Candidate | None = None
-    """The first waiting job that was left out of the current check, which loads only some of the waiting jobs.
+    """The first waiting job that was not loaded, or None if all jobs that wait for this limit were loaded.
 
-    To keep the waiting order, jobs that come after this job must not be let through yet.
+    A long waiting list is checked in batches. Jobs must start in order, so no job that comes after this one may start
+    in the current batch.
     """
     head: Candidate | None = None
-    """The first job that is still waiting for this limit after the current check has let through all that fit."""
+    """The first of the jobs that must keep waiting for this concurrency or rate limit, or None if there is none."""
     more: bool = False
-    """Whether this limit must be checked again at once, because it may have room for more of its waiting jobs."""
+    """True if the concurrency or rate limit may let more jobs start, and must be checked again at once."""
     busy: bool = False
     """Whether another database transaction has locked one of the jobs that wait for this limit."""
     _used: dict[int, int] = msgspec.field(default_factory=dict[int, int])
@@ -119,7 +125,7 @@ class KeyedLimit(msgspec.Struct):
 
     @property
     def paused(self) -> bool:
-        """Whether the limit is paused, so that it admits no job regardless of capacity."""
+        """Whether this concurrency or rate limit is paused, so that no job may start even if there is capacity."""
         return self.paused_until is not None and self.paused_until > self.now
 
     def fits(self, units: int) -> bool:
@@ -135,31 +141,31 @@ class KeyedLimit(msgspec.Struct):
         )
 
     def admits(self, candidate: Candidate) -> bool:
-        """Return whether this limit lets the job through, which needs free capacity and no earlier job still waiting.
+        """Return whether this concurrency or rate limit allows the job to run.
 
-        Call this for the jobs in the order in which they are waiting.
+        The limit must have room for the job, and no job may be waiting ahead of it. Call this for each waiting job in
+        turn, from first to last.
         """
         first = self.head is None and (self.behind is None or candidate.order < self.behind.order)
         return first and self.fits(candidate.units_at(self.key))
 
     def take(self, units: int) -> None:
-        """Record that the limit has admitted one job, which takes a concurrency slot and `units` units of each rate
-        limit.
-        """
+        """Count one more job against this limit's concurrency, and `units` against each of its rates."""
         self.slots += 1
         for rate in self.rule.rates:
             self._used[rate.window_us] += weight(rate, units)
             self.tallies.append(LimitTally(rate.window_us, rate.step(self.now), weight(rate, units)))
 
     def add_waiter(self, candidate: Candidate) -> None:
-        """Record that the candidate must wait at this limit."""
+        """Update `head`, the first job waiting for this concurrency or rate limit, if `candidate` is ahead of it."""
         if self.head is None or candidate.order < self.head.order:
             self.head = candidate
 
     def finish_round(self) -> None:
-        """Finish a check of this limit by recording the first job that is still waiting (`head`).
+        """Decide whether more of the jobs that wait for this limit can start, after a batch of them has been checked.
 
-        If the limit has room for that job, set `more`, so that the limit is checked again.
+        This sets `self.head` to the first job that is still waiting. If the limit has room for that job, it also sets
+        `self.more`, which tells the caller to check the next batch at once.
         """
         if self.behind is not None and (self.head is None or self.behind.order < self.head.order):
             self.head = self.behind
@@ -168,7 +174,7 @@ class KeyedLimit(msgspec.Struct):
 
     @property
     def used(self) -> tuple[int, ...]:
-        """For each rate of this limit, the number of units used in its current window."""
+        """The current usage of each rate. For the rates 5/s and 100/min, (2, 40) means 2 of 5 and 40 of 100."""
         return tuple(self._used[rate.window_us] for rate in self.rule.rates)
 
     @property
@@ -203,10 +209,9 @@ class KeyedLimit(msgspec.Struct):
 
 
 def ahead_if_resuming(candidate: Candidate, gates: Mapping[GateKey, KeyedLimit]) -> Candidate:
-    """Put a flow (a resumable task) that continues after a wait ahead of the other jobs that wait for a rate limit.
+    """Let a flow that resumes after a wait go ahead of the jobs that wait for a rate limit.
 
-    A rate limit does not apply to such a flow, so the flow must not get stuck behind jobs that the rate blocks. Any
-    other job is returned unchanged.
+    Such a flow is exempt from rate limits, so those jobs must not hold it up. Any other job is returned unchanged.
     """
     keys = ((name, key) for name, key, _ in candidate.asked)
     if not (candidate.resumes and any(key in gates and gates[key].rule.rates for key in keys)):
@@ -225,13 +230,16 @@ def weight(rate: Rate, units: int) -> int:
 class Decision(msgspec.Struct, frozen=True):
     """The result of checking jobs against their concurrency and rate limits.
 
-    It has three lists: the jobs that may now start, the jobs that must wait for a different limit than before, and the
-    jobs that are not due yet.
+    Jobs in `passed` may start. Jobs in `requeued` were waiting for one limit and are now blocked by another. Jobs in
+    `deferred` are not due yet.
     """
 
     passed: list[Candidate]
     requeued: list[tuple[Candidate, GateKey]]
-    """The jobs that are now blocked by a different limit than before, each with the name and key of that limit."""
+    """The jobs that were waiting for one concurrency or rate limit, and must now wait for another.
+
+    Each item holds the job and the new limit's (name, key).
+    """
     deferred: list[Candidate]
 
 
@@ -269,10 +277,11 @@ def _admit_or_queue(candidate: Candidate, requested: Sequence[tuple[KeyedLimit, 
 
 
 def _postpone(candidate: Candidate, gates: Mapping[GateKey, KeyedLimit]) -> None:
-    """Leave a job waiting until the next check of its limits.
+    """Leave a job on a limit's waiting list for now, and request that the list be checked again right away.
 
-    A job can start only if the current transaction has locked all of its limits. Some of these locks are missing when
-    the job has only just reached the front of the waiting jobs.
+    A job can have several concurrency and rate limits, and may start only if the current transaction has locked all of
+    them. This function handles a job for which one of those locks is missing. That happens, for example, if the job has
+    only just reached the front of the list.
     """
     if candidate.at is not None and candidate.at in gates:
         gates[candidate.at].add_waiter(candidate)

@@ -104,13 +104,13 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     delay_us: int | None = None
     """The delay that the task requested with `Snooze` or `RetryLater`."""
     retryable: bool = True
-    """For a failure, whether the task's retry policy allows retrying this error."""
+    """If the job raised an error, whether the task's retry policy allows retrying that error."""
     spares: tuple[str, ...] = ()
-    """For a failure, the names of the circuit breakers that ignore this error."""
+    """If the job raised an error, the names of the circuit breakers that do not count that error as a failure."""
     breaker: str | None = None
     """The name of the open circuit breaker, or of the customer's pause or throttle, that postponed the job."""
     outage: bool = False
-    """For a failure, whether the error indicates that an external service is unavailable."""
+    """If the job raised an error, whether that error indicates that an external service is unavailable."""
     is_release: bool = False
     """True if the worker, and not the task, postponed the job, for example to leave it to a worker with newer code.
 
@@ -124,7 +124,7 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     defect: bool = False
     """Whether a bug in the code caused the failure.
 
-    If a flow (a multi-step job) fails because of a bug, its completed steps are not rolled back automatically.
+    If a flow (a durable workflow) fails because of a bug, its completed steps are not undone automatically.
     """
     resumes: bool = False
     """True if the job is a flow (a resumable task) that has paused and will continue where it stopped.

@@ -24,7 +24,7 @@ class CallPlan(msgspec.Struct, frozen=True):
     var_positional: str | None
     var_keyword: str | None
     is_direct: bool
-    """Whether a call's `args` and `kwargs` can be passed unchanged to the msgspec struct that encodes them."""
+    """Whether the task's arguments can be passed unchanged to the msgspec struct that serializes them."""
     is_flat: bool
     """Whether every parameter of the task's function is positional and required."""
 
@@ -51,11 +51,13 @@ class CallPlan(msgspec.Struct, frozen=True):
         return (*args, *rest), given | named
 
     def _positional_count(self, given: Mapping[str, Any], has_rest: bool) -> int:
-        """Return how many of the decoded arguments to pass to the task's function by position.
+        """Return how many arguments to pass to the task's function by position rather than by keyword.
 
-        If there are values for `*args` (`has_rest`), all positional parameters are passed by position. Otherwise
-        arguments are passed by position up to the first one that the caller omitted. Positional-only parameters are
-        always passed by position.
+        Arguments are passed by position up to the first omitted one. For example, if `f(a, b=0, c=0)` gets only `a` and
+        `c`, the call is `f(a, c=c)` and the result is 1. There are two exceptions:
+
+        - A positional-only argument is always passed by position.
+        - If there are values for `*args` (`has_rest`), every parameter before `*args` is passed by position.
         """
         if has_rest:
             return len(self.positional)
@@ -153,7 +155,7 @@ def _struct_field(parameter: inspect.Parameter) -> tuple[str, Any] | tuple[str, 
 
 
 def decoder_type(hint: Any) -> Any:
-    """Return the type by which msgspec decodes the values of a type hint."""
+    """Return the type to pass to msgspec's decoder for values with this type hint."""
     return Any if any(hint is bare for bare in UNTYPED) else with_int64_bounds(hint)
 
 

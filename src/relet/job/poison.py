@@ -18,14 +18,18 @@ import msgspec
 from relet.job.job import SOLO_SUSPICIONS
 
 TOO_MANY_SUSPICIONS = SOLO_SUSPICIONS + 6
-"""A job fails permanently after this many workers have died while they had the job.
+"""A job fails permanently once this many workers have crashed after claiming it.
 
-During most of these deaths, the job was already isolated in a child process of its own. So either the job can kill the
-worker even from a child process, or the host has a problem that an operator should investigate.
+After the first few crashes, Relet already runs the job in a separate child process, to protect the worker. If workers
+keep crashing despite that, an operator should investigate: either the job kills them from its child process, or the
+host has a problem.
 """
 
 STAGGER_SUSPICIONS = TOO_MANY_SUSPICIONS - 3
-"""After this many worker deaths, the suspected jobs are restarted at different times to find the one at fault."""
+"""The number of worker crashes after which the affected jobs are restarted at different times.
+
+Running the jobs separately reveals which one crashes the worker.
+"""
 
 MIN_GAP_US = 10_000_000
 MAX_GAP_US = 3_600_000_000
@@ -42,23 +46,22 @@ class HeldJob(msgspec.Struct, frozen=True):
 
 
 class Judgement(NamedTuple):
-    """Lists the jobs of a dead worker that get special treatment.
+    """Relet's decision about the jobs of a crashed worker: which are not to blame, and which restart after a delay.
 
-    Normally, the worker's death is counted against each of its jobs, and each job is requeued immediately. Jobs in
-    `spared` are not blamed for the death, and jobs in `later` are restarted after a delay.
+    A job that is not listed here is requeued immediately, and the crash counts against it.
     """
 
     spared: list[bytes]
-    """The ids of the jobs against which this worker death is not counted."""
+    """The ids of the dead worker's jobs that are not blamed for its death."""
     later: dict[bytes, int]
-    """The jobs whose next run is delayed, each with its delay in microseconds."""
+    """The jobs that are suspected of killing a worker and will restart later, each with its delay in microseconds."""
 
 
 def assign_blame(held: Iterable[HeldJob], now: int) -> Judgement:
-    """Decide how to treat the jobs that a worker had when it died, in order to find the job that kills workers.
+    """Narrow down which of a dead worker's jobs crashed it.
 
-    The result lists the jobs that are not blamed for this death, and the jobs whose restart is delayed. The job that
-    the worker took last restarts first, because a job that kills its worker usually does so soon after starting.
+    The result says which jobs are cleared of this crash, and how long each suspect must wait before it restarts. The
+    most recently claimed suspect restarts first, because a bad job usually crashes its worker soon after starting.
     """
     suspects = [job for job in held if job.suspicions + 1 >= STAGGER_SUSPICIONS]
     if len(suspects) < 2:

@@ -120,8 +120,8 @@ def _frame_of(match: re.Match[str]) -> Frame:
 def _exportable_frame(match: re.Match[str]) -> Frame:
     """Build a `Frame` from a regex match in a traceback, without exposing a secret in its source line.
 
-    Python reads source lines from their files when it prints a traceback. If this frame's line contains a secret, its
-    file name is therefore wrapped in `<...>`, which stops Python from reading the file.
+    If the line contains a secret, the file name is changed from `app.py` to `<app.py>`, for example. Otherwise Python
+    would read the line from that file again when it prints the traceback.
     """
     frame = _frame_of(match)
     return frame if redact(match["source"]) == match["source"] else frame._replace(file=f"<{frame.file}>")

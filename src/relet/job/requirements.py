@@ -18,7 +18,7 @@ Scalar = str | int | bool
 CURRENT_FLOWS = "relet_flows=2"
 """A worker requirement that keeps older versions of Relet from running jobs that they would misread.
 
-It is added to flows (multi-step jobs) and to jobs that receive the previous result in a chain. Every worker of this
+It is added to flows (durable workflows) and to jobs that receive the previous result in a chain. Every worker of this
 version meets the requirement automatically.
 """
 

@@ -42,7 +42,7 @@ class ClaimLease(msgspec.Struct, frozen=True):
 def serves(queues: Collection[str], queue: str) -> bool:
     """Return whether a worker that is configured with the list `queues` takes jobs from `queue`.
 
-    An empty list means all queues. The entry "*" stands for every queue that the list does not name.
+    The worker takes jobs from all queues if the list is empty or contains "*".
     """
     return not queues or queue in queues or "*" in queues
 
@@ -64,7 +64,10 @@ class LiveWorker(msgspec.Struct, frozen=True):
     verb: str = ""
     """The command that an operator has sent to the worker: "drain", "stop", or an empty string if there is none."""
     of_queue: int = 0
-    """How many of this worker's jobs count against the concurrency limit of the queue that `relet why` is examining."""
+    """The number of jobs that this worker is running from the queue for which this snapshot was taken.
+
+    These jobs count against that queue's concurrency limit.
+    """
     seat: str = ""
     holder: str = ""
     """The name of the active worker in this worker's failover group.

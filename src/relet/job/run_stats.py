@@ -59,10 +59,7 @@ RUN_US = OUTCOMES + 1
 """
 WAIT = OUTCOMES + 2
 RUN = OUTCOMES + 2 + BUCKETS
-"""The index in a row of statistics counters at which the run time histogram starts.
-
-`WAIT` is the index at which the histogram of time in the queue starts.
-"""
+"""The start indexes of two histograms in a row of statistics: `WAIT` for queue wait times, `RUN` for run times."""
 
 COLUMNS = (
     *(str(result) for result in RunResult),
@@ -74,7 +71,7 @@ COLUMNS = (
 )
 """The name of each counter in a statistics row. These are also the columns of the database table."""
 EXCUSED_INDEX = COLUMNS.index("excused")
-"""The index of the counter for deliberate errors (`Reject` and `RetryLater`)."""
+"""The position in `COLUMNS` of the counter for errors that tasks raise on purpose (`Reject` and `RetryLater`)."""
 WAIT_MAX = EXCUSED_INDEX + 1
 RUN_MAX = EXCUSED_INDEX + 2
 """The index of the longest run time in a row of statistics counters.
@@ -144,14 +141,16 @@ class DurationHistogram(msgspec.Struct, frozen=True):
         return None
 
     def _bucket_range(self, index: int) -> tuple[float, float]:
-        """Estimate the shortest and the longest duration in a histogram bucket, for interpolating quantiles.
+        """Estimate the shortest and the longest duration in a histogram bucket.
 
-        Durations are assumed to be spread evenly over this range. Normally the range is the bucket's bounds, cut off at
-        the longest recorded duration.
+        Quantiles are computed as if the durations were spread evenly over this range. Normally the range equals the
+        bucket's bounds, but ends no later than the longest recorded duration.
 
-        One bucket gets a narrower range: the one with the largest product of count and width. Its mean is estimated by
-        subtracting the other buckets' estimated sums from the known total duration. Its range is then centred on that
-        mean.
+        The least precise bucket (the largest count times width) gets a better estimate:
+
+        1. Take the exact total of all durations, and subtract the estimated totals of the other buckets.
+        2. Divide the rest by this bucket's count to get its mean.
+        3. Narrow the range until that mean is in the middle.
         """
         edges = (0, *BOUNDS_US, max(BOUNDS_US[-1], self.max_us))
         if not self.max_us or any(self.buckets[bucket(self.max_us) + 1 :]):

@@ -52,7 +52,7 @@ class Term(NamedTuple):
 
     @property
     def argument(self) -> str | None:
-        """This search term as a filter on a job argument, in the form `path=value`, or None if it cannot be one."""
+        """The job argument that this term searches for, such as "order.id=7", or None if the term names no argument."""
         if self.field.startswith(ARGS):
             return f"{self.field.removeprefix(ARGS)}={self.value}"
         return self.value if not (self.field or self.literal) and re.fullmatch(r"[\w.]+=.+", self.value) else None
@@ -91,8 +91,11 @@ def format_search(clauses: Iterable[Clause]) -> str:
 def parse_view(line: str) -> tuple[Clause, ...]:
     """Parse the query of a saved job search (a "view").
 
-    Unlike in `parse_search`, the words of free text form one phrase, unless the query contains `AND` or `OR`. Earlier
-    releases always read free text as a phrase, and the searches that they saved must not begin to match more jobs.
+    The only difference from `parse_search` is free text. Here, `card declined` matches that exact phrase instead of
+    each word separately, unless the query contains `AND` or `OR`.
+
+    This is for compatibility. Earlier releases treated free text as a phrase, and a search that was saved then must not
+    match more jobs after an upgrade.
     """
     tokens = list(TOKEN.finditer(line))
     filters: list[str] = []
@@ -142,7 +145,10 @@ def _is_list(field: str, value: str) -> bool:
 
 
 def _terms(tokens: list[re.Match[str]]) -> Iterator[tuple[Term, bool]]:
-    """Consume the tokens of a search and yield its terms, each with a flag that is true if it is ORed to the last one."""
+    """Parse the tokens of a search query, and yield (term, whether OR joins it to the previous term).
+
+    The tokens are removed from the list as they are parsed.
+    """
     operators: set[str] = set()
     while tokens:
         token = tokens.pop(0)
@@ -174,8 +180,8 @@ def _take_time(start: str, tokens: list[re.Match[str]]) -> str:
     """
     for count in range(min(_MAX_TIME_WORDS, len(tokens)), 0, -1):
         text = " ".join([start, *(token[0] for token in tokens[:count])])
-        # Ignore a zone abbreviation such as CET for this check. Parsing it needs the user's time zone, which is not
-        # known here.
+        # Remove a time zone abbreviation such as CET first.
+        # Interpreting it would need the user's time zone, which this function does not know.
         if parse_time(re.sub(r"(?<=:\d\d) (?!NOT)[A-Z]{2,4}T$", "", text), _ANY_TIME, future=False) is not None:
             del tokens[:count]
             return text

@@ -33,7 +33,7 @@ class DeadReason(StrEnum):
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """The failure policy of a job, combined from its task and its own options."""
+    """The retry and crash limits of a job, combined from its task's options and its own."""
 
     retry: Retry = msgspec.field(default_factory=Retry)
     max_attempts: int | None = None
@@ -85,14 +85,14 @@ class Settle(msgspec.Struct, frozen=True, gc=False):
     ran: RunTiming | None = None
     """The statistics of the run, or None if the job never started running."""
     max_attempts: int = 0
-    """The number of attempts that the job is allowed. If this run crashed, it is the number of crashes allowed.
+    """The retry limit to show in the log. It is not stored.
 
-    It is used for logging and is not stored.
+    After a crash, this is the number of crashes allowed. Otherwise it is the number of attempts allowed.
     """
     started: bool = True
     """False if the task's function was never called. The store then does not count this run as a start of the job."""
     defect: bool = False
-    """True if the run failed because of a defect in the code. It is stored if the job becomes a dead letter."""
+    """True if a bug in the code caused the run to fail. This flag is stored if the job becomes a dead letter."""
     resumes: bool = False
     """True if the job is a flow (a resumable task) that will continue after a wait.
 
@@ -110,7 +110,7 @@ RunGroupKey = tuple[str, str, State, Ended]
 
 
 RunGroup = tuple[RunGroupKey, Sequence[int], Sequence[int]]
-"""A group of runs: its key, the wait time of each run, and the run time of each run."""
+"""The timings of a group of runs, as (group key, wait times, run times). A group has one queue, task and outcome."""
 
 
 def group_runs(settles: Sequence[Settle]) -> list[RunGroup]:

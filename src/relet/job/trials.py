@@ -29,16 +29,18 @@ def is_disabled_by_failures(by: str | None, reason: str | None) -> bool:
 
 
 def next_trial_at(schedule: Schedule, failures: int, ended_at: int) -> int:
-    """Return when to retry a schedule that was disabled after `failures` consecutive failures.
+    """Return when to retry a schedule that was disabled because its jobs kept failing.
 
-    The delay counts from `ended_at`, the end of the last run. It doubles with each failed retry, up to an hour. A
-    schedule with an interval or a cron expression then waits for its next regular time, but the total wait never
-    exceeds an hour.
+    The retry comes one minute after the last run ended (`ended_at`). This delay doubles with each failed retry. An
+    interval or cron schedule then also waits for its next scheduled time. In any case, the retry comes within an hour.
+
+    `failures` is the number of failures in a row, including those that disabled the schedule.
     """
     failed_trials = max(0, failures - (schedule.max_failures or 0))
     earliest = ended_at + min(MAX_DELAY_US, FIRST_DELAY_US << min(failed_trials, 6))
     latest = ended_at + MAX_DELAY_US
     if schedule.rule is not None:
-        with suppress(UsageError):  # This host does not know the schedule's time zone.
+        # If this host does not know the schedule's time zone, do not round the retry up to the next scheduled time.
+        with suppress(UsageError):
             return min(latest, schedule.rule.next_after(earliest - 1) or latest)
     return earliest

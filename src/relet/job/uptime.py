@@ -19,8 +19,7 @@ from relet.runtime.clock import SECOND
 OBJECTIVE = 99.9
 """The default uptime objective, as a percentage of the time."""
 
-# The next three texts are stored as the reasons why a queue was not being processed. Code compares stored reasons with
-# them, so do not reword them.
+# Do not reword the next three texts. They are stored as the reasons for a queue's outage, and code compares them.
 PAUSED = "it is paused by "
 UNEXPLAINED = ", who did not say why, nor until when"
 IDLE = "no worker is there, and no job waits"
@@ -87,7 +86,10 @@ class Uptime(NamedTuple):
     since_at: int
     """The time at which the period began, or at which outage monitoring began if that is later."""
     paused_us: int
-    """The time spent in pauses that had a reason or an end time. This does not count as downtime."""
+    """The time for which the queue was in a planned pause, which does not count as downtime.
+
+    A pause is planned if the operator gave a reason or an end time.
+    """
 
     @property
     def part(self) -> float | None:
@@ -181,18 +183,20 @@ class OutageChange(NamedTuple):
 def outage_change(
     open_outage: Outage | None, pause: Outage | None, detected: Outage | None, back_at: int | None, now: int
 ) -> OutageChange:
-    """Decide whether an outage of a queue (a period in which it is not processed) has ended, has begun, or both.
+    """Compare a queue's recorded outage with its current state, and decide whether an outage has ended or begun.
 
-    - `open_outage`: the outage that the store records as ongoing, if any.
-    - `pause`: set if the queue is paused now.
-    - `detected`: set if the queue has no functioning worker now.
-    - `back_at`: the start time of a worker for this queue, if one has started since `open_outage` began.
+    An outage is a period in which the queue's jobs are not processed. One outage can end as another begins, for example
+    when a pause ends but no worker is running.
+
+    - `open_outage`: the outage that was ongoing at the last check, or None.
+    - `pause`: the outage to record if the queue is paused now, or None.
+    - `detected`: the outage to record if the queue has no functioning worker now, or None.
+    - `back_at`: when the first worker for this queue started after `open_outage` began, or None if none has.
     """
     if open_outage is None:
         return OutageChange(None, pause or detected)
     if open_outage.is_downtime and detected is not None and back_at is None:
-        # The queue still has no functioning worker, so the recorded downtime continues, even if the queue was paused
-        # meanwhile.
+        # The outage continues while the queue has no functioning worker, even if the queue has since been paused.
         return OutageChange()
     new = pause or detected
     if new is None:

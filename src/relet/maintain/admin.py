@@ -1,5 +1,6 @@
-"""Maintenance tasks for the admin features: pausing and throttling customers, running bulk actions, grouping dead
-letters by cause, and recording deployments.
+"""The workers' background work for the admin features.
+
+It covers paused and throttled customers, bulk actions, grouping dead letters by cause, and recording deployments.
 """
 
 from __future__ import annotations
@@ -43,11 +44,10 @@ class AdvanceBulk:
 
 
 class TrackCauses:
-    """Group dead letters by cause (the same task and error), and raise an alert when a cause is new or has recurred.
+    """Group dead letters by task and error, and raise an alert when an error is new or has come back.
 
-    The first run reads all unresolved dead letters. Later runs read only those with a newer timestamp. That could miss
-    a dead letter whose transaction committed long after its timestamp was taken, so once a minute a run reads further
-    back.
+    The first check reads all unresolved dead letters. Later checks read only those dated after the previous check. That
+    can miss a dead letter whose transaction was slow to commit, so once a minute the check also rereads older ones.
     """
 
     name = "causes"
@@ -63,7 +63,7 @@ class TrackCauses:
         looks_back = not 0 <= now - self._looked_back_at < MAX_TRANSACTION_US
         since = min(now, self._looked_back_at) - MAX_TRANSACTION_US if looks_back else min(now, self._ran_at)
         store.track_causes(since)
-        # If an error made this run skip a group of dead letters, the next run retries it.
+        # If an error made the store skip a dead letter, keep the old timestamps so that the next run reads it again.
         if not store.isolation.has_skipped_items:
             self._ran_at = now
             self._looked_back_at = now if looks_back else self._looked_back_at

@@ -29,12 +29,16 @@ MAX_TEXT_CHARS = 1_000
 
 
 class AlertRound:
-    """Sends pending alerts to every channel that is due for a check. Several processes may do so at once."""
+    """Sends pending alerts to channels such as Slack or e-mail, each when its next check is due.
+
+    Several processes may safely do this at once.
+    """
 
     def __init__(self, store: Store, settings: Settings, clock: Clock, emit: Emitter) -> None:
-        """Prepare to send alerts.
+        """Prepare to send alerts, using the database connection `store`.
 
-        `store` must be a connection that nothing else uses, because this class turns off its decryption of job errors.
+        Do not share that connection with other code. This turns off decryption on it, so that the encrypted errors of
+        jobs stay encrypted in alerts.
         """
         self._store = store
         self._settings = settings
@@ -45,7 +49,10 @@ class AlertRound:
             store.encryption.concealing = True
 
     def run(self) -> None:
-        """Send alerts to each due channel. Failing channels come last, so that their timeouts delay no others."""
+        """Send alerts to each channel, such as Slack or e-mail, that is due for a check.
+
+        Channels whose last message failed come last, so that their timeouts delay no others.
+        """
         for channel in sorted(self._store.alert_channels(), key=lambda channel: bool(channel.error)):
             if channel.is_due and can_send(channel.kind):
                 self._serve(channel)
@@ -74,20 +81,20 @@ class AlertRound:
         return find_problems(self._snapshot)
 
     def _ongoing(self, state: AlertState) -> set[str]:
-        """Return the keys of the problems that must not be announced as resolved, although they are no longer listed.
+        """Return the keys of the problems that are no longer listed, but must not be reported as resolved.
 
-        Such a problem is either an effect of another, listed problem, or is of a kind that cannot be detected right
-        now.
+        A problem can drop out of the list of current problems and still exist. Either it is now shown as part of the
+        problem that caused it, or Relet cannot check for it right now.
         """
         keys = {effect.key for problem in self._problems for effect in problem.effects}
         unknown = undetectable_kinds(self._snapshot)
         return keys | {key for key in state.announced if key.partition(":")[0] in unknown}
 
     def _send_unsent(self, channel: AlertChannelRow, state: AlertState, sender: AlertSender, now: int) -> int:
-        """Send a channel's pending messages in order until one fails. Return the delay until the channel's next check.
+        """Send the pending alerts of one channel, such as Slack, in order. Return the delay until its next check.
 
-        The channel's state is saved before each message. Saving fails if another process has taken the channel over,
-        and sending then stops.
+        Sending stops at the first failure. The channel's state is saved before each message. If another process has
+        taken over the channel, that save is refused and sending stops too.
         """
         while state.unsent and self._store.save_alert_state(channel.name, self._token, state, HOLD_US):
             result = sender.send(state.unsent)

@@ -1,4 +1,4 @@
-"""The maintenance task that sends alerts. Workers and `relet web` run it."""
+"""Check for problems periodically, and send alerts about them. Workers and `relet web` do this in the background."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ class SendAlerts:
     def __init__(
         self, open_store: Callable[[], Store], settings: Settings, clock: Clock, emit: Emitter, *, polls: bool = False
     ) -> None:
-        """Set up the task.
+        """Set up the maintenance task that sends alerts.
 
-        The task normally runs when `PendingCheck` finds that an alert channel is due. A process without that check
-        passes `polls=True`, and the task then runs on a timer.
+        In a worker, the task runs whenever the store reports that it is time to check for alerts. Other processes pass
+        `polls=True`, which makes the task run on its own timer.
         """
         self.runs_when = None if polls else PendingWork.ALERTS
         self._open_store = open_store

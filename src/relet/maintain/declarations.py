@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class KeptNames(NamedTuple):
-    """The queues, limits and schedules that keep their stored settings, even if the app's code defines others."""
+    """The queues, limits and schedules whose settings in the store must not be overwritten by the app's code."""
 
     queues: Collection[str] = ()
     limits: Collection[str] = ()

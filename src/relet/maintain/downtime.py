@@ -94,9 +94,10 @@ class DowntimeTracker:
         return [Downtime(now - span.since, now - span.until, because) for span, because in sorted(spans)]
 
     def _is_due_to_suspension(self, refused: _Span) -> bool:
-        """Return whether an apparent store outage was really a suspension of this process.
+        """Return whether the database only seemed to be down because this process was frozen.
 
-        That is assumed if the process was suspended for more than half of the period `refused`.
+        `refused` is the period in which the database seemed to be down. Returns True if one freeze covered more than
+        half of that period.
         """
         return any(2 * refused.overlap_us(suspension) > refused.us for suspension in self._suspensions)
 

@@ -1,4 +1,7 @@
-"""Maintenance tasks that correct due times which were computed with a wrong clock or with outdated time zone rules."""
+"""Correct the due times of retries and schedules that were computed with a wrong clock or outdated time zone rules.
+
+Workers do this periodically in the background.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +11,10 @@ from relet.store.port.store import Store
 
 
 class CorrectRetries:
-    """Correct the due times of retries that were scheduled while the store's clock was wrongly ahead.
+    """Reschedule retries that would wait too long because the database's clock was wrong.
 
-    Such a retry would wait too long. It is moved earlier, so that it waits for its usual delay from now.
+    For example, a clock that was an hour ahead has scheduled them an hour late. Each such retry is changed to wait only
+    its normal delay, counted from now.
     """
 
     name = "correct retry times"

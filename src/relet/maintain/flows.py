@@ -1,4 +1,4 @@
-"""Maintenance tasks for flows that are waiting for events or child jobs."""
+"""The workers' background work for flows: waking those whose wait is over, and deleting old events."""
 
 from __future__ import annotations
 
@@ -42,16 +42,21 @@ class SweepFlows:
     runs_when = PendingWork.ENDS
 
     def __init__(self, keep_us: int, plain_tasks: Collection[str] = ()) -> None:
-        """Set up the cleanup.
+        """Set up the deletion of flow events that are older than `keep_us`.
 
-        `plain_tasks` names the worker's tasks that are not flows. Old events are kept for failed jobs that may be
-        flows, but need not be kept for jobs of these tasks.
+        A failed flow may need old events when it is retried, so by default every failed job delays their deletion.
+        `plain_tasks` names the worker's tasks that are not flows. Their jobs never receive events, and so cause no
+        delay.
         """
         self._keep_us = keep_us
         self._plain_tasks = plain_tasks
         self._after: bytes | None = None
         self._horizon: EventHorizon | None = None
-        """The cutoff up to which old flow events are being deleted, or None if there are no more to delete."""
+        """The cutoff of the cleanup in progress: flow events older than this may be deleted. None between cleanups.
+
+        One cleanup deletes events in several batches. The cutoff is kept for all of them, because it is slow to
+        compute.
+        """
         self._checked_at: int | None = None
 
     def run(self, store: Store) -> int | None:
@@ -68,9 +73,10 @@ class SweepFlows:
         return SECOND if self._after else None
 
     def _new_horizon(self, store: Store) -> EventHorizon | None:
-        """Return the cutoff up to which old flow events can be deleted, or None if no cleanup is due.
+        """Start a cleanup of old flow events by computing its cutoff. Return None if no cleanup is due.
 
-        The cutoff is computed at most hourly, because doing so reads every unfinished job.
+        Computing the cutoff is slow, because it reads every unfinished job. It is therefore done at most once an hour,
+        or once per retention period if that is shorter.
         """
         now = store.now()
         if self._checked_at is not None and abs(now - self._checked_at) < min(HOUR, self._keep_us):

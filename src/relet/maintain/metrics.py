@@ -1,4 +1,4 @@
-"""Maintenance tasks that write this worker's statistics, record the queue depths, and evaluate health."""
+"""A worker's periodic monitoring work: save its statistics, record the queue lengths, and run the health checks."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Counts(Protocol):
         ...
 
     def mark_written(self, stats: PendingStats) -> None:
-        """Mark these statistics as written."""
+        """Record that these statistics have been saved to the store, so that they are not saved twice."""
         ...
 
     def totals(self) -> tuple[int, int]:
@@ -66,10 +66,11 @@ class WriteMetrics:
         downtime: DowntimeTracker | None = None,
         pending_check: PendingCheck | None = None,
     ) -> None:
-        """Set up the task that writes statistics and runs health checks.
+        """Set up the background work that saves a worker's statistics and runs health checks.
 
-        `rules` holds the thresholds for the health checks, or is None to skip the checks. `pending_check` tells this
-        task when it is time to record the queue depths. Without one, the task asks the store each time it runs.
+        - `rules`: the thresholds for the health checks. None turns the checks off.
+        - `pending_check`: the worker's regular poll for background work, which also says when the queue lengths should
+          be recorded. Without it, this class makes a query of its own to find that out.
         """
         self._pending_check = pending_check
         self._downtime = downtime
@@ -86,7 +87,8 @@ class WriteMetrics:
         self._evaluated_at = clock.steady() - HEALTH_CHECK_US
         """The time of this worker's last health check.
 
-        It starts in the past, so that the first check runs at once and replaces any stale status of a previous worker.
+        The initial value is backdated, so that a new worker runs a check at once. The stored health status may be out
+        of date until then.
         """
         self._last_tally: HealthTally | None = None
 
@@ -99,15 +101,16 @@ class WriteMetrics:
     def _evaluate_health(self, store: Store, rules: Rules) -> None:
         run_one = store.isolation.run_one
         due = run_one("the count of waiting jobs", partial(self._record_depths, store, rules))
-        # Save the periods in which this process could not work before health is checked. Otherwise the check could
-        # wrongly report that no worker was running during them.
+        # Before the health check, save the periods in which this worker was suspended or could not write.
+        # Otherwise the check could wrongly report that no worker was running in those periods.
         run_one("outage records", partial(self._record_downtime, store))
         now = self._clock.steady()
         worker_check_due = now - self._evaluated_at >= HEALTH_CHECK_US
-        # Health is evaluated even while the queue depths cannot be recorded.
+        # Run the health check even if recording the queue lengths has failed (`due` is None).
         if due or (due is None and worker_check_due):
+            # Update the statistics for jobs that no worker finished, such as jobs cancelled in the queue.
             while store.count_ends(COUNT_BATCH) == COUNT_BATCH:
-                """Count the finished runs in batches, until none are left."""
+                pass
             self._emit_changes(store.evaluate_health(rules))
         if worker_check_due:
             self._evaluated_at = now
@@ -170,7 +173,10 @@ class WriteMetrics:
 
 
 class PublishCounts(msgspec.Struct):
-    """Publish the worker's run counts once a second, so that operators see them before the next lease renewal."""
+    """Save the worker's counts of finished and failed runs once a second, so that operators see current numbers.
+
+    Otherwise the counts would be saved only when the worker renews its lease.
+    """
 
     name = "publish counts"
     every_us = SECOND

@@ -1,4 +1,4 @@
-"""The maintenance task that warns of ready jobs which this worker cannot decrypt."""
+"""A worker's periodic check that warns of ready jobs which the worker cannot decrypt."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class ReportMissingKeys:
     every_us = 60 * SECOND
 
     def __init__(self, queues: Sequence[str], emit: Emitter) -> None:
-        """`queues` are the queues that the worker serves. If it is empty or contains "*", it serves all queues."""
+        """Set up the check for the worker's `queues`. If that is empty or contains "*", all queues are checked."""
         self._queues = () if "*" in queues else tuple(queues)
         self._emit = emit
         self._reported: set[str] = set()

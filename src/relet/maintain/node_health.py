@@ -1,4 +1,7 @@
-"""The maintenance task that records when the hosts of a PostgreSQL URL were last healthy."""
+"""Periodically record when the PostgreSQL servers were last healthy.
+
+This is done only if the database URL lists several servers, such as a primary and its replicas.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +18,10 @@ from relet.store.port.store import Store
 
 
 class RecordNodeHealth:
-    """Query the hosts on behalf of all processes, so that the list of problems can show since when one is down.
+    """Record when the PostgreSQL servers were last healthy, so that Relet can report how long one has been down.
 
-    PostgreSQL keeps no such time. The query has its own thread, because a host that is down may answer only with a
-    timeout.
+    PostgreSQL does not keep that time. One process checks the servers on behalf of all others. It does so in a separate
+    thread, because connecting to a server that is down may block until a timeout.
     """
 
     name = "record node health"
@@ -37,14 +40,17 @@ class RecordNodeHealth:
         return None
 
     def check(self) -> None:
-        """Query the hosts and record the result, unless they accept no writes."""
+        """Check the health of the PostgreSQL servers, and save the result if the database accepts writes."""
         health = ClusterHealth.of(query_nodes(self._url))
         if health.is_healthy:
-            # The other maintenance tasks report an outage, and the next check tries again.
+            # Ignore a database error, because other maintenance tasks report outages and the next check tries again.
             with suppress(StoreError), closing(self._open_store()) as store:
                 store.record_node_health(is_degraded=is_degraded(health))
 
 
 def node_health_tasks(open_store: Callable[[], Store], url: str) -> list[RecordNodeHealth]:
-    """Return the task if the store needs it. The nodes of a cluster keep this time themselves."""
+    """Return a list with one `RecordNodeHealth` task if `url` lists several PostgreSQL hosts, or else an empty list.
+
+    A cluster that Relet manages needs no such task, because its nodes record when they were last healthy.
+    """
     return [RecordNodeHealth(open_store, url)] if is_postgres(url) and has_several_nodes(url) else []

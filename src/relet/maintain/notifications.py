@@ -1,6 +1,6 @@
-"""Maintenance tasks that create webhook deliveries and report budget events.
+"""Create the jobs that send webhooks, and report spending budgets that are running out.
 
-Every worker runs them, and the first one to find an event handles it.
+Every worker checks for such events in the background, and the first one to find an event handles it.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class CreateWebhookDeliveries(msgspec.Struct):
             self._declared = True
 
     def _create_deliveries(self, store: Store) -> bool:
-        """Create deliveries in batches, and return whether more events may be waiting."""
+        """Turn new events into outgoing webhook messages, in batches. Return whether more events may be waiting."""
         return all(store.create_deliveries(self.ids.jobs, BATCH) == BATCH for _ in range(MAX_BATCHES))
 
 
@@ -75,7 +75,7 @@ class PruneDeliveries(msgspec.Struct):
 class ReportBudgets(msgspec.Struct):
     """Emit an event for each budget that is nearly used up or exceeded. Only the first worker to notice it does so.
 
-    An exceeded budget takes effect in the store whether or not this task runs.
+    An exceeded budget takes effect in the store whether or not it is reported.
     """
 
     name = "budgets"

@@ -1,4 +1,4 @@
-"""The maintenance task that checks, in one SQL statement, which other maintenance tasks have work to do.
+"""Check in one SQL statement which background work is needed, such as making delayed jobs ready.
 
 This keeps the number of queries from an idle worker low.
 """
@@ -13,46 +13,46 @@ from relet.store.port.store import Store
 
 BUSY_US = 250 * MS
 IDLE_US = SECOND
-"""The interval between checks for maintenance work while the worker is idle.
+"""How often an idle worker checks for background work, such as making delayed jobs ready.
 
 Workers are not notified of delayed jobs, so such a job may start late by up to this interval.
 """
 SOON_US = BUSY_US + IDLE_US
-"""How far ahead the check for maintenance work looks.
+"""How far ahead a worker looks when it polls for background work, such as making delayed jobs ready.
 
 Work that will be due within this time is already reported as pending, so that it can start on time.
 """
 LATE_US = 100 * MS
-"""How overdue the check for maintenance work may be before the heartbeat thread stops relying on it.
+"""How late the worker's poll for background work (`PendingCheck`) may be before another thread steps in.
 
-That check also detects commands to this worker, such as a request to stop. If it is late, the heartbeat thread polls
-for commands itself.
+That poll also picks up operator commands, such as "stop". If it is overdue by more than this, the heartbeat thread
+starts to check for commands itself.
 """
 IDLE_AFTER_US = 30 * SECOND
 DEPTH_US = 5 * SECOND
 """The interval at which one of the workers records the queue depths and evaluates health."""
 
 WATCHERS = 3
-"""How many of a set of identical workers poll for maintenance work at the full rate.
+"""How many workers of a group of identical ones (same tasks, queues and version) poll for maintenance at full speed.
 
-The others poll less often, and are said to be "in reserve". The newest workers poll at the full rate. A restarted
-worker therefore never leaves the polling to its dead predecessors.
+Any further workers are "in reserve", and poll less often. The newest workers are the ones that poll at full speed,
+because after a restart the older ones may still be registered although they are dead.
 """
 RESERVE_SLOWDOWN = 4
-"""How many times less often a worker polls for maintenance work if enough other workers poll at the full rate."""
+"""The factor by which a worker lengthens its maintenance polling interval when enough other workers are polling."""
 COUNT_PEERS_US = 6 * SECOND
 _TIME_CRITICAL = frozenset((PendingWork.DUE, PendingWork.SCHEDULES, PendingWork.WEBHOOKS, PendingWork.DEPTH))
-"""The kinds of maintenance work that are urgent.
+"""The kinds of background work that must happen on time, such as making delayed jobs ready.
 
-A worker polls less often if enough other workers are polling. While urgent work is pending, it returns to the normal
-rate of an idle worker.
+While such work is pending, a worker polls at its full rate. Otherwise it may poll less often and rely on other workers.
 """
 
 
 class PendingCheck:
-    """Finds out which kinds of maintenance work are pending.
+    """Polls the store for background work that needs doing, such as making delayed jobs ready.
 
-    A maintenance task that names a kind of work in its `runs_when` attribute sleeps until this check finds such work.
+    A maintenance task sleeps until this poll finds work for it. The task's attribute `runs_when` says which kind of
+    work it handles.
     """
 
     name = "check pending work"
@@ -65,19 +65,21 @@ class PendingCheck:
         session: Callable[[], bytes | None] = lambda: None,
         tasks: Iterable[str] = (),
     ) -> None:
-        """Set up the check for pending maintenance work.
+        """Set up a worker's poll for background work, such as making delayed jobs ready.
 
-        `progress` returns a value that changes whenever a job finishes on this worker, which shows that the worker is
-        busy. SQL clients can request jobs by inserting rows, and `tasks` names the tasks for which this worker handles
-        such requests.
+        `progress` tells whether the worker is busy: its return value changes whenever the worker finishes a job.
+
+        `tasks` names the worker's tasks. The poll also looks for jobs of these tasks that clients have submitted with a
+        plain SQL insert into the table `inbox`.
         """
         self.every_us = min(poll_us, IDLE_US)
         self.pending: frozenset[PendingWork] = frozenset(PendingWork)
-        """The kinds of work that the last check found."""
+        """The kinds of background work, such as making delayed jobs ready, that were pending at the last poll."""
         self.skip_polls_until = FAR_PAST
-        """The time until which the heartbeat thread need not poll the store for commands to this worker.
+        """The time until which the heartbeat thread need not poll for operator commands, such as "stop".
 
-        This check also detects such commands, and moves the time forward whenever it finds none.
+        This avoids duplicate queries, because `PendingCheck` looks for those commands too. Each check that finds no
+        command extends the time.
         """
         self._session = session
         self._tasks = tasks
@@ -94,12 +96,12 @@ class PendingCheck:
             self._in_reserve = store.newer_peers(session_id, WATCHERS) >= WATCHERS
             self._count_peers_at = self._clock.steady() + COUNT_PEERS_US
         if self._in_reserve:
-            # Enough other workers poll at the full rate, so this one polls rarely. It must therefore look further
-            # ahead. It records the queue depths only if the others are late in doing so.
+            # This worker polls rarely, because enough other workers already poll for maintenance work.
+            # It looks further ahead, to cover the longer time until its next poll.
+            # It records queue lengths only if the last sample is overdue.
             soon_us, depth_us = BUSY_US + RESERVE_SLOWDOWN * IDLE_US, DEPTH_US + 2 * IDLE_US
         else:
-            # Treat recording the queue depths as due `IDLE_US` early, because that much time may pass before the next
-            # check.
+            # Queue depths are sampled during polls, so take a sample now if it would be overdue by the next poll.
             soon_us, depth_us = SOON_US, DEPTH_US - IDLE_US
         self.pending = store.pending_work(soon_us, depth_us, session_id, list(self._tasks))
         now = self._clock.steady()
@@ -107,7 +109,7 @@ class PendingCheck:
         if session_id is not None and PendingWork.SESSION_CHANGED not in self.pending:
             self.skip_polls_until = now + IDLE_US + LATE_US
         if self._in_reserve:
-            # Deleting old jobs takes many statements and is not urgent, so leave it to the other workers.
+            # Enough other workers are doing background work, so leave the slow deletion of old jobs to them.
             self.pending -= {PendingWork.ENDS}
             return self.every_us if self.pending & _TIME_CRITICAL else RESERVE_SLOWDOWN * self.every_us
         if progress != self._seen or PendingWork.DUE in self.pending:

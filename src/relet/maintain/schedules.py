@@ -1,6 +1,7 @@
-"""Maintenance tasks that create the jobs of schedules. A schedule that is declared in code is called a "routine".
+"""Enqueue the jobs of periodic tasks when they are due, as Celery beat does.
 
-Every worker runs these tasks. The first worker to notice that a schedule is due creates its job.
+Every worker does this in the background, and the first one to notice a due schedule creates its job. A schedule that is
+declared in code is called a "routine".
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ BATCH = 100
 class FireSchedules(msgspec.Struct):
     """Create the jobs of schedules that are due.
 
-    If a schedule will be due soon, this task runs again at exactly that time.
+    If a schedule will be due soon, the check is repeated at exactly that time.
     """
 
     name = "fire"

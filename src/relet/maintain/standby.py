@@ -15,25 +15,31 @@ from relet.store.port.leadership import Seat
 from relet.store.port.store import Store
 
 PREFERRED_WAIT_POLLS = 3
-STARTUP_WAIT_POLLS = 20
-"""How many polls a standby worker waits before it takes a vacant active role.
+"""How many polls a standby worker waits before it becomes active, if a preferred worker (lower `rank`) exists.
 
-The wait gives a more preferred worker (one with a lower `rank`) the chance to take the role first.
-`PREFERRED_WAIT_POLLS` applies if such a worker is known to exist. `STARTUP_WAIT_POLLS` applies if the other workers may
-still be starting.
+The wait gives the preferred worker the chance to become active first.
+"""
+STARTUP_WAIT_POLLS = 20
+"""How many polls a standby worker waits before it becomes active, if it has not yet seen any active worker.
+
+The other workers may still be starting. The wait gives a preferred one (with a lower `rank`) the chance to become
+active first.
 """
 PROMISE_WAIT_POLLS = 30
-"""How many polls the other standby workers wait when the active role is being handed to one particular worker."""
+"""How many polls a standby worker waits when another worker was chosen to become active but has not taken over.
+
+After that, the waiting worker asks to become active itself.
+"""
 
 
 class AcquireSeat(msgspec.Struct):
-    """Manage this worker's role in its active/standby group, in which only the active worker claims jobs.
+    """Switch this worker between active and standby. In an active/standby group, only the active worker claims jobs.
 
-    This worker becomes active if no other worker is. It steps down if another worker is chosen to take over.
+    This worker becomes active if no other worker is. It steps down if another worker is chosen to take over. Each check
+    normally costs one database read.
 
-    The active role (the "seat") has no lease of its own. It becomes vacant when the store deregisters the active
-    worker. A worker whose lease has expired has already stopped claiming jobs by then. Each run of this task normally
-    costs one read.
+    The active role (the "seat") has no lease of its own, and ends with the active worker's ordinary lease. When that
+    lease expires, the worker stops claiming jobs and is deregistered, so a standby worker can take over.
     """
 
     name = "seat"
@@ -50,14 +56,14 @@ class AcquireSeat(msgspec.Struct):
     """
     emit: Emitter
     failback: bool
-    """Whether this worker takes over from an active worker that is less preferred, meaning one with a higher `rank`."""
+    """Whether this standby worker takes over from a less preferred active worker, meaning one with a higher `rank`."""
     _seated_session: bytes | None = None
     _reported_holder: bytes | None = None
-    """The session id of the active worker that was last reported in an event."""
+    """The id of the worker that the log last named as active. It prevents logging the same failover twice."""
     _free_polls: int = 0
-    """The number of consecutive polls that found all workers on standby and none active."""
+    """How many times in a row this standby worker has found that its failover group has no active worker."""
     _promised_polls: int = 0
-    """The number of consecutive polls spent waiting for the chosen successor to become the active worker."""
+    """How many polls in a row have found that the worker chosen to become active has not taken over yet."""
 
     def run(self, store: Store) -> int | None:
         session_id = self.session()
@@ -78,7 +84,7 @@ class AcquireSeat(msgspec.Struct):
         return None
 
     def _should_wait(self, seat: Seat) -> bool:
-        """Return whether this worker should leave the vacant active role to a more preferred worker for now.
+        """Return whether this standby worker should delay taking over, so that a preferred worker can do so first.
 
         It waits only for a limited time, because the preferred worker may be stuck even though its lease is still
         valid.
@@ -92,10 +98,10 @@ class AcquireSeat(msgspec.Struct):
         )
 
     def _become_active(self, session_id: bytes) -> None:
-        """Record that this worker has changed from standby to active.
+        """Record that this worker has changed from standby to active. Repeated calls do nothing.
 
-        This is also called on discovering that an earlier request to become active succeeded, although its reply was
-        lost.
+        Normally this is called as soon as the store grants the active role. If the store's reply is lost, it is called
+        at the next poll, which shows that this worker is already active.
         """
         if self._seated_session != session_id:
             self._seated_session = self._reported_holder = session_id

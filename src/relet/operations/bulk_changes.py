@@ -56,7 +56,7 @@ class BulkRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     grace_us: int = 0
     hold: str = ""
     keys: tuple[str, ...] = ()
-    """The ids of the encryption keys that were available to the process that started the action."""
+    """The ids of the encryption keys held by the process that started the bulk action."""
     decrypts: bool = False
     """Whether the user who started the bulk action was allowed to see decrypted job data.
 
@@ -74,9 +74,9 @@ class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
     copy_id: bytes
     """The id for a copy of this job. A copy is enqueued to run the job again, or to undo its cancellation."""
     provisional: bool = False
-    """Whether `copy_id` is only a placeholder, to be replaced with a fresh id when the job is copied.
+    """True if `copy_id` is a placeholder. The real id is generated when the job is copied.
 
-    This is false once the copy exists. It is also false in bulk actions that an older version of Relet started.
+    False once the job has been copied. Bulk actions from older versions of Relet never use placeholders.
     """
     letter: DeadLetterFacts | None = None
     """The details of the job's permanent failure.
@@ -84,21 +84,20 @@ class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
     They are saved when a bulk action retries the job, so that undoing the action can make the job a dead letter again.
     """
     time_limits: TimeLimits | None = None
-    """The job's expiry and deadline, saved when the action snoozes the job so that an undo can restore them."""
+    """The job's expiry and deadline before a bulk action postponed it, saved so that an undo can restore them."""
 
 
 class Backup(msgspec.Struct, frozen=True):
     """The serialized database rows of a job that a bulk action deleted, kept so that the deletion can be undone.
 
-    A bulk action stores one entry for each of its jobs. When the job is deleted, this backup replaces the `JobSnapshot`
-    in that entry.
+    The backup is stored in the bulk action's list of jobs, in place of the job's `JobSnapshot`.
     """
 
     rows: str
 
 
 class BulkRun(NamedTuple):
-    """The store connection, request and other context with which a bulk action changes one batch of jobs."""
+    """Everything that a bulk action needs to change one batch of jobs, such as the store and the user's request."""
 
     store: Store
     id: bytes
@@ -108,12 +107,16 @@ class BulkRun(NamedTuple):
     undo_data: dict[bytes, JobSnapshot | Backup]
     """The data needed to undo the change to each job, by job id. The change functions fill it in."""
     blocked: dict[bytes, str]
-    """The jobs that cannot be restored at the moment, for example because their queue is closed, each with the reason.
+    """The jobs that an undo of the bulk action cannot restore right now, as {job id: reason}.
 
-    If there are any, undoing the bulk action stops. These jobs are tried again when the user repeats the undo.
+    For example, a job's queue may be closed to new jobs. The undo then stops, and these jobs are tried again when the
+    user repeats it.
     """
     deferred: set[bytes]
-    """The ids of the jobs that were too much data for the current transaction, and are left for the next batch."""
+    """The ids of the jobs to delete in the next transaction.
+
+    Jobs are backed up before they are deleted, and one transaction holds only a limited amount of backup data.
+    """
 
     @property
     def reason(self) -> str:
@@ -161,10 +164,10 @@ def _cancel(run: BulkRun, jobs: Jobs) -> list[str]:
     current = run.store.insights.jobs_by_id(_ids(jobs))
 
     def why_not(job_id: bytes) -> str:
-        """Return "" if this bulk action cancelled the job, or else the reason why it did not.
+        """Return why this bulk action did not cancel the job, or "" if it did.
 
-        Two bulk actions may try to cancel the same job. The job counts as cancelled only by the action whose id is in
-        its cancellation reason. Otherwise, undoing both actions would restore the job twice.
+        If two bulk actions both took credit for cancelling a job, undoing both would restore the job twice. An action
+        therefore takes credit only if its own id appears in the job's cancellation reason.
         """
         row = current.get(job_id)
         if row and any(run.reason in (text or "") for text in (row.error, row.cancel_asked)):
@@ -199,12 +202,12 @@ def _run_again(run: BulkRun, jobs: Jobs) -> list[str]:
 def _copy_jobs(
     run: BulkRun, jobs: Jobs, build: Callable[[JobRow, JobSnapshot, JobTies], NewJob | str], *, is_undo: bool
 ) -> list[str]:
-    """Enqueue a copy of each job, in order. Return for each job why it was not copied, or "" if it was.
+    """Enqueue a copy of each job, in order. Return one string per job: "" on success, or the reason for the failure.
 
-    `build` returns a job's copy, or the reason why the job cannot be copied.
+    The function `build` makes the copy of one job, or returns the reason why it cannot.
 
-    When a bulk action is being undone (`is_undo`), copying stops at the first copy that is refused. If it continued,
-    later jobs could overtake a job that must run before them.
+    Pass `is_undo=True` when undoing a bulk action. Copying then stops as soon as one copy is refused, so that later
+    jobs cannot run ahead of the refused job.
     """
     ties = run.store.insights.job_ties(_ids(jobs))
     copies: dict[bytes, NewJob] = {}
@@ -264,7 +267,10 @@ def _why_not_restorable(run: BulkRun, row: JobRow, ties: JobTies) -> str:
 
 
 def _why_not_independent(run: BulkRun, row: JobRow, ties: JobTies) -> str:
-    """Return why the job cannot be copied, if it has links to other jobs that a copy would lose. Otherwise return ""."""
+    """Return an error text if the job depends on other jobs or is part of a flow, or else "".
+
+    Such a job cannot be copied, because the copy would lose those links.
+    """
     parents = run.store.insights.parents(row.id) if ties.has_parents else ()
     if not all(_is_unique_key_predecessor(run, row, edge) for edge in parents):
         return "it depends on other jobs, which a copy would not wait for"
@@ -274,16 +280,19 @@ def _why_not_independent(run: BulkRun, row: JobRow, ties: JobTies) -> str:
 
 
 def _copy_id(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> bytes:
-    # Give the copy a new id now. Limits, tenant fairness and later bulk actions all order jobs by id, so the ids of the
-    # copies must increase in enqueue order. The placeholder ids do not, because they were assigned while the jobs were
-    # selected, newest job first.
+    """Return the id for the copy that a bulk action makes of this job.
+
+    The copy got a temporary id when the jobs were selected, newest job first. Those ids are in reverse order, so each
+    is replaced with a new id here. Ids must increase in enqueue order, because limits, tenant fairness and bulk actions
+    all sort jobs by id.
+    """
     if snapshot.provisional:
         snapshot = run.undo_data[row.id] = replace(snapshot, copy_id=run.ids.job(), provisional=False)
     return snapshot.copy_id
 
 
 def _enqueue_copy(run: BulkRun, copy: NewJob) -> str:
-    """Enqueue a copy. Return the reason why it was not enqueued, or "" if it was."""
+    """Enqueue a copy of a job. Return the reason why it was not enqueued, or "" if it was."""
     if copy.options.unique is not None:
         copy = replace(copy, options=replace(copy.options, copied_by=run.id.hex()))
     ((stored_id, _),) = run.store.enqueue([copy])
@@ -291,7 +300,10 @@ def _enqueue_copy(run: BulkRun, copy: NewJob) -> str:
 
 
 def _is_unique_key_predecessor(run: BulkRun, row: JobRow, edge: EdgeRow) -> bool:
-    """Return whether the job waited for this parent job only because both had the same unique key."""
+    """Return whether the job has this dependency (`edge`) only so that it runs after its own duplicate.
+
+    A duplicate is another job with the same task and unique key.
+    """
     key = options_of(row.options).unique
     if key is None or (edge.name, edge.need) != (row.task, ParentEnd.END):
         return False
@@ -300,13 +312,13 @@ def _is_unique_key_predecessor(run: BulkRun, row: JobRow, edge: EdgeRow) -> bool
 
 
 def _handle_unique_conflict(run: BulkRun, job: NewJob, holder_id: bytes) -> str:
-    """Handle a copy of a job that was not enqueued, because an existing job has the same unique key.
+    """Handle a duplicate: a bulk action tried to enqueue `job`, but the job `holder_id` has the same unique key.
 
-    The existing job may itself be a copy that this bulk action made of an older job. In that case the new copy is
-    enqueued again with `rerun=True`, so that the task still runs with the newer arguments. This is never done for a job
-    with an order key.
+    `job` is a copy of an earlier job, and is usually skipped. However, the same bulk action may have created both jobs,
+    with different arguments. Both should then run, so `job` is enqueued with `rerun=True`. A job with an order key is
+    always skipped.
 
-    Returns the reason why no copy was made, or "" if one was.
+    Returns "" if `job` was created, or else the reason why it was not.
     """
     holder = None if job.options.order is not None else run.store.insights.job(holder_id)
     if holder is None or options_of(holder.options).copied_by != run.id.hex() or holder.args == job.args:
@@ -405,8 +417,8 @@ def _reopen(run: BulkRun, jobs: Jobs) -> list[str]:
 
 
 def _set_resolved(run: BulkRun, jobs: Jobs, notes: Mapping[bytes, str], *, resolved: bool) -> list[str]:
-    # A job may have run again since it was selected. Pass the number of runs that it had then, so that the store can
-    # check that number under a lock.
+    # Skip any job that has run again since the bulk action selected it.
+    # To detect that, the store locks each job and compares its run count with the count passed here.
     epochs = {row.id: snapshot.epoch for row, snapshot in jobs}
     changed = set(run.store.resolve_many_dead(notes, resolved, run.by, epochs))
     return ["" if row.id in changed else _RAN_AGAIN if row.state is State.DEAD else "it is not dead" for row, _ in jobs]
@@ -414,7 +426,8 @@ def _set_resolved(run: BulkRun, jobs: Jobs, notes: Mapping[bytes, str], *, resol
 
 @_unless_run_again
 def _delete(run: BulkRun, jobs: Jobs) -> list[str]:
-    flows = _flows(run, jobs)  # Flows are deleted without a backup.
+    # Back up the jobs, so that the deletion can be undone. Flows are deleted without a backup.
+    flows = _flows(run, jobs)
     backups = _back_up(run, [row.id for row, _ in jobs if row.id not in flows])
     rows = [row for row, _ in jobs if row.id in flows or row.id in backups]
     deleted = set[bytes]()
@@ -454,7 +467,7 @@ def _back_up(run: BulkRun, job_ids: Sequence[bytes]) -> dict[bytes, str]:
 
 
 def _undo_delete_without_backup(_run: BulkRun, jobs: Jobs) -> list[str]:
-    """Refuse to undo deletions that have no backup. Deletions with a backup are undone by `restore_deleted`."""
+    """Report that these deleted jobs cannot be restored. Jobs that have a backup go to `restore_deleted` instead."""
     return ["another job has its id"] * len(jobs)
 
 
@@ -471,8 +484,8 @@ def _hold(run: BulkRun, jobs: Jobs) -> list[str]:
     if hold is None:
         return ["the customer was resumed"] * len(jobs)
     run.store.park([row.id for row, _ in jobs if hold.blocks_job(row.args, row.options)], hold.name)
-    # Report every pending job as changed, even if it was not postponed just now. A worker that takes such a job sees
-    # the customer's pause and postpones the job itself.
+    # Report every pending job as paused, even if `park` could not postpone it.
+    # Such a job still does not run, because a worker postpones any job that it claims for a paused customer.
     return [_refusal_unless(row.state, *PENDING_STATES) for row, _ in jobs]
 
 
@@ -492,7 +505,7 @@ class BulkKind(NamedTuple):
     do: BulkChange
     undo: BulkChange | None = None
     resolved: bool | None = None
-    """The default filter for dead letters: True selects resolved ones, and False unresolved ones."""
+    """Which dead letters the action selects by default: resolved ones (True) or unresolved ones (False)."""
 
 
 _DEAD = (State.DEAD,)

@@ -21,8 +21,8 @@ WITHIN_US = 30 * SECOND
 MARGIN = 0.1
 """The tolerance that keeps autoscaling from flapping, as a fraction of one worker process.
 
-No process is added or removed while the needed number differs from the current number by less than this. The tolerance
-does not apply to adding a process when a job has already waited too long.
+For example, 3 processes are treated as enough for a load that needs 3.05. The same tolerance delays scaling down. If a
+job has already waited too long, scaling up ignores the tolerance.
 """
 RUN_TIME_WINDOW_US = 5 * MINUTE
 """The recent period over which the mean run time is calculated."""
@@ -69,7 +69,7 @@ class DemandSnapshot(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, store: Store) -> DemandSnapshot:
-        """Read the snapshot from the store with three bounded queries."""
+        """Read the queues, live workers and recent run statistics from the store, in three queries of limited size."""
         insights = store.insights
         now = store.now()
         workers = [WorkerInfo.of(row) for row in insights.sessions()]
@@ -119,10 +119,10 @@ class DemandSnapshot(msgspec.Struct, frozen=True):
             yield replace(self, queues=[row], runs=runs.get(row.name, [])).hint(row.name)
 
     def group_size(self, queues: Collection[str], slots: int, workers: int, within_us: int) -> int:
-        """Return how many processes an autoscaled group of workers should have. It now has `workers` processes.
+        """Return how many processes an autoscaled group of workers should have. `workers` is its current size.
 
-        Workers outside the group may serve the same queues. The group then covers only part of the total need, in
-        proportion to its current part of all these workers.
+        If other workers serve the same queues, the group keeps its current share. For example, a group with 2 of the 4
+        current workers provides half of the processes that are needed.
         """
         peers = [worker for worker in self.workers if _queues_overlap(queues, worker.queues)]
         wanted = self.load(queues).processes(slots, len(peers), within_us)

@@ -1,4 +1,4 @@
-"""Operations on flows (multi-step jobs): list them, send them events, and show, skip, repeat or undo their steps."""
+"""Operations on flows (durable workflows): list them, send them events, and show, skip, repeat or undo their steps."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def ls(call: Invocation, params: ListFlows) -> FlowPage:
 
 @query("jobs.steps", "/jobs/{id}/steps")
 def steps(call: Invocation, params: OneJob) -> FlowSteps:
-    """Show the steps of a flow, and any steps that roll them back."""
+    """Show the steps of a flow, and any steps that undo them."""
     job = require_job(call.store, params.id)
     insights = call.store.insights
     flow = insights.flow(job.id)
@@ -91,7 +91,7 @@ class EmittedEvent(Record, frozen=True):
 
     event: str
     answered: int
-    """How many waits for this event were ended by it, counted across all flows.
+    """The number of waiting `flow.wait_for` calls that this event woke up, in all flows together.
 
     A flow that already exists but begins to wait later still receives the event. It is not counted here.
     """
@@ -111,12 +111,12 @@ def emit(call: Invocation, params: EmitEvent) -> EmittedEvent:
 
 
 def to_event_value(event: str, value: object) -> Any:
-    """Validate the value of an event for flows, and convert it to plain JSON types.
+    """Validate the payload of a flow event, and convert it to plain JSON types.
 
     Raises UsageError for an invalid value, such as None.
 
-    Call this before you pass a Python value to `emit`. Otherwise the general conversion of inputs would drop a None,
-    and change other values, before they are validated.
+    Python callers must do this before they emit the event. The `emit` operation would miss some invalid values, because
+    it converts its input before validating it. For example, it silently drops a None.
     """
     return stored_value(_encode_value(event, value, sys.maxsize))
 
@@ -180,7 +180,7 @@ def retry_from(call: Invocation, params: RetryFrom) -> StepsReset:
 
 
 class UndoStarted(Record, frozen=True):
-    """A flow that has failed permanently, and the job that now rolls back its finished steps."""
+    """A flow that has failed permanently, and the job that now undoes its finished steps."""
 
     id: UUID
     undo_id: UUID
@@ -188,7 +188,7 @@ class UndoStarted(Record, frozen=True):
 
 @act("dead.undo", "/dead/{id}/undo")
 def undo(call: Invocation, params: OneJob) -> UndoStarted:
-    """Abandon a permanently failed flow, and roll back its finished steps.
+    """Abandon a permanently failed flow, and undo its finished steps.
 
     The undo task of each step runs, newest step first, and the flow's child jobs are cancelled.
     """

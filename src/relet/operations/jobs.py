@@ -76,10 +76,10 @@ class ListJobs(JobQuery):
 class JobPage(Record, frozen=True):
     """A page of jobs, newest first.
 
-    Pass `next` as `before` to get the next page. `next` is null on the last page.
+    To get the next page, pass the value of `next` as the parameter `before`. `next` is null on the last page.
 
-    With filters, the search for matching jobs stops after a second. A page may therefore have few jobs and still have a
-    `next`. In that case, `back_to` says how far back in enqueue time the search has got.
+    A filtered search stops after one second, so a short page is not always the last. `back_to` then shows how far back
+    the search got: all jobs enqueued since that time were checked.
     """
 
     jobs: list[JobInfo]
@@ -115,8 +115,8 @@ def ls(call: Invocation, params: ListJobs) -> JobPage:
 def _merge_pages(pages: list[tuple[list[JobRow], bytes | None]], limit: int) -> tuple[list[JobRow], bytes | None]:
     """Merge pages of jobs, one page per job state, into a single page, newest first.
 
-    The scans that produced the pages may have got back to different times. The merged page includes only the time range
-    that all of them have covered, so that the next page skips no job.
+    The pages may reach back to different times, for example to 10:00 for ready jobs and to 9:00 for dead jobs. The
+    merged page then stops at 10:00. Otherwise the next page would miss the ready jobs from between 9:00 and 10:00.
     """
     reached = max(after or b"" for _, after in pages)
     rows = {row.id: row for found, _ in pages for row in found if row.id >= reached}
@@ -125,7 +125,10 @@ def _merge_pages(pages: list[tuple[list[JobRow], bytes | None]], limit: int) -> 
 
 
 def _scan_and_filter(call: Invocation, matcher: Matcher, job_filter: JobFilter) -> tuple[list[JobRow], bytes | None]:
-    """Return a page of jobs and the next cursor, like `scan_page`, but also apply the filters that must run in Python."""
+    """Return a page of jobs like `scan_page`, but also apply the filters that must run in Python.
+
+    The second result is the job id at which the next page continues, or None at the end.
+    """
     until = call.app.clock.steady() + SCAN_TIME_LIMIT_US
     after = job_filter.before
     found = list[JobRow]()
@@ -141,13 +144,13 @@ def _scan_and_filter(call: Invocation, matcher: Matcher, job_filter: JobFilter) 
 
 
 def scan_page(call: Invocation, job_filter: JobFilter) -> tuple[list[JobRow], bytes | None]:
-    """Return a page of jobs and the next cursor, which is None at the end.
+    """Return a page of jobs, and the job id at which the next page continues (None at the end).
 
     Most filters have no index, so this scans ever larger ranges of job ids, for at most a second.
     """
     insights = call.store.insights
     until = call.app.clock.steady() + SCAN_TIME_LIMIT_US
-    # Without filters, the page is simply the next jobs by id.
+    # Without filters, the first jobs that the query reads fill the page, so the id range needs no bound.
     unfiltered = job_filter == JobFilter(before=job_filter.before, limit=job_filter.limit)
     needs_window = job_filter.mentions or (
         not unfiltered and job_filter.state in (None, State.SUCCEEDED, State.CANCELLED)
@@ -356,7 +359,7 @@ class SearchPage(Record, frozen=True):
     back_to: datetime | None
     """The search covered the jobs enqueued since this time."""
     next: UUID | None
-    """The cursor to continue the search with, or null if all jobs were scanned."""
+    """The job id at which to continue the search, or null if all jobs were scanned."""
 
 
 @query("jobs.search", "/jobs/search")

@@ -25,7 +25,7 @@ WRITER_PAUSE_US = 5 * MS
 
 
 class ScanValues(Input):
-    """The cursor from which to continue counting how many stored values each encryption key protects."""
+    """A request to count how many stored values each encryption key protects, one page of values at a time."""
 
     after: str = ""
     """The `next` cursor of the previous response."""
@@ -73,9 +73,10 @@ def rotate(call: Invocation, params: RotateKeys) -> KeyReport:
 
 
 def _scan_pass(call: Invocation, after: str, *, rotate: bool) -> Scanned:
-    """Scan the stored values to count them by encryption key or, with `rotate`, to re-encrypt them.
+    """Count how many stored values use each encryption key. With `rotate`, re-encrypt the values.
 
-    The scan stops at the end, or at the request's time limit. The result of each page is passed to `call.on_item`.
+    The values are read page by page, until none are left or the request runs out of time. The callback `call.on_item`
+    receives the result of each page.
     """
     until = None if call.time_limit_us is None else call.app.clock.steady() + REQUEST_TIME_LIMIT_US
     total = Scanned(Counter(), 0, after)

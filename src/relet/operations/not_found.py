@@ -32,9 +32,9 @@ class Missing(NotFound):
     """Raised when no queue, limit or other object has the given name. `suggestion` is the closest known name, if any."""
 
     def __init__(self, noun: str, name: str, known: Iterable[str] = (), *, why: str = "") -> None:
-        """Build the message, suggesting the closest of the `known` names.
+        """Build a message such as "There is no queue 'mial'", and suggest the most similar name in `known`.
 
-        `why` is a qualifier that follows the name, for example "that is not revoked".
+        `why` is extra text to put after the name, such as "in the store".
         """
         self.noun = noun
         self.suggestion = _suggest(name, list(known))

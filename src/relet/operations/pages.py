@@ -15,7 +15,7 @@ class ListPage(Protocol):
 
     @property
     def next(self) -> UUID | None:
-        """The cursor of the next page, or None on the last page."""
+        """The id to pass when requesting the next page, or None on the last page."""
         ...
 
 

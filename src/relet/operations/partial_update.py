@@ -22,10 +22,10 @@ _FIELDS = {"concurrency": "concurrency", "rate": "rates", "per_worker": "per_wor
 
 
 def to_request_value(value: int | str | Kept | None) -> int | str | None:
-    """Convert one argument of a change to a limit, such as its rate, from the Python API's form to the request's form.
+    """Convert a Python argument, such as `rate` in `queue.limit(rate=…)`, to its value in an API request.
 
-    To keep the current value, Python callers pass `KEPT`, and a request has None. To remove the value, Python callers
-    pass None, and a request has "none".
+    - To leave a setting unchanged, Python code passes `KEPT`, and the request has None.
+    - To remove a setting, Python code passes None, and the request has the string "none".
     """
     return None if isinstance(value, Kept) else NONE if value is None else value
 

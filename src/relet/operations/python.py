@@ -43,9 +43,9 @@ def run_and_count(app: OperationApp, operation: AnyOperation, by: str = "", /, *
 
 
 def run_idempotent(app: OperationApp, operation: Operation[T], job_id: UUID, /, **params: Any) -> T:
-    """Run an action that enqueues a job, and give that job a fixed id.
+    """Run an `operation` that enqueues a job, and use `job_id` as the new job's id.
 
-    Repeating the call with the same id then enqueues no second job.
+    Repeating the call with the same id enqueues no second job.
     """
     return _invoke(app, operation, "", params, job_id=job_id)[0]
 

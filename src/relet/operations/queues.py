@@ -96,9 +96,9 @@ class UnlimitQueue(OneQueue):
     """The queue whose limits to remove."""
 
     forget: bool = False
-    """Remove the limits only until a worker next starts.
+    """Remove the queue's limits only temporarily.
 
-    That worker applies any limits from its code or settings again.
+    The next worker that starts restores any limits that its code or settings define.
     """
 
 

@@ -18,10 +18,10 @@ from relet.store.port.values import JobUpdates
 
 _NOT_PENDING = "it is {}, so it is no longer pending"
 POSTPONE = StateRule([State.SCHEDULED, State.WAITING, State.READY], "put off", _NOT_PENDING)
-"""The job states in which a job can be postponed.
+"""The states in which a job can be postponed. A bulk action works through them in this order.
 
-A postponed job moves to the state `SCHEDULED`. That state is therefore scanned first, or the job would be found a
-second time. `EXPEDITE` moves jobs out of that state by making them due now, so it scans in the reverse order.
+`SCHEDULED` must come first. Postponed jobs move to that state, so the action would otherwise find them a second time.
+`EXPEDITE` uses the reverse order, because making jobs due now moves them out of `SCHEDULED`.
 """
 EXPEDITE = StateRule(POSTPONE.states[::-1], "due now", _NOT_PENDING)
 PRIORITIZE = StateRule(EXPEDITE.states, "given another priority", _NOT_PENDING)
@@ -126,5 +126,6 @@ def release_job(store: Store, job_id: bytes, by: str) -> State | None:
     settles = [settle(claim, released, Policy(), jitter()) for claim in claims]
     if settles and store.turn(row.session_id, settles, JobUpdates(), None).answers == (SettleAnswer.ACCEPTED,):
         return State.RUNNING
-    current = store.insights.job(job_id)  # The run finished just before it could be released.
+    # The run ended before the job could be taken from its worker, so read the job's new state.
+    current = store.insights.job(job_id)
     return None if current is None else State.READY if current.state is State.RUNNING else current.state

@@ -182,7 +182,7 @@ def _check_dependencies(store: Store, definition: Schedule) -> None:
 def routine_status(store: Store, row: ScheduleRow) -> RoutineStatus:
     """Build the status of a routine (a schedule declared in code).
 
-    The status includes the number of spare workers that could take over running the routine.
+    For a routine that runs in an endless loop, the status includes how many spare workers could take over the loop.
     """
     return RoutineStatus.of(row, standing_by=count_standby_workers(store, row))
 

@@ -33,7 +33,8 @@ def read_status(
     """Read the overall status with a few bounded queries. With the store's `url`, its nodes are checked too."""
     snapshot = read_snapshot(store, url, declared=declared, project=project)
     counts = store.insights.counts(CAP)
-    # Use the queues' counts. They leave out rollback jobs, which only wait in case their flow fails.
+    # A flow can have an undo job, which sits in the state `waiting` until it is needed.
+    # To leave those jobs out of the total, add up the per-queue counts, which exclude them.
     counts[State.WAITING] = sum(queue.waiting for queue in snapshot.queues)
     return Status(
         url=store.url,

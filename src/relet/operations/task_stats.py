@@ -14,7 +14,7 @@ from relet.runtime.clock import SECOND
 
 
 class AskTaskStats(Input):
-    """The period and the queue whose runs to include."""
+    """The input for task statistics: the period and the queue to report on."""
 
     since: str | float = "24h"
     """The start of the period: a duration before now, or a time.

@@ -25,7 +25,8 @@ _TRIMMED = _NUMBERS | _NAMES | {"rate", "amount", "due", "until", "delay", "last
 
 def tidy_input(operation: AnyOperation, values: Mapping[str, Any]) -> dict[str, Any]:
     """Remove stray whitespace, and the thousands separators of numbers."""
-    # Do not trim the name of a saved view, or a tenant in a filter. These are free text, and may really end in a space.
+    # Do not trim the name when filtering by tenant or deleting a saved search (`views.delete`).
+    # The stored name may really end in a space, and a trimmed name would not match it.
     trimmed = _TRIMMED | {"tenant"} if operation.noun in ("queues", "budgets") else _TRIMMED
     tidied = dict(values)
     for name, value in values.items():

@@ -72,7 +72,7 @@ class Visitor:
         return self.role >= role and any(fnmatchcase(operation, scope) for scope in self.scopes)
 
     def has(self, scope: str) -> bool:
-        """Return whether the caller's permissions include all that the pattern `scope`, such as "jobs.*", would allow."""
+        """Return whether the caller has every permission that matches the pattern `scope`, such as "jobs.*"."""
         if scope in self.scopes or "*" in self.scopes:
             return True
         return not _WILD.intersection(scope) and any(fnmatchcase(scope, own) for own in self.scopes)
@@ -86,9 +86,10 @@ class Visitor:
 
 
 def names_worker_scope(scopes: Sequence[str]) -> bool:
-    """Return whether a token's scopes explicitly grant the permission that remote workers need, "turns.take".
+    """Return whether an API token was created for remote workers, judging by its permission patterns (`scopes`).
 
-    The pattern "turns.*" also counts, but the general wildcard "*" does not.
+    The permission for remote workers is named "turns.take". The pattern "turns.*" also counts, but the general wildcard
+    "*" does not.
     """
     return any(scope.startswith("turns.") and fnmatchcase(WORKER_SCOPE, scope) for scope in scopes)
 

@@ -59,8 +59,8 @@ def chat_message(alerts: Sequence[Alert], source: Source) -> tuple[dict[str, Any
 def _chat_entry(alert: Alert, source: Source) -> str:
     link = f"\n<{source.link(alert)}|Open on {source.name}>"
     text = "\n".join((f"*{_label(alert)}:* {_shorten(alert.what)}", *_details(alert)))
-    # Keep error texts from turning into links or mentions in the chat. In services other than Slack, a zero-width space
-    # keeps "@channel" from notifying everyone.
+    # Keep error texts from turning into links or mentions in the chat.
+    # In services other than Slack, a zero-width space keeps "@channel" from notifying everyone.
     escaped = _MENTION.sub("@\u200b", html.escape(text, quote=False))
     return _shorten(escaped, max(_TEXT_CHARS, CHAT_CHARS - len(link))) + link
 

@@ -37,8 +37,7 @@ def send_email(url: str, message: EmailMessage, allowed: Sequence[str], timeout_
         if parts.username:
             server.login(unquote(parts.username), unquote(parts.password or ""))
         refused = server.send_message(message)
-        # The server has accepted the message. Ignore an error in disconnecting, or the caller would send the message
-        # again.
+        # Ignore an error in disconnecting, or the caller would resend a message that the server has accepted.
         with suppress(OSError):
             server.quit()
     return sorted(refused)

@@ -70,7 +70,7 @@ class EncryptionKey(Record, frozen=True):
     available: bool
     """Whether this process can decrypt values with this key."""
     workers_without: list[str]
-    """The names of the live workers that do not have this key."""
+    """The names of the live workers that do not have this encryption key."""
 
 
 class KeyReport(Record, frozen=True):
@@ -85,4 +85,4 @@ class KeyReport(Record, frozen=True):
     left: int
     """The number of values that are not encrypted with the current key."""
     next: str | None
-    """The cursor to pass as `after` to continue the scan, or null if the scan is complete."""
+    """The cursor to pass as `after` to count the remaining values, or null if all have been counted."""

@@ -20,7 +20,7 @@ class BulkAction(Record, frozen=True):
     id: UUID
     verb: str
     query: Data
-    """The filters that select the action's jobs."""
+    """The filters that select which jobs this bulk action changes."""
     note: RedactedText
     state: str
     """The action's state: "selecting", "running", "done", "stopped", "undoing" or "undone"."""
@@ -46,6 +46,9 @@ class BulkPreview(Record, frozen=True):
     examples: list[JobInfo]
     """Up to three of the matching jobs."""
     undoable: bool
+    """Whether this kind of bulk action can be undone. Even if it can, some jobs may not be restored, such as deleted
+    flows.
+    """
     at: datetime
     """The time at which the jobs were counted.
 
@@ -94,7 +97,7 @@ class HoldInfo(Record, frozen=True):
 
 
 class HoldChange(HoldInfo, frozen=True):
-    """A customer's pause or throttle that has just been set or ended, and the jobs that this affects."""
+    """The result of pausing, throttling or resuming a customer, including the number of jobs affected."""
 
     jobs: int = 0
     """The number of the customer's jobs that are ready, scheduled or waiting."""
@@ -122,7 +125,7 @@ class CustomerInfo(Record, frozen=True):
     dead: int
     """The number of unresolved dead letters."""
     cause: str | None
-    """The most common failure among the customer's dead letters, as the key of its group (same task and error)."""
+    """The id of the largest group of similar failures (same task and error) among the customer's dead letters."""
     error: RedactedText | None
     """The most common error among the customer's dead letters. This is the first line of one job's error."""
     costs: list[Cost]

@@ -46,7 +46,7 @@ class Cost(Record, frozen=True):
 
     @classmethod
     def of(cls, row: CostRow, by: Collection[str]) -> Cost:
-        """Build the record from a database row. `by` names the fields that the sum is grouped by, and the others stay
+        """Build a cost total from a database row. Only the grouping fields named in `by` are set, and the others are
         None.
         """
         names: dict[str, Any] = {name: getattr(row, name) for name in GROUP_FIELDS if name in by}

@@ -118,7 +118,7 @@ class MutedCause(Record, frozen=True):
     jobs: int
     """The number of dead letters that were resolved automatically because an operator silenced this error."""
     last_at: datetime | None
-    """The time at which a job last failed permanently with this error after the error was silenced."""
+    """The time at which this silenced error last caused a dead letter. Failures before the silencing do not count."""
     notes: RedactedText
     muted_by: RedactedText
     muted_at: datetime

@@ -34,7 +34,7 @@ class StepInfo(Record, frozen=True):
     """One step, sleep, wait or child job of a flow."""
 
     name: str
-    """The step's name. For a wait, this is the name of the event."""
+    """The step's name. A step that waits for an event has the name of that event."""
     key: RedactedText
     round: int
     kind: str
@@ -46,8 +46,9 @@ class StepInfo(Record, frozen=True):
     flow ended.
     """
     detail: RedactedText
-    """A description of what the step is waiting for. If a wait has ended, it says who sent the event or skipped the
-    wait.
+    """What the step is waiting for, such as an event.
+
+    After the wait, this says who sent the event, or who told the flow to skip the wait.
     """
     started_at: datetime
     ended_at: datetime | None
@@ -59,7 +60,7 @@ class StepInfo(Record, frozen=True):
     """The last error, even if a later try succeeded."""
     stack: RedactedText
     undo: str | None
-    """The name of the task that reverses this step if the flow is rolled back, such as a refund for a charge."""
+    """The name of the task that reverses this step if the flow is undone, such as a refund for a charge."""
     child_id: UUID | None
     batch_id: UUID | None
     """The id of the batch that groups the child jobs started by one `run_all` call."""
@@ -164,8 +165,9 @@ class FlowInfo(Record, frozen=True):
     """The state of the flow's job. A flow that is waiting is `scheduled`."""
     created_at: datetime
     round: int
-    """The number of times that the flow has started from scratch, beginning at 1. It increases when the flow is retried
-    after its finished steps were undone (rolled back).
+    """The number of times that the flow has started from scratch, beginning at 1.
+
+    It increases when the flow restarts itself with `flow.again`, and when it is retried after being undone.
     """
     open_steps: list[StepInfo]
     """The steps that the flow is currently running or waiting for.
@@ -174,10 +176,10 @@ class FlowInfo(Record, frozen=True):
     """
     undo_id: UUID | None
     undo_state: State | None
-    """The state of the job that rolls back the flow's finished steps.
+    """The state of the job that undoes the flow's finished steps.
 
-    That job is created in advance, and runs only if the flow is given up. `waiting` therefore means that no rollback
-    has begun.
+    That job is created in advance, and runs only if the flow is abandoned, for example by cancelling it. The state
+    `waiting` therefore means that no undo has begun.
     """
 
     @property
@@ -205,8 +207,9 @@ class FlowInfo(Record, frozen=True):
 
 
 class FlowSteps(Record, frozen=True):
-    """All steps of a flow, in the order in which they began. If the flow was undone (rolled back) and restarted, the
-    earlier steps are included.
+    """All steps of a flow, in the order in which they began.
+
+    If the flow was undone and restarted, the earlier steps are included.
     """
 
     state: State
@@ -216,7 +219,7 @@ class FlowSteps(Record, frozen=True):
     """The flow, or None if the job is not a flow or has not saved any step yet."""
     steps: list[StepInfo]
     undo_steps: list[StepInfo]
-    """The steps that roll this flow back, each of which reverses one of its finished steps."""
+    """The steps that undo this flow, each of which reverses one of its finished steps."""
 
     def span_of(self, step: StepInfo, now: datetime) -> tuple[datetime, datetime]:
         """Return the start and the end of a step's bar on a timeline."""
@@ -239,25 +242,24 @@ class FlowCheck(Record, frozen=True):
     unused: tuple[RedactedText, ...]
     """The steps that the flow has stored from earlier runs, but that the current code no longer calls."""
     inserted: tuple[RedactedText, ...]
-    """The steps that the new code adds before steps that this flow has already finished. They would run out of order.
-    """
+    """The newly added steps that would run out of order, because this flow has already finished later steps."""
     unknown_tasks: tuple[str, ...]
     error: RedactedText
     stranded: tuple[RedactedText, ...] = ()
-    """The waits, sleeps and child jobs that the flow is waiting for now, but that the new code no longer has."""
+    """The events, sleeps and child jobs that the flow still waits for, but that were removed from its code."""
     replaced: tuple[RedactedText, ...] = ()
-    """The waits, sleeps and `flow.now()` calls that the flow has finished, but would repeat under the new code.
+    """The finished waits, sleeps and `flow.now()` calls whose name or key is different in the new code.
 
-    The new code gives them another name or key, so their saved results are not found.
+    The flow would not find their saved results when it resumes, and would repeat them.
     """
     unfit: tuple[RedactedText, ...] = ()
-    """A description of each saved step result that has the wrong type for the new code.
+    """A message for each saved step result whose type does not match the flow's new code.
 
-    The result no longer matches the return type of the step's task, or the parameter of the `undo` task that reverses
-    the step.
+    A result must match the return type of the step's task. If the step has an `undo=` task, the result must also match
+    that task's parameter.
     """
     reordered: tuple[RedactedText, ...] = ()
-    """The concurrent steps that would seem to finish in another order if the flow resumed under the new code.
+    """The concurrent steps whose saved results the new code would receive later than the old code did.
 
-    Their saved results would be returned later than before, so a different step could appear to have finished first.
+    This matters if the flow races several steps, because a different step could win when the flow resumes.
     """

@@ -92,7 +92,7 @@ def time_ahead(at: int, now: int, zone: tzinfo | None = None) -> str:
     Confirmation messages use this to show how a typed time was understood. `zone` defaults to this host's time zone.
     """
     moment = from_at(at)
-    with suppress(OverflowError):  # The end of the year 9999 does not exist in every zone.
+    with suppress(OverflowError):  # A time zone change can go past `datetime.max`.
         moment = moment.astimezone(zone or UTC)
     distance = format_us(round(abs(at - now) / SECOND) * SECOND)
     text = clock(moment) if zone is None else f"{moment:%Y-%m-%d %H:%M:%S %Z}"

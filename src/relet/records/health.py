@@ -137,7 +137,7 @@ class QueueUptime(Record, frozen=True):
     served: bool
     """Whether the queue has a functioning worker now."""
     because: RedactedText
-    """The reason why the queue is without a functioning worker, or why it last was."""
+    """Why the queue has no functioning worker. If the queue has one now, this is the reason for its last outage."""
     down_at: datetime | None
     """The time at which the queue's current or most recent downtime began. None if it had none in the last 30 days."""
     day: Span

@@ -101,21 +101,24 @@ class BondInfo(Record, frozen=True):
     """
 
     id: UUID
-    """The id of the listed parent or child."""
+    """The id of the job or batch at the other end of the dependency."""
     name: RedactedText | None
-    """The task name or batch label of the listed parent or child, or None if it has been deleted."""
+    """The task name or batch label at the other end of the dependency, or None if that job or batch was deleted."""
     is_batch: bool = field(name="batch")
     state: str | None
-    """The current state of the listed parent or child. For a batch, it is open, succeeded or failed."""
+    """The current state of the job or batch at the other end of the dependency.
+
+    For a batch, it is open, succeeded or failed.
+    """
     on_failure: str
     """What happens to the waiting job if the job that it depends on does not succeed.
 
     "skip" cancels the waiting job, and "run" runs it anyway. "hold" keeps it waiting until the failed job is retried.
     """
     outcome: str | None
-    """How the parent ended, as saved when the child stopped waiting for it. None while the child still waits.
+    """How the parent (the job or batch that is waited for) ended, or None while the child still waits for it.
 
-    Unlike `state`, this is always about the parent, even in a list of children.
+    Unlike `state`, this field describes the parent even in the entries of `job.children`.
     """
 
     @classmethod
@@ -251,9 +254,9 @@ class Change(Record, frozen=True):
     For a running job that has not stopped yet, the value is "asked to cancel".
     """
     state: str | None
-    """The state that the object had before the action."""
+    """The state of the job or other object before the requested change, such as "ready"."""
     why: RedactedText
-    """The reason why the action was not applied, or empty if it was."""
+    """Why the requested change, such as a cancellation, was not made. Empty if it was made."""
 
 
 class WhyJob(Record, frozen=True):
@@ -280,9 +283,9 @@ class LineInfo(Record, frozen=True):
 
     key: RedactedText
     head: JobInfo
-    """The first job of the group, and the only one that may run now."""
+    """The first of the jobs that share this `order` key, and the only one of them that may run now."""
     waiting: int
-    """The number of jobs waiting behind the first job, counted up to 10,000."""
+    """How many more jobs with this order key are waiting for their turn. Counting stops at 10,000."""
     blocked: bool
     """Whether this group of ordered jobs is stuck because its first job has failed permanently. The later jobs wait
     until an operator retries or skips that job, or lets them go ahead of it.

@@ -16,8 +16,9 @@ from relet.store.port.rows import GateRow, LimitRow
 
 
 class KeyInfo(Record, frozen=True):
-    """The current usage of a shared concurrency or rate limit by one customer, or by another value that it counts
-    separately.
+    """The current usage of a shared concurrency or rate limit for one key.
+
+    A limit can apply separately to each key, for example to each customer id.
     """
 
     key: RedactedText
@@ -30,13 +31,13 @@ class KeyInfo(Record, frozen=True):
     waiting: int
     """The number of jobs that are waiting for the limit to let them through."""
     used: tuple[int, ...] = msgspec.field(name="rate_used")
-    """How much of each of the limit's rates is used now. For example, with the rate "50/min", 3 means 3 of the 50."""
+    """The amount used in the current time window, for each of the limit's rates. With "50/min", 3 means 3 of the 50."""
     opens_at: datetime | None
     """If the limit is paused or its rate is used up, the time at which it will allow the next job to start."""
     paused: bool
     """Whether the limit is paused, either for this key (such as one customer) or entirely."""
     paused_until: datetime | None
-    """The end of the pause. None if the key is not paused, or is paused indefinitely."""
+    """When the limit's pause ends. None if there is no pause, or if the pause has no end time."""
     pause_reason: RedactedText | None = None
     used_of: dict[str, int] = msgspec.field(name="used", default_factory=dict[str, int])
     """The current usage of each rate of this limit, keyed by rate, for example `{"50/min": 3}`."""

@@ -26,8 +26,7 @@ if TYPE_CHECKING:
     Data = dict[str, Any]
     """A mapping of names to JSON values, such as a job's arguments. Secrets in it are redacted on output."""
 else:
-    # Type checkers see `Data` as a dict. At run time it must allow any type, because an oversized dict is output as a
-    # truncated string.
+    # The run-time type is `Any` and not `dict`, because the output replaces a huge dict with a truncated string.
     Data = Annotated[Any, msgspec.Meta(extra={_HIDES: "data"})]
 Value = Annotated[Any, msgspec.Meta(extra={_HIDES: "data"})]
 """A JSON value of any type, such as a result. It is redacted on output."""

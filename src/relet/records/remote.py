@@ -18,10 +18,10 @@ RECENT_SESSIONS_US = 7 * DAY
 
 
 class RemoteTasks:
-    """The names of the tasks that run on remote workers, which connect over HTTP.
+    """The names of the tasks that run on remote workers, which connect over HTTP. Use it as `name in remote_tasks`.
 
-    `declared` holds the tasks whose code is loaded. Those are remote if they have `executor="remote"`. For any other
-    task, Relet looks up the most recent worker that could run it, and checks whether that worker was remote.
+    If this process has a task's definition (passed in `declared`), the option `executor="remote"` decides. Otherwise,
+    the task counts as remote if the latest worker to serve it was a remote worker.
     """
 
     def __init__(self, insights: Insights, declared: Mapping[str, Any] | None = None) -> None:

@@ -49,9 +49,9 @@ class RoutineStatus(Record, frozen=True):
     Another task can also exclude this one through its own `blocks` option. Such a task is not listed here.
     """
     waits_for: tuple[str, ...]
-    """The periodic tasks from the option `depends_on` that have not succeeded since this task last created a job.
+    """The other periodic tasks that must succeed before this one runs again.
 
-    This task's next run waits until they have.
+    These are the tasks in its option `depends_on` that have not succeeded since it last created a job.
     """
     due_since: datetime | None
     """The time at which the next run became due, if that run is still waiting for the tasks in `depends_on`."""
@@ -70,7 +70,9 @@ class RoutineStatus(Record, frozen=True):
     """For a task that runs in an endless loop (`continuous=True`), how many spare workers should be ready to take over.
     """
     standing_by: int | None = None
-    """The number of spare workers that could take over this looping task if its worker fails. None if it asks for none.
+    """For a task that runs in an endless loop, the number of spare workers that could take over if its worker fails.
+
+    None if the task does not request spare workers with the option `standby`.
     """
     catchup: str | int | None = None
     """What happens to scheduled runs that were missed while no worker was running.
@@ -84,10 +86,10 @@ class RoutineStatus(Record, frozen=True):
     "skip" drops the new run. "queue" starts it after the previous run. "allow" lets both run at once.
     """
     next_trial_at: datetime | None = None
-    """If repeated failures have disabled this periodic task, the time at which Relet will try it again.
+    """When Relet will give this task another try, if repeated failures have disabled it.
 
-    Relet does so only if `max_consecutive_failures` was left at its default. If the task has no schedule, this is the
-    time from which it can be triggered manually again.
+    A scheduled task runs at that time. A task that runs only on request accepts requests again. There is no such try if
+    you have set `max_consecutive_failures` yourself.
     """
 
     @classmethod
@@ -168,12 +170,11 @@ class Backfill(Record, frozen=True):
     had: int
     """The number of scheduled times in the period that needed no backfill, because they already had a run."""
     next_at: datetime | None = field(name="next")
-    """The time from which to continue with another backfill. It is set if this one stopped early, at its limit of runs.
-    """
+    """The start time for the next backfill, if this one reached its maximum number of runs. Otherwise None."""
     name: str = ""
 
     def __add__(self, more: BackfillResult | BackfillPreview) -> Backfill:
-        """Merge the results of a backfill that takes several requests. `more` is the result of the next request."""
+        """Combine the results of a backfill that runs in several parts. `more` is the result of the next part."""
         fired = more.fired if isinstance(more, BackfillResult) else ()
         due = more.due_times if isinstance(more, BackfillPreview) else [firing.due_at for firing in fired]
         return Backfill(

@@ -29,14 +29,14 @@ class SlotInfo(Record, frozen=True):
     done: int
     failed: int
     lag_seconds: float | None
-    """For a worker, how long the last job that it picked up had been ready and waiting.
+    """For a worker, the queue latency of the last job that it picked up: how long that job had been ready.
 
     The value is 0 if the worker has found no job to run since then.
     """
     lease_age_seconds: float | None
     """The time since the worker's lease was last renewed, or null if it has no lease."""
     draining: int
-    """The number of earlier processes that are still finishing their jobs after this process has replaced them."""
+    """The number of old processes that this one has replaced, but that are still finishing their jobs."""
     cpu_percent: float | None
     """The CPU usage of the process and its descendants, in percent of one core."""
     rss_bytes: int | None

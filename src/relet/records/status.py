@@ -72,9 +72,7 @@ class Finding(Record, frozen=True):
     next: str
     """The suggested next step."""
     problem: str = ""
-    """If `relet status` reports this finding as a problem too, that problem's key. Empty if the finding is only about
-    the setup.
-    """
+    """The id of this finding in the problems that `relet status` lists. Empty if only `relet doctor` reports it."""
     since: datetime | None = None
     """The time at which the problem that this finding reports began."""
 

@@ -181,7 +181,7 @@ class BurstSummary(Record, frozen=True):
     scheduled: int
     waiting: int
     running: int
-    """The number of jobs that other workers are running."""
+    """The number of jobs that were still running on other workers when this worker finished."""
     paused_queues: tuple[str, ...]
     """The paused queues that have ready jobs."""
     next_due_at: datetime | None

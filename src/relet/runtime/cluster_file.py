@@ -25,8 +25,8 @@ def is_ours(file: Path) -> bool:
         # In a UTF-16 file, NUL bytes separate the letters, so remove them before searching for the table name.
         content = file.read_bytes().replace(b"\0", b"")
         return TABLE.encode() in content or not content.strip()
-    # If the file is unreadable, treat it as Relet's when the cluster's data folder is next to it.
-    # The user then gets an error, instead of silently using a local SQLite file that no worker reads.
+    # Assume that an unreadable file is Relet's if a cluster data folder is next to it.
+    # The user then gets an error, instead of a silent fallback to a SQLite file that no worker reads.
     except PermissionError:
         return os.access(file.with_name(TABLE), os.F_OK)
     except OSError:

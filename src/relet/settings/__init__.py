@@ -50,7 +50,7 @@ class Settings(msgspec.Struct, frozen=True):
     hold_lease_us: int
     """How long a helper process keeps the worker's lease alive while the worker cannot renew it. 0 disables the helper.
 
-    That happens when native code holds the GIL, which blocks all of the worker's threads.
+    A worker cannot renew its lease while native code holds the GIL, which blocks all of the worker's threads.
     """
     poll_us: int
     grace_us: int
@@ -96,8 +96,8 @@ class Settings(msgspec.Struct, frozen=True):
     mock: str
     """Whether functions decorated with `app.mock` call their mocks: "0" (no), "1" (yes) or "always".
 
-    "1" is not enough if the store is shared, or if the app runs under `relet up` without `--dev`. In those cases, mocks
-    require "always".
+    Use "always" to enable mocks where the app may be in production: with a shared database, or under `relet up` without
+    `--dev`.
     """
     release: str
     trace_url: str

@@ -7,7 +7,7 @@ from relet.store.port.nodes import NodeRow, NodeStatusReport
 
 
 def has_nodes(url: str) -> bool:
-    """Return whether the store has server nodes to query. A SQLite file has none apart from the local machine."""
+    """Return whether the URL names database servers (PostgreSQL or a Relet cluster), and not a local SQLite file."""
     return is_cluster(url) or is_postgres(url)
 
 

@@ -19,7 +19,7 @@ class SchemaState(msgspec.Struct, frozen=True):
     engine: str
     version: int
     floor: int
-    """The oldest schema version that code must support in order to write to this store."""
+    """A Relet release may write to this store only if it supports at least this schema version."""
     newest: int
     """The newest schema version that this code supports."""
     pending: tuple[SchemaStep, ...]

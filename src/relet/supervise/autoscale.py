@@ -36,7 +36,7 @@ class ScaleTo(NamedTuple):
 
 
 class WorkerEstimate(NamedTuple):
-    """A worker's estimate of the needed number of workers, with the time at which it arrived."""
+    """An estimate of how many workers are needed, and the time at which the supervisor received it from a worker."""
 
     at: int
     wanted: int
@@ -47,9 +47,9 @@ class Scaler:
 
     def __init__(self) -> None:
         self._request_number = 0
-        """The sequence number of the latest request for an estimate."""
+        """The sequence number of the supervisor's latest request to estimate how many workers are needed."""
         self._awaiting_reply = False
-        """True while the latest request for an estimate has not been answered."""
+        """True while the supervisor waits for a worker's estimate of how many workers are needed."""
         self._requested_at = -ESTIMATE_INTERVAL_US
         self._estimates: list[WorkerEstimate] = []
 
@@ -74,9 +74,10 @@ class Scaler:
         return RequestEstimate(min(online), Weigh(self._request_number, len(online), program.scaling.within_us))
 
     def _stabilize(self, program: Program, wanted: int, now: int) -> int:
-        """Record an estimate of the needed number of workers, and return the number to run.
+        """Smooth the estimates of how many workers are needed, and return how many to run.
 
-        That is the highest estimate within the cool-down period, clamped to the configured minimum and maximum.
+        `wanted` is the newest estimate. The result is the highest estimate of the last cool-down period, clamped to the
+        configured minimum and maximum.
         """
         scaling = program.scaling
         self._estimates = [estimate for estimate in self._estimates if now - estimate.at < scaling.cooldown_us] + [

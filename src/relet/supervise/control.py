@@ -30,7 +30,7 @@ class _Named(msgspec.Struct, frozen=True):
 
 
 class AskStatus(_Named, tag="status", frozen=True):
-    """A request for the status of the named programs or program instances."""
+    """A request for the status of the named programs, or of individual processes of those programs."""
 
 
 class Reload(_Named, tag="reload", frozen=True):
@@ -41,19 +41,19 @@ class Reload(_Named, tag="reload", frozen=True):
 
 
 class Restart(_Named, tag="restart", frozen=True):
-    """A request to stop the named program instances and start them again, including stopped and errored ones."""
+    """A request to stop the named supervised processes and start them again, including stopped and errored ones."""
 
 
 class Start(_Named, tag="start", frozen=True):
-    """A request to start the named program instances if they are stopped or errored."""
+    """A request to start the named supervised processes if they are stopped or errored."""
 
 
 class Stop(_Named, tag="stop", frozen=True):
-    """A request to stop the named program instances and leave them stopped."""
+    """A request to stop the named supervised processes and leave them stopped."""
 
 
 class Delete(_Named, tag="delete", frozen=True):
-    """A request to stop the named program instances and remove them until the configuration is read again."""
+    """A request to stop the named supervised processes and remove them until the configuration is read again."""
 
 
 class Scale(msgspec.Struct, tag="scale", frozen=True):

@@ -45,7 +45,10 @@ def read(source: str) -> Any:
 
 
 def _value_offset(source: str) -> int:
-    """Return the offset after the export statement if only comments or "use strict" precede it, and otherwise 0."""
+    """Return the position just after `module.exports =` or `export default`, where the exported value begins.
+
+    Returns 0 if the source starts with neither. Leading comments and "use strict" are skipped.
+    """
     at = 0
     while (match := _TOKEN.match(source, at)) and (match["space"] or _STRICT.match(source, at)):
         at = match.end() + (source[match.end() : match.end() + 1] == ";" and not match["space"])

@@ -97,9 +97,9 @@ def boot_id() -> str:
 
 
 def kill(orphan: Orphan) -> None:
-    """Kill the process.
+    """Kill a process that a dead supervisor has left behind.
 
-    If `orphan.mark` is set, also kill its process group and descendants that have left the group.
+    If the supervisor tracked its subprocesses (`orphan.mark`), also kill its process group and all its descendants.
     """
     for target in (-orphan.pid, *descendants(orphan.pid)) if orphan.mark else (orphan.pid,):
         signal_to(target, signal.SIGKILL)

@@ -23,7 +23,7 @@ class ProgramKind(StrEnum):
     """The kind of a program, which determines how the supervisor monitors and replaces its processes."""
 
     WORKER = "worker"
-    """`relet worker`, which reports its status to the supervisor, holds leases, and can be replaced without a gap."""
+    """`relet worker`. It reports its status to the supervisor, holds leases on jobs, and reloads without downtime."""
     WEB = "web"
     """`relet web`, which reports its status to the supervisor and listens on one port."""
     OTHER = "other"
@@ -58,9 +58,9 @@ class Restarts(msgspec.Struct, frozen=True):
     stop_exit_codes: tuple[int, ...] = ()
     """A process that exits with one of these statuses is not restarted."""
     config_error_exit_codes: tuple[int, ...] = (EXIT_CONFIG_ERROR,)
-    """The exit statuses with which a process reports a wrong configuration.
+    """The exit statuses that mean that a process's configuration is invalid.
 
-    After such an exit, the process is restarted only if this instance of the program has been ready before.
+    After such an exit, the supervisor restarts the process only if it has started successfully before.
     """
 
 

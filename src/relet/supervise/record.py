@@ -54,7 +54,7 @@ class ProcessRecord:
         """
         lines = [orphans.boot_id()]
         for pid, number, program in living:
-            # Only non-Relet programs need SIGTERM, because Relet's processes notice the supervisor's exit.
+            # If the supervisor dies, Relet's own processes notice that, but other programs must be sent SIGTERM.
             needs_sigterm = int(program.kind is ProgramKind.OTHER)
             timeout_s = program.orphan_timeout_us / SECOND
             mark = strays.mark_of(number) if program.treekill else ""
@@ -68,17 +68,17 @@ class ProcessRecord:
             self.error = f"{self._file}: {error.strerror or error}"
 
     def ensure_watcher(self) -> None:
-        """Restart the watcher process if it has died."""
+        """Restart the helper process that stops all programs if the supervisor crashes, in case it has died itself."""
         if self._watcher is not None and self._watcher.poll() is not None:
-            self._watcher.communicate()  # This closes the pipe to the dead watcher.
+            self._watcher.communicate()  # Close the pipe to the process that has exited.
             # If the watcher cannot be started, for example for lack of memory, the next call tries again.
             with suppress(OSError):
                 self._watcher = _start_watcher(self._file, subprocess.PIPE)
 
     def end(self) -> None:
-        """Delete the file of running processes, and wait for the watcher process to exit.
+        """Delete the file that lists the supervised processes, once they have all exited.
 
-        Call this once all supervised processes have exited.
+        Also wait for the watcher to exit. The watcher is a helper process that stops the others if the supervisor dies.
         """
         with suppress(OSError):
             self._file.unlink()

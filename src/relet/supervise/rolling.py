@@ -1,4 +1,4 @@
-"""Track a rolling reload, which replaces the processes of one or a few program instances at a time.
+"""Track a rolling reload, which replaces the supervised processes one or a few at a time.
 
 The reload is aborted as soon as a new process fails to become ready. This module does no I/O.
 """
@@ -9,18 +9,19 @@ from collections.abc import Callable, Mapping
 
 
 class RollingReload:
-    """The progress of a rolling reload. It chooses the next program instance to replace, and records each result."""
+    """The progress of a rolling reload. It chooses the next process to replace, and records each result."""
 
     def __init__(self, slots: Mapping[str, int], reason: str, on_done: Callable[[str], None]) -> None:
-        """Prepare a rolling reload.
+        """Prepare a rolling reload of supervised processes.
 
-        The keys of `slots` name the program instances to reload. Each value is the most instances that may be replaced
-        at the same time. When the reload is over, the caller must call `on_done(self.error)`.
+        `slots` maps the name of each process to a concurrency limit. For example, {"worker-1": 2} reloads worker-1 only
+        when fewer than two processes are reloading. When the reload is over, the caller must call
+        `on_done(self.error)`.
         """
         self._remaining = dict(slots)
         self._in_progress: set[str] = set()
         self._first_finished = False
-        """True once the first program instance has been replaced. Only then may several be replaced at a time."""
+        """True once the reload has replaced its first process. Only then may it replace several at a time."""
         self.reason = reason
         self.on_done = on_done
         self.error = ""
@@ -31,7 +32,7 @@ class RollingReload:
         return not self._in_progress and (not self._remaining or bool(self.error))
 
     def next(self) -> str | None:
-        """Return the name of a program instance whose replacement can begin now, or None."""
+        """Return the name of the next supervised process to replace, or None if none may be replaced now."""
         name, max_parallel = next(iter(self._remaining.items()), ("", 0))
         if not name or self.error or len(self._in_progress) >= (max_parallel if self._first_finished else 1):
             return None
@@ -40,7 +41,7 @@ class RollingReload:
         return name
 
     def finish_slot(self, name: str, error: str) -> None:
-        """Record the result of replacing one program instance.
+        """Record the result of replacing one supervised process.
 
         `error` is empty on success, or else describes the failure.
         """

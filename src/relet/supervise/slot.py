@@ -59,15 +59,19 @@ class Slot:
     """One instance of a supervised program, across the restarts and replacements of its process."""
 
     def __init__(self, program: Program, index: int, numbers: Iterator[int], rng: Rng) -> None:
-        """Create the instance of `program` with this `index`, which counts from 1.
+        """Set up one instance of `program`. `index` says which one, counting from 1.
 
-        `numbers` yields a unique number for each new process. All instances of all programs share it.
+        `numbers` is a counter that the whole supervisor shares. It gives each new process a unique number.
         """
         self.program = program
         self.index = index
         self.name = program.slot_name(index)
         self.processes: dict[int, ProcessState] = {}
-        """This instance's processes by number: the current one, its replacement, and old ones still finishing jobs."""
+        """The processes of this program instance, by process number.
+
+        During a reload there can be several: the current process, its replacement, and old processes that are finishing
+        their jobs.
+        """
         self.current: ProcessState | None = None
         self.replacement: ProcessState | None = None
         self.wanted = False
@@ -80,7 +84,7 @@ class Slot:
         self.cause = ""
         """The description of how the last process of this program instance exited."""
         self.is_finished = False
-        """True if this program instance has finished or failed permanently. False if an operator has stopped it."""
+        """True if this program instance has completed or failed permanently. A stop by an operator does not count."""
         self.misconfigured = False
         self._numbers = numbers
         self._rng = rng
@@ -109,7 +113,7 @@ class Slot:
 
     @property
     def displayed_process(self) -> ProcessState | None:
-        """The process that the status shows: the current one, or else the newest one that is still draining."""
+        """The process that `relet up status` shows: the current one, or else the newest one that is still draining."""
         return self.current or next(reversed(self.processes.values()), None)
 
     @property
@@ -184,9 +188,10 @@ class Slot:
         return self.start(now) if self.paused else []
 
     def replace(self, now: int, reason: str) -> list[Action]:
-        """Start a replacement process, and drain the old one once the new one is ready.
+        """Start a new process. Once it is ready, let the old process finish its jobs and exit.
 
-        A `Replaced` action later reports the result.
+        Success or failure is reported as a `Replaced` action. The outcome is usually not known yet, so a later call on
+        this object returns that action.
         """
         if not self.wanted:
             return [Replaced()]
@@ -196,8 +201,7 @@ class Slot:
             self.history = self.history.cleared()
             return actions + self._launch(now)
         if self.program.kind is ProgramKind.OTHER and self.program.listens is None:
-            # This is not a Relet program, and it may bind its own port. The old and the new process could not both do
-            # that, so stop the old one first.
+            # Stop the old process first, because a non-Relet program may bind a port that two processes cannot share.
             self.current.restart_on_exit = True
             return actions + self.current.stop(reason, now)
         older, self.replacement = self.replacement, self._new_process(now)
@@ -281,7 +285,11 @@ class Slot:
         return self._finish_replacement()
 
     def _replace_automatically(self, process: ProcessState, reason: str, now: int) -> list[Action]:
-        """Replace the current process, unless a replacement is already starting or one has failed recently."""
+        """Start a new process to take over from `process`.
+
+        Do nothing if `process` is no longer the current one, if its replacement is already starting, or if a
+        replacement has failed recently.
+        """
         is_exempt = process is not self.current or self.replacement is not None or now < self._no_replacement_until
         return [] if is_exempt else self.replace(now, reason)
 
@@ -330,7 +338,10 @@ class Slot:
         return process.stop(f"not ready within {process.program.listen_timeout_us // SECOND} s", now)
 
     def _finish_replacement(self, error: str = "") -> list[Action]:
-        """If a process replacement is in progress, return the `Replaced` action that reports its result."""
+        """End this instance's reload, and return an action that reports its success or its `error`.
+
+        The list is empty if no reload was in progress.
+        """
         reloading, self._reloading = self._reloading, False
         return [Replaced(error)] if reloading else []
 
@@ -342,8 +353,8 @@ class Slot:
         )
         match verdict:
             case RestartAt(at):
-                # Even a restart without delay waits for the next `tick`. Otherwise a program that always fails to start
-                # would keep the supervisor's event loop from running.
+                # Even a restart without delay waits for the next iteration of the supervisor's event loop.
+                # Restarting at once would block the event loop forever if the program always fails to start.
                 self.restart_at = at
                 return []
             case GaveUp(until, reason):

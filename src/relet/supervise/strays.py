@@ -28,9 +28,10 @@ def become_subreaper() -> None:
 
 
 def mark_of(number: int) -> str:
-    """Return the value of the environment variable `RELET_RUN`, which marks a supervised process and its descendants.
+    """Return a marker that identifies a supervised process and all of its descendants.
 
-    The value includes the supervisor's start time, so it is unique on the host even if PIDs repeat in containers.
+    They inherit the marker in the environment variable `RELET_RUN`. It includes the supervisor's start time, because
+    processes in different containers can have the same PID.
     """
     return f"{os.getpid()}-{start_time_of(os.getpid())}-{number}"
 
@@ -49,10 +50,10 @@ def reap_adopted(known: Collection[int]) -> None:
 
 
 def kill_abandoned(known: Collection[int], living: Collection[int]) -> None:
-    """Kill the daemons that were started by supervised processes which have since exited.
+    """Kill the daemons that supervised processes left behind when they exited.
 
-    `known` holds the PIDs of the supervisor's own children, which are skipped. `living` identifies the supervised
-    processes that are still running, by the supervisor's own numbers for them.
+    - `known`: the PIDs of the supervised processes themselves, which are not killed.
+    - `living`: the supervisor's own ids for the processes that are still running. Their daemons are not killed.
     """
     marks = {*map(mark_of, living)}
     for pid in children(os.getpid()) - {*known}:
@@ -62,7 +63,11 @@ def kill_abandoned(known: Collection[int], living: Collection[int]) -> None:
 
 
 def kill_marked(marks: Collection[str]) -> None:
-    """Kill every process whose environment variable `RELET_RUN` is in `marks`, regardless of its current parent."""
+    """Kill the given supervised processes and their descendants, including orphans.
+
+    Each supervised process has an id in the environment variable `RELET_RUN`, which its descendants inherit. `marks`
+    lists the ids to kill.
+    """
     for _ in range(ROUNDS):
         pids = [int(path.name) for path in Path("/proc").glob("[0-9]*") if _read_mark(int(path.name)) in marks]
         if not pids:

@@ -35,7 +35,7 @@ class SupervisorState(NamedTuple):
     reloading: bool
     ending: bool
     is_healthy: bool
-    """True if at least one program instance is online, or if none is supposed to run.
+    """True if at least one supervised process is online, or if none is supposed to run.
 
     The systemd watchdog is pinged only while this is true.
     """

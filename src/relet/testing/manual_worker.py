@@ -75,7 +75,7 @@ class ManualWorker:
         self.dies_on_update = False
         """If True, the worker is killed as soon as a task sends an update, such as a log line or progress."""
         self.record_hook: RecordHook | None = None
-        """A callback that decides whether the worker is killed just before or just after a flow's step is stored."""
+        """A callback that can simulate a worker crash. It is called before and after each flow step is saved."""
         self.before_turn: Callable[[], None] | None = None
         self.killed = False
         self._record_writer = ThreadPoolExecutor(1, "relet-test-records")
@@ -122,8 +122,7 @@ class ManualWorker:
             return run, run.admit() or run.decode() or self._execute(run)
         finally:
             if self._flows.pop(run.key, None) is not None:
-                # A flow saves some steps in the background, without waiting. Queue a no-op and wait for it, so that
-                # those writes have finished.
+                # Wait for the flow's background writes to finish, by queuing a no-op behind them and waiting for it.
                 self._record_writer.submit(int).result()
 
     def _survives_record(self, row: StepRow, written: bool) -> bool:

@@ -103,8 +103,8 @@ class Auth:
 
     async def _authenticate(self, request: Request) -> Visitor | None:
         text = bearer_token(request)
-        # A bearer token takes precedence only if it is one of Relet's own API tokens. Any other may be the ID token of
-        # a single sign-on proxy, so look for a signed-in user first.
+        # A bearer token takes precedence over a signed-in user only if it is one of Relet's own API tokens.
+        # Any other bearer token may be an ID token that a single sign-on proxy has added.
         is_own_token = text is not None and text.startswith(tokens.PREFIX)
         if not is_own_token and (visitor := await self._signed_in_user(request)) is not None:
             return visitor
@@ -287,7 +287,7 @@ def _is_cross_site(request: Request) -> bool:
     if origin is None:
         return False
     # X-Forwarded-Host is safe to trust here, because a page of another site cannot set it.
-    # Setting it would need a CORS preflight, which this server never grants.
+    # A cross-site request with a custom header needs a CORS preflight, which this server never grants.
     forwarded_host = request.headers.get("x-forwarded-host", "").partition(",")[0].strip()
     host = request.headers.get("host", "")
     return origin.rpartition("://")[2] not in (host, forwarded_host or host)

@@ -15,7 +15,7 @@ from relet.web.auth import Auth
 from relet.web.request_pool import RequestPool
 
 LEGACY_PATH = "/hiqlite/health"
-"""The path at which the monitors of a Hiqlite cluster expect the same response."""
+"""An alias of `/cluster/health`, for monitors that were set up for Hiqlite, another replicated SQLite database."""
 
 PUBLIC_FIELDS = ("is_healthy", "node_count", "has_leader")
 """The fields of the cluster health response that are shown without sign-in.

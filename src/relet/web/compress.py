@@ -10,10 +10,10 @@ from relet.web.pages.page import ROOT
 
 
 class CompressMiddleware:
-    """Middleware that compresses dashboard responses with gzip, unless another site triggered the request.
+    """Middleware that compresses dashboard responses with gzip.
 
-    The exception prevents the BREACH attack. A page contains both the CSRF token and text from its URL. Another site
-    could vary that text and work out the token from the compressed length.
+    Responses to cross-site requests stay uncompressed, to prevent the BREACH attack. A page contains both the CSRF
+    token and text from its URL. Another site could vary that text and work out the token from the compressed length.
     """
 
     def __init__(self, app: ASGIApp) -> None:

@@ -32,11 +32,11 @@ class DecryptionGuard:
         self._audited_refreshes: tuple[int, set[tuple[str, ...]]] = (0, set())
 
     def cache_scope(self, visitor: Visitor, *, refresh: bool = False) -> object:
-        """Return a value to add to the response cache's key, so that decrypted data is never shared between users.
+        """Return an extra part for the response cache's key, so that one user never gets another's decrypted data.
 
-        For a user who may see decrypted values, the value is normally unique, which bypasses the cache. A cached
-        response would leave the access out of the audit log. Live updates of an open page (`refresh`) are the
-        exception, and are cached per user.
+        - If the user cannot see decrypted data, return None. Such users share cached responses.
+        - If an open page is updating itself (`refresh`), return the user's identity. The response is cached per user.
+        - Otherwise return a new object. This bypasses the cache, so that the audit log records every access.
         """
         if not (self._app.settings.keys and self._may_decrypt(visitor)):
             return None

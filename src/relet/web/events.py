@@ -43,8 +43,7 @@ class EventStreams:
         return Route(f"{ROOT}/jobs/{{id}}/events", self._handle, name="jobs.events")
 
     async def _handle(self, request: Request) -> Response:
-        # Refuse requests that another site triggered. That site could not read the stream, but it could open so many
-        # that none is left for real users.
+        # Refuse cross-site requests. Another site cannot read event streams, but could use up the allowed number.
         reject_cross_site(request)
         visitor = await self._auth.authorize(request, jobs.show)
         if self._open_streams >= MAX_STREAMS:

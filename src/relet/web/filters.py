@@ -87,7 +87,7 @@ TONES: Mapping[str, str] = {
     "admin": "cancelled",
     "timeout": "retrying",
 }
-"""The colours of other statuses, such as "timeout". Each maps to the job state whose colour it borrows."""
+"""Maps statuses without a colour of their own, such as "timeout", to the job state whose colour they use."""
 
 
 def glyph(state: str) -> str:
@@ -242,7 +242,7 @@ def total_text(total: Decimal, unit: str) -> str:
 
 
 def total_amount(cost: Mapping[str, str]) -> str:
-    """Format a cost record as `total_text` does."""
+    """Format a cost's amount and unit for a table, with money rounded (see `total_text`)."""
     return total_text(Decimal(cost["amount"]), cost["unit"])
 
 
@@ -262,9 +262,10 @@ def store_name(url: str) -> str:
 
 
 def reason(text: str) -> tuple[str, str]:
-    """Split a message of the form "Explanation. Advice: relet COMMAND" into (text, command).
+    """Split a message into its text and the `relet` command that it suggests, for display on a page.
 
-    If a button on the page does the same as the command, the advice is dropped and the command is "".
+    For example, "No worker is running. Start one: relet worker" becomes ("No worker is running. Start one:", "relet
+    worker"). If the page has a button for the command, the last sentence is dropped and the returned command is "".
     """
     explanation, _, command = text.partition(": relet ")
     if not command:

@@ -99,7 +99,7 @@ class LegacyApi:
         return JSONResponse({"success": True, "recovered": recovered, "workers": details, "timestamp": self._now()})
 
     async def workers_health(self, request: Request) -> Response:
-        """Return the health and job counts of each queue, which this legacy format calls "workers"."""
+        """Return the health and job counts of each queue. The legacy API refers to queues as "workers"."""
         await self._authorize(request, "status.show")
         rules = self._pool.app.settings.health_rules
         health = await self._pool.run_shared(health_of, lambda store: health_of(store, rules))
@@ -179,8 +179,8 @@ class LegacyApi:
     def _parse_form(self, form: Mapping[str, str]) -> dict[str, Any]:
         """Convert a form's text values to typed arguments, such as numbers, except where the task expects a string."""
         signature = None
-        # If the task is unknown, parse the values without its signature. Enqueuing the job later either reports the
-        # unknown task or accepts it by name.
+        # An unknown task is not an error here: the values are then parsed without the task's type hints.
+        # The task name is checked later, when the job is enqueued.
         with suppress(NotFound):
             signature = find_task(self._pool.app.tasks, form.get("task") or self._only_task()).codec.signature
         return {

@@ -20,7 +20,10 @@ def routes(auth: Auth) -> list[Route]:
         return render_response(request, "sign_in.html", why=auth.proxy_notice(request))
 
     async def show_link(request: Request) -> Response:
-        """Show a button that redeems the link, so that chat previews and scanners do not use it up by fetching it."""
+        """Show the page of a single-use sign-in link, on which the user must press a button to sign in.
+
+        Without the button, a chat preview or a scanner would use up the link just by opening it.
+        """
         return render_response(request, "sign_in_link.html", code=request.query_params.get("code", ""))
 
     async def sign_in(request: Request) -> Response:

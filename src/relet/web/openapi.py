@@ -1,4 +1,4 @@
-"""Generate the OpenAPI 3.1 description of the HTTP API from the operations."""
+"""Generate the OpenAPI 3.1 description of the HTTP API from the definitions of its endpoints."""
 
 from __future__ import annotations
 
@@ -79,7 +79,8 @@ def _with_published_names(document: dict[str, Any]) -> dict[str, Any]:
     """Rename the document's schemas from their class names to their published names in `OPENAPI_NAMES`."""
     schemas = document["components"]["schemas"]
     text = msgspec.json.encode(document).decode()
-    # Rename in reverse order, because one schema's new name ("DeadStats") is another schema's old name.
+    # The schema "DeadCounts" is published as "DeadStats", which is also the class name of another schema.
+    # Go in reverse order, so that the other schema is renamed first.
     for name, published_name in reversed(OPENAPI_NAMES.items()):
         if name in schemas:
             text = text.replace(_REF.format(name=name) + '"', _REF.format(name=published_name) + '"')

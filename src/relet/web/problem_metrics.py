@@ -1,4 +1,4 @@
-"""Prometheus metrics for detected problems, schedules, flow rollbacks, and jobs stuck behind an earlier job."""
+"""Prometheus metrics for detected problems, schedules, the undoing of flows, and jobs stuck behind an earlier job."""
 
 from __future__ import annotations
 

@@ -56,8 +56,8 @@ class ProxyMiddleware:
         path: str = scope["raw_path"].decode("latin-1")
         root = self._root_path
         inner_path = path.removeprefix(root) or "/"
-        # A path may only appear to have the prefix, for example if the prefix is /jobs and the site has its own /jobs.
-        # Treat it as prefixed unless only the unchanged path matches a route.
+        # Some proxies strip their prefix: with the prefix /jobs, "/jobs/1" may mean the route /1 or /jobs/1.
+        # Choose /1, unless only /jobs/1 is a valid route.
         has_prefix = f"{path}/".startswith(f"{root}/") and (
             self._has_route(scope, inner_path) or not self._has_route(scope, path)
         )

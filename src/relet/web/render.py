@@ -58,7 +58,10 @@ def render_block(template: str, name: str, data: Mapping[str, Any]) -> str:
 
 
 def _variables(data: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the redacted data, and the macros of `parts.html` as `p`. An import in each block would be slower."""
+    """Return a template's variables: `data` with secrets redacted, and `p`, which holds the macros of `parts.html`.
+
+    Passing the macros as a variable is faster than importing them in each template block.
+    """
     variables = _redact_records(dict(data))
     return variables | {"p": templates().get_template("parts.html").make_module(variables)}
 

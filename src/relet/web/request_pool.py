@@ -62,9 +62,10 @@ class RequestPool:
         return await _await_result(future, asyncio.wrap_future(future), timeout_us or DEFAULT_TIMEOUT_US, timeout_error)
 
     async def run_shared(self, key: Hashable, work: Callable[[Store], T]) -> T:
-        """Call `work` like `run`, or reuse the result of a recent or running call with the same `key`.
+        """Call `work(store)` in a thread, and share its result among requests with the same cache `key`.
 
-        The result is shared between requests and must not be modified. Raises the same errors as `run`.
+        The result of a running or recent call is reused, so callers must not modify it. Raises the same errors as
+        `run`.
         """
         future = self.cache.get(key, lambda: self._threads.submit(self._with_store, work))
         if future.done():
@@ -74,9 +75,10 @@ class RequestPool:
         )
 
     async def run_without_store(self, key: Hashable, work: Callable[[], T]) -> T:
-        """Call `work` without a store connection, or reuse the result of a recent or running call with the same `key`.
+        """Run a function that needs no store connection, and briefly cache its result under `key`.
 
-        The call gets a thread of its own, because all pool threads may be waiting for the store.
+        Concurrent calls with the same `key` share one run. The function gets its own thread, because all pool threads
+        may be waiting for the store.
         """
 
         def begin() -> Future[T]:

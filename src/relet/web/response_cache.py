@@ -32,7 +32,7 @@ class _Entry:
         self.future = future
 
     def mark_done(self, at: int) -> None:
-        """Record when the computation finished, and extend the entry's lifetime if it was slow."""
+        """Keep the response cached for longer if it was slow to compute. `at` is the time at which it became ready."""
         self.expires_at = max(self.expires_at, self.started_at + min(MAX_TTL_US, TTL_FACTOR * (at - self.started_at)))
 
     def is_valid(self, now: int) -> bool:

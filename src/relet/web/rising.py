@@ -18,16 +18,19 @@ _CUMULATIVE_TYPES = frozenset({"counter", "histogram"})
 
 
 class Rising:
-    """Remembers the counter values that one server has exported, so that they never decrease while it runs."""
+    """Keeps a web server's Prometheus counters from decreasing, by remembering the values that it has exported."""
 
     def __init__(self) -> None:
         self.lock = Lock()
-        """A lock to hold from reading the store until `adjust` has finished.
+        """Lets only one request at a time read the metrics from the store and pass them through `adjust`.
 
         Otherwise an older reading could be processed after a newer one and look like a decrease.
         """
         self._series: dict[tuple[str, tuple[tuple[str, str], ...]], tuple[float, float]] = {}
-        """For each metric series, the last value read from the store and the offset that keeps it from decreasing."""
+        """For each counter, its last value in the store and the sum of all its decreases so far.
+
+        That sum is added to the exported value, so that the exported counter never goes down.
+        """
 
     def adjust(self, metrics: Iterable[Metric]) -> Iterator[Metric]:
         """Yield the metrics, with counters and histograms offset so that they never decrease."""

@@ -126,7 +126,7 @@ def serve(
         _offer_link(app, root, log, print_link)
     config = uvicorn.Config(
         ProxyMiddleware(site.asgi, site.routes, options.root_path),
-        # `ProxyMiddleware` applies the X-Forwarded headers instead, after it has saved the connection's real address.
+        # uvicorn must not apply X-Forwarded headers. `ProxyMiddleware` does, after saving the real peer address.
         proxy_headers=False,
         log_config=None,
         log_level="error",  # Invalid HTTP requests are rejected, and should not fill the log with warnings.
@@ -262,7 +262,7 @@ class Server(uvicorn.Server):
 
 
 _PendingRequest = tuple[H11Protocol, RequestResponseCycle | None]
-"""A connection that is waiting for a request or for the rest of one, together with its most recent request."""
+"""Identifies an HTTP request that has not fully arrived yet, as (connection, the connection's most recent request)."""
 
 
 def _pending_request(connection: object) -> _PendingRequest | None:

@@ -21,10 +21,9 @@ MAX_JOBS_LOGGED = 20
 """If more jobs than this start or end within one interval, they are summarized."""
 
 EVENTS = frozenset(("job.started", "job.succeeded", "job.postponed", "worker.busy", "worker.summary"))
-"""The names of the events that this module logs.
+"""The names of the events that this module logs, which are left out of the metrics.
 
-They are emitted only at some log levels, so counting them would give wrong numbers. They are therefore left out of the
-metrics.
+These events are emitted only at some log levels, so counting them would give wrong numbers.
 """
 
 _LOG = get_logger()
@@ -110,7 +109,7 @@ class ActivityLog:
         return self._interval
 
     def _logs_each_job(self) -> bool:
-        """Return whether each job gets its own log line. Switch to summaries if the interval has become too busy."""
+        """Return whether each job gets its own log line. Switch to periodic summaries if there are too many jobs."""
         if not self._summarizing and self._interval.is_busy and not _LOG.isEnabledFor(DEBUG):
             self._summarizing = True
             self._emit("worker.busy", interval=format_us(INTERVAL_US))

@@ -1,7 +1,8 @@
 """Burst mode (`--burst`): the worker runs every job that is due, and then exits.
 
 The worker checks for remaining jobs in rounds, and exits when several consecutive rounds find none. Each round first
-runs the maintenance tasks that can make a job ready. It then scans all of the worker's queues from their start.
+does the background work that can make a job ready, such as checking schedules. It then scans all of the worker's queues
+from their start.
 """
 
 from __future__ import annotations
@@ -22,12 +23,12 @@ from relet.work.consumer_thread import ConsumerThread
 QUIET_ROUNDS = 3
 """How many checks in a row must find no job before a `--burst` worker exits.
 
-Each check runs the maintenance tasks. One check is not enough, because a task may create work for another task that has
-already run.
+One check is not enough. Each check also does background work, such as unblocking dependent jobs, and the jobs that this
+makes ready may show up only in the next check.
 """
 
 RATE_WAIT_US = 65 * SECOND
-"""How long after its last job a `--burst` worker waits for rate-limited jobs before it exits.
+"""How long a `--burst` worker stays idle before it exits, if a rate limit is holding back the remaining jobs.
 
 This is long enough for any per-minute rate limit.
 """
@@ -55,12 +56,11 @@ class BurstWorker(Protocol):
 class Burst:
     """The state of burst mode, in which a worker runs all due jobs and then exits.
 
-    The process replaces its `Worker` object after it has been paused. This state must survive that, so it is kept
-    outside the worker.
+    This state is kept outside the `Worker` object, because pausing and resuming the process creates a new `Worker`.
     """
 
     def __init__(self, patience_us: int) -> None:
-        """Set up the state of burst mode.
+        """Set up the state of a `--burst` worker, which runs all due jobs and then exits.
 
         `patience_us` is a timeout: the worker gives up after that long without running a job or hearing from the store.
         """
@@ -73,7 +73,7 @@ class Burst:
         self.is_complete = False
         """True if the worker has found that nothing is left to run."""
         self.store_failed = False
-        """True if the worker gave up, because the store did not answer or maintenance kept failing."""
+        """True if the worker gave up, because the store did not answer or its background work kept failing."""
 
 
 class BurstMonitor:
@@ -116,9 +116,10 @@ class BurstMonitor:
         return False
 
     def _round(self, parts: BurstParts) -> bool:
-        """Look for remaining jobs once: run the maintenance tasks, and then scan all queues.
+        """Run the worker's background maintenance once, poll all queues, and wait until the worker is idle.
 
-        Return False if maintenance failed or has more to do, or if the worker is stopping.
+        Maintenance comes first, because it can make more jobs ready. Return True if this round was completed. Return
+        False if maintenance failed or has more to do, or if the worker is stopping.
         """
         sweep = parts.maintenance.sweep()
         if not self._wait_for(sweep.done):
@@ -136,7 +137,10 @@ class BurstMonitor:
         return not result.has_more_work
 
     def _ask(self, parts: BurstParts, question: Callable[[Consumer], bool]) -> bool:
-        """Call `question` in the thread that claims jobs, between two store calls, and return its result."""
+        """Run `question(consumer)` in the thread that claims jobs, and wait for its result.
+
+        The thread runs the function between database calls, never during one.
+        """
         answer: Future[bool] = Future()
         parts.consumer_thread.post(lambda consumer, _: answer.set_result(question(consumer)))
         return self._wait_for(answer.done) and answer.result()

@@ -50,7 +50,7 @@ class WorkerConnection:
 
     @property
     def store(self) -> Store:
-        """The store to use for a call that starts now, opened if necessary. Raises StoreError."""
+        """The database connection to use now, which is opened if necessary. Raises StoreError."""
         self._losses = self._connectivity.failure_count
         fail_fast_in_this_thread()
         if self._borrowed is not None:
@@ -65,11 +65,13 @@ class WorkerConnection:
 
     @contextmanager
     def borrowing(self, loan: AbstractContextManager[Store | None]) -> Generator[None]:
-        """Within the block, use a store connection borrowed from another thread, and close this thread's own.
+        """Borrow another thread's database connection for the `with` block, and close this thread's own.
 
-        `loan` yields the borrowed connection, or None, in which case this thread's own connection is used. While calls
-        keep failing, the two connections are tried alternately. The borrowed one may be broken, and opening a new one
-        may fail because the server is at its connection limit.
+        `loan` is a context manager that yields the connection to borrow. If it yields None, this thread keeps its own.
+
+        While database calls keep failing, only every second call uses the borrowed connection, and the others use this
+        thread's own. Either one might be the only one that works: the borrowed connection may be broken, or the server
+        may refuse new connections.
         """
         with nullcontext() if self._failures % 2 else loan as self._borrowed:
             try:
@@ -80,12 +82,12 @@ class WorkerConnection:
                 self._borrowed = None
 
     def answered(self) -> None:
-        """Record that a call succeeded."""
+        """Record that a call to the store succeeded."""
         self._failures = 0
         self._connectivity.record_success(self._losses)
 
     def failed(self, error: Exception) -> Failure:
-        """Report a failed call, and return whether its data was written and whether a retry can help."""
+        """Report a failed database call, and return whether its data was written and whether a retry can help."""
         self._failures += 1
         failure = classify_error(error)
         if not self._connectivity.record_failure(error):
@@ -103,7 +105,7 @@ class WorkerConnection:
 
 
 def classify_error(error: Exception) -> Failure:
-    """Classify an error by whether the data was written and whether a retry can help."""
+    """Classify the error of a database write by whether the data was written and whether a retry can help."""
     if isinstance(error, OutcomeUnknown):
         return Failure.UNKNOWN
     if isinstance(error, UNAVAILABLE_ERRORS):

@@ -46,9 +46,9 @@ from relet.work.runs.stats import CLAIMED, DELAYED
 from relet.work.system.wakeup import Wake
 
 MIN_OVERLAPPED_CLAIMS = 100
-"""The smallest batch of claimed jobs that the worker starts while its next transaction is already running.
+"""The number of claimed jobs from which the worker overlaps starting them with its next database transaction.
 
-Starting many jobs takes a while, and the database would otherwise be idle during that time.
+Starting this many jobs takes a while, and the database would otherwise be idle during that time.
 """
 
 
@@ -98,7 +98,7 @@ class ConsumerThread:
         self._thread = Thread(target=self._serve, name="relet-consumer", daemon=True)
 
     def start(self) -> None:
-        """Connect to the runner's callbacks and start the thread."""
+        """Start this thread, and arrange for it to be woken when a job finishes, waits or reports an update."""
         self._runner.on_ended = self._on_run_ended
         self._runner.breakers = self.consumer.breakers
         self._runner.on_note = self._on_job_update
@@ -126,10 +126,10 @@ class ConsumerThread:
         return 0 if self._idle else now - self._answered_at
 
     def caught_up_at(self, now: int) -> int:
-        """Return the last time at which this worker was known to be keeping up, measured by the store's clock.
+        """Return the last time at which this thread was not stuck waiting for the database, by the database's clock.
 
-        While the worker is waiting for the store, that is the time of the store's last reply. While the worker is idle,
-        it is the current time. Before the first reply, it is 0.
+        For an idle worker, that is now. If a request is still unanswered, it is the time of the database's previous
+        reply. Returns 0 if the database has never replied.
         """
         if self._last_reply_times is None:
             return 0
@@ -189,9 +189,10 @@ class ConsumerThread:
                 self._auxiliary_call(other)
 
     def _process_events(self, now: int) -> None:
-        """Pass the finished runs, job updates and callbacks that other threads have queued to the `Consumer`."""
+        """Update the `Consumer` with what other threads have sent: finished runs, job updates and callbacks."""
         while self._inbox:
-            self._start_pending()  # Callbacks queued by `post` may assume that every claimed job has been started.
+            # Start all claimed jobs first, because callbacks from other threads may assume that those jobs are running.
+            self._start_pending()
             self._inbox.popleft()(self.consumer, now)
         self.consumer.lending.wait(self._runner.waits.copy(), now)
         written = self._take_ended(now)
@@ -214,12 +215,12 @@ class ConsumerThread:
         )
 
     def _take_ended(self, now: int) -> set[LineKey]:
-        """Pass the results of finished jobs to the `Consumer`.
+        """Collect the results of the jobs that have finished, and pass them to the `Consumer` to be saved.
 
-        Return the identifiers of the log lines that those jobs have already saved in their own `ctx.transaction()`.
+        Call this before collecting logs, progress and costs, or a finished job's last updates could be missed.
 
-        Call this before collecting logs, progress and costs. Otherwise the last updates of a finished job could be
-        missed.
+        Returns the ids of the log lines that are already saved, because a job committed them in its
+        `ctx.transaction()`.
         """
         written: set[LineKey] = set()
         ended = self._runner.ended
@@ -237,9 +238,10 @@ class ConsumerThread:
         return written
 
     def _take_breaker_outcomes(self, now: int) -> None:
-        """Pass the success or failure of each finished job to the circuit breakers.
+        """Pass the latest job successes and failures to the circuit breakers.
 
-        `Runner` queues this information before it queues the same job's result for saving.
+        Jobs report these separately from their results. A breaker may therefore count a job's failure before this
+        thread has received the job's result.
         """
         outcomes = self._runner.breaker_results
         while outcomes:
@@ -279,7 +281,8 @@ class ConsumerThread:
     def _has_work(self, batch_size: int) -> bool:
         """Return whether this thread has work to do, and so must not go to sleep.
 
-        Set `_asleep` before calling this. An event that arrives after the check then wakes the thread.
+        Set `_asleep` before this check. Otherwise work could arrive just after the check, and nothing would wake the
+        thread.
         """
         runner = self._runner
         ended = len(runner.ended) >= batch_size or (runner.ended and not runner.runs)
@@ -339,10 +342,10 @@ class ConsumerThread:
             self.on_session_doubt()
 
     def _start_pending(self, fraction: float = 1) -> None:
-        """Start the jobs from the last transaction that are claimed but not started yet.
+        """Start the claimed jobs that are still waiting to start.
 
-        If `fraction` is below 1, only that fraction of them is started. The transaction is counted in the statistics
-        when its last jobs start.
+        `fraction` is the share to start now: 0.5 leaves half of the jobs for the next call. When the last jobs are
+        started, the worker's statistics are updated too.
         """
         if self._unstarted is None:
             return
@@ -373,7 +376,7 @@ class ConsumerThread:
     def _handle_failure(self, turn: Turn, error: Exception) -> None:
         failure = self._connection.failed(error)
         if failure in (Failure.DATA, Failure.DEFECT) and not turn.settles and turn.request is None:
-            # The rejected transaction contained only logs, progress and costs, so drop them.
+            # If the database rejected a write that held only logs, progress and costs, drop that data.
             self._runner.forget_written(turn.updates.lines)
             acknowledge(self._runner.runs, turn.updates.records)
         for culprit in self.consumer.handle_turn_failure(turn, failure, self._clock.steady()):
@@ -418,7 +421,7 @@ class ConsumerThread:
             self.consumer.handle_call_failure(action, self._clock.steady())
 
     def _claim_awaited(self, store: Store, session_id: bytes, job_ids: Sequence[bytes]) -> None:
-        """Claim and start a job that one of this worker's running jobs is waiting for."""
+        """If a running job is waiting for another job, claim that other job and start it on this worker."""
         consumer = self.consumer
         tasks = consumer.breakers.exclude_blocked((), consumer.config.tasks)[1]
         request = consumer.lending.claim_request(store.ready_prerequisites(job_ids), consumer.limits, tasks)
@@ -438,7 +441,12 @@ class ConsumerThread:
 
 
 def _is_refused_alone(part: Part, failure: Failure) -> bool:
-    """Return whether the store rejected a single job's result for a reason other than the job's own data."""
+    """Return whether to log that the database refuses to save one job's result, after the write `part` has failed.
+
+    This applies only to the first try of a write that holds a single result. It is logged if the write failed for an
+    unknown reason. If the database rejected the data as invalid, the worker first tries a simplified result, and logs
+    only if that is rejected too.
+    """
     if len(part.settles) > 1 or part.tries:
         return False
     return failure is Failure.DEFECT or (failure is Failure.DATA and part.original is not None)

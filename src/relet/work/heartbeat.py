@@ -33,28 +33,35 @@ class HeartbeatStep(StrEnum):
     """The next step that the heartbeat thread has to perform."""
 
     OPEN = "open"
-    """Register the worker in the store under a new session id, then call `opened` or `failed`."""
-    RENEW = "renew"
-    """Renew the lease, then call `handle_reply` or `failed`."""
-    LISTEN = "listen"
-    """Poll the store for cancellations and commands without renewing, then call `handle_reply` or `failed`."""
-    FENCE = "fence"
-    """Give up the lease: stop claiming and starting jobs, cancel running ones and kill child processes.
+    """Register the worker in the store under a new id.
 
-    Then call `fenced`.
+    The heartbeat thread then calls `Heartbeat.opened` on success, or `Heartbeat.failed` on an error.
+    """
+    RENEW = "renew"
+    """Renew the worker's lease. Report success to `Heartbeat.handle_reply`, and an error to `Heartbeat.failed`."""
+    LISTEN = "listen"
+    """Ask the store for job cancellations and operator commands, without renewing the lease.
+
+    Pass the store's reply to `Heartbeat.handle_reply`. If the request fails, call `Heartbeat.failed`.
+    """
+    FENCE = "fence"
+    """Tells the worker to give up its lease.
+
+    The worker must stop claiming and starting jobs, cancel running jobs, and kill its child processes. It then confirms
+    this by calling `Heartbeat.fenced`.
     """
     SLEEP = "sleep"
 
 
 class HeartbeatPlan(NamedTuple):
-    """The step to perform now. For `SLEEP`, `until` is the time to wake up."""
+    """The heartbeat thread's next action, such as renewing the lease. For `SLEEP`, `until` is the time to wake up."""
 
     step: HeartbeatStep
     until: int = 0
 
 
 class HeartbeatResult(NamedTuple):
-    """The conclusions that the worker draws from the store's reply to a lease renewal or a poll for commands."""
+    """What a worker learns when it renews its lease or polls for commands, such as which jobs it has lost."""
 
     live: bool
     lost: list[ClaimKey]
@@ -71,12 +78,15 @@ class Heartbeat:
         self.live = False
         """True while this worker may trust its lease."""
         self.helper_renewed_at: Callable[[], int] = lambda: FAR_PAST
-        """Returns the time at which the helper process last renewed the lease on behalf of this worker."""
-        self.skip_polls_until: Callable[[], int] = lambda: FAR_PAST
-        """A callback that returns until when the heartbeat need not poll the store for operator commands.
+        """A callback that returns when a helper process last renewed this worker's lease.
 
-        Polling is unnecessary while no job is running and another periodic query (`PendingCheck`) has found no command
-        for this worker.
+        The helper renews the lease while a job holds the GIL and blocks the worker's threads.
+        """
+        self.skip_polls_until: Callable[[], int] = lambda: FAR_PAST
+        """Returns the time until which the heartbeat need not check for operator commands, such as "stop".
+
+        The worker's poll for background work (`PendingCheck`) detects the same commands, and one query is enough. The
+        heartbeat checks again as soon as a job is running or that poll finds a command.
         """
         self.accepted_at = FAR_PAST
         """The time at which this worker sent the most recent lease renewal that the store accepted."""
@@ -93,7 +103,7 @@ class Heartbeat:
 
     @property
     def renewed_at(self) -> int:
-        """The time at which the last accepted renewal was sent, by the worker or by its helper process."""
+        """When the last successful lease renewal was sent, by the worker or by a helper process on its behalf."""
         return max(self.accepted_at, self.helper_renewed_at())
 
     @property
@@ -106,7 +116,7 @@ class Heartbeat:
         return (now - self.renewed_at) / SECOND if self.live else None
 
     def next(self, now: int) -> HeartbeatPlan:
-        """Return the step that `HeartbeatThread` should perform now."""
+        """Return what the heartbeat thread should do now, such as renew the worker's lease or sleep."""
         if self._ended:
             return HeartbeatPlan(HeartbeatStep.SLEEP, now + self._config.heartbeat_us)
         if self.live and (self._lost or now >= self.deadline):
@@ -137,10 +147,10 @@ class Heartbeat:
     def handle_reply(
         self, answer: SessionStatus, step: HeartbeatStep, sent_at: int, now: int, running: Collection[ClaimKey]
     ) -> HeartbeatResult:
-        """Apply the store's reply to a lease renewal or to a poll for commands.
+        """Handle the store's reply after the worker has renewed its lease or polled for commands.
 
-        `running` lists the jobs that have been running during the whole call. Any of them that the store no longer
-        lists for this worker is reported as lost.
+        `running` lists the jobs that were running both before and after that request. If the reply shows that the
+        worker no longer owns one of them, the result reports that job as lost.
         """
         self._listen_at = now + LISTEN_US
         self._retry_us = FIRST_RETRY_US
@@ -160,7 +170,10 @@ class Heartbeat:
         self._retry_us = FIRST_RETRY_US
 
     def failed(self, step: HeartbeatStep, now: int) -> None:
-        """Schedule a retry after a call that failed or whose outcome is unknown. The lease deadline does not move."""
+        """Schedule a retry after a request to the store has failed or got no reply. The lease is not extended.
+
+        `step` says what the request was for: registering the worker, renewing its lease or polling for commands.
+        """
         wait = self._rng.randint(self._retry_us // 2, self._retry_us)
         self._retry_us = min(self._retry_us * 2, MAX_RETRY_US, max(FIRST_RETRY_US, self._config.heartbeat_us))
         match step:

@@ -1,8 +1,9 @@
 """The thread that renews the worker's lease.
 
 It never shares a connection with running jobs or with the thread that claims them, so neither can delay it. On
-PostgreSQL, where connections are scarce, it borrows the maintenance thread's connection, and opens its own whenever
-that one is busy. If the server refuses a new connection too, it cancels the statement that maintenance is running.
+PostgreSQL, where connections are scarce, it borrows the connection of the maintenance thread, which does background
+work such as deleting old jobs. It opens its own whenever that one is busy. If the server refuses a new connection too,
+it cancels the maintenance thread's statement.
 """
 
 from __future__ import annotations
@@ -31,12 +32,16 @@ from relet.work.system.liveness_locks import LivenessLocks
 from relet.work.system.wakeup import Wake
 
 MAX_BORROW_WAIT_US = 500 * MS
-"""The longest time that the heartbeat thread waits to borrow the maintenance thread's store connection.
+"""The longest time that the heartbeat thread waits to borrow another thread's database connection.
 
 With a short lease, it waits at most 2% of the lease's duration.
 """
 KEEP_OWN_CONNECTION_US = 20 * SECOND
-"""How long the heartbeat keeps its own connection after failing to borrow one, to avoid constant reconnects."""
+"""How long the heartbeat thread keeps its fallback database connection open, to avoid constant reconnects.
+
+The heartbeat normally borrows the maintenance thread's connection. It opens the fallback only when that is not
+possible.
+"""
 
 
 class HeartbeatHooks:
@@ -63,9 +68,10 @@ class HeartbeatHooks:
         self.borrow_store: Callable[[int, bool], AbstractContextManager[Store | None]] = lambda _us, _urgent: (
             nullcontext()
         )
-        """Borrows another thread's store connection. Yields None if it is still busy after the given microseconds.
+        """A callback `(timeout_us, is_urgent)` that borrows another thread's database connection for a `with` block.
 
-        If the second argument is True, the other thread's statement is cancelled to free the connection.
+        The block gets None if the connection is still busy after the timeout. With `is_urgent`, the other thread's SQL
+        statement is cancelled to free the connection.
         """
 
 
@@ -162,7 +168,7 @@ class HeartbeatThread:
         self.heartbeat.end()
         session_id, self.session_id = self.session_id, None
         if session_id is not None:
-            with suppress(StoreError), self._any_connection():  # This renewal publishes the final statistics.
+            with suppress(StoreError), self._any_connection():  # A last lease renewal saves the final statistics.
                 self._connection.store.renew(session_id, self.heartbeat.lease_us, self._beat(), ())
             with suppress(StoreError), self._any_connection():
                 self._connection.store.end_session(session_id, self._end_cause or "stopped")
@@ -205,9 +211,9 @@ class HeartbeatThread:
 
     @contextmanager
     def _any_connection(self, *, is_urgent: bool = False) -> Generator[None]:
-        """Run the block's store calls on a borrowed connection if possible, and otherwise on this thread's own.
+        """Run the block on the maintenance thread's database connection if possible, or else on this thread's own.
 
-        With `is_urgent`, a statement that occupies the borrowed connection is cancelled.
+        With `is_urgent`, the maintenance thread's current SQL statement is cancelled to free its connection.
         """
         if not self._may_borrow or self._clock.steady() < self._keep_connection_until:
             yield
@@ -219,10 +225,10 @@ class HeartbeatThread:
             self._keep_connection_until = self._clock.steady() + KEEP_OWN_CONNECTION_US
 
     def _publish_shutdown(self, command: str) -> None:
-        """Record in the store that this worker is draining or stopping. `command` is "drain" or "stop".
+        """Record in the store that this worker is shutting down. `command` is "drain" or "stop".
 
-        Nothing is written if an operator has already sent this worker the same command, or "stop". The lease is then
-        renewed at once, because a renewal also publishes the worker's statistics.
+        Nothing is written if the store already has the same command or the stronger command "stop", for example because
+        an operator sent it. In any case the worker then renews its lease at once, which also publishes its statistics.
         """
         assert self.session_id is not None
         self._listen(HeartbeatStep.LISTEN)
@@ -295,9 +301,8 @@ class HeartbeatThread:
         session_id, self.session_id = self.session_id, None
         if session_id is not None:
             self.hooks.on_lease_lost(session_id, self.heartbeat.loss_reason)
-            # Remember to tell the store that the running jobs did not cause the loss of the lease. Skip that if a job
-            # blocked the renewal by holding the GIL. The jobs then stay under suspicion, and run in child processes
-            # next time.
+            # Remember the lost session, so that the worker can later tell the store that its jobs were not to blame.
+            # Skip that if a job blocked the renewal by holding the GIL, so that the jobs rerun in child processes.
             if not self._stall_detector.gil_was_held:
                 self._lost_session = session_id
         self.heartbeat.fenced(self._clock.steady())

@@ -1,4 +1,4 @@
-"""Build the list of maintenance tasks that a worker runs in addition to its own jobs."""
+"""Build the list of a worker's maintenance tasks: periodic housekeeping, such as deleting old jobs."""
 
 from __future__ import annotations
 
@@ -62,7 +62,10 @@ class WorkerParts(msgspec.Struct, frozen=True):
     notify_work: NotifyWork
     """Notifies the worker that jobs may be ready."""
     causes: MutableMapping[bytes, str]
-    """For each other worker on this host that has exited, the cause that its supervisor reported, by session id."""
+    """Why other workers on this host exited, such as "killed by SIGKILL", as reported by their supervisor.
+
+    The keys are the ids under which those workers were registered in the store.
+    """
     is_leaving: Callable[[], bool]
     """Returns whether the worker is shutting down."""
     on_seat_change: Callable[[bytes, bool], None]
@@ -79,7 +82,10 @@ class WorkerParts(msgspec.Struct, frozen=True):
     """All tasks of the app, including the tasks of remote workers."""
     open_store: Callable[[], Store]
     fired_once: set[str] | None = None
-    """For a worker that exits when no jobs are left (`--burst`), the schedules that have already run their one job."""
+    """For a `--burst` worker, the names of the schedules that have already created a job. Otherwise None.
+
+    Such a worker exits when no jobs are left, so it lets each schedule create only one job.
+    """
 
 
 MaintenanceTaskFactory = Callable[[WorkerParts], list[MaintenanceTask]]
@@ -132,10 +138,11 @@ def sessionless_tasks(
     plain_tasks: frozenset[str] = frozenset(),
     fired_once: set[str] | None = None,
 ) -> list[MaintenanceTask]:
-    """Return the maintenance tasks that can also run in a process that is not registered as a worker.
+    """Return the periodic housekeeping, such as deleting old jobs, that can run without a registered worker.
 
-    The HTTP server runs them too, on behalf of its remote workers. `flows` is True if the worker runs flows.
-    `plain_tasks` names its tasks that are not flows.
+    For example, the HTTP server runs it on behalf of remote workers.
+
+    Pass `flows=True` if this process runs flows. `plain_tasks` names the process's ordinary tasks, which are not flows.
     """
     tasks: list[MaintenanceTask] = [
         Promote(settings.poll_us, notify_work, flows=flows),
@@ -190,19 +197,19 @@ def _seat_task(parts: WorkerParts) -> AcquireSeat:
 
 
 def webhook_sender_tasks(parts: WorkerParts) -> list[MaintenanceTask]:
-    """Return the few maintenance tasks that the internal worker for sending webhooks runs.
+    """Return the housekeeping tasks, such as making due jobs ready, for the internal worker that sends webhooks.
 
-    The main worker of the same process runs all the others. The webhook worker's health is not checked against any
-    rules, because a failed delivery is not its fault.
+    It needs only a few, because the main worker in the same process does the rest. It has no health check, because a
+    failed webhook delivery does not mean that the worker is unhealthy.
     """
     return [_pending_check(parts), Promote(parts.settings.poll_us, parts.notify_work), _metrics_task(parts, None)]
 
 
 def _pending_check(parts: WorkerParts, inbox_tasks: Iterable[str] = ()) -> PendingCheck:
-    """Create the periodic query that checks for pending maintenance work and for commands to this worker.
+    """Create the periodic check that asks the store whether maintenance is due or an operator has sent a command.
 
-    The heartbeat normally polls for commands too. It relies on this query instead while no job is running and no
-    circuit breaker is open.
+    The heartbeat thread normally polls for such commands too. To save queries, that thread skips its polls while the
+    worker is idle and all circuit breakers are closed.
     """
     heartbeat_thread = parts.heartbeat_thread
     runner = parts.runner

@@ -74,9 +74,9 @@ class WorkerLifecycle:
     def __init__(
         self, start_worker: Callable[[], Stoppable], on_action: Callable[[str], None] = lambda _: None
     ) -> None:
-        """Set up the lifecycle. `start_worker` is the function that starts a new worker.
+        """Set up the object that starts, pauses and stops the worker. `start_worker` starts a new worker.
 
-        `on_action` is called before each action with its name: "drain", "stop", "rest" (pause) or "go on" (resume).
+        `on_action` is called before each change, with "drain", "stop", "rest" (for a pause) or "go on" (for a resume).
         """
         self._start_worker = start_worker
         self._on_action = on_action
@@ -139,7 +139,7 @@ class WorkerLifecycle:
                 worker.drain(FOREVER)
 
     def resume(self) -> None:
-        """Start a new worker after a pause, even if the previous worker is still finishing its last jobs."""
+        """End a pause by starting a new worker. The worker that was paused may still be finishing its last jobs."""
         if self._paused:
             self._paused = False
             self._on_action("go on")

@@ -53,7 +53,7 @@ class WorkerStatus:
 
 
 NOT_STARTED = (False, False, True, (), 0, 0, 0, b"", "", False, 0.0, None)
-"""The values that a worker reports before it has started, for the `WorkerStatus` fields from `is_draining` on."""
+"""The status of a worker that has not started: values for `WorkerStatus.is_draining` and all later fields."""
 
 
 def ailments(

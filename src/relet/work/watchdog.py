@@ -20,7 +20,7 @@ from relet.work.system.wakeup import Wake
 
 MAX_SLEEP_US = SECOND
 THREAD_WAIT_US = 5 * MS
-"""The time that runs may wait for a free thread before the thread pool grows."""
+"""If a job has waited this long for a free thread, the thread pool grows."""
 
 
 class Watchdog:
@@ -79,16 +79,16 @@ class Watchdog:
 
     def _step(self, now: int) -> int:
         self.beat()
-        # Set `_until` before checking the deadlines. If another thread adds a deadline during the check, it can then
-        # still move the wake-up time earlier.
+        # Set the default wake-up time before checking the deadlines, and not afterwards.
+        # Another thread may lower `_until` during the checks, and that earlier time must not be overwritten.
         self._until = now + MAX_SLEEP_US
         self._loop.ping(now)
         times = [self._until, self._check_lease(now), self._check_threads(now), self._runner.sweep(now)]
         return min(time for time in [*times, self._until] if time is not None)
 
     def _check_lease(self, now: int) -> int | None:
-        # Read the session id before the lease deadline. In the other order, the worker could get a new lease between
-        # the two reads, and the old deadline would stop the new lease's jobs.
+        # The worker may replace an expired lease at any moment, so read the lease's id before its deadline.
+        # Otherwise this code could pair the old deadline with the new id, and stop jobs whose lease is valid.
         session_id = self._runner.session
         heartbeat = self._heartbeat
         if not heartbeat.live:

@@ -114,10 +114,10 @@ class Sandbox:
         return self._status
 
     def run_in_caller_thread(self, request: Callable[[], bytes]) -> bytes:
-        """Run the function `request` in the thread that started the WebAssembly module, and return its result.
+        """Run the function `request` in the thread that called `Sandbox.run`, and return its result.
 
-        The module has its own thread, so the Python functions that it imports use this to get back to the original one.
-        If `request` raises, the exception comes out of `Sandbox.run` in that original thread.
+        The WebAssembly module runs in a separate thread. When it calls back into Python, this method hands the work to
+        the original thread. If `request` raises, the exception comes out of `Sandbox.run`.
         """
         self._requests.put(request)
         answer = self._answers.get()
@@ -126,7 +126,7 @@ class Sandbox:
         return answer
 
     def abort(self, error: Exception | None = None) -> None:
-        """End the run at the module's next function call or loop iteration.
+        """Stop the running WebAssembly code at its next function call or loop iteration.
 
         If this is called more than once, the first error is kept.
         """
@@ -209,8 +209,8 @@ class Sandbox:
         _, is_trap, cause = last_line.rpartition("wasm trap: ")
         if "GC heap out of memory" in cause:
             return Trapped(f"its objects need more than {self._limits.memory_bytes:,} bytes; see memory=")
-        # Some failures are not crashes (WebAssembly traps). For example, WASI rejects the status in exit(-1). The
-        # error's text is checked too, because wasmtime reports a component's trap as an ordinary WasmtimeError.
+        # Tell crashes (WebAssembly traps) from other failures, such as WASI rejecting the status in exit(-1).
+        # A crashed component raises an ordinary WasmtimeError, so the error's text is checked as well as its type.
         if not is_trap and not isinstance(error, wasmtime.Trap):
             return ModuleFailed(f"{self.name} failed: {cause}")
         if "fuel" in cause:

@@ -81,8 +81,8 @@ class Streams:
 
 
 def _buffers(memory: Memory, vectors: int, count: int) -> list[memoryview]:
-    # Copy the table of buffer addresses to bytes before iterating over it. Otherwise a traceback could keep an iterator
-    # over a memoryview alive, and CPython crashes if its garbage collector clears a memoryview that is in use.
+    # Copy the list of buffer addresses to `bytes`, because a traceback could keep a memoryview of it in use.
+    # CPython crashes if it garbage-collects a memoryview that is still in use.
     table = bytes(memory.at(vectors, 8 * min(count, MAX_VECTORS)))
     return [memory.at(*each) for each in struct.iter_unpack("<II", table)]
 
@@ -99,7 +99,7 @@ class Timers:
     """The clocks that one run of a module sees, and its interruptible sleep."""
 
     def __init__(self, aborted: threading.Event, now: Callable[[], int] | None = None) -> None:
-        """Create the clocks. If `now` is given, it replaces the wall clock and must return microseconds."""
+        """Create the WebAssembly module's clocks. `now`, if given, replaces the wall clock and returns microseconds."""
         clock = SystemClock()
         self._aborted = aborted
         self._now = now or clock.now

@@ -67,14 +67,17 @@ class DemoProcess:
 
     def kill(self) -> None:
         with self._process:
-            # This is safe even if the command has already exited. It runs under a watchdog shell, which keeps the
-            # process group in existence.
+            # The process group still exists even if the command has exited, because a helper shell stays in the group.
             os.killpg(self._process.pid, signal.SIGKILL)
             self._reader.join()
 
 
 class Machines:
-    """A running demo cluster. Each node has an App for reading its copy of the data. Node 2's worker is named `node2`."""
+    """The three simulated machines of the cluster demo.
+
+    `apps` has one App for each machine, which reads that machine's copy of the database. The workers are named `node1`,
+    `node2` and `node3`.
+    """
 
     def __init__(self, nodes: LocalCluster, app: str, on_line: Callable[[int, str], None]) -> None:
         self.nodes = nodes
@@ -92,9 +95,7 @@ class Machines:
         return f"http://127.0.0.1:{self._ports[node]}/admin/workers/nodes"
 
     def start(self, *nodes: int) -> None:
-        """Start the machines, and wait until their replicas have caught up and their workers and web
-        servers are ready.
-        """
+        """Start the demo's three simulated machines, and wait until their databases, workers and web servers are ready."""
         for node in nodes:
             self.nodes.start(node)
         self.nodes.wait(*nodes)

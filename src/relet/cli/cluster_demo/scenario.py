@@ -35,7 +35,7 @@ WORKLOAD = "relet.cli.cluster_demo.workload:app"
 
 
 class ClusterProof(msgspec.Struct, frozen=True):
-    """The counts at the end of the demo, taken from all three replicas."""
+    """The cluster demo's final tally of jobs sent, succeeded and lost, checked against all three database replicas."""
 
     sent: int
     succeeded: int

@@ -171,20 +171,21 @@ def _free_port() -> int:
 
 @dataclass
 class Kill:
-    """Records that the demo killed a busy worker, and when one of that worker's jobs first ran again."""
+    """Records when the demo killed a worker, which jobs were interrupted, and which of those jobs restarted first."""
 
     at: int
     fences: dict[str, int]
-    """The jobs that the killed worker was running, as {idempotency key: fencing token}.
+    """The run number of each job that the killed worker was running, by the job's idempotency key.
 
-    A job's fencing token grows each time the job is started. So a run with a higher token is a repeat after the kill.
+    Every start of a job raises its run number (its fencing token). A higher number shows that the job restarted after
+    the kill.
     """
     rerun: Effect | None = None
 
     def find_rerun(self, ledger: list[Effect]) -> bool:
-        """Look for the first job of the killed worker that has run again. `ledger` is the demo's log of job runs.
+        """Return whether any job of the killed worker has run again, and save the first such run in `self.rerun`.
 
-        Saves that run in `self.rerun`, and returns whether there is one.
+        `ledger` is the demo's log of job runs.
         """
         reruns = [e for e in ledger if e.fence > self.fences.get(e.key, 2**62) and e.at >= self.at]
         self.rerun = min(reruns, key=lambda effect: effect.at, default=None)

@@ -165,7 +165,10 @@ class ExpectedResults:
         self._paths = paths
 
     def compare(self, results: Mapping[str, str]) -> int:
-        """Wait for the expected results, and return how many of the given results differ from them."""
+        """Return how many of the demo jobs' results are wrong.
+
+        This first waits for the background processes that compute the expected results.
+        """
         expected = dict(zip(self._paths, self._digests, strict=True))
         return sum(expected[path.partition("#")[0]] != _result_digest(text) for path, text in results.items())
 

@@ -42,8 +42,7 @@ def run_demo(args: Namespace, out: Output) -> int:
         folder.mkdir(parents=True, exist_ok=True)
         url = _absolute(args.url) if args.url else f"sqlite:///{folder / 'demo.db'}"
         os.environ["RELET_URL"] = url
-        # Relet normally migrates a database server only on request. Passing the server's URL to the demo counts as that
-        # request.
+        # Relet normally migrates a database server only on request, but passing its URL to the demo implies consent.
         bring_up_to_date(url)
         store = stack.enter_context(closing(open_store(url)))
         display = Display(out, live=out.form == "text" and sys.stderr.isatty() and out.style.colour)

@@ -35,7 +35,7 @@ class Measured:
     tokens: int
     sha256: str
     flaw: str = ""
-    """The error that stopped tokenizing, if any. Some files are invalid on purpose."""
+    """The error that Python's tokenizer raised for this source file, if any. Some files are invalid on purpose."""
 
 
 @dataclass(frozen=True)

@@ -59,7 +59,11 @@ def policy(**options: Unpack[TaskOptions]) -> Callable[[F], F]:
 
 
 def check_options(where: str, options: Mapping[str, Any]) -> None:
-    """Raise TypeError for an unknown option, and DefinitionError for an option that Django's `@task` already has."""
+    """Validate the Relet options that are given for a Django task.
+
+    Raises TypeError for an unknown option. Raises DefinitionError for `queue` and `priority`, which must be set with
+    Django's `@task`.
+    """
     check_option_names(where, TaskOptions, options)
     if options.keys() & {"queue", "priority"}:
         raise DefinitionError(
@@ -81,8 +85,7 @@ def adopt(task: Any, sender: type, defaults: Mapping[str, Any]) -> None:
     function.__name__ = task.name
     function.__qualname__ = task.func.__qualname__
     function.__doc__ = task.func.__doc__
-    # Set `__module__` to the module that has the Relet App. If the job runs in a child process, that process imports
-    # `__module__` to find the App.
+    # Set `__module__` to the module that defines the Relet App, so that a child process can import and find the App.
     function.__module__ = "relet.contrib.django.jobs"
     # Default to one attempt, because Django has no retries and third-party tasks do not expect any.
     options: dict[str, Any] = {"retry": 1, **defaults, **getattr(task.func, _POLICY_ATTRIBUTE, {})}
@@ -121,14 +124,13 @@ def wrap_task(task: Any, sender: type) -> Callable[..., Any]:
             raise
 
     async def run_async(*args: Any, **kwargs: Any) -> Any:
-        # Create the attempt in a thread, because that sends a signal. Receivers may use the ORM, which refuses to run
-        # on an event loop.
+        # Send `task_started` from a thread, because its receivers may use the ORM, which fails on an event loop.
         attempt = await sync_to_async(Attempt)(task, sender, Arguments(args, kwargs))
         try:
             return await sync_to_async(attempt.returned)(await attempt.call())
         except BaseException as error:
-            # If the run was cancelled, its usual ORM thread may still be stuck in a query that timed out. So send the
-            # `task_finished` signal from another thread in that case.
+            # If the job was cancelled, the thread that runs its ORM calls may still be stuck in a slow query.
+            # In that case, send the `task_finished` signal from a different thread.
             await sync_to_async(attempt.raised, thread_sensitive=isinstance(error, Exception))(error)
             raise
 
@@ -160,8 +162,8 @@ class Attempt:
     def _earlier_attempts(self) -> list[AttemptInfo]:
         try:
             return app.job(self._context.job_id).attempts if self._context.epoch > 1 else []
-        # The job's earlier attempts cannot be read from the database. Postpone the job instead of failing it, because a
-        # Django task has only one attempt by default.
+        # A database error here postpones the job instead of failing it.
+        # By default, a Django task is not retried, so a failure would be permanent.
         except StoreError as error:
             raise Snooze(1, describe(error)) from error
 

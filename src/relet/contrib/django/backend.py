@@ -125,7 +125,7 @@ class UncommittedResult:
     result: Any
 
     def __call__(self) -> None:
-        """Do nothing. This `on_commit` callback exists only to hold a job's result until the transaction commits."""
+        """Do nothing. This object is stored in Django's list of `on_commit` callbacks, so it must be callable."""
 
 
 def _find_uncommitted_result(result_id: str) -> Any:

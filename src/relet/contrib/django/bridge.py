@@ -46,8 +46,8 @@ class Bridge:
             response = StreamingHttpResponse(exchange.achunks(), status=start["status"])
         elif headers_by_name.get("content-type", "").startswith("text/event-stream"):
             exchange.close()
-            # Refuse server-sent events under WSGI, where each stream would occupy a server thread. Status 204 tells the
-            # browser not to reconnect.
+            # Refuse server-sent events under WSGI, where each stream would occupy a server thread.
+            # Status 204 tells the browser not to reconnect.
             return HttpResponse(status=204)
         else:
             response = StreamingHttpResponse(exchange.chunks(), status=start["status"])
@@ -67,8 +67,7 @@ class Exchange:
         self._received: asyncio.Queue[Message] = asyncio.Queue()
         self._received.put_nowait({"type": "http.request", "body": body})
         self._sent: asyncio.Queue[Message | Exception] = asyncio.Queue(1)
-        # Start with empty context variables. Otherwise the event loop's thread would share the Django request's
-        # database connections.
+        # Use empty context variables, so that the event loop does not share the Django request's database connections.
         self._running = Context().run(asyncio.run_coroutine_threadsafe, self._run(asgi, scope), loop)
 
     async def _run(self, asgi: ASGIApp, scope: Scope) -> None:

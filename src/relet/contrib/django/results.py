@@ -21,8 +21,8 @@ from relet.records import AttemptInfo, JobInfo
 POSITIONAL_COUNT_TAG = "django.positional"
 """The job tag that records how many arguments the caller passed by position.
 
-Relet stores all arguments by name, and needs this number to split them into the original `args` and `kwargs`. The tag
-is omitted if the caller passed every argument by position that could be passed that way.
+Relet stores all arguments by name, and needs this number to rebuild the original `args` and `kwargs`. Without the tag,
+as many arguments as possible go into `args`.
 """
 BACKEND_TAG = "django.backend"
 """The job tag that holds the alias (in `settings.TASKS`) of the backend through which the job was enqueued.
@@ -156,8 +156,8 @@ def mark_running(result: Any, worker: str, at: datetime | None) -> Any:
 def stored_result(job: JobInfo, attempts: Sequence[AttemptInfo]) -> Any:
     """Return the `TaskResult` for a job's current state in the store."""
     running = job.state is State.RUNNING
-    # The job and its attempts were read at different moments. Ignore attempts that finished after the job was read, so
-    # that the two agree.
+    # `attempts` comes from a separate query, and may be newer than `job`.
+    # Keep only the attempts that had finished when `job` was read.
     ended = [attempt for attempt in attempts if attempt.claim <= job.claims - running]
     result = ready_result(
         task_for_job(job.task, job.queue, job.priority, job.tags), job.id, job.created_at, _arguments(job), ended

@@ -83,5 +83,5 @@ def at_end_of_test(end: Callable[[], None]) -> None:
         post_migrate.disconnect(dispatch_uid=__name__)
         end()
 
-    # No test is running, so the job probably comes from a data migration. Call `end` when the migrations have finished.
+    # No test is running, so a data migration is probably using Relet. Clean up when the migrations have finished.
     return post_migrate.connect(migrated, weak=False, dispatch_uid=__name__)

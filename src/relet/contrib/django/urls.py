@@ -80,8 +80,8 @@ def _site(_pid: int, _store: str) -> ASGIApp:
     ).asgi
 
 
-# Exempt the view from ATOMIC_REQUESTS. The dashboard uses its own database connections, and on SQLite they would be
-# blocked by the request's transaction.
+# Exempt the dashboard's view from ATOMIC_REQUESTS.
+# On SQLite, the request's transaction would block the dashboard's own database connections.
 for _alias in connections:
     dashboard = transaction.non_atomic_requests(_alias)(dashboard)
 

@@ -56,7 +56,7 @@ class LimitWait(NamedTuple):
     ahead: int
     """The number of jobs waiting ahead of this one."""
     ahead_capped: bool
-    """Whether counting stopped at a maximum, so that `ahead` is only a lower bound."""
+    """Whether there may be more jobs ahead of this one than were counted, because counting stopped at a maximum."""
     passed: int
     """The number of jobs that the limit has let through and that are now ready or running."""
     used: tuple[int, ...]
@@ -184,10 +184,10 @@ def explain_breakers(breakers: Iterable[TrippedBreaker], now: int) -> Iterator[s
 
 
 def explain_postponement(name: str, not_closed: Iterable[TrippedBreaker]) -> Iterator[str]:
-    """Yield a sentence about what postponed a job: a customer's pause or throttle, or a circuit breaker.
+    """Yield a sentence that tells the user why a job was postponed.
 
-    `name` is the name of that pause, throttle or breaker, and is empty if there was none. Breakers that are still open
-    or half-open (`not_closed`) are left out, because `explain_breakers` reports them.
+    `name` is the customer pause, customer throttle or circuit breaker that postponed the job, or empty if none did.
+    Breakers that are still open or half-open (`not_closed`) are left to `explain_breakers`.
     """
     if name.startswith(HOLD):
         yield (

@@ -1,6 +1,6 @@
-"""Build the sentences in which `relet why` explains which other jobs a job must wait for.
+"""Build the `relet why` messages that say which jobs a job is waiting for, and which schedule created it.
 
-Another sentence names the schedule that created the job. This module does no I/O.
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ class Dependency(msgspec.Struct, frozen=True):
     """The parent job's task, or the batch's label."""
     is_batch: bool
     state: str
-    """The state of the parent. For a batch, it is open, succeeded or failed."""
+    """The state of the job or batch that is being waited for. For a batch, it is open, succeeded or failed."""
     is_previous_run: bool = False
-    """True if the awaited job is an earlier job with the same unique key, and not a dependency that the user named."""
+    """True if this dependency is an earlier job with the same unique key. Relet added the dependency, not the user."""
 
 
 def explain_dependencies(parents: tuple[Dependency, ...], left: int, total: int, job_id: UUID) -> list[str]:
@@ -79,14 +79,14 @@ class OrderPosition(NamedTuple):
     key: str
     is_head: bool
     others: int
-    """The number of jobs that wait between the first job of the sequence and this job.
+    """The number of jobs ahead of this job with the same order key, not counting the first in line.
 
-    If this job is itself the first, it is the number of jobs that wait behind it.
+    If this job is itself the first in line, this counts the jobs behind it.
     """
     head: tuple[UUID, str, State] | None = None
-    """The id, task and state of the first of the jobs that must run one after another with this job.
+    """The id, task and state of the first job with this job's order key. Such jobs run one at a time, in order.
 
-    None if this job is itself the first, or if the store has not yet marked any job as the first.
+    None if this job is the first, or if the store has not chosen the first job yet.
     """
 
 

@@ -71,10 +71,10 @@ class ScheduleSituation(msgspec.Struct, frozen=True, kw_only=True):
     limit: QueueLimit | None = None
     """The limits of the schedule's queue and their current usage."""
     lines: tuple[tuple[bytes, LimitWait], ...] = ()
-    """The id of each of the schedule's jobs that waits for a named concurrency or rate limit, with that limit's state.
+    """The schedule's jobs that wait for a named concurrency or rate limit, as (job id, state of the limit).
 
-    This includes waits caused by the schedule option `blocks`, which uses a limit to keep two schedules from running at
-    once.
+    This includes jobs that wait for another schedule to finish, because the option `blocks` is implemented as such a
+    limit.
     """
     workers: tuple[LiveWorker, ...] = ()
     breakers: tuple[TrippedBreaker, ...] = ()

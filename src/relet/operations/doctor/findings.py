@@ -38,9 +38,7 @@ class DoctorInput(msgspec.Struct, frozen=True):
     skew_us: int
     """The store's clock minus this host's clock, estimated from one round trip."""
     round_trip_us: int
-    """The duration of the query that compared the store's clock with this host's. It is the margin of error of
-    `skew_us`.
-    """
+    """How long the query for the store's clock took. The measured clock difference may be off by this much."""
     snapshot: Snapshot
 
     @property

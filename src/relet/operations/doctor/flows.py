@@ -18,7 +18,7 @@ Flows = dict[FlowRow, list[StepRow]]
 
 
 def check_flows(context: DoctorInput) -> Findings:
-    """Check whether the newest flows (multi-step jobs) that are unfinished or have failed are able to finish.
+    """Check whether the newest flows (durable workflows) that are unfinished or have failed are able to finish.
 
     Report any flow that will need a task which no worker has. Also report flows that wait for each other in a deadlock.
     Only an earlier release of Relet can have created such a deadlock.
@@ -64,8 +64,8 @@ def _check_deadlock(flows: Flows) -> Findings:
 def _awaited_jobs(row: StepRow) -> list[str]:
     """Return the ids of the jobs that a step of a flow is waiting for.
 
-    Normally the step waits for the child job that it enqueued. But if another job had the child's unique key, the step
-    waits for that other job, whose id is then parsed from the step's error text.
+    Normally the step waits for the child job that it enqueued. If the child could not be enqueued because another job
+    has the same unique key, the step waits for that job instead. Its id is then parsed from the step's error text.
     """
     if row.kind is not StepKind.RUN or row.state is not StepState.OPEN:
         return []

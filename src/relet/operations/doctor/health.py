@@ -17,7 +17,7 @@ from relet.store.port.store import Store
 
 
 def health_of(store: Store, rules: Rules, cap: int = 100_000) -> Health:
-    """Return the health of all queues and workers in the store. Jobs are counted up to `cap`."""
+    """Return the health of all queues and workers in the store. `cap` is the number at which job counts stop."""
     report = store.insights.health_report(rules, cap)
     verdict = report.verdict
     together = uptimes(store).together

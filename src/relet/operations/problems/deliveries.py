@@ -25,8 +25,7 @@ def webhook_problems(snapshot: Snapshot) -> Problems:
             what = f"webhook {name} is failing: {row.error}"
             advice = f"relet webhooks deliveries {quote(name)}"
             yield Problem(Kind.WEBHOOK_FAILING, name, "warning", what, advice, row.failing_since, "/webhooks")
-    # A worker starts its webhook sender only when there is something to send. Having no sender is therefore a problem
-    # only if messages are waiting.
+    # Workers start their webhook sender on demand, so a missing sender is a problem only if messages are waiting.
     queue = next((queue for queue in snapshot.queues if queue.name == QUEUE), None)
     has_sender = any(worker.live and QUEUE in worker.queues for worker in snapshot.workers)
     if queue and queue.oldest_ready_at and not has_sender:

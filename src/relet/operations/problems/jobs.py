@@ -26,12 +26,12 @@ MAX_LONG_RUNS = 100
 
 
 def stuck_flows(snapshot: Snapshot) -> Problems:
-    """Report stuck flows (multi-step jobs).
+    """Report stuck flows (durable workflows).
 
     A flow is stuck in these cases:
 
-    - The job that rolls back its steps has failed.
-    - It has failed permanently, and its rollback has not been started.
+    - The job that undoes its steps has failed.
+    - It has failed permanently, and its undo has not been started.
     - It has waited for an event for over a week, without a timeout.
     """
     stuck = snapshot.facts.stuck

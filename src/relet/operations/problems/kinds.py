@@ -67,20 +67,22 @@ class Problem(msgspec.Struct, frozen=True):
     what: str
     next: str
     since_at: int
-    """When the problem began or, if that is not recorded, when the subject was last known to be healthy."""
+    """When the problem began. If that is unknown, this is when the affected object, such as a queue, was last seen
+    healthy.
+    """
     page: str
     """The dashboard page with the details, relative to the overview."""
     causes: tuple[str, ...] = ()
-    """The keys of other problems that could be the cause of this one.
+    """The ids of other problems that could be the root cause of this one, such as "breaker_open:stripe".
 
-    If any of those problems currently exists, this problem is shown as an effect of the first that does.
+    If one of them is reported too, this problem is shown beneath it. The first match wins.
     """
     fix: tuple[str, dict[str, str]] | None = None
     """The action that would fix the problem, as its name and its input. The dashboard offers it as a button."""
     queue: str = ""
-    """The name of the queue whose ready jobs cannot start because of this problem, if any.
+    """The name of the queue in which this problem keeps ready jobs from starting, if any.
 
-    It is set only for problems that block a queue which is not paused and has a worker.
+    It is left empty for a queue that is simply paused or has no worker.
     """
     effects: tuple[Problem, ...] = ()
     """The other problems that this one causes. They are filled in after all problems have been detected."""

@@ -23,9 +23,9 @@ from relet.runtime.clock import MINUTE
 OLD_READY_US = 5 * MINUTE
 HEAD_JOBS = 200
 MAX_QUEUES_CHECKED = 20
-"""The maximum number of queues to search for jobs that none of the workers is able to run.
+"""How many queues are checked for jobs that no worker is able to run.
 
-The queues whose jobs have waited longest are searched. In each, only the first `HEAD_JOBS` jobs are examined.
+The queues with the longest waits are chosen. In each, only the first `HEAD_JOBS` jobs are examined.
 """
 
 
@@ -116,8 +116,8 @@ def _unrunnable_jobs(
 def _what_workers_lack(with_task: Sequence[LiveWorker], needs: Sequence[str]) -> tuple[Kind, str, str] | None:
     """Explain why no worker can run a job, or return None if one can.
 
-    The result has the kind of problem, a phrase such as "has this task" to follow the words "no worker", and the id of
-    the missing encryption key, if any.
+    The result is (kind of problem, text, id of the missing encryption key or ""). The text completes the sentence "no
+    worker …", for example with "has this task".
     """
     if not with_task:
         return Kind.NO_CAPABLE_WORKER, "has this task", ""
@@ -128,7 +128,7 @@ def _what_workers_lack(with_task: Sequence[LiveWorker], needs: Sequence[str]) ->
         return Kind.KEY_MISSING, f"has the encryption key {key_id} in RELET_KEYS", key_id
     if CURRENT_FLOWS in missing:
         return Kind.NO_CAPABLE_WORKER, "runs a version of Relet that is new enough", ""
-    # What one worker lacks, another offers, but no worker offers everything. So name all of the job's requirements.
+    # If each requirement is met by some worker but no worker meets them all, list all of the job's requirements.
     if any(worker.offers.issuperset(missing) for worker in with_task):
         missing = [need for need in needs if not need.startswith(NEED) and need != CURRENT_FLOWS]
     return Kind.NO_CAPABLE_WORKER, f"offers {', '.join(missing)}", ""

@@ -97,8 +97,8 @@ def _waiting_since(row: ScheduleRow) -> int | None:
     rule = row.definition.rule
     if pending_at is None or not row.definition.depends_on:
         return None
-    # `pending_at` is only the latest due time that is waiting. The wait began earlier, at the first due time after the
-    # schedule's last run.
+    # `pending_at` holds only the latest due time, but the schedule may have been waiting for longer.
+    # The wait began at the first due time after the schedule's last run.
     with suppress(UsageError):
         if rule is not None and (first_due_at := rule.next_after(row.fired_at or row.changed_at)):
             return min(first_due_at, pending_at)

@@ -33,29 +33,29 @@ class Snapshot(msgspec.Struct, frozen=True):
     """The limit at which counting jobs stopped. A count that equals it means "at least this many"."""
     queues: list[QueueInfo]
     workers: list[WorkerInfo]
-    """The workers that have not ended."""
+    """The workers that have neither exited nor been recorded as dead."""
     ended_workers: list[WorkerInfo]
-    """The workers that ended within `LOST_WORKER_US`."""
+    """The workers that exited or died recently, at most `LOST_WORKER_US` ago."""
     claiming: list[LiveWorker]
     """The workers that are currently taking the application's jobs."""
     open_breakers: list[BreakerRow]
     facts: ProblemFacts
     remote: RemoteTasks
     url: str
-    """The store's URL with its credentials, for querying its nodes. If it is empty, they are not queried."""
+    """The store's URL with its credentials, used to check the database servers. If empty, they are not checked."""
     names_customers: bool = False
     """Whether the descriptions of problems may include customer names.
 
     Some users may read the system's status, but may not see its customers.
     """
     project: Path | None = None
-    """The project's folder. It is searched for SQLite files that the project used earlier and that still hold jobs.
+    """The project's folder, which is searched for old SQLite databases that still contain jobs.
 
     Only CLI commands set this, because the folder differs between hosts.
     """
 
     def count(self, count: int, noun: str, nouns: str = "") -> str:
-        """Format a count that may have reached the cap, for example "at least 10,000 jobs"."""
+        """Format a count, as in "at least 10,000 jobs" if counting stopped at its maximum."""
         return f"{'at least ' if count >= self.cap else ''}{plural(count, noun, nouns)}"
 
     def jobs_wait(self, count: int) -> str:
@@ -98,7 +98,6 @@ def read_snapshot(
 
 
 def _live_worker(row: SessionRow, worker: WorkerInfo) -> LiveWorker:
-    # Read the worker's capabilities from the database row. `WorkerInfo` hides the internal capability that says whether
-    # the worker is new enough to run flows, and it is needed here.
+    # Use the database row, because `WorkerInfo` does not say whether the worker's version of Relet can run flows.
     offers = frozenset(decode_string_list(row.offers))
     return LiveWorker(worker.name, frozenset(worker.queues), frozenset(worker.tasks), offers, worker.slots, worker.held)

@@ -50,8 +50,8 @@ def jobs_left_behind(snapshot: Snapshot) -> Problems:
     for file, jobs, since_at in abandoned_stores(snapshot.project, snapshot.url, snapshot.now):
         old_url = f"sqlite:///{file}"
         what = f"the other store {file} has {plural(jobs, 'unfinished job')} and no worker"
-        # `relet move` works only if the new store has no jobs yet. Otherwise the old jobs must be finished where they
-        # are.
+        # Suggest `relet move` only if the current database is empty, because a move needs an empty target.
+        # Otherwise, suggest running a worker on the old database to finish its jobs.
         if any(store.insights.counts(1).values()):
             advice = f"pause its routines, and finish its jobs: relet worker --url {shlex.quote(old_url)}"
         else:
@@ -69,8 +69,9 @@ def read_nodes(snapshot: Snapshot) -> ClusterHealth | None:
 
 @lru_cache(maxsize=1)
 def _query_once_per_interval(url: str, _interval: int) -> ClusterHealth:
-    """Return the health of the store's nodes, cached for as long as `_interval` has the same value.
+    """Query the health of the database nodes, at most once per time interval.
 
-    Without the cache, an open dashboard would connect to every node each second.
+    `_interval` is the number of the current interval, and serves only as a cache key. Without the cache, an open
+    dashboard would connect to every node each second.
     """
     return ClusterHealth.of(query_nodes(url))

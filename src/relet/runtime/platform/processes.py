@@ -13,9 +13,9 @@ HAS_POSIX_PROCESSES = hasattr(os, "fork")
 
 
 def refusal(feature: str, alternative: str) -> str:
-    """Return an error message that says that `feature` is not available on Windows, or "" on a POSIX system.
+    """Return the error message "{feature} is not available on Windows, so {alternative}.", or "" on a POSIX system.
 
-    Call this for features that need `fork` or POSIX signals. `alternative` completes the sentence after the word "so".
+    Call this for features that need `fork` or POSIX signals.
     """
     return "" if HAS_POSIX_PROCESSES else f"{feature} is not available on Windows, so {alternative}."
 

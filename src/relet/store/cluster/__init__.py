@@ -5,7 +5,7 @@ import apsw
 from relet.errors import SettingsError
 from relet.runtime.platform.processes import refusal
 
-# Every use of a cluster URL imports this package first, so these checks cover all of them.
+# The platform and the apsw version are checked here, because every use of a cluster imports this package first.
 if _refusal := refusal("The cluster", "use a sqlite:/// or postgresql:// store"):
     raise SettingsError(_refusal)
 if tuple(map(int, apsw.apsw_version().split(".")[:2])) < (3, 55):

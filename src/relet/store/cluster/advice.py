@@ -21,7 +21,10 @@ _START_NODE = "Start node {node} with `relet up`, or check the network if it is 
 
 @unique
 class Advice(Enum):
-    """The advice on failures that only a comparison of all nodes reveals. A node reports its own as an `Obstacle`."""
+    """The advice that `relet cluster health` prints for failures that it finds by comparing all nodes.
+
+    Advice for failures that a node can detect by itself is in `obstacles.py`.
+    """
 
     ADDRESS_DIFFERS = "Node {node} joined the cluster as {joined}, but {file} says {address}."
     ONE_NODE_MOVED = (
@@ -53,7 +56,10 @@ class Advice(Enum):
     )
 
     def text(self, cluster: Cluster, node: int = NODES[0], **fields: object) -> str:
-        """Return the advice for this cluster. `node` is the node that has failed, or the one to restore from."""
+        """Return this troubleshooting message with the cluster's details, such as addresses and paths, filled in.
+
+        `node` is the node that has failed, or the one to restore from.
+        """
         return self.value.format(
             node=node,
             address=cluster.addresses[node],
@@ -67,7 +73,7 @@ class Advice(Enum):
 
 def advise(cluster: Cluster, responding: Statuses, foreign: Sequence[int], today: date) -> tuple[str, ...]:
     """Return advice for the operator on each failure. `foreign` lists the nodes that belong to another cluster."""
-    # A wrong configuration file or an expired key causes further failures, for which the usual advice would not help.
+    # Report a wrong `cluster.toml` or an expired key first, because either causes other, misleading failures.
     if foreign:
         steps = [next_step(Obstacle.OTHER_CLUSTER, cluster, foreign[0])]
     elif today >= cluster.config.expires and not responding:
@@ -141,9 +147,10 @@ def _most_current(responding: Statuses) -> int:
 
 
 def _restore_step(cluster: Cluster, node: int) -> str:
-    """Return advice on rebuilding the cluster from a node's replica, worded as the end of a sentence.
+    """Return instructions for rebuilding the cluster from one node's database, as the second half of a sentence.
 
-    The order of stopping matters, because the other two nodes would go on accepting jobs that this replica never gets.
+    The instructions say to stop `node` last. If it stopped first, the other two nodes would go on accepting jobs, and
+    the rebuilt cluster would lack those jobs.
     """
     arguments = shlex.join([str(cluster.folder(node).replica), *cluster.config.nodes])
     return (

@@ -85,8 +85,8 @@ class Channel:
                 self.close()
 
     def close(self) -> None:
-        # In a forked child, close only the inherited socket and not the HTTP response.
-        # Closing the response could deadlock if a thread of the parent held its lock during the fork.
+        # In a forked child, close only the inherited socket.
+        # Closing the HTTP response could deadlock if a thread of the parent held its lock during the fork.
         if self._pid != os.getpid():
             self._inherited, self._http, self._pid = self._http, self._new_connection(), os.getpid()
             if self._inherited.sock is not None:

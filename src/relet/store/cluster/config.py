@@ -115,7 +115,7 @@ class Config(msgspec.Struct, frozen=True):
 
 
 class Cluster:
-    """The configuration of a cluster, together with the node that this machine runs."""
+    """The configuration of a cluster, and which of its nodes runs on this machine."""
 
     def __init__(self, file: Path, config: Config, node: int | None = None) -> None:
         """Validate the node addresses, and raise SettingsError if one is invalid or their ports overlap.
@@ -140,7 +140,7 @@ class Cluster:
     def folder(self, node: int) -> NodeFolder:
         """Return a node's data folder.
 
-        Its name includes the cluster's unique log id, so that the data of two clusters cannot be mixed.
+        Its name includes the cluster's unique id, so that the data of two clusters cannot be mixed.
         """
         return NodeFolder(self.file.parent / Path(self.config.folder).expanduser() / f"{self.config.id}-{node}", node)
 

@@ -15,7 +15,7 @@ from relet.store.sqlite.driver import Driver
 
 
 class Counters(NamedTuple):
-    """The values in the database's header that SQL can set, and the last id of each `autoincrement` table."""
+    """The counters of a SQLite database: `application_id`, `user_version` and each table's last `autoincrement` id."""
 
     application_id: int
     user_version: int
@@ -27,15 +27,16 @@ def read_counters(driver: Driver) -> Counters:
     rows: list[Any] = []
     if driver.raw.table_exists("main", "sqlite_sequence"):
         rows = driver.execute("select name, seq from main.sqlite_sequence order by name, rowid desc")
-    # If `sqlite_sequence` has two rows for a table, SQLite uses the older one. It sorts last here, so `dict` keeps it.
+    # If `sqlite_sequence` has two rows for one table, use the older row, as SQLite does.
+    # The query returns the older row last, so it overwrites the newer row in the dict.
     return Counters(application_id, user_version, dict(rows))
 
 
 def counter_statements(driver: Driver, before: Counters, *, removed_table: bool) -> list[str]:
-    """Return SQL that repeats this transaction's changes to SQLite's counters on the other nodes.
+    """Return the SQL that other nodes must run to keep their SQLite counters in sync with this node.
 
-    The counters are `pragma user_version` and the `autoincrement` sequences, and `before` has their earlier values.
-    Raises UsageError if the transaction has changed `pragma application_id`.
+    The counters are `pragma user_version` and the `autoincrement` sequences. `before` holds their values from before
+    this transaction. Raises UsageError if the transaction has changed `pragma application_id`.
     """
     after = read_counters(driver)
     if after.application_id != before.application_id:
@@ -46,14 +47,14 @@ def counter_statements(driver: Driver, before: Counters, *, removed_table: bool)
     statements = [] if after.user_version == before.user_version else [f"pragma user_version = {after.user_version}"]
     for table in before.sequences | after.sequences:
         value = after.sequences.get(table)
-        # Other nodes will increase this `autoincrement` sequence to the table's largest id when they insert the rows.
-        # Do the same here so that all nodes agree. This does not change which id comes next.
+        # Inserting the replicated rows raises the other nodes' `autoincrement` counters to the table's largest id.
+        # Raise this node's counter too, so that all nodes store the same value. The next row's id is unaffected.
         largest = _largest_id(driver, table)
         if largest is not None and (not isinstance(value, int) or value < largest):
             value = max(largest, _as_integer(driver, value))
             driver.execute(_set_sequence(driver, table, value))
-        # Dropping and recreating a table resets its sequence on the other nodes. So if a table was removed, send every
-        # sequence, even one whose value has not changed here.
+        # Dropping and recreating a table resets its `autoincrement` counter on the other nodes.
+        # So if this transaction removed a table, send all counters, changed or not.
         if removed_table or value != before.sequences.get(table):
             statements.append(_set_sequence(driver, table, value))
     return statements

@@ -54,7 +54,7 @@ class Member(msgspec.Struct, frozen=True, rename={"id": "ID", "urls": "peerURLs"
 
 
 class Alarm(msgspec.Struct, frozen=True, rename={"member_id": "memberID", "kind": "alarm"}):
-    """An alarm that one member has raised. It stops the writes of all members until it is cleared."""
+    """An etcd alarm, such as "out of space". One member raises it, and all refuse writes until it is cleared."""
 
     member_id: str = "0"
     kind: str = ""
@@ -68,7 +68,7 @@ class Header(msgspec.Struct, frozen=True):
 
 
 class Reply(msgspec.Struct, frozen=True, rename={"bytes_in_use": "dbSizeInUse", "file_bytes": "dbSize"}):
-    """Any etcd reply, with all the fields that Relet reads. The gateway omits fields that are empty or zero."""
+    """Any etcd reply, with all the fields that Relet reads. etcd's JSON API omits fields that are empty or zero."""
 
     header: Header = Header()
     kvs: tuple[KeyValue, ...] = ()
@@ -144,9 +144,9 @@ class Etcd:
         return self.call("kv/txn", {"compare": when, "success": then, "failure": otherwise})
 
     def read_history(self, *ranges: Request) -> list[KeyValue]:
-        """Read keys at earlier revisions, which this member must have reached.
+        """Read past values of keys from etcd's history. This node's etcd must already have the requested revisions.
 
-        Raises Trimmed if etcd has compacted one of the revisions.
+        Raises Trimmed if etcd has deleted (compacted) one of those revisions.
         """
         reads = [{"request_range": keys | {"serializable": True}} for keys in ranges]
         try:

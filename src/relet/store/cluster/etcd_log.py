@@ -1,11 +1,15 @@
 """The cluster's replicated log, stored in etcd.
 
-Each log entry is a new version of one and the same etcd key. Writers that want to append wait in a queue. Each waiting
-writer has an etcd key of its own, called its ticket.
+The whole log is a single etcd key. Appending an entry overwrites that key, and earlier entries are read from etcd's
+history of the key. Writers that want to append wait in a queue. Each waiting writer has an etcd key of its own, called
+its ticket.
 
-A large entry is split, and each part is first written to a temporary key. One etcd transaction then appends the list of
-these keys as the entry, and deletes the keys. Readers still find the parts in etcd's history, one revision before the
-entry. This keeps a large transaction atomic, and trimming the log also frees the parts.
+A large entry is appended in two steps, so that it still appears atomically:
+
+1. The entry is split, and each part is written to a temporary key.
+2. One etcd transaction appends the list of those keys to the log, and deletes the keys.
+
+Readers find the deleted parts in etcd's history, one revision before the entry. Trimming the log frees them too.
 """
 
 from __future__ import annotations
@@ -30,23 +34,27 @@ from relet.store.cluster.log import PART_BYTES, SPLIT_FORMAT, LoggedEntry, NoAns
 
 LOG_KEY = b"log"
 QUEUE_PREFIX = b"line/"
-"""The prefix of the etcd keys that represent nodes waiting to write. Each key is named `line/NODE/NAME`.
+"""The prefix of the etcd keys that form the waiting list for the cluster's write lock: `line/NODE/NAME`.
 
-These keys sort just before the key of the replicated log, so one etcd watch delivers the changes of both in order.
+The prefix sorts just before `log`, the key of the replicated log. A node can therefore watch both with one key range,
+and receives their changes in the order in which they happened.
 """
 PART_PREFIX = b"part/"
 PAGE_REVISIONS = 8
 """The number of etcd revisions that a lagging node reads per request. Each holds at most one log entry."""
 MEAN_BYTES = 24_000
-"""The average size that etcd requests should not exceed, in order to limit etcd's memory use.
+"""The target for the average size of requests to etcd, which limits etcd's memory use.
 
-etcd keeps its last 5,500 requests in memory, however large they are. After a large request, Relet therefore sends empty
-requests, which push the large one out sooner.
+etcd keeps its last 5,500 requests in memory, however large they are. Relet therefore follows a large request with empty
+ones, one for every `MEAN_BYTES`. They push the large request out of memory sooner.
 """
 
 
 def load_entry(etcd: Etcd, pair: KeyValue) -> LoggedEntry:
-    """Decode a log entry from its etcd value, fetching the pieces of a large entry that was split. Raises Trimmed."""
+    """Decode a log entry from its etcd value, fetching the pieces of a large entry that was split.
+
+    Raises Trimmed if etcd has already discarded those pieces.
+    """
     data = pair.value
     if data[0] == SPLIT_FORMAT:
         reads: list[Request] = [{"key": key, "revision": pair.mod_revision - 1} for key in data[1:].split()]
@@ -69,7 +77,7 @@ def read_backlog(etcd: Etcd, after: int, last: int) -> Iterator[KeyValue]:
 def node_of(key: bytes) -> int:
     """Return the node number in an etcd key of the form `PREFIX/NODE...`.
 
-    Such keys represent waiting writers and the nodes' progress reports.
+    A node creates such keys to report its progress, or to show that it is waiting to write.
     """
     return int(key.split(b"/")[1])
 
@@ -112,16 +120,16 @@ class EtcdLog:
                 if not reply.succeeded:
                     return reply
                 self._stored_parts.add(key)
-        # Delete the temporary keys of all split entries. Parts that other writers have uploaded are useless now,
-        # because this entry takes the log position that they were meant for.
+        # All parts of the large entry are uploaded. Append the list of their keys to the log, and delete the parts.
+        # This also deletes other writers' parts, but those writers must start over anyway once the log has changed.
         delete_parts: Request = {"request_delete_range": prefix_range(PART_PREFIX)}
         return self._put_if_next(after, ticket, LOG_KEY, data[:1] + b" ".join(starts), leave, delete_parts)
 
     def _put_if_next(self, after: int, ticket: WriterTicket, key: bytes, value: bytes, *more: Request) -> Reply:
-        """Write an etcd key, but only if this writer is entitled to append the next log entry.
+        """Write an etcd key, but only if it is this node's turn to append to the cluster's replicated log.
 
-        It is entitled if the last entry has the number `after` and no other node is waiting ahead of it. Otherwise the
-        key is not written, and the writer joins the queue of waiting writers.
+        It is this node's turn if the log still ends at entry number `after`, and no other node is waiting ahead of it.
+        Otherwise, the key is not written and this node joins the queue of waiting nodes.
         """
         queued: Request = {"key": self._ticket_key(ticket), "target": "CREATE", "create_revision": ticket.join_revision}
         when = (has_version(LOG_KEY, after), *((queued,) if ticket.join_revision else self._no_other_node_queued))

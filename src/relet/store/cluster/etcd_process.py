@@ -171,7 +171,7 @@ def _flags(program: EtcdProgram, cluster: Cluster, folder: NodeFolder) -> dict[s
         "initial-advertise-peer-urls": address.peer.url,
         **tls,
         **{f"peer-{name}": value for name, value in tls.items()},
-        # A peer is identified by its certificate alone, because it may connect from another address of its machine.
+        # Do not match a peer's IP address against its certificate, because its machine may have several addresses.
         f"{'experimental-' if program.version < (3, 6) else ''}peer-skip-client-san-verification": "true",
         "pre-vote": "true",  # With pre-vote, a node that rejoins does not force the leader to step down.
         "snapshot-count": 500,  # etcd keeps this many of its Raft log entries in memory, plus a fixed 5,000.
@@ -191,6 +191,6 @@ def _environment() -> dict[str, str]:
     variables = {
         name: value for name, value in os.environ.items() if not re.fullmatch("ETCD_.*|.*_PROXY", name.upper())
     }
-    # etcd is written in Go, whose garbage collector would otherwise let the memory use double.
+    # Set a memory target for etcd, because Go's garbage collector would otherwise let its memory use double.
     variables["GOMEMLIMIT"] = "200MiB"
     return variables | ({"ETCD_UNSUPPORTED_ARCH": "arm64"} if platform.machine() in ("aarch64", "arm64") else {})

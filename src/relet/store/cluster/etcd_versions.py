@@ -20,16 +20,16 @@ from relet.store.cluster.folder import NodeFolder, write_private
 Version = tuple[int, ...]
 
 UPGRADE_FROM: dict[Version, Version] = {(3, 6): (3, 5, 26), (3, 7): (3, 6, 11)}
-"""The oldest release from which etcd supports an upgrade to each minor version."""
+"""For each minor version of etcd, the oldest release that can be upgraded to it. For example, 3.6 requires 3.5.26."""
 _UNDECIDED = (3, 0, 0)
-"""The cluster version that etcd uses until it knows the versions of all members."""
+"""The placeholder that etcd reports as its cluster's version until it knows the versions of all members."""
 
 
 class MemberVersions(msgspec.Struct, frozen=True):
     """The versions of one etcd member. An unknown version is empty."""
 
     server: Version = ()
-    """The version of the member's program."""
+    """The version of etcd that this cluster member runs."""
     cluster: Version = ()
     """The version of the etcd cluster's data format. etcd upgrades it once all members run a newer minor version."""
 
@@ -68,11 +68,12 @@ def save_versions(folder: NodeFolder, versions: MemberVersions) -> None:
 
 
 def stored_versions(folder: NodeFolder) -> MemberVersions:
-    """Return the versions with which the etcd in this folder last took part in the cluster."""
+    """Return the etcd program version and data format version that this node last ran with, read from its folder."""
     with suppress(OSError, msgspec.DecodeError):
         return msgspec.json.decode(folder.etcd_versions.read_bytes(), type=MemberVersions)
     # Earlier versions of Relet did not save etcd's versions, so search etcd's database file instead.
-    # In that file each value directly follows its key, and freed pages may still hold older values.
+    # The version directly follows the text "clusterVersion".
+    # Take the highest one, because freed pages may still hold older ones.
     with (
         suppress(OSError, ValueError),
         (folder.etcd / "data/member/snap/db").open("rb") as file,

@@ -20,17 +20,17 @@ _BARRIER_BYTES = 8
 _OBSTACLE_BYTES = 2_000
 _FORMAT_BYTES = 1
 _TIME_BYTES = 8
-"""The sizes in bytes of the state file's fields.
+"""The size in bytes of a timestamp in the file through which a cluster node publishes its state.
 
-The fields are overwritten in place, which works on a full disk too.
+All fields of that file have a fixed size and are overwritten in place, which works on a full disk too.
 """
 _NODE_HEALTHY_OFFSET = _BARRIER_BYTES + _OBSTACLE_BYTES + _FORMAT_BYTES
 _CLUSTER_HEALTHY_OFFSET = _NODE_HEALTHY_OFFSET + _TIME_BYTES
 
 STARTING = "has not compared its clock with another node yet"
-"""The reason that a node gives for refusing writes while it is starting.
+"""The status message of a node that is still starting, and so cannot accept writes yet.
 
-A write waits until this reason no longer applies. With any other reason, a write fails at once.
+Writes wait while the node has this status. If the node cannot accept writes for any other reason, they fail at once.
 """
 
 
@@ -38,10 +38,10 @@ class NodeState(NamedTuple):
     """The state that a running node process publishes to the writers on its machine."""
 
     barrier: int = 0
-    """Tells waiting writers on this machine whether their turn to write has come.
+    """Tells the processes on this machine whose turn it is to write to the cluster.
 
-    Writers from all nodes wait in one queue in etcd, and each knows the etcd revision at which it joined. A writer may
-    proceed if its revision is lower than this value, because no other node is ahead of it then.
+    Writers from all nodes wait in one queue, and each gets a ticket number (an etcd revision). A local process may
+    write if its number is below `barrier`, because no writer from another node is then ahead of it.
     """
     obstacle: str = ""
     """The reason why the node refuses writes, or empty if it accepts them.
@@ -49,13 +49,16 @@ class NodeState(NamedTuple):
     Messages show it after the node's name, as in "node 2 sees no majority".
     """
     is_full: bool = False
-    """True if the node refuses writes because its disk or the log is full."""
+    """True if the node refuses writes because its disk or the cluster's replicated log is full."""
     format: int = 0
     """The newest log entry format that all three nodes can read, or 0 if that is not known yet."""
 
 
 class HealthyTimes(NamedTuple):
-    """The times from which the problems of a cluster are dated. They outlast the node process."""
+    """When this node and the whole cluster were last healthy, which shows how long a problem has lasted.
+
+    The times are saved in a file, so they survive a restart of the node.
+    """
 
     node_at: int
     """When this node last accepted writes."""
@@ -105,7 +108,7 @@ class NodeFolder:
     def healthy_times(self) -> HealthyTimes:
         """Read when this node and the whole cluster were last healthy.
 
-        A time that was never recorded is replaced by that of the node's last start, or of the folder's creation.
+        If a time was never recorded, the node's last start is used instead, or else the creation time of its folder.
         """
         data = b""
         with suppress(OSError):
@@ -117,7 +120,8 @@ class NodeFolder:
         return HealthyTimes(node_at, cluster_at)
 
     def _started_at(self) -> int:
-        marker = self.path / ".gitignore"  # `create` writes it, also at each start of the node.
+        # The node rewrites `.gitignore` at every start, so the file's modification time is the time of the last start.
+        marker = self.path / ".gitignore"
         return (marker if marker.exists() else self.path).stat().st_mtime_ns // 1_000
 
     @contextmanager
@@ -129,7 +133,8 @@ class NodeFolder:
         self.create()
         descriptor = os.open(self._state_file, os.O_RDWR | os.O_CREAT, 0o600)
         try:
-            for _ in range(50):  # Retry, because readers of the state hold the lock briefly.
+            # Retry the lock for a second, because other processes hold it briefly while they read the state file.
+            for _ in range(50):
                 if _try_lock(descriptor, fcntl.LOCK_EX):
                     break
                 pause(20 * MS)
@@ -141,7 +146,10 @@ class NodeFolder:
 
 
 class StateWriter:
-    """The writer with which the node process updates its state file. See `NodeState` and `HealthyTimes`."""
+    """Updates the file through which a running node tells other processes on its machine whether they may write.
+
+    `NodeState` and `HealthyTimes` describe the file's fields.
+    """
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor

@@ -4,8 +4,8 @@ Each node measures on its own clock how long a lease has gone without a renewal.
 reaches the lease's duration. Time during which the cluster was unreachable does not count, so downtime of the cluster
 expires no lease.
 
-A worker counts from the moment it sent its renewal, which is before any node saw the renewal. The worker therefore
-always stops its jobs before a node expires its lease.
+The worker times its lease too, starting when it sends a renewal. A node starts later, when it sees the renewal. The
+worker's time therefore runs out first, and it stops its jobs before any node gives them to another worker.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from relet.store.cluster.store import host_prefix
 from relet.store.port.isolation import Isolation, Selection
 
 Renewal = tuple[bytes, int]
-"""One renewal of a worker's lease: the id of the worker's database session, and the `renewed_at` time.
+"""Identifies one heartbeat (lease renewal) of a worker, as (id of the worker's registration, time of the heartbeat).
 
-The time comes from another machine's clock, so it is used only to notice that it has changed.
+The time may come from another machine's clock. It is therefore used only to notice that a new heartbeat has arrived.
 """
 
 
@@ -30,7 +30,8 @@ class LeaseWatch:
     def __init__(self, db: ClusterDbConnection, boot: str, isolation: Isolation | None = None) -> None:
         """Start tracking leases. `boot` is an id that changes whenever this machine restarts.
 
-        If a worker on this machine has another boot id, it died in the restart, and its lease expires at once.
+        It reveals which of this machine's workers were started before the last restart. Those workers are dead, so
+        their leases expire at once.
         """
         self._db = db
         self._boot = boot
@@ -39,10 +40,10 @@ class LeaseWatch:
         self._unrenewed_us: dict[Renewal, int] = {}
 
     def check(self, elapsed_us: int) -> None:
-        """Read the current leases and expire the overdue ones. Raises StoreError.
+        """Expire the leases of workers that have stopped sending heartbeats. Raises StoreError.
 
-        `elapsed_us` is added to the time that each lease has gone without a renewal. It must not exceed the time since
-        the previous check finished.
+        This object tracks how long each worker has gone without a heartbeat, and each call adds `elapsed_us` to that
+        time. Never pass more than the real time since the previous call finished.
         """
         with self._db.read() as tx:
             leases = tx.all("leases_held")

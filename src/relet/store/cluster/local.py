@@ -139,7 +139,10 @@ class LocalCluster:
         shutil.rmtree(self.folder(node).path)
 
     def replace(self, node: int) -> None:
-        """Do what `relet cluster replace` does, as soon as the other two nodes are ready."""
+        """Remove a node from the cluster so that it can rejoin with an empty folder, as `relet cluster replace` does.
+
+        This first waits until the other two nodes are ready.
+        """
         self.wait(*(other for other in NODES if other != node))
         members.remove_member(self.cluster, node)
 
@@ -159,7 +162,7 @@ class LocalCluster:
         self._until(lambda: sum(map(_is_ready, self.statuses(*nodes).values())) == len(nodes or self.running))
 
     def compare(self) -> dict[int, str]:
-        """Return a hash of each running node's copy of the database, all taken at the same point in the log."""
+        """Return a hash of each running node's copy of the database, all taken after the same replicated write."""
         return maintenance.compare(locate(self.url(self.leader())))[1]
 
     def _until(self, poll: Callable[[], T | None]) -> T:

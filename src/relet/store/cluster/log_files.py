@@ -64,7 +64,8 @@ def read_logs(folder: NodeFolder, query: LogQuery) -> list[LogLine]:
     for source in query.sources:
         for line in deque(_lines_of(_paths(folder, source)), min(query.lines, MAX_FILE_BYTES)):
             stamp, _, message = line.rstrip().partition(" ")
-            with suppress(ValueError):  # The line was cut off, or an earlier version wrote it without a time.
+            # Skip a line without a valid timestamp. It was cut off, or was written by an earlier version of Relet.
+            with suppress(ValueError):
                 if (at := datetime.fromisoformat(stamp)).tzinfo:
                     found.append(LogLine(at, folder.number, source, readable(message)))
     return found

@@ -24,7 +24,7 @@ from relet.store.sqlite.migrate import split_statements, version
 
 
 def schema_version(cluster: Cluster) -> tuple[int, int]:
-    """Return two schema versions: that of this node's database, and the oldest that a client may have to use it."""
+    """Return this node's schema version, and the minimum version that code must support to write to the node."""
     with local_connection(cluster) as db, db.read() as tx:
         return version(tx.driver)
 
@@ -100,10 +100,10 @@ def backup(cluster: Cluster, target: Path) -> str:
 
 
 def compare(cluster: Cluster, done: Callable[[int], None] = lambda _: None) -> tuple[int, dict[int, str]]:
-    """Make every running node hash its replica at the same log entry.
+    """Make every running node hash its copy of the database, so that the copies can be compared. Raises StoreError.
 
-    Returns the entry's number and the hashes by node. `done` is called with each node's number as it finishes. Raises
-    StoreError.
+    All nodes do so at the same entry of the replication log. Returns that entry's number and the hashes by node. `done`
+    is called with each node's number as it finishes.
     """
     with local_connection(cluster) as db:
         number = db.request_comparison()

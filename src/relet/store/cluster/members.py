@@ -1,7 +1,7 @@
 """Manage cluster membership: create a cluster, join it, and remove a member so that it can be replaced.
 
-A node that has lost its etcd data must join as a new member. As its old self, it would vote in elections without
-knowing the writes that it once acknowledged. That could elect a leader that lacks those writes.
+A node that has lost its etcd data must join as a new member. If it kept its old identity, it would vote in leader
+elections although it has forgotten writes that it acknowledged. It could then help elect a leader that lacks them.
 """
 
 from __future__ import annotations
@@ -189,9 +189,10 @@ def _claim_key(node: int) -> bytes:
 
 
 def _folder_token(folder: NodeFolder) -> bytes:
-    """Return the random id of this data folder, which shows whether a node number was registered from this folder.
+    """Return the random id of this node's data folder, creating the id on first use.
 
-    The id is stored next to etcd's data, so a node that loses that data also gets a new id.
+    When a node rejoins the cluster, the id shows whether it still has its original data. The id is stored next to
+    etcd's data, so a node that loses that data gets a new id.
     """
     file = folder.etcd / "token"
     if not file.exists():

@@ -54,7 +54,8 @@ def build_status_report(
 
     `foreign` lists the nodes at whose address a node of another cluster responded.
     """
-    if len(responding) < MAJORITY:  # A leader needs a second or two to notice that it has lost its majority.
+    # Without a majority there is no leader, although a node may take a second or two to stop reporting itself as one.
+    if len(responding) < MAJORITY:
         responding = {node: replace(status, is_leader=False) for node, status in responding.items()}
     problems = {node: node_problem(responding.get(node)) for node in NODES}
     problems |= dict.fromkeys(foreign, f"uses a different {cluster.file.name}")
@@ -82,7 +83,7 @@ def _cluster_obstacle(responding: Statuses, some_node_writes: bool) -> str:
         return "no majority"
     if not any(status.is_leader for status in responding.values()):
         return "no leader"
-    # The space alarm stops the writes of all nodes, also of those that have not noticed it yet.
+    # If one node reports that etcd is out of space, no node can write, even if the others have not noticed yet.
     is_full = any(status.has_space_alarm and status.has_majority for status in responding.values())
     return "" if some_node_writes and not is_full else "no node accepts writes"
 

@@ -38,7 +38,10 @@ class Obstacle(IntEnum):
 
 
 class CannotStart(Exception):
-    """The node must not start its etcd now. `text` follows the node's name, as in "node 2 cannot listen on …"."""
+    """Raised when a node must not start its etcd now.
+
+    `text` is the reason. Messages show it after the node's name, as in "node 2 cannot listen on …".
+    """
 
     def __init__(self, kind: Obstacle, text: str) -> None:
         super().__init__(text)

@@ -1,4 +1,4 @@
-"""Open the replica of this machine's cluster node. Opening neither creates nor migrates it."""
+"""Open this machine's copy of the cluster's database, without creating or migrating it."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ from relet.store.sqlite.migrate import intact_version
 
 class _WatchedReplica(WatchedFile):
     def prepare_reopening(self, unfinished_jobs: int) -> None:
-        """Do nothing. If the replica file is lost, the node process downloads a new one, so no jobs are lost."""
+        """Do nothing. A plain SQLite store warns here that its file was deleted, but a cluster node loses no jobs.
+
+        The node downloads a new copy of the database.
+        """
 
 
 def open_cluster(url: str, clock: Clock, folder: Path | None = None) -> ClusterStore:

@@ -51,9 +51,10 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """
     synced_revision: int = 0
     opened_at_entry: int = -1
-    """The number of the last log entry in the node's database when the node opened it, or -1.
+    """The last entry of the replicated log that the node's database had when the node opened it, or -1 if unknown.
 
-    Unlike `applied`, this number is known even if the cluster has no majority.
+    This is a fallback for finding the node with the newest data. Without a quorum, a node may be unable to report its
+    current position in the field `applied`.
     """
     compared: int = 0
     digest: str = ""
@@ -65,13 +66,13 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """Whether the node's etcd cannot start or has not joined, so that the node does not count towards a majority."""
     etcd_version: str = ""
     peer_urls: dict[int, str] = {}
-    """The URL at which this node's etcd calls each member, by node number."""
+    """The URLs that this node's etcd uses to reach the cluster's nodes, by node number."""
     version: str = ""
     now: int = 0
     skew_us: int = 0
-    """How far the node's wall clock is at least ahead of the clock of the machine that asked for this status.
+    """How far the node's clock is ahead of the clock of the machine that requested this status. Negative if behind.
 
-    The value is negative if the node's clock is behind. The asking machine fills it in.
+    The requesting machine computes the value. It leaves out any difference that network delay could explain.
     """
 
 

@@ -1,10 +1,11 @@
 """Record the changes of a transaction, so that the other nodes of the cluster can apply them.
 
-SQLite's session extension records changed rows. Schema statements are recorded as text.
+Normally the changed rows are recorded, with SQLite's session extension. Schema changes are recorded as SQL text.
 
-Recording a row costs more than writing it, which matters for statements that claim or finish hundreds of jobs. These
-are "replayed" instead: their SQL and parameters are sent, and every node executes them. Such a statement starts with
-the marker `REPLAYABLE`. Its effect must depend only on its parameters and the contents of the tables.
+Recording a row takes longer than writing it, which slows down statements that claim or finish hundreds of jobs. Such a
+statement is "replayed" instead: its SQL and parameters are recorded, and every node executes it. To be replayed, a
+statement must start with the comment in `REPLAYABLE`. Its effect must depend only on its parameters and the contents of
+the tables.
 """
 
 from __future__ import annotations
@@ -33,10 +34,10 @@ _INDEPENDENT_OF_ROWS = re.compile(
     rf"{_COMMENTS}(?:create\s+(?:table|trigger|view)\b|drop\s+(?:trigger|view|index)\b|create\s+index[^(]*\([^()]*\)[\s;]*$)",
     re.I | re.S,
 )
-"""Matches the schema statements that may safely follow row changes within one transaction.
+"""Matches the schema statements, such as CREATE TABLE, that a transaction may run after it has changed rows.
 
-Other nodes always run a transaction's schema statements first, and apply its rows afterwards. For these statements,
-that order makes no difference.
+The other nodes replay a transaction in a different order: schema statements first, then row changes. The statements
+matched here have the same effect in either order.
 """
 
 
@@ -53,14 +54,17 @@ class _TracedStatement(NamedTuple):
 
 
 class ChangeRecorder:
-    """Records the changes made on one connection, and blocks every commit that is not in the replicated log."""
+    """Records the changes made on one SQLite connection, so that they can be sent to the cluster's other nodes.
+
+    It also blocks the local commit of any transaction whose changes are not in the replicated log.
+    """
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
         self._idle_session = apsw.Session(replica.raw, "main")
-        """A change recorder of SQLite's session extension that records nothing, and only keeps the extension active.
+        """A change-tracking session of SQLite that is never read. It stays open to work around a quirk.
 
-        If a `delete from t` is prepared while no such recorder exists, SQLite never reports the rows that it deletes.
+        If `delete from t` is prepared while no session exists, SQLite never tracks the rows that it removes.
         """
         self._session = self._idle_session
         self._cookie = 0
@@ -69,25 +73,26 @@ class ChangeRecorder:
         self._script: Sequence[str] = ()
         self._earlier: list[bytes | Replayed] = []
         self._replays: bool | None = False
-        """Whether other nodes receive this transaction's bulk statements as SQL text, instead of their changed rows.
+        """Whether the other nodes may execute this transaction's bulk writes themselves, instead of receiving the rows.
 
-        Only statements marked `REPLAYABLE` qualify. The value is None until the first of them runs. It then becomes
-        True, unless triggers could fire.
+        Executing the SQL is faster. But it is unsafe if a trigger could fire, because the trigger might write different
+        values on each node. None means that the triggers have not been checked yet, which happens at the first bulk
+        write.
         """
         self._running: tuple[str, Any, int] | None = None
-        """The running statement that is replicated as SQL text instead of as row changes, or None.
+        """The running statement, as (SQL, parameters, the connection's count of changed rows before it started).
 
-        The tuple holds its SQL, its values and the connection's change count before it started.
+        This is set only for a statement that is replicated to the other nodes as SQL text rather than as changed rows.
         """
         self.may_commit = False
         replica.raw.set_commit_hook(self._guard_commit)
-        # This disables `pragma writable_schema`, whose changes would not be recorded.
+        # Forbid `pragma writable_schema`, because schema changes made that way would not be replicated.
         replica.raw.config(apsw.SQLITE_DBCONFIG_DEFENSIVE, 1)
 
     def _guard_commit(self) -> bool:
-        """Reject a commit whose changes are not in the log.
+        """Reject a local commit whose changes are not in the cluster's replication log yet.
 
-        An exception in this hook turns the commit into a rollback.
+        This is SQLite's commit hook, so raising an exception turns the commit into a rollback.
         """
         if not self.may_commit:
             raise UsageError(ENDED_EARLY)
@@ -95,10 +100,13 @@ class ChangeRecorder:
 
     @contextmanager
     def recording(self, *, replays: bool) -> Generator[None]:
-        """Record the changes made in the `with` block, which must begin at the start of a transaction.
+        """Record the database changes made in the `with` block, so that they can be sent to the cluster's other nodes.
 
-        `replays` allows some statements to be replicated as SQL text. Set it only if all nodes can read the log entry
-        format that this needs (see `Entry.earlier`).
+        Enter the block at the start of a transaction.
+
+        Normally the changed rows are recorded. With `replays`, a bulk write may be recorded as a SQL statement for the
+        other nodes to execute. Older versions of Relet cannot read such statements, so pass True only if every node
+        can.
         """
         raw = self.replica.raw
         self._cookie = self.replica.cookie()
@@ -119,9 +127,10 @@ class ChangeRecorder:
         self._session.attach()
 
     def run_script(self, statements: Sequence[str]) -> None:
-        """Run deterministic statements as the whole transaction.
+        """Run SQL statements, and replicate them as SQL text that the other nodes execute too.
 
-        Other nodes receive only their SQL text, however many rows they change.
+        Normally, the other nodes receive the changed rows. The statements must be deterministic, and the transaction
+        must contain nothing else.
         """
         self._session.enabled = False
         self._script = statements
@@ -129,11 +138,13 @@ class ChangeRecorder:
             self.replica.driver.execute(statement)
 
     def changes(self) -> tuple[tuple[str, ...], tuple[bytes | Replayed, ...], bytes]:
-        """Return the transaction's changes, in the form in which they are sent to the other nodes.
+        """Return the transaction's changes in three parts, which the other nodes apply in this order.
 
-        The tuple has three parts, in the order in which they are applied: the schema statements, the data changes up to
-        the last statement that is sent as SQL text (see `Entry.earlier`), and the remaining row changes in SQLite's
-        binary "patchset" format. Raises UsageError for changes that other nodes could not reproduce.
+        1. The schema changes, as SQL.
+        2. The changes up to the last bulk write. Bulk writes are SQL statements, and the other changes are rows.
+        3. The rows that changed after that, in SQLite's binary "patchset" format.
+
+        Raises UsageError if the changes cannot be replicated.
         """
         self._end_replayed()
         statements = tuple(self._script or self._effective_statements())
@@ -142,9 +153,9 @@ class ChangeRecorder:
         return statements, tuple(self._earlier), b"" if self._session.is_empty else self._session.patchset()
 
     def counter_changes(self, statements: Sequence[str]) -> list[str]:
-        """Return SQL that replicates changes to SQLite's counters, such as `autoincrement` sequences.
+        """Return SQL that copies changes of SQLite's counters, such as `autoincrement` sequences, to other nodes.
 
-        Other nodes run it after the schema statements `statements`. Raises UsageError.
+        `statements` are the transaction's schema changes, which the other nodes run first. Raises UsageError.
         """
         return counter_statements(
             self.replica.driver, self._counters, removed_table=any(map(_REMOVES_TABLE.match, statements))
@@ -159,12 +170,12 @@ class ChangeRecorder:
             self._traced.append(
                 _TracedStatement(sql, self.replica.cookie(), bool(self._earlier) or not self._session.is_empty)
             )
-        # From the first savepoint on, send changed rows instead of SQL text to the other nodes. SQL text that is
-        # already recorded would not be undone by a rollback to the savepoint.
+        # A transaction with a savepoint may undo some of its statements with ROLLBACK TO.
+        # The other nodes must not execute those, so from here on send the changed rows instead of the SQL.
         elif _SAVEPOINT.match(sql):
             self._replays = False
-        # Block writes to attached databases. The authorizer callback slows down every new statement, so set it only
-        # now.
+        # Block writes to attached databases, which are not replicated.
+        # SQLite's authorizer callback slows down every new statement, so it is installed only after an ATTACH.
         elif _ATTACH.match(sql):
             self.replica.raw.authorizer = _refuse_attached_writes
         return True

@@ -27,26 +27,28 @@ _QUOTED_OR_COMMENT = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|--[^\n]*|/\
 _CONFLICT_CLAUSE = re.compile(r"\bon\s+conflict\s+(?:ignore|replace|rollback|fail)\b", re.I)
 """Matches `on conflict` clauses in a table definition. A table with such a clause cannot be replicated.
 
-Other nodes apply a transaction's rows in any order, so a row may violate a constraint for a moment. Normally that row
-is tried again later. With such a clause, a row would be lost instead.
+Other nodes apply a transaction's rows in any order, so a row may briefly violate a constraint. Normally that causes an
+error, and the row is retried after the others. With `on conflict replace`, for example, a row would be lost instead.
 """
 
 _INBOX_GUARD_FUNCTION = "insert_into_a_cluster_only_through_app_transaction"
 INBOX_GUARD = (
     f"create trigger relet_inbox_guard before insert on relet_inbox begin select {_INBOX_GUARD_FUNCTION}(); end"
 )
-"""SQL for a trigger that stops other programs from enqueueing jobs by inserting directly into a node's database.
+"""SQL for a trigger that stops other programs from inserting jobs directly into a node's table `inbox`.
 
-Their rows in the table `inbox` would not be replicated. The trigger calls a SQL function that exists only on Relet's
-connections. Other programs get an error, in which the function's name tells them what to do.
+Such rows would not be replicated. The trigger calls a SQL function that only Relet's connections define. Any other
+program gets a "no such function" error, and the function's long name tells the user what to do instead.
 """
 
 
 class Position(NamedTuple):
-    """How far a node's database has applied the replicated log.
+    """Identifies the last entry of the replicated log that a node has applied to its database.
 
-    `number` and `revision` identify the last applied entry. `layout` is the schema's checksum after that entry, and
-    `log` is the id of the log.
+    - `number`: the entry's sequence number.
+    - `revision`: the entry's etcd revision.
+    - `layout`: the checksum of the database schema after the entry.
+    - `log`: the id of the log.
     """
 
     number: int
@@ -62,7 +64,7 @@ class Damaged(Exception):
 def connect(file: Path) -> ApswDriver:
     """Open an existing replica file. Raises apsw.Error.
 
-    Commits do not wait for the disk, because the log already stores them durably.
+    Commits do not wait for the disk, because the cluster's replicated log already stores them durably.
     """
     driver = ApswDriver(f"{file.as_uri()}?mode=rw")
     try:
@@ -96,9 +98,9 @@ class Replica:
         self.driver.close()
 
     def mark(self, log_id: str) -> None:
-        """Turn a plain database into the first replica of a new cluster, positioned at entry 0 of the replicated log.
+        """Make an ordinary SQLite database the first replica of a new cluster, with no log entries applied yet.
 
-        Raises UsageError if it has tables that cannot be replicated.
+        Raises UsageError if the database has tables that cannot be replicated.
         """
         self.refuse_unreplicable()
         self._sql.run("copy_table")
@@ -117,7 +119,10 @@ class Replica:
         return Position(*self._sql.all("copy_position")[0])
 
     def advance(self, to: LoggedEntry, layout: int) -> None:
-        """Record that a log entry has been applied. Call this in the transaction that applies the entry."""
+        """Record that this database has applied the cluster's replicated log up to the entry `to`.
+
+        Call this in the transaction that applies the entry.
+        """
         self._sql.run("copy_advance", number=to.number, revision=to.revision, layout=layout)
 
     def cookie(self) -> int:
@@ -156,7 +161,10 @@ class Replica:
                 )
 
     def apply(self, logged: LoggedEntry, entry: Entry) -> None:
-        """Apply the next log entry, unless a writer on this machine has committed it meanwhile. Raises Damaged."""
+        """Apply the next entry of the replicated log to this node's database. Raises Damaged if that fails.
+
+        Nothing is done if the database already has the entry, because a process on this machine wrote and committed it.
+        """
         with self.transaction("begin immediate"):
             number = self.checked_position().number
             if number >= logged.number:
@@ -188,7 +196,7 @@ class Replica:
                 apsw.Changeset.apply(part, self.raw)  # pyright: ignore[reportUnknownMemberType]  its stub needs 3.12
 
     def fires_triggers(self) -> bool:
-        """Return whether a statement that is replicated as SQL text might fire a trigger.
+        """Return whether a trigger makes it unsafe to replicate statements by executing their SQL on every node.
 
         A trigger's writes may depend on time or randomness, and so differ between nodes.
         """

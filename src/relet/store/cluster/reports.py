@@ -20,7 +20,10 @@ KEEP_BYTES = 256 * 2**20
 A node that falls further behind must download the whole database.
 """
 FULL_BYTES = 2**30
-"""The log size at which writes are refused if the log cannot be trimmed. This is well below etcd's own quota."""
+"""The size of the cluster's replicated log at which writes are refused, if no old entries can be deleted.
+
+This is well below etcd's own quota.
+"""
 
 _PREFIX = b"node/"
 
@@ -30,14 +33,17 @@ class NodeReport(msgspec.Struct, frozen=True):
 
     number: int
     revision: int
-    """The etcd revision of the last log entry that the node has synced to disk. `number` is that entry's number."""
+    """How far the node has saved the replicated log to disk, as an etcd revision.
+
+    The field `number` gives the same position as a log entry number.
+    """
     now: int = 0
     """The node's wall-clock time when it wrote the report. Older versions of Relet compare their clocks with it."""
     schema: int = 0
     """The newest schema version that the node's version of Relet knows."""
     compared: int = 0
     digest: str = ""
-    """The hash of the node's copy of the database, taken at the log entry whose number is in the field `compared`."""
+    """A checksum of the node's database, taken at entry number `compared` of the cluster's replicated log."""
     format: int = 1
     """The newest log entry format that the node can read."""
 
@@ -47,7 +53,7 @@ def report_key(node: int) -> bytes:
 
 
 def read_reports(etcd: Etcd) -> dict[int, NodeReport]:
-    """Return the reports by node number. Requires a quorum."""
+    """Return the replication progress that each node has published in etcd, by node number. Requires a quorum."""
     pairs = etcd.call("kv/range", prefix_range(_PREFIX)).kvs
     return {node_of(pair.key): msgspec.json.decode(pair.value, type=NodeReport) for pair in pairs}
 
@@ -62,7 +68,7 @@ def trim_point(reports: Mapping[int, NodeReport], log_bytes: int) -> int:
 
 
 def common_format(reports: Mapping[int, NodeReport]) -> int:
-    """Return the newest log entry format that all nodes are known to read."""
+    """Return the newest format of the replicated log's entries that all cluster nodes are known to read."""
     return min(reports[node].format if node in reports else 1 for node in NODES)
 
 

@@ -23,15 +23,15 @@ T = TypeVar("T")
 
 
 def host_prefix(node: int) -> str:
-    """Return the text with which the stored `host` of every worker on this cluster node begins."""
+    """Return the prefix, such as "node2/", that workers on this cluster node put before their host name."""
     return f"node{node}/"
 
 
 def _retry_when_overtaken(cls: type[T]) -> type[T]:
     """Make every method of the class, including private ones, retry after a write conflict with another node.
 
-    If such methods call each other, only the innermost one, which contains the write transaction, runs again. Earlier
-    transactions of the same call are therefore never repeated. See `ClusterDbConnection.repeat`.
+    If method `a` calls method `b` and the transaction in `b` has a conflict, only `b` runs again. Transactions that `a`
+    has already committed are therefore never repeated. See `ClusterDbConnection.repeat`.
     """
 
     def wrap(method: Callable[..., object]) -> Callable[..., object]:
@@ -52,15 +52,15 @@ def _retry_when_overtaken(cls: type[T]) -> type[T]:
 
 
 _NO_TRANSACTION = ("close", "delays", "interrupt", "set_give_way_check", "raise_if_caller_holds_lock")
-"""The methods that are not retried after a write conflict with another node.
+"""The store methods that are exempt from the automatic retry after a write conflict between nodes.
 
-Other threads may call them while the connection is in use, so they must bypass the retry wrapper.
+The retry code is not safe for them, because one thread may call them while another is using the connection.
 """
 
 
 @_retry_when_overtaken
 class ClusterStore(SqliteStore):
-    """A store that uses one connection to the replica of this machine's node."""
+    """A store for a cluster, with one connection to this machine's copy of the database."""
 
     def __init__(self, db: ClusterDbConnection, notifier_name: str) -> None:
         super().__init__(db, lambda: notifier_name)
@@ -71,7 +71,10 @@ class ClusterStore(SqliteStore):
         return super().open_session(replace(info, host=host), lease_us)
 
     def _refuse_other_host(self, info: SessionInfo) -> None:
-        """Accept workers on other hosts. A plain SQLite store refuses them, but each cluster node has its own file."""
+        """Do nothing, because a cluster allows workers on several hosts.
+
+        The SQLite base class refuses workers on other hosts. In a cluster, each node has its own database file.
+        """
 
     @property
     def insights(self) -> Insights:
@@ -80,7 +83,7 @@ class ClusterStore(SqliteStore):
 
 @_retry_when_overtaken
 class ClusterInsights(SqliteInsights):
-    """Statistics and health queries on the local replica, which may be a few milliseconds behind the log."""
+    """Statistics and health queries on this node's copy of the database, which may lag by a few milliseconds."""
 
     def __init__(self, db: ClusterDbConnection) -> None:
         super().__init__(db)
@@ -103,9 +106,11 @@ class ClusterInsights(SqliteInsights):
         return super().job(job_id)
 
     def engine_facts(self) -> dict[str, Any]:
-        """Return the diagnostic details of the SQLite engine, plus the keys `node`, `obstacle` and `healthy_times`.
+        """Return SQLite's diagnostic details, plus these entries about the cluster.
 
-        `obstacle` is the reason why the node refuses writes. If it is set, the replica may be out of date.
+        - `node`: this node's number.
+        - `obstacle`: why this node refuses writes, if it does. Its data may then be out of date.
+        - `healthy_times`: when this node and the whole cluster were last healthy.
         """
         state = self._node.state()
         facts = super().engine_facts()

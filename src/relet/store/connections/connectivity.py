@@ -1,8 +1,8 @@
 """Track whether the store is reachable.
 
-`Connectivity` reports when a worker loses and regains the store, once for all its connections. It distinguishes an
-unreachable store from a lost reply. `ReconnectWindow` limits how long code outside of workers waits for the database
-server to come back.
+- `Connectivity` reports when a worker loses the store and when it is back. All connections of the worker share it, so
+  that each outage is reported once. A lost reply is reported as a separate event.
+- `ReconnectWindow` limits how long code outside of workers waits for the database server to come back.
 """
 
 from __future__ import annotations
@@ -33,19 +33,18 @@ _FAIL_FAST: ContextVar[bool] = ContextVar("relet_prompt", default=False)
 
 
 def fail_fast_in_this_thread() -> None:
-    """Make this thread's calls fail at once when the server is unreachable.
+    """Make this thread's database calls fail at once if the server is unreachable, instead of waiting for it.
 
-    Worker threads use this, because a worker must give up its lease in time.
+    A worker's threads use this, because the worker must not be stuck in a call when its lease runs out.
     """
     _FAIL_FAST.set(True)
 
 
 class ReconnectWindow:
-    """The time for which calls wait for a server that has just become unreachable.
+    """A countdown that limits how long database calls wait for an unreachable server to come back.
 
-    All connections of an app share one window, so the app waits only once. After the window has passed, calls fail at
-    once until the server returns. There is no wait for a server that was never reached, because a wrong URL is more
-    likely.
+    All connections of an app share one countdown. When it runs out, calls fail at once until the server is back. If the
+    server has never been reached, calls do not wait at all, because the URL is probably wrong.
     """
 
     def __init__(self, clock: Clock, max_wait_us: int = RECONNECT_WINDOW_US) -> None:
@@ -55,12 +54,12 @@ class ReconnectWindow:
         self._was_reached = False
 
     def end(self) -> None:
-        """Record that the server has answered, which resets the window."""
+        """Record that the database server is reachable, so that the next outage gets the full waiting time again."""
         self._was_reached = True
         self._since = None
 
     def left_us(self) -> int:
-        """Return how much longer to wait for the unreachable server. The first call starts the window."""
+        """Return how much longer to wait for the unreachable server. The first call starts the countdown."""
         if not self._was_reached or _FAIL_FAST.get():
             return 0
         now = self._clock.steady()
@@ -79,26 +78,34 @@ class Connectivity:
         self._emit = emit
         self._lock = Lock()
         self._last_emitted: dict[str, tuple[int, int]] = {}
-        """For each event name, the time of its last emission and the number of failures suppressed since then."""
+        """Limits events such as "store.unavailable" to one per second.
+
+        Maps each event name to (when it was last emitted, the number of unreported failures since then).
+        """
         self.failure_count = 0
         """The number of failed store calls so far.
 
-        Callers read it before a store call and pass it to `record_success`, which can then detect failures in between.
+        Read this before a store call, and pass the value to `record_success` afterwards. That method reports the store
+        as recovered only if no other call has failed in between.
         """
         self._unreachable_since: int | None = None
         """The time at which the current outage was first reported, or None if no outage has been reported."""
         self._outage_periods: list[tuple[int, int]] = []
-        """The periods without writes that have begun or grown since `take_outages` was last called."""
+        """The periods of database downtime that have begun or grown since `take_outages` was last called."""
         self._latest_period: tuple[int, int] | None = None
-        """The most recent period without writes. It outlives `take_outages`, because the outage may still go on."""
+        """The start and end times of the most recent database outage.
+
+        They are kept even after `take_outages()` has returned this outage, because another failure may still extend it.
+        """
 
     def record_failure(self, error: BaseException, called_at: int | None = None) -> bool:
-        """Record that a store call failed, and emit an event about it, at most once per second for each kind of event.
+        """Record a failed store call, and return True if `error` means that the store was unavailable.
 
-        Returns True if the error means that the store was unavailable. Any other error is left to the caller to handle.
+        Such a failure emits an event, at most once per second for each event name. For any other error this returns
+        False, and the caller must handle the error.
 
-        Callers that poll continuously pass `called_at`, the time at which the call began. The time since then is
-        recorded as downtime.
+        If `called_at` is given, the time from then until now is recorded as downtime. Polling loops pass the time at
+        which the failed call began.
         """
         if not isinstance(error, StoreUnavailable | Contended | OutcomeUnknown):
             return False
@@ -128,20 +135,19 @@ class Connectivity:
             self._outage_periods = [*self._outage_periods[-MAX_OUTAGE_PERIODS:], self._latest_period]
 
     def take_outages(self) -> list[tuple[int, int]]:
-        """Return the periods without writes that are new since the last call, as (since, until) pairs.
+        """Return the database outages seen since the last call, as (start, end) pairs.
 
-        A period that has grown since the last call is returned again, from its original start.
+        An outage that continued after the last call is returned again, with the same start and a later end.
         """
         with self._lock:
             periods, self._outage_periods = self._outage_periods, []
         return periods
 
     def record_success(self, failures_before: int) -> None:
-        """Record that a store call succeeded, and report that the store is back if it was unreachable.
+        """Record a successful store call. If the store was unreachable, report that it has recovered.
 
-        `failures_before` is the value of `failure_count` when the call began. If another call has failed since then,
-        nothing is reported, because that failure may be the newer news. The method is cheap while the store is
-        reachable.
+        `failures_before` is the value of `failure_count` when the call began. If the count has grown since, the store
+        may be down again, so no recovery is reported. This method is cheap while the store is reachable.
         """
         if self._unreachable_since is not None and failures_before == self.failure_count:
             self._report_recovery()

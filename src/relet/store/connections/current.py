@@ -1,6 +1,7 @@
-"""Track when store calls must use a specific database connection instead of the app's shared one.
+"""Track which database connection the current code must use.
 
-This is the case inside a transaction that a `with` block or a running job has opened, and inside `SharedStore.through`.
+Store calls normally use the app's shared connection. Inside a transaction, opened by a `with` block or a running job,
+they use the transaction's connection. Code can also choose a connection explicitly with `SharedStore.through`.
 """
 
 from __future__ import annotations
@@ -19,22 +20,24 @@ class ReplayedCode(Protocol):
     """The code between the steps of a flow, which runs again each time the flow resumes."""
 
     def unless_replayed(self, report: Callable[[], object]) -> None:
-        """Call `report` only the first time that a flow reaches this point, and not each time the flow resumes.
+        """Call `report` only the first time that the flow reaches this point in its code.
 
-        The call may happen a little later.
+        This avoids duplicates, because a flow reruns its code from the top whenever it resumes. The call may be
+        deferred until after this method returns.
         """
         ...
 
     def warn_once(self, message: str) -> None:
-        """Add a warning to the flow's log without repeating it.
+        """Add a warning to the flow's log, unless it would be a repeat.
 
-        The warning is skipped if this run has already logged it, or if an earlier run got past this point in the code.
+        It is a repeat if this run has already logged it, or if the flow has resumed and is replaying code that it ran
+        before.
         """
         ...
 
 
 class Running(Protocol):
-    """The interface of the job that the calling code is running in."""
+    """What the store's code needs to know about the job that is calling it, such as its open transaction."""
 
     @property
     def context(self) -> Any:
@@ -48,14 +51,14 @@ class Running(Protocol):
 
     @property
     def flow_claim(self) -> Claim | None:
-        """The running flow's job as the worker claimed it, or None if the calling code is not part of a flow."""
+        """The claimed job of the currently running flow, or None if the calling code is not part of a flow."""
         ...
 
     @property
     def between_steps(self) -> ReplayedCode | None:
-        """An object for logging without duplicates from a flow's own code, which runs again whenever the flow resumes.
+        """The object that suppresses repeated log messages when a resumed flow reruns the code between its steps.
 
-        None if the caller is inside a step of the flow, or in a job that is not a flow.
+        It is None inside a step, and in a job that is not a flow.
         """
         ...
 
@@ -90,7 +93,7 @@ _SCOPE: ContextVar[_ConnectionScope | None] = ContextVar("relet_block", default=
 
 @contextmanager
 def using_connection(connection: SharedConnection) -> Generator[None]:
-    """Route all calls in this block through `connection`, if they are for the same store."""
+    """Use `connection` for every access to its store within the block. Other stores are not affected."""
     scope = _ConnectionScope(connection, _SCOPE.get())
     token = _SCOPE.set(scope)
     try:
@@ -115,7 +118,10 @@ def waiting_for(job_id: bytes) -> Generator[None]:
 
 
 def unless_replayed(report: Callable[[], object]) -> None:
-    """Call `report`, but not a second time when a resumed flow re-executes its code from the start."""
+    """Call `report` to send a log line, unless the running flow has already sent that line.
+
+    A resumed flow runs its code again from the start, and would otherwise repeat its log lines.
+    """
     run = RUNNING.get(None)
     if run is None or (code := run.between_steps) is None:
         report()
@@ -135,10 +141,12 @@ def in_transaction() -> bool:
 
 
 def scoped_connection(location: Callable[[], str]) -> SharedConnection | None:
-    """Return the connection that store calls must use here, or None if they can use the app's shared connection.
+    """Return the database connection that the calling code must use, or None if the app's shared one will do.
 
-    The innermost `with` block that has selected a connection decides, and otherwise the running job's transaction.
-    `location` returns the store's address. Connections to other stores are ignored.
+    Inside a block such as `with app.transaction():`, this is the connection of the innermost block. Otherwise it is
+    that of the running job's transaction, if the job has opened one.
+
+    Only connections to one store count. `location()` returns that store's address.
     """
     scope = _SCOPE.get()
     run = RUNNING.get(None)

@@ -17,9 +17,10 @@ FIRST_INTERVAL_US = 3 * MS
 SHORT_INTERVAL_US = 10 * MS
 MAX_INTERVAL_US = 250 * MS
 INTERVAL_PER_WAIT_US = 50
-"""The time that each waiting caller adds to the minimum pause between two polls for finished jobs.
+"""Each caller that waits for a job's result adds this much to the minimum polling interval.
 
-With thousands of waiting callers, the polls would otherwise occupy the connection.
+For example, with 1,000 callers the store is polled at most every 50 ms. Otherwise, polling for thousands of callers
+would tie up the connection.
 """
 
 
@@ -30,9 +31,10 @@ def poll_interval_us(waited_us: int) -> int:
 
 
 class EndWatcher:
-    """Wakes the callers whose job or batch has ended. Its thread runs only while a caller waits.
+    """Wakes callers that are waiting for a job or batch, once it has ended. Its thread runs only while a caller waits.
 
-    A wake-up is only a hint. Callers also read their own job from time to time, and see any store error that way.
+    Callers do not rely on being woken. They also poll their own job from time to time, which is how they notice store
+    errors.
     """
 
     def __init__(self, find_ended: Callable[[Sequence[bytes]], Collection[bytes]], clock: Clock) -> None:
@@ -62,7 +64,7 @@ class EndWatcher:
     def finish_poll(self, timeout: float) -> None:
         """Wait until the current poll for finished jobs is over, but at most `timeout` seconds (-1: no limit).
 
-        A poll that is still running when the store is closed could reopen it.
+        Call this before closing the store. Otherwise a poll that is still running could reopen it.
         """
         if self._polling.acquire(timeout=timeout):
             self._polling.release()
@@ -88,7 +90,7 @@ class EndWatcher:
             started = self._clock.steady()
             try:
                 self._poll()
-                # Poll for at most half of the time, so that other calls get the connection even if queries are slow.
+                # Pause for as long as the poll took, so that slow polls do not monopolize the connection.
                 backoff_us = min(self._clock.steady() - started, MAX_INTERVAL_US)
             except Exception:  # noqa: BLE001  the callers' own reads report the error
                 backoff_us = MAX_INTERVAL_US
@@ -98,7 +100,7 @@ class EndWatcher:
                 self._poll_at = max(now + backoff_us, started + self._interval_us(now - newest))
 
     def _wait_until_due(self) -> bool:
-        """Sleep until the next poll. Return False if no caller waits any longer."""
+        """Sleep until the next poll for finished jobs. Return False if no caller is waiting for a result any more."""
         with self._changed:
             while self._waits and (left_us := self._poll_at - self._clock.steady()) > 0:
                 self._changed.wait(left_us / SECOND)

@@ -20,7 +20,8 @@ _ALWAYS_DECRYPTED = frozenset(
 )
 """The SQL statements whose results are always decrypted, even for a user who may not see encrypted values.
 
-See `Cipher.concealing`. The reasons are:
+For such a user, all other results stay encrypted (see `Cipher.concealing`). These statements are exempt because:
+
 - A worker needs the arguments of the jobs that it claims.
 - A repeated HTTP request must get the same response as the first time.
 - Every user may see what kind of change a bulk action makes. Its other details are hidden before they are displayed.

@@ -1,7 +1,7 @@
-"""Keep one bad job from blocking a whole maintenance task.
+"""Keep one bad job from blocking a worker's background work, such as making delayed jobs ready.
 
-If a batch of maintenance work fails, this module finds the items that caused the error, such as jobs or schedules. It
-reports them, and skips them until they work again.
+If a batch of such work fails, this module finds the items that caused the error, such as jobs or schedules. It reports
+them, and skips them until they work again.
 """
 
 from __future__ import annotations
@@ -21,27 +21,31 @@ R = TypeVar("R")
 FIRST_RETRY_US = SECOND
 MAX_RETRY_US = MINUTE
 FAILED_RETRIES = 10
-"""The most retries of known bad items, such as jobs, that may fail within one batch of maintenance work.
+"""Limits the effort that background maintenance spends on retrying rows that caused errors before.
 
-The remaining bad items have to wait for a later batch.
+Once this many rows have failed again in one batch, the remaining ones wait for a later batch.
 """
 SEARCH_US = 500 * MS
-"""How long to search for the job or other item that made a batch of maintenance work fail.
+"""The time limit for finding the bad row after a maintenance batch has failed.
 
-The search is limited so that other maintenance tasks get to run.
+A longer search would hold up the worker's other background work.
 """
 REPORTS_PER_MINUTE = 10
 REPORT_AGAIN_US = HOUR
 FORGET_US = 30 * MINUTE
-"""How long to remember a job or other item that made maintenance fail, once maintenance no longer finds it.
+"""How long a worker remembers an item, such as a job, that made its background work fail.
 
-By then it has been deleted, or another worker has processed it.
+If the worker does not come across the item again within this time, it assumes that the item was deleted or that another
+worker has processed it.
 """
 
 
 @dataclass
 class _Failure:
-    """The retry and reporting state of one job or other item that makes a maintenance task fail."""
+    """The record of one job or other item that makes a worker's background work fail.
+
+    It determines when the item is tried again and when its error is reported.
+    """
 
     seen_at: int
     retry_at: int = 0
@@ -50,28 +54,32 @@ class _Failure:
 
     @property
     def has_failed_alone(self) -> bool:
-        """Whether this job or other item has caused an error when it was processed on its own.
+        """Whether this item, such as a job, has failed when processed by itself.
 
-        If not, it was only part of a batch that failed, and may be fine.
+        An item that has failed only as part of a batch may be fine, because another item may have caused the error.
         """
         return self.delay_us > 0
 
 
 @dataclass
 class _FailingItems:
-    """The jobs or other items that make one named step of a maintenance task fail."""
+    """Tracks the items, such as jobs, on which one background operation of a worker keeps failing."""
 
     failures: dict[Item, _Failure] = field(default_factory=dict[Item, _Failure])
     skipped_rows: int = 0
-    """How many rows the previous batch of maintenance work left out because they belong to items that cause errors.
+    """How many rows of the last batch were skipped because they belong to items that keep failing.
 
-    One item, such as a job, can have many rows.
+    The next query raises its LIMIT by this number, so that it still returns a full batch of good rows. Counting the
+    items would not do, because one item, such as a job, can have many rows.
     """
 
 
 @dataclass
 class _Batch(Generic[R]):
-    """The state of one call of `Quarantine.batch`."""
+    """The state of one batch of background work, such as deleting old jobs.
+
+    It holds the function that does the work, the items that have caused errors, and the results so far.
+    """
 
     piece: _FailingItems
     attempt: Callable[[Selection], R]
@@ -84,7 +92,7 @@ class _Batch(Generic[R]):
 
 
 class Quarantine(Isolation):
-    """Finds and skips the items, such as jobs, that make one maintenance task fail. Not thread-safe.
+    """Finds and skips the items, such as jobs, that make a worker's background work fail. Not thread-safe.
 
     A batch of work is first tried as a whole, leaving out the known bad items. If it fails, it is tried again in
     smaller groups, in the same order. An item that fails on its own is reported, and is retried later with a delay that
@@ -102,14 +110,14 @@ class Quarantine(Isolation):
         self._batch_reported_at: int | None = None
         self._interruption: Exception | None = None
         self.more_work = False
-        """Whether the maintenance task should run again soon, because errors kept it from finishing its work."""
+        """Whether this background work should run again soon, because errors kept it from finishing."""
 
     @contextmanager
     def run(self) -> Generator[None]:
-        """Return a context manager to put around each run of the maintenance task.
+        """Wrap one round of background work. If a database error cuts a batch short, raise it at the end of the block.
 
-        A store error may interrupt a batch of work after part of it was committed. That error is held back so that the
-        task can handle the committed part, and is raised when the `with` block ends.
+        For example, the database may go down after half of a batch of old jobs has been deleted. The code in the block
+        still receives the results for that half.
         """
         self.has_skipped_items = False
         self.more_work = False
@@ -143,7 +151,7 @@ class Quarantine(Isolation):
         except Exception as error:
             if not batch.results:
                 raise
-            # The error is raised later, because the caller still has to act on the results that were committed.
+            # Raising now would lose the results of the rows that are already committed, so save the error for later.
             self._interruption = error
             self._leave_out()
         finally:
@@ -154,10 +162,14 @@ class Quarantine(Isolation):
         return batch.results
 
     def _process(self, batch: _Batch[R], batch_item: Item) -> None:
-        """Process one batch of maintenance work: first the normal items, then known bad items that are due for a retry.
+        """Run one batch of background work, and find the bad items if it fails.
 
-        An error that occurs before any item has been selected cannot be blamed on one. It is recorded under the
-        placeholder `batch_item`.
+        1. Run the batch without the items, such as jobs, that are known to fail.
+        2. If it fails, run it again in smaller groups, until the items that cause the error are found.
+        3. Retry the known bad items whose delay has passed.
+
+        The batch can also fail before it has any items, for example in its first query. The error is then recorded for
+        `batch_item`, a placeholder, and the whole batch is retried after a delay.
         """
         failures = batch.piece.failures
         if batch_item in failures and not self._due(batch.piece, [batch_item]):
@@ -170,7 +182,7 @@ class Quarantine(Isolation):
             return
         failures.pop(batch_item, None)
         if len(selection.skipped) > max(len(failures), batch.piece.skipped_rows):
-            # Rows that are known to fail used up part of the query's limit, so more rows may be waiting.
+            # Run again soon, because the skipped bad rows may have pushed good rows beyond the query's LIMIT.
             self.more_work = self.more_work or batch.limit != NO_LIMIT
         batch.piece.skipped_rows = len(selection.skipped)
         due = self._due(batch.piece, list(dict.fromkeys(selection.skipped)))
@@ -190,7 +202,7 @@ class Quarantine(Isolation):
             self._leave_out()
 
     def _search(self, batch: _Batch[R], items: Sequence[Item], size: int, most_failures: int) -> None:
-        """Find the items that cause an error by processing them in order, in groups.
+        """Find which of these items, such as jobs, made a batch fail, by retrying them in groups, in order.
 
         The group size doubles after a success and halves after a failure.
         """
@@ -217,9 +229,10 @@ class Quarantine(Isolation):
                 size = 1
 
     def _set_aside(self, piece: _FailingItems, items: Sequence[Item]) -> None:
-        """Skip these items for now, because time ran out while searching them for the one that made a batch fail.
+        """Stop searching a failed batch for its bad item, because the search is taking too long.
 
-        Newer items can then be processed without waiting for that search to finish.
+        `items` have not been tried yet. They are marked as suspects, so that the next batch handles newer items first
+        and tries these afterwards.
         """
         now = self._clock.steady()
         for item in items:
@@ -242,9 +255,10 @@ class Quarantine(Isolation):
         return None
 
     def _due(self, piece: _FailingItems, candidates: Sequence[Item]) -> list[Item]:
-        """Return the known bad items in `candidates` that are due for a retry, the most overdue first.
+        """Return the items in `candidates` whose retry delay has passed, most overdue first.
 
-        All candidates are also marked as seen, so that they are not forgotten.
+        The candidates are items, such as jobs, that made background work fail earlier. All of them are also marked as
+        just seen, so that their failures are not forgotten.
         """
         now = self._clock.steady()
         for item in candidates:
@@ -261,7 +275,7 @@ class Quarantine(Isolation):
         if failure.reported_at is not None and now - failure.reported_at < REPORT_AGAIN_US:
             return
         self._report_times = [at for at in self._report_times if now - at < MINUTE]
-        # Error reports are limited per minute. If this one is dropped, a later retry reports the failing item.
+        # Limit the error reports per minute. An item that is left out is reported when it fails again.
         if len(self._report_times) < REPORTS_PER_MINUTE:
             self._report_times.append(now)
             failure.reported_at = now
@@ -269,10 +283,9 @@ class Quarantine(Isolation):
             self._emit("maintenance.item_failed", name=self._task_name, **facts)
 
     def _report_batch(self, name: str, error: Exception) -> None:
-        """Report that a batch of maintenance work failed as a whole, although it succeeded when split into smaller
-        groups.
+        """Report that maintenance failed on a whole batch of items, but succeeded after the batch was split up.
 
-        This may point to a bug, and it forces the maintenance task to use many small, slow transactions.
+        This may point to a bug. It also slows the worker down, because splitting needs many small transactions.
         """
         now = self._clock.steady()
         if self._batch_reported_at is None or now - self._batch_reported_at >= REPORT_AGAIN_US:

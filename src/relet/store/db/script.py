@@ -13,9 +13,10 @@ from relet.store.db.db_connection import Row, Tx
 
 
 class SqlStep(NamedTuple):
-    """A request to run a named SQL statement once per row of parameters. Nothing is run if `rows` is empty.
+    """A named SQL statement that a generator yields for its caller to run.
 
-    With `fetch`, the result rows of all runs are sent back to the generator that yielded this.
+    The statement runs once for each set of parameters in `rows`, or not at all if `rows` is empty. With `fetch`, the
+    caller sends all result rows back to the generator.
     """
 
     name: str

@@ -18,8 +18,8 @@ class SecretColumn(msgspec.Struct, frozen=True):
     written_by: str = ""
     """The names of the SQL statements that write this column, separated by spaces.
 
-    The value is expected in a parameter named like the column. Write `statement:parameter` if the name differs.
-    Statements that only copy the value from another column are not listed.
+    In each of them, Relet encrypts the SQL parameter that has the column's name. To encrypt a parameter with another
+    name, write `statement:parameter`. Leave out statements that only copy the value from another column.
     """
     member: str = ""
     """For a column that holds a JSON object, the one member to encrypt. The rest stays readable for SQL.
@@ -33,12 +33,18 @@ class SecretColumn(msgspec.Struct, frozen=True):
     """
 
     def secret_of(self, stored: str | None) -> str | None:
-        """Return the part of a column value that is subject to encryption, or None if there is none."""
+        """Return the text to encrypt: the whole column value, or one member of its JSON object.
+
+        Returns None if the value needs no encryption.
+        """
         value = _decode_object(stored).get(self.member) if stored and self.member else stored
         return value if isinstance(value, str) and value not in ("", self.plain) else None
 
     def map_secret(self, stored: str | None, change: Callable[[str], str]) -> str | None:
-        """Return the column value with `change` applied to the part that is subject to encryption."""
+        """Apply the function `change` to the secret part of a column value, and return the new column value.
+
+        The secret part is either the whole value or one field of its JSON.
+        """
         value = self.secret_of(stored)
         if stored is None or value is None:
             return stored
@@ -57,10 +63,10 @@ class Table:
 
     @property
     def least_key(self) -> dict[str, Any]:
-        """Return a primary key lower than that of any row, from which to start paging through the table.
+        """Return the starting point for paging through the table: a primary key that sorts before every row.
 
-        The key is a dict of SQL parameters. Their names matter, because a parameter's SQL type is derived from its
-        name.
+        The result is a dict of SQL parameters. Do not rename them, because Relet infers each parameter's SQL type from
+        its name.
         """
         return dict(
             (name if index else "id", bytes(16))
@@ -78,10 +84,10 @@ _BACKUP = SecretColumn("was", "bulk_item_put", member="rows")
 _DETAILS = SecretColumn("details", member="error")
 
 JOB = Table("job", "id", SecretColumn("args"))
-"""The table of jobs.
+"""The table of jobs, in which only the arguments are encrypted.
 
-Its arguments are encrypted separately, by `Cipher.encrypt_jobs`, which also records the encryption key that a worker
-needs.
+Arguments have their own encryption method, `Cipher.encrypt_jobs`, because each job must also record which encryption
+key a worker needs to run it.
 """
 
 TABLES = (
@@ -150,7 +156,10 @@ READ_MEMBERS = {
     "delivery_rows": (7, _DETAILS),
     "bulk_items": (2, _BACKUP),
 }
-"""The statements that return a partly encrypted JSON column, each with that column's index in the result rows."""
+"""Tells which query results need decrypting because they contain JSON with encrypted fields.
+
+Each entry gives the name of a SQL statement and the index of the JSON column in its result rows.
+"""
 
 
 def rotation_statements() -> dict[str, str]:

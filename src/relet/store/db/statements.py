@@ -61,10 +61,10 @@ _FREE_PLACE = """(with recursive free(n, jump) as (
     select n + jump, jump + 1 from free
     where exists (select 1 from relet.ready t where t.queue = :queue and t.rank = :rank and t.seq = n))
 select max(n) from free)"""
-"""A SQL expression that finds a position in a queue that no ready job has, at `:seq` or shortly behind it.
+"""A SQL expression that finds an unused position for a job in a queue, at `:seq` or shortly after it.
 
-Positions are counted separately for each queue and priority. The search takes ever longer jumps, because thousands of
-tenants can fill thousands of consecutive positions.
+A position is the number by which the ready jobs of one queue and priority are sorted. The search takes ever longer
+jumps, because the jobs of thousands of tenants can fill thousands of consecutive positions.
 """
 
 
@@ -106,9 +106,7 @@ def _expand(sql: str, block: str, block_text: str) -> str:
 
 
 class LazyStatements(dict[str, T]):
-    """A dictionary that builds each value from its named SQL text on first use, because most programs use few
-    statements.
-    """
+    """A dictionary of SQL statements by name. Each is built on first use, because most programs need only a few."""
 
     def __init__(self, texts: Mapping[str, str], make: Callable[[str, str], T]) -> None:
         super().__init__()
@@ -158,9 +156,10 @@ def rename(sql: str, mark: Callable[[str], str]) -> str:
 
 
 def for_sqlite(sql: str) -> str:
-    """Adapt a statement to SQLite: clocks become parameters, row locks are removed, and table names get a prefix.
+    """Translate a SQL statement for SQLite.
 
-    Row locks are unnecessary because SQLite has only one writer at a time.
+    Calls such as `relet.now_us()` become parameters, and a table name such as `relet.job` becomes `relet_job`. Row
+    locks are removed, because SQLite has only one writer at a time.
     """
     sql = sql.replace("relet.now_us()", ":now_us").replace("relet.lease_clock()", ":steady_us")
     sql = sql.replace("relet.boot()", ":boot")

@@ -38,7 +38,7 @@ _GUIDE = "The steps are in docs/how-to/missing-tables.md."
 
 
 class Inventory(NamedTuple):
-    """The parts of a Relet store that exist in a database."""
+    """The Relet schema version and the tables that were found in a database."""
 
     version: int
     """The recorded schema version, or 0 if the version table is missing or empty."""
@@ -51,9 +51,10 @@ class Inventory(NamedTuple):
 
 @cache
 def table_names(engine: str, version: int | None = None) -> frozenset[str]:
-    """Return the tables of a schema version (by default the newest), without the schema or prefix.
+    """Return the unqualified names of Relet's tables in a schema version, by default the newest.
 
-    The names are read from the schema steps, so a new step needs no change here. Daily partitions are not included.
+    The names are parsed from the migrations, so a new migration needs no change here. Daily partitions are not
+    included.
     """
     names = {VERSION_TABLE}
     for step in steps(engine):
@@ -69,7 +70,7 @@ def table_names(engine: str, version: int | None = None) -> frozenset[str]:
 
 @cache
 def view_names(engine: str) -> frozenset[str]:
-    """Return the views that any schema step creates, without the schema or prefix."""
+    """Return the unqualified names of all SQL views that Relet's migrations create."""
     return frozenset(name for step in steps(engine) for name in _VIEW_STATEMENT.findall(step.text))
 
 
@@ -92,9 +93,10 @@ def checked_version(engine: str, url: str, read_inventory: Callable[[], Inventor
 def missing_table_error(
     engine: str, url: str, driver_error: BaseException, *, schema_checked: bool = True
 ) -> TablesMissing | None:
-    """Return the error to raise if the driver reports that one of Relet's tables does not exist, and otherwise None.
+    """Turn a driver's "no such table" error into `TablesMissing`, if the table is Relet's. Otherwise return None.
 
-    `schema_checked` is False if the store was not opened first, so the table may never have been created.
+    `schema_checked` selects the message. If True, the tables existed when the store was opened, so they have been lost.
+    If False, they may never have been created.
     """
     find = _missing_on_sqlite if engine == "sqlite" else _missing_on_postgres
     while driver_error.__cause__ is not None:  # SQLAlchemy and Django wrap the driver's error.

@@ -1,8 +1,10 @@
-"""Start the next job of an order key in the cases where no previous job has just ended.
+"""Start the first job of an order key, after an enqueue or when the key's jobs are stuck.
 
-Jobs with the same order key run one at a time, in order. In this module they are called a "line", and the first of them
-is its "head". An enqueue does not start a line itself. It lists the order keys of its new jobs in one row, called an
-"arrival", which is processed after the commit.
+Jobs with the same order key, such as `account:7`, form a "line" and run one at a time. The first job is the "head".
+When a job ends, it normally starts the next one without this module.
+
+An enqueue does not start the head. It only writes an "arrival", which is a row that lists the order keys of the new
+jobs. This module processes that row after the commit.
 """
 
 from __future__ import annotations
@@ -21,7 +23,10 @@ from relet.store.dependencies.consequences import consequences, release_jobs
 from relet.store.port.isolation import Selection
 
 MAX_JOBS_STARTED = 2_000
-"""About how many newly enqueued jobs one transaction checks for whether they are first in their order key."""
+"""Roughly how many newly enqueued jobs with an order key one transaction handles.
+
+Jobs with the same order key run one at a time. The transaction unblocks each job that is the first with its key.
+"""
 
 
 class OrderKeyMethods(StoreMethods):
@@ -53,10 +58,10 @@ class OrderKeyMethods(StoreMethods):
 
 
 def _advance_stalled(stalled: Sequence[Row], tx: Tx, selection: Selection) -> None:
-    """Release jobs that are stuck behind a finished or dead job with the same order key.
+    """Repair order keys that are stuck: their first job has ended, but the next job was never unblocked.
 
-    Jobs with the same order key run one at a time. Each row of `stalled` is (order key, id of the blocking job, whether
-    that job has finished rather than died).
+    Jobs with the same order key run one at a time. Each row of `stalled` is (order key, id of its first job,
+    has_ended). If `has_ended` is false, the first job is a dead letter whose options let the later jobs continue.
     """
     chosen = selection.take(stalled, "order key")
     ended = [head for _, head, has_ended in chosen if has_ended]
@@ -66,10 +71,10 @@ def _advance_stalled(stalled: Sequence[Row], tx: Tx, selection: Selection) -> No
 
 
 def start_selected_lines(tx: Tx, selection: Selection) -> int:
-    """Release the first newly enqueued job of each order key that `selection` allows, unless an earlier job is ahead.
+    """Unblock new jobs that have no earlier job with the same order key to wait for.
 
-    Jobs with the same order key run one at a time. Keys that are not selected are left for later. Returns the number of
-    selected keys.
+    Jobs with the same order key run one at a time. `selection` chooses which keys to process, and can skip keys that
+    cause errors. Return the number of keys processed.
     """
     arrivals: dict[bytes, str] = dict(tx.all("isolated_arrivals", limit=selection.read_limit))  # type: ignore[arg-type]  # two columns
     candidates = [(key, arrival) for arrival, keys in arrivals.items() for key in _keys_or_text(keys)]
@@ -87,10 +92,10 @@ def start_selected_lines(tx: Tx, selection: Selection) -> int:
 
 
 def _keys_or_text(keys: str) -> list[str]:
-    """Decode a JSON list of order keys.
+    """Decode a JSON list of order keys (values of the job option `order`).
 
-    If the JSON is invalid, the start of the text is returned as the only key. Maintenance can then single out that bad
-    value, skip it, and still process the valid lists.
+    If the JSON is corrupt, return its first 100 characters as a dummy key instead of raising. The caller can then skip
+    it like any other key that causes errors, and go on with other jobs.
     """
     try:
         return list(dict.fromkeys(msgspec.json.decode(keys, type=list[str])))
@@ -99,7 +104,7 @@ def _keys_or_text(keys: str) -> list[str]:
 
 
 def start_arrivals(tx: Tx, limit: int) -> int:
-    """Release each newly enqueued job that has an order key and no earlier job with that key ahead of it.
+    """Unblock each newly enqueued job that is the first with its `order` key.
 
     Jobs with the same order key run one at a time. Returns the number of new jobs that were checked.
     """
@@ -115,6 +120,9 @@ def start_arrivals(tx: Tx, limit: int) -> int:
 
 
 def advance(tx: Tx, steps: SqlScript[order_keys.Heads]) -> None:
-    """Run `steps`, a SQL script that changes which job is first in its order key, and release the new first jobs."""
+    """Unblock the jobs whose turn has come, among jobs that share an order key and so run one at a time.
+
+    `steps` is a generator of SQL statements that returns those jobs, for example `order_keys.leave(ended_job_ids)`.
+    """
     if heads := run_script(tx, steps):
         run_script(tx, consequences(run_script(tx, release_jobs(heads))))

@@ -46,7 +46,7 @@ def parents_of(tx: Tx, job_id: bytes, limit: int) -> list[EdgeRow]:
 
 
 def edges_of(tx: Tx, job_id: bytes) -> tuple[int, int]:
-    """Return how many parents a job has, and how many of them it is still waiting for."""
+    """Return how many jobs or batches a job depends on, and how many of them it is still waiting for."""
     total, still_open = tx.all("insight_edges", job_id=job_id)[0]
     return int(total), int(still_open)
 

@@ -1,4 +1,4 @@
-"""The interface that Relet needs from a caller's own database connection. Each library has one adapter for it."""
+"""The interface that Relet needs from a caller's own database connection. Each driver or ORM has an adapter."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class AfterCommit(Protocol):
 
 
 class ExternalConnection(Protocol):
-    """An adapter for the caller's blocking connection. The library's errors pass through unchanged."""
+    """An adapter for the caller's blocking database connection. The driver's or ORM's errors pass through unchanged."""
 
     @property
     def engine(self) -> Engine:
@@ -52,7 +52,7 @@ class ExternalConnection(Protocol):
     def require_transaction(self) -> None:
         """Raise UsageError unless writes will be part of the caller's transaction.
 
-        If the library would begin a transaction implicitly, begin it now.
+        If the database driver or ORM would begin a transaction implicitly, begin it now.
         """
         ...
 
@@ -66,7 +66,7 @@ class ExternalConnection(Protocol):
 
 
 class AsyncExternalConnection(Protocol):
-    """An adapter for the caller's async connection. The library's errors pass through unchanged."""
+    """An adapter for the caller's async database connection. The driver's or ORM's errors pass through unchanged."""
 
     @property
     def engine(self) -> Engine:

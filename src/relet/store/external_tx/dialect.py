@@ -23,17 +23,19 @@ PARTS = {
     "bulk_waiting": ("part_fresh", "part_inserted", "part_waiting", "part_closed"),
     "bulk_due": ("part_fresh", "part_inserted", "part_due", "part_closed"),
 }
-"""The names of the SQL fragments from which each statement for inserting many jobs is assembled.
+"""Maps each bulk insert statement to the names of the SQL fragments that make it up.
 
-`bulk_ready` inserts jobs that are all due now, and `bulk_due` inserts delayed ones. `bulk_waiting` inserts jobs that
-have per-key limits or go to a fair-share queue. Those become ready only after the commit.
+- `bulk_ready` inserts jobs that are due now.
+- `bulk_due` inserts delayed jobs.
+- `bulk_waiting` inserts jobs that must wait for a check after the commit. These jobs use a named concurrency or rate
+  limit, or a queue in which tenants take turns.
 """
 
 _LISTS = Arrays(list, list, list)
 
 
 class Dialect(NamedTuple):
-    """The statements of one database engine, with `:name` parameters, and the functions that bind them."""
+    """Relet's SQL statements for one database engine, with the functions that prepare their `:name` parameters."""
 
     texts: Mapping[str, str]
     bind: Callable[[Params], Params]
@@ -47,7 +49,7 @@ class Dialect(NamedTuple):
 
 
 def sqlite_dialect(clock: Clock) -> Dialect:
-    """Return the SQLite dialect, in which ids are blobs and the clocks are bound as parameters."""
+    """Return the statements and parameter handling for SQLite. Ids are blobs, and the current time is a parameter."""
 
     def bind(params: Params) -> Params:
         return {**params, "now_us": clock.now(), "steady_us": clock.steady(), "boot": clock.boot()}
@@ -94,14 +96,16 @@ def normalize_rows(rows: Iterable[Iterable[Any]]) -> list[Row]:
 
 
 def bulk_script(jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> EnqueueScript:
-    """Yield the statements of an enqueue on PostgreSQL.
+    """Yield the SQL statements that enqueue these jobs on PostgreSQL.
 
-    If no job has a unique key or parents, the store's bulk insert is used, with Python lists as arrays.
+    If no job has a unique key or depends on another job, a bulk insert is used. It passes each column as a Python list,
+    which the driver sends as an array.
     """
     jobs = mark_parents(jobs)
     simple = [job for job in jobs if job.options.unique is None and not job.after]
     if len(simple) < len(jobs):
-        # With synchronous replication, make the commit wait for the replica even if this enqueue writes nothing.
+        # For a duplicate, the enqueue writes nothing and returns the existing job, which may not be replicated yet.
+        # Make the commit wait for the synchronous standby anyway, so that a failover cannot lose that job.
         yield SqlStep("standby_await", [{}], fetch=True)
         return (yield from enqueue_script(jobs, batches, external=True))
     for group in group_by_flags(simple):
@@ -116,8 +120,8 @@ def bulk_script(jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> Enq
 def _insert_chunk(jobs: Sequence[NewJob]) -> SqlScript[None]:
     name = "bulk_ready"
     params = _LISTS.columns(jobs)
-    # Jobs that have per-key limits or go to a fair-share queue cannot become ready directly. They start in the table
-    # `waiting`, and are released after the commit.
+    # Some jobs must wait for their turn, because of a concurrency or rate limit, or fair sharing between tenants.
+    # Insert those jobs as `waiting`, and decide after the commit when they may run.
     if has_share(jobs[0]) or jobs[0].waits:
         name = "bulk_waiting"
         zeros = [0] * len(jobs)
@@ -126,8 +130,7 @@ def _insert_chunk(jobs: Sequence[NewJob]) -> SqlScript[None]:
         name = "bulk_due"
         params = params | _LISTS.due(jobs)
     closed = yield SqlStep(name, [params], fetch=True)
-    # The insert was refused because the queue interleaves the jobs of its tenants (fair share), and these jobs lack the
-    # flag for that. Set it and insert again.
+    # The plain insert does not work for a queue where tenants take turns. Mark that queue's jobs, and insert again.
     if closed and closed[0][1] is None:
         for group in group_by_flags(mark_shared(jobs, (yield from check_queues_open(jobs)))):
             yield from _insert_chunk(group)

@@ -26,7 +26,9 @@ _IDLE = 0
 _FAILED = 3
 """libpq's transaction status after a statement of the open transaction has failed."""
 _BLOCKED_POLL_S = 0.01
-"""How often async code that waits for the ORM's thread checks whether that thread is blocked."""
+"""Async code runs Django ORM calls in another thread. While it waits, it checks this often whether that thread is
+blocked.
+"""
 _BLOCKING_FUNCTIONS = ("Condition.wait", "Thread.join", "Thread._wait_for_tstate_lock")
 """The functions in which a thread blocks while it waits for a future, an event, a queue or another thread."""
 _NEVER_WAIT_FOR_US = ("relet", "psycopg_pool")
@@ -55,11 +57,12 @@ def find_django_transaction(
 ) -> object | None:
     """Return the Django connection that has a transaction open on the store's database, or None.
 
-    A connection counts if it is inside `atomic()`. With `manual`, it also counts if it has autocommit off. With
-    `in_test`, Django's test database counts as the store's database.
+    An open transaction normally means an `atomic()` block.
 
-    `get_location` returns the store's address. It is called only if some transaction is open, which keeps the usual
-    case cheap.
+    - `manual`: a connection with autocommit turned off also counts as having one.
+    - `in_test`: Django's test database counts as the store's database.
+    - `get_location`: returns the store's address. To keep the usual case cheap, it is called only if some transaction
+      is open.
     """
     if not has_django():
         return None
@@ -88,11 +91,14 @@ def open_atomic_block() -> str | None:
 
 
 class OrmConnections:
-    """Tracks the Django connections of all threads, so that async code can cheaply rule out an open transaction.
+    """Lets an async enqueue confirm quickly that no Django transaction is open.
 
-    Django runs the ORM calls of async code in a separate thread, and asking that thread would cost more than the
-    enqueue itself. New connections are reported by a Django signal. A thread that is older than this object must call
-    `add_current_thread` to make its connections known.
+    Django runs the ORM calls of async code in a separate thread, which has its own connections. Asking that thread
+    would take longer than the enqueue. This class therefore keeps a list of the connections of all threads, which any
+    thread can check.
+
+    New connections are added through a Django signal. A thread that was already running when this object was created
+    must add its connections with `add_current_thread`.
     """
 
     def __init__(self) -> None:
@@ -116,7 +122,7 @@ class OrmConnections:
     def may_have_transaction(self, loop: object) -> bool:
         """Return whether the thread that runs Django ORM calls for this event loop might have a transaction open.
 
-        False is certain, and True only means that the caller has to check.
+        False means that it certainly has none. After True, the caller must ask that thread to find out.
         """
         threads = getattr(_orm_executor(loop), "_threads", None)
         if threads is None or any(thread in self._unknown_threads for thread in tuple(threads)):
@@ -136,9 +142,10 @@ async def has_orm_transaction(
 ) -> bool:
     """Return whether this async code runs inside a Django transaction on the store's database.
 
-    Django runs the ORM calls of async code in a separate thread, so that thread is asked. If it is blocked, the result
-    is False, because it may be waiting for this very code and would never answer. With `anywhere`, an `atomic()` block
-    on any other database counts too.
+    With `anywhere`, an `atomic()` block on any other database counts too.
+
+    The check has to run in the separate thread that Django uses for async ORM calls. If that thread is blocked, it may
+    be waiting for this very code, and waiting for it would deadlock. The result is then False.
     """
     import asyncio
 
@@ -164,7 +171,7 @@ async def has_orm_transaction(
             if _orm_is_blocked(loop) and not check.done():
                 return False
         return check.result() is not None
-    except RuntimeError:  # This code has outlived its request, and the ORM's thread has exited.
+    except RuntimeError:  # The Django request has ended, and the thread for its ORM calls has exited.
         return False
     finally:
         check.cancel()
@@ -199,13 +206,13 @@ def _orm_executor(loop: object) -> object:
 
 
 def _orm_is_blocked(loop: object) -> bool:
-    """Return whether the thread for Django ORM calls is unavailable.
+    """Return whether the thread in which Django runs ORM calls for async code is blocked.
 
-    That is the case if it is running this event loop, or if application code has blocked it on a future, event or
-    thread. asgiref has no API for this, so the function inspects the thread's stack.
+    The thread is blocked if it runs `loop` itself, or if application code in it waits for a future, an event or another
+    thread. asgiref has no API to check this, so the function inspects the thread's stack.
     """
     executor = _orm_executor(loop)
-    # A thread that waits inside asgiref's `async_to_sync` still runs ORM calls, so it is not blocked.
+    # Do not count a wait inside asgiref as blocking, because `async_to_sync` keeps running ORM calls while it waits.
     if caller := getattr(executor, "_work_thread", None):
         return _is_blocked(caller, (*_NEVER_WAIT_FOR_US, "asgiref"))
     return any(_is_blocked(thread, _NEVER_WAIT_FOR_US) for thread in tuple(getattr(executor, "_threads", ())))

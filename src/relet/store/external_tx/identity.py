@@ -1,4 +1,4 @@
-"""Decide whether a caller's PostgreSQL connection leads to the store's database, however its address is spelled."""
+"""Check whether the application's PostgreSQL connection uses the same database as Relet, even if their URLs differ."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from pg_catalog.pg_database where datname = current_database()
 """
 """A query whose result identifies one database on one running server. The query needs no privilege.
 
-An id in a table or the server's system identifier would not work, because a restored backup or a database branch shares
-those values with the original.
+It uses the server's start time. An id stored in a table, or the server's system identifier, would be the same in a
+restored backup or a branch of the database.
 """
 
 
@@ -33,25 +33,24 @@ class Endpoint(NamedTuple):
 
 
 class DatabaseIdentity:
-    """Remembers which endpoints lead to the store's database, so that each is checked only once per process."""
+    """Checks whether the user's own connection leads to Relet's database, and caches the answer for each address."""
 
     def __init__(self, url: str) -> None:
         self._url = url
         self._verdicts: dict[Endpoint, bool] = {}
 
     def verdict(self, endpoint: Endpoint) -> bool | None:
-        """Return whether this address leads to the store's database, or None if the caller must find out with
-        `compare`.
-        """
+        """Return whether this address leads to Relet's database, or None if that is not known yet (see `compare`)."""
         if endpoint not in self._verdicts and endpoint in self._own_endpoints():
             self._verdicts[endpoint] = True
         return self._verdicts.get(endpoint)
 
     def compare(self, endpoint: Endpoint, rows: Iterable[Iterable[Any]]) -> bool:
-        """Return whether the connection to `endpoint` leads to the store's database, and remember the answer.
+        """Return whether the application's connection leads to the store's database. Cache the answer for `endpoint`.
 
-        `rows` is the result of the query `IDENTITY_SQL` on that connection. The same query is run on a new connection
-        to the store, because its result changes whenever the server restarts. Raises StoreUnavailable.
+        `rows` is what the query `IDENTITY_SQL` returned on the application's connection. This method runs the same
+        query on a new connection to the store, and compares the results. It cannot reuse an earlier result, because a
+        server restart changes the result. Raises StoreUnavailable.
         """
         import psycopg
 
@@ -96,7 +95,7 @@ def driver_endpoint(connection: Any) -> Endpoint:
     """Return the endpoint of an open psycopg, psycopg2 or asyncpg connection, without any I/O."""
     if (info := getattr(connection, "info", None)) is not None:
         return Endpoint(info.host, str(info.port), info.dbname, info.user, info.options or "")
-    # asyncpg has no public API for this. A pool's proxy passes these attributes through.
+    # asyncpg has no public API for a connection's address. These private attributes work on pooled connections too.
     address = connection._addr
     host, port = address.rpartition("/.s.PGSQL.")[::2] if isinstance(address, str) else address[:2]
     params = connection._params

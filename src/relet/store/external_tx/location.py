@@ -30,10 +30,12 @@ class StoreLocation:
         """Whether the URL forces the standard library's sqlite3 module instead of apsw."""
         self.url = url
         self.identity = DatabaseIdentity(url)
-        """Recognizes the store's PostgreSQL database behind other addresses, such as a pooler's."""
+        """Checks whether a connection leads to the store's PostgreSQL database, even through another address such as
+        PgBouncer's.
+        """
         path = parts.path.removeprefix("/")
         self._path = path if self.engine == "sqlite" else unquote(path)
-        """The file path, taken literally from the URL, or the database name, which is percent-decoded."""
+        """For SQLite, the file path exactly as in the URL. Otherwise, the percent-decoded database name."""
 
     @property
     def in_memory(self) -> bool:
@@ -46,7 +48,10 @@ class StoreLocation:
         return Path(self._path)
 
     def is_file(self, databases: Iterable[Iterable[Any]]) -> bool:
-        """Return whether the main database in the rows of `pragma database_list` is the store's file."""
+        """Return whether a SQLite connection has the store's file open as its main database.
+
+        `databases` is the result of `pragma database_list` on that connection.
+        """
         return any(name == "main" and self._is_path(str(file)) for _, name, file in databases)
 
     def is_django(self, vendor: str, settings: Mapping[str, Any]) -> bool:
@@ -56,13 +61,14 @@ class StoreLocation:
         return vendor == "postgresql" and self._is_database(settings)
 
     def is_django_or_test_database(self, vendor: str, settings: Mapping[str, Any]) -> bool:
-        """Return whether a database from Django's settings is the store's database or its test replacement."""
+        """Return whether these Django settings point to the store's database, or to Django's test copy of it."""
         if self.is_django(vendor, settings):
             return True
         tests: Mapping[str, Any] = settings.get("TEST") or {}
         name = str(settings["NAME"])
         test = str(tests.get("NAME") or "")
-        # In tests, Django overwrites the original file name in its settings. Accept any SQLite test database.
+        # Treat every SQLite test database as the test copy of Relet's database.
+        # Comparing file names is impossible, because Django's test runner overwrites the original name in the settings.
         if self.engine == "sqlite":
             return vendor == "sqlite" and ("memory" in name or bool(test))
         if vendor != "postgresql":

@@ -15,14 +15,20 @@ Undo = Callable[[], object]
 
 
 class UndoableWrite(msgspec.Struct, frozen=True):
-    """The function that undoes a write, and the savepoints that were open during that write."""
+    """A write to the test's store that must be reversed if Django rolls back.
+
+    `undo` reverses the write. `savepoints` holds the Django savepoints that were open during the write.
+    """
 
     savepoints: frozenset[str | None]
     undo: Undo
 
 
 class RollbackHooks:
-    """Runs undo functions when one Django connection rolls back. The object lives as long as that connection."""
+    """In tests, removes the jobs that were enqueued inside a Django transaction if that transaction rolls back.
+
+    Each instance watches one Django connection, and lives as long as that connection.
+    """
 
     def __init__(self, connection: Any) -> None:
         self._written: list[UndoableWrite] = []
@@ -60,7 +66,7 @@ class RollbackHooks:
             write.undo()
 
     def add(self, savepoints: frozenset[str | None], undo: Undo) -> None:
-        """Register `undo` to run if the transaction or one of these savepoints is rolled back."""
+        """Register a cleanup callback that runs if the transaction or one of these savepoints is rolled back."""
         self._written.append(UndoableWrite(savepoints, undo))
 
 

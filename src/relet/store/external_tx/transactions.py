@@ -62,7 +62,7 @@ _KINDS = {
 T = TypeVar("T")
 
 ROLLBACK_TIMEOUT_S = 5
-"""How long the rollback of a cancelled enqueue may delay the cancellation."""
+"""If an asyncio task is cancelled during an enqueue, it waits at most this long for the database rollback."""
 
 SqlOrStep = str | SqlStep
 """One statement to run on the caller's connection: literal SQL, or a named statement with its parameters."""
@@ -87,9 +87,10 @@ class Transactions:
         self._connection_locks: WeakValueDictionary[int, Any] = WeakValueDictionary()
         self._registry_lock = ProcessLock()
         self._has_functions = False
-        """Whether the SQL function `enqueue_single` is known to exist in PostgreSQL.
+        """True once Relet's SQL function `enqueue_single` has been found in the PostgreSQL database.
 
-        This needs a check of its own, because the app may never have opened the store and verified its schema.
+        Relet normally checks the schema when it opens its own connection. But it may never open one, if the application
+        passes a connection to every enqueue.
         """
 
     def enqueue(self, tx: Any, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
@@ -171,8 +172,8 @@ class Transactions:
                     work = _await_despite_cancellation(wait_for(work, ROLLBACK_TIMEOUT_S))
                 return normalize_rows(await work)
             sql, rows = self._prepared(statement)
-            # Let this short statement finish even if the task is cancelled. It runs without a savepoint, so
-            # interrupting it could abort the caller's whole transaction.
+            # Let the short statement that enqueues a single job finish, even if the async task is cancelled.
+            # A single-job enqueue has no savepoint, so interrupting it could abort the caller's whole transaction.
             if statement.name == "enqueue_single":
                 return normalize_rows(await _await_despite_cancellation(external.execute(sql, rows[0])))
             if statement.fetch:
@@ -212,7 +213,8 @@ class Transactions:
         if external.engine == "sqlite":
             return location.in_memory or location.is_file(external.execute("pragma database_list", {}))
         endpoint = external.endpoint
-        # Recheck an address that led to another database before, because a failover may have changed its target.
+        # Skip the query only if this address is already known to lead to the store.
+        # Check any other address again, because a failover may have changed where it leads.
         return location.identity.verdict(endpoint) or location.identity.compare(
             endpoint, external.execute(IDENTITY_SQL, {})
         )
@@ -250,9 +252,8 @@ class Transactions:
         general = self._dialect.script(jobs, batches)
         if self.location.engine == "sqlite":
             return (yield from _in_savepoint(general))
-        # Check that the SQL function `enqueue_single` exists, because calling a missing function would abort the
-        # caller's transaction. If it is missing, the slower general statements are used. They also report missing
-        # tables.
+        # Check that the SQL function `enqueue_single` exists, as calling a missing one aborts the caller's transaction.
+        # Without `enqueue_single`, jobs are inserted by slower plain SQL, which also reports any missing tables.
         if not self._has_functions:
             ((self._has_functions,),) = yield SqlStep("enqueue_single_exists", [{"schema": self._schema}], fetch=True)
         if self._has_functions and (job := single_job(jobs, batches)) is not None:
@@ -269,7 +270,7 @@ class Transactions:
     def _holding_notifications(self, script: EnqueueScript, after_commit: AfterCommit) -> EnqueueScript:
         """Run an enqueue, but postpone the NOTIFY that wakes the workers until after the caller's commit.
 
-        In PostgreSQL, a commit that includes a NOTIFY has to wait for other such commits.
+        PostgreSQL commits transactions that contain a NOTIFY one at a time, which would slow down the caller's commit.
         """
         ((is_held,),) = yield SqlStep("notifications_hold", [{}], fetch=True)
         answers = yield from script
@@ -339,7 +340,7 @@ class Transactions:
             return
         from relet.store.sqlite.migrate import intact_version
 
-        # This call raises TablesMissing if Relet's tables were dropped. It returns if they were never created.
+        # Raise TablesMissing if Relet's tables once existed and were dropped, instead of silently creating them again.
         intact_version(lambda sql: normalize_rows(external.execute(sql, {})), self.location.url)
         if external.in_transaction:
             raise Refused(
@@ -376,8 +377,9 @@ def _raise_cancellation() -> ExternalScript[None]:
 
 
 def _in_savepoint(steps: ExternalScript[T]) -> ExternalScript[T]:
-    """Wrap the statements that a generator yields in a savepoint, so that a failure undoes all their writes and leaves
-    the transaction usable.
+    """Run the SQL statements that `steps` yields inside a savepoint.
+
+    If one fails, all of them are rolled back, and the surrounding transaction stays usable.
     """
     yield SAVEPOINT
     try:
@@ -493,7 +495,10 @@ def _class_name(tx: object) -> str:
 
 
 def _blocking_adapter(kind: str, tx: Any, given: Any) -> ExternalConnection | None:
-    """Return the adapter for the driver's connection `tx`, which was unwrapped from the caller's object `given`."""
+    """Wrap the sqlite3, apsw or psycopg connection `tx` in an adapter. Return None for any other driver.
+
+    `given` is the object that the user passed, such as the Django connection that contains `tx`.
+    """
     if kind in ("sqlite3", "apsw"):
         from relet.store.external_tx.sqlite import SqliteConnection
 

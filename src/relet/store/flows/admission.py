@@ -13,8 +13,11 @@ from relet.store.db.script import SqlScript, SqlStep
 
 
 def admits_flow(queue: str, closed_by: str, flow_id: bytes) -> SqlScript[bool]:
-    """Return whether this flow may enqueue jobs into a closed queue."""
-    # A queue that a spending budget has closed reopens at a fixed time, so the flow can safely wait for that.
+    """Return whether a flow may still add child jobs to a queue that is closed to new jobs.
+
+    It may if the flow or one of its ancestor flows is in that queue, unless a spending budget has closed the queue.
+    """
+    # If a used-up spending budget has closed the queue, make the flow wait, because the queue reopens by itself.
     if is_by_budget(closed_by):
         return False
     while rows := (yield SqlStep("flow_queue", [{"job_id": flow_id}], fetch=True)):

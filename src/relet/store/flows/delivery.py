@@ -3,21 +3,22 @@
 Each wait of a flow is a row in the table `step`. To "answer" a wait is to write the event or outcome to that row.
 
 A flow receives only the events that were committed after it was enqueued. For this, each event gets an increasing
-`number` at its commit, and each job saves the latest number as its `event_mark` at its enqueue. On PostgreSQL, number
-10 can become visible after number 11. Committed events therefore also get a `position`, which is assigned under a
-single lock. Flows receive events in the order of these positions.
+`number` at its commit, and each job saves the latest number as its `event_mark` at its enqueue.
 
-An event may be sent at the same moment at which a flow begins to wait, so that neither transaction sees the other. Each
-side therefore only flags the row that it writes, and a later transaction processes the flagged rows. The side that
-commits last then finds the other. Neither side waits for an open transaction, and a crash loses nothing. These are the
-flags:
+The numbers cannot define the order of delivery, because on PostgreSQL event 10 can become visible after event 11.
+Committed events therefore also get a `position`, which is assigned under a single lock. Flows receive events in the
+order of these positions.
 
-    event.delivered is null    a new event       `deliver_event` answers the waits for it
-    step.pending = 1           a new wait        `answer_new_waits` looks for its event, or for its job's outcome
-    step.pending = 2           an answered wait  `wake_flows` makes the flow due as soon as it is not running
+One transaction may send an event just as another saves the flow's wait for it, and neither sees the other's row. Each
+therefore flags its own row, and a later transaction processes the flagged rows. When the second row to be committed is
+processed, the first is visible. No transaction waits for another, and a crash loses nothing. The flags are:
 
-A child job does not leave its outcome to a later transaction, because the job may be deleted before then. It writes the
-outcome to the flow's row in the transaction in which it ends.
+- `event.delivered is null`: a new event. `deliver_event` answers the waits for it.
+- `step.pending = 1`: a new wait. `answer_new_waits` looks for its event, or for its child job's outcome.
+- `step.pending = 2`: an answered wait. `wake_flows` makes the flow due as soon as it is not running.
+
+Unlike an event, a child job's outcome is written to the flow's row at once, in the transaction in which the job ends.
+The job could be deleted before a later transaction runs.
 
 Several transactions may try to answer the same wait. To avoid deadlocks, all take their locks in this order: the lock
 for assigning positions, waits for events by primary key, waits for child jobs by child id. `answer_new_waits` and
@@ -50,10 +51,12 @@ def store_event(event: NewEvent) -> SqlScript[int]:
 
 
 def deliver_event(tx: Tx, event_id: bytes, limit: int) -> tuple[int, int]:
-    """Deliver an event to up to `limit` flow steps that wait for it.
+    """Deliver an event to up to `limit` flow steps that are waiting for it.
 
-    `assign_positions` must already have numbered the event. Returns two counts: the waiting steps that were found, and
-    those among them that received an older matching event instead.
+    A step always gets the oldest event that it matches. If an older event is still undelivered, the step gets that one
+    instead. Returns (number of steps found, number of them that got an older event).
+
+    Call `assign_positions` first, which numbers new events from oldest to newest.
     """
     waits = tx.all("event_waits", id=event_id, limit=limit)
     answers = _answer_waits(tx, waits)
@@ -63,9 +66,9 @@ def deliver_event(tx: Tx, event_id: bytes, limit: int) -> tuple[int, int]:
 
 
 def deliver_pending_events(tx: Tx, selection: Selection) -> int:
-    """Deliver the stored events that their senders could not deliver themselves to the flows that wait for them.
+    """Deliver new events to the flow steps that are waiting for them.
 
-    Returns the amount of work done: the number of waiting steps, where an event without any counts as one.
+    Returns the number of deliveries. An event that no step was waiting for counts as one delivery.
     """
     limit = selection.limit
     waits: list[Row] = []
@@ -83,9 +86,9 @@ def deliver_pending_events(tx: Tx, selection: Selection) -> int:
 
 
 def deliver_to_selected_flows(event_id: bytes, tx: Tx, selection: Selection) -> int:
-    """Deliver an event to the selected flows only, without marking the event as delivered.
+    """Deliver an event to the waiting flows that `selection` allows. Return the number of steps that got an event.
 
-    Return how many waiting steps received an event.
+    This lets the caller skip a flow that causes errors. Skipped flows can receive the event later.
     """
     return len(
         _answer_waits(tx, selection.take(tx.all("event_waits", id=event_id, limit=selection.read_limit), "flow"))
@@ -103,8 +106,8 @@ def answer_new_waits(tx: Tx, selection: Selection) -> int:
     A step can continue if its event has already occurred, or if its child job has already ended.
     """
     records = selection.take(tx.all("step_unchecked", limit=selection.read_limit), "flow")
-    # Leave a step for later if its child job is locked. That job may be ending right now, in a transaction that cannot
-    # see the waiting step.
+    # If a step waits for a child job that another transaction has locked, check the step later.
+    # That transaction may be finishing the child job right now, and would not know to wake this step.
     _, locked = mark_parents(tx, {row[5] for row in records if row[5] is not None})
     if records := [row for row in records if row[5] not in locked]:
         tx.many("step_unmark", [step_key_params(row) for row in records])
@@ -115,9 +118,9 @@ def answer_new_waits(tx: Tx, selection: Selection) -> int:
 
 
 def wake_flows(tx: Tx, selection: Selection) -> int:
-    """Wake the flows whose awaited events or child job outcomes have arrived.
+    """Resume suspended flows whose event has arrived or whose child job has ended.
 
-    Return the number of completed waits that were processed.
+    Returns the number of waiting steps that were handled.
     """
     answers = selection.take(tx.all("step_answered", limit=selection.read_limit), "flow")
     if answers:

@@ -1,6 +1,7 @@
-"""Delete old events that no flow can receive any more.
+"""Delete old events (from `app.emit`) that no flow can receive any more.
 
-Dead jobs that would need no events if they were retried are marked, so that they do not keep events from being deleted.
+A dead flow may be retried, so events are kept for it. A dead job counts as a possible flow until this module has marked
+it as an ordinary job, which needs no events.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ class EventRetentionMethods(StoreMethods):
 
     def prune_events(self, older_us: int, limit: int, horizon: EventHorizon | None = None) -> int:
         horizon = horizon or self.event_horizon()
-        # The search runs outside the write transaction, because it may have to skip many events.
+        # Find the events to delete before opening the write transaction, because the search can be slow.
         events = self._read_rows("event_unneeded", older_us=older_us, limit=2 * limit, **horizon._asdict())
         return min(limit, sum(self._write_batch("old events", partial(_erase_events, events), limit))) if events else 0
 

@@ -15,10 +15,9 @@ from relet.store.port.flows import FlowFilter, FlowRow
 from relet.store.port.page import ANY_TEXT, LAST_ID, page_size
 
 _ABANDONED = 2
-"""The value of the column `flow.released` that marks a flow's rollback as incomplete.
+"""The value of the column `flow.released` that marks a flow whose undo was never completed.
 
-It is set if the job that does the rollback is cancelled or deleted before it succeeds. See the statement
-`undo_abandoned`.
+The job that undoes the flow was cancelled or deleted before it succeeded. See the SQL statement `undo_abandoned`.
 """
 
 
@@ -105,7 +104,10 @@ def flows_among(tx: Tx, job_ids: Iterable[bytes]) -> list[FlowRow]:
 
 
 def steps_of_round(tx: Tx, flow: FlowRow) -> list[StepRow]:
-    """Return the steps saved since the flow last started over, in the order in which it first requested them."""
+    """Return a flow's saved steps, in the order in which its code first called them.
+
+    If the flow has started over, for example with `flow.again`, the steps from before that restart are left out.
+    """
     rows = map(step_of, tx.all("step_all", job_id=flow.job_id, state=ANY_TEXT))
     return sorted((row for row in rows if row.round == flow.round), key=lambda row: row.seq)
 

@@ -61,10 +61,14 @@ def _changes_job(record: StepRecord) -> bool:
 
 
 def _write_jobs(tx: Tx, records: Sequence[StepRecord]) -> None:
-    """Make the changes to each flow's own job that go along with saving these steps.
+    """Update each flow's job while the flow's steps are being saved.
 
-    Depending on the step, this registers the job as a flow, resets its retry counters, stores its progress, excludes
-    workers with an older version of Relet, or creates the job that can roll the flow back.
+    Depending on the step, this may:
+    - Mark the job as a flow, at its first step.
+    - Reset the job's retry counters.
+    - Save the job's progress.
+    - Keep workers with an older version of Relet from running the job.
+    - Create the job that undoes the flow's steps.
     """
     if first := _job_params(record for record in records if record.first):
         tx.many("flow_begin", first)
@@ -87,10 +91,10 @@ def _job_params(records: Iterable[StepRecord]) -> list[dict[str, Any]]:
 
 
 def _write_rows(tx: Tx, records: Sequence[StepRecord], now: int) -> list[StepRow]:
-    """Write these flow steps and return their rows as they are now stored.
+    """Save these flow steps, and return their stored rows.
 
-    Only a step that waits for an event can differ from what the worker sent, because the event may already have
-    arrived.
+    A step that waits for an event may come back completed, if the event has already arrived. All other steps keep the
+    state that the worker sent.
     """
     rows: list[StepRow] = []
     done: list[dict[str, Any]] = []
@@ -117,10 +121,12 @@ def _write_rows(tx: Tx, records: Sequence[StepRecord], now: int) -> list[StepRow
 
 
 def _write_others(tx: Tx, rows: Sequence[tuple[StepRow, str]], records: Sequence[StepRecord]) -> dict[Row, StepRow]:
-    """Write the flow steps that need more than a plain "succeeded" row, such as waits, sleeps and failures.
+    """Save flow steps that need special handling, such as sleeps, failed steps and waits for an event.
 
-    `rows` pairs each step with the name of the SQL statement that writes it. Returns the steps that wait for events, as
-    they are now stored. See `delivery.py` for the lock order.
+    `rows` pairs each step with the name of the SQL statement that saves it.
+
+    Returns the stored rows of the steps that wait for an event. Such a step is already done if its event arrived
+    earlier. `delivery.py` describes the order in which to take locks.
     """
     wait_rows = sorted((row for row, _ in rows if row.kind is _WAIT), key=_STEP_KEY)
     waits = [wait_params_of(row) for row in wait_rows]
@@ -160,8 +166,8 @@ def _step_params(row: StepRow) -> dict[str, Any]:
         due_at=row.due_at or 0,
         child_id=row.child_id or row.job_id,
         batch_id=row.batch_id or row.job_id,
-        # Ask for a later check of whether the awaited event or job outcome is already there. A child job in a batch
-        # needs no check, because it is enqueued in this same transaction.
+        # `pending` tells the store to check whether the step's event has arrived or its child job has ended.
+        # The jobs of `flow.run_all` need no check, because they are only now being enqueued.
         pending=int(awaits_answer and row.batch_id is None),
     )
     return params

@@ -9,10 +9,10 @@ from relet.store.db.db_connection import Tx
 
 
 def require_current_workers(tx: Tx, job_id: bytes) -> None:
-    """Keep workers with an older version of Relet from claiming this job.
+    """Keep workers with an older version of Relet from running this job.
 
-    The job is made to require a worker label that only current workers have, unless it already does. It may be in any
-    state, and the caller must have locked its row in that state's table.
+    The job gets a requirement that only up-to-date workers meet. Calling this twice is harmless. The job may be in any
+    state, but the caller must have locked its row in that state's table, such as `ready`.
     """
     for *_, stored in tx.all("stored_arguments", job_id=job_id):
         needs: list[str] = msgspec.json.decode(stored or "[]")

@@ -14,10 +14,10 @@ from relet.store.port.flows import NextRound, StepRecord
 
 
 def begin_next_round(tx: Tx, record: StepRecord, next_round: NextRound) -> None:
-    """End a flow's iteration as a success and start the next one, unless that has already happened.
+    """Restart a flow from the top because it called `flow.again`. Its work so far counts as successful.
 
-    The caller must have checked that the worker still owns the job. Raises UsageError if a child job of the iteration
-    is unfinished.
+    Repeating this call for the same restart does nothing. The caller must first check that the worker still owns the
+    flow's job. Raises UsageError if the flow has an unfinished child job.
     """
     row = record.row
     (flow,) = flows_among(tx, [row.job_id])
@@ -31,7 +31,7 @@ def begin_next_round(tx: Tx, record: StepRecord, next_round: NextRound) -> None:
             "with flow.start, whose jobs are independent of the flow."
         )
     _save_cursors(tx, row, next_round)
-    # The order matters, because `round_begin` overwrites the columns that the statements before it read.
+    # The statement `round_begin` must run last, because it overwrites columns that the other statements read.
     for name in ("round_advance_mark", "round_erase_steps", "round_erase_attempts", "round_begin"):
         tx.many(name, ending)
     _store_arguments(tx, row.job_id, next_round.args)
@@ -41,9 +41,9 @@ def begin_next_round(tx: Tx, record: StepRecord, next_round: NextRound) -> None:
 
 
 def _save_cursors(tx: Tx, row: StepRow, next_round: NextRound) -> None:
-    """Save the last event received under each name, so that the flow's next iteration continues after that event.
+    """Remember the last event of each name that a flow has received, so that it gets no event twice after a restart.
 
-    Call this before the flow's `event_mark` is updated.
+    Call this before updating `event_mark`, the column that marks the oldest event that the flow can still receive.
     """
     assign_missing_positions(tx, [*next_round.mailboxes, *(name for name, _ in next_round.received)])
     tx.run("cursor_erase_waits", job_id=row.job_id)

@@ -14,21 +14,28 @@ from relet.store.flows.reading import step_key_params, step_of
 from relet.store.port.flows import StepRecord
 
 CURSOR_ROUND = 0
-"""The value of the column `step.round` for a row that is not a step, but a bookmark in the flow's events.
+"""The special value of the column `step.round` that marks a row as a bookmark, and not a real step.
 
-A flow can restart itself from the top. The bookmark records the last event of one name that it received before the
-restart.
+For each event name, a bookmark remembers the last event that a flow has received. Without it, a flow that restarts
+itself would receive the same events again.
 """
 
 
 def assign_positions(tx: Tx) -> None:
-    """Number the newly committed events, which fixes their delivery order. Call this before locking any step row."""
+    """Number the newly committed events, which fixes the order in which flows receive them.
+
+    Call this before locking the row of any flow step.
+    """
     tx.all("event_positions_lock")
     tx.run("event_positions_assign")
 
 
 def assign_missing_positions(tx: Tx, names: Iterable[str]) -> None:
-    """Give new events their places in the delivery order, but only if a step with one of these names could receive one."""
+    """Number the newly committed events, which fixes the order in which flows receive them.
+
+    `names` holds the names of steps that wait for events. To avoid taking a lock, this does nothing if all events with
+    the awaited names are already numbered.
+    """
     if tx.each("event_named_without_position", [{"event": event} for event in {event_of(name) for name in names}]):
         assign_positions(tx)
 
@@ -43,10 +50,11 @@ def wait_params_of(row: StepRow) -> dict[str, Any]:
 
 
 def start_after_previous_events(tx: Tx, records: Sequence[StepRecord]) -> None:
-    """Make each new wait of a flow skip the events that the flow has already received.
+    """Make each step that waits for an event skip the events that its flow has already received.
 
-    The flow may have received them in an earlier wait on the same mailbox, or before it restarted itself. If an
-    operator has reset the step, the wait skips all events from before the reset.
+    Otherwise a flow could get the same event twice, when it waits for the same event name again or restarts itself.
+
+    If an operator has reset the step to run it again, the step skips all events from before the reset.
     """
     if reset := [
         wait_params_of(record.row) | {"reset_name": record.reset_name} for record in records if record.reset_name
@@ -66,11 +74,12 @@ def start_after_previous_events(tx: Tx, records: Sequence[StepRecord]) -> None:
 
 
 def keep_earliest_event(tx: Tx, rows: Sequence[StepRow]) -> StepRow:
-    """Decide which event came first when a flow waits for any one of several events, and return that event's step.
+    """Pick the earliest event for a flow that waits for any one of several events, and return its row.
 
-    The worker must validate the event's value before the choice is final. It shows that it has done so by passing that
-    step as done in `rows`, and the other steps are then deleted. Until then, the worker must validate the returned step
-    and call again.
+    `rows` has one row for each awaited event. The choice takes two calls:
+
+    1. The first call only returns the earliest event. The worker validates its value, and marks its row as done.
+    2. If that event is still the earliest, the second call makes the choice final and deletes the other rows.
     """
     ordered = sorted(rows, key=lambda row: (row.name, row.key))
     waits = [wait_params_of(row) for row in ordered]
@@ -87,7 +96,7 @@ def keep_earliest_event(tx: Tx, rows: Sequence[StepRow]) -> StepRow:
 
 
 def share_events(tx: Tx, records: Sequence[StepRecord]) -> None:
-    """Let new child jobs receive the same events as their parent flow, for the steps that set `shares_events`."""
+    """Let a flow's new child jobs receive the same events as the flow, if they were started with `share_events=True`."""
     rows = [
         {"job_id": record.row.job_id, "child_id": record.row.child_id} for record in records if record.shares_events
     ]

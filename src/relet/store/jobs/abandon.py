@@ -16,17 +16,19 @@ from relet.store.jobs.reorder import PENDING_STATES
 
 
 def abandon_records(tx: Tx, rows: Sequence[StepRow]) -> list[StepRow]:
-    """Delete the unfinished flow steps among `rows`, and cancel their child jobs.
+    """Delete the unfinished steps of a flow's cancelled branch, and cancel the child jobs that those steps enqueued.
 
-    A child job that has already started keeps running, and its step is kept. If the job is cancelled, its step is
-    deleted. When the flow next resumes, it can then enqueue the job again instead of failing with JobCancelled.
+    If a child job has already started, both the job and its step are kept.
 
-    Returns the current state of each step. A deleted step is returned as unfinished and without a child job.
+    The steps are deleted because the flow may reach them again when it resumes. It then enqueues a new child job,
+    instead of finding the cancelled one and failing with JobCancelled.
+
+    Returns the updated `rows`. A deleted step appears in them as unfinished, with no child job.
     """
     stored = {found[2:4]: step_of(found) for found in tx.each("step_one", [asdict(row) for row in rows])}
     open_rows = [row for _, row in sorted(stored.items()) if row.state is StepState.OPEN]
     children = {row.child_id: row for row in open_rows if row.child_id is not None}
-    # Lock a child job before its flow step, as a finishing job does. See `flows/delivery.py` for the order.
+    # To avoid deadlocks, lock child jobs before the flow steps that wait for them (see `flows/delivery.py`).
     unstarted = _lock_unstarted(tx, sorted(children))
     deleted = [row for row in open_rows if row.child_id is None] + [children[job_id] for job_id in unstarted]
     if deleted:
@@ -41,7 +43,10 @@ def abandon_records(tx: Tx, rows: Sequence[StepRow]) -> list[StepRow]:
 
 
 def _lock_unstarted(tx: Tx, job_ids: Sequence[bytes]) -> list[bytes]:
-    """Lock these jobs unless they are running or have ended, and return the ones whose function has never started."""
+    """Return the ids of the given jobs that are pending and have never started.
+
+    All pending jobs in `job_ids` are locked, including any that have run before.
+    """
     params = [{"job_id": job_id} for job_id in job_ids]
     pending = {job_id for state in PENDING_STATES for job_id, _ in tx.each(f"lock_{state}", params)}
     claims = tx.each("step_child_claims", [{"job_id": job_id} for job_id in sorted(pending)])

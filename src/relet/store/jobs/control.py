@@ -104,10 +104,12 @@ def find_and_cancel(tx: Tx, job_ids: Iterable[bytes]) -> dict[bytes, State | Non
 
     The caller must already have written the cancel requests to the table `control`.
 
-    Each state has its own table, and a job may move between them during the search. The tables are therefore searched
-    in the order in which jobs move: running, waiting, scheduled, ready. Each query takes locks and sees fresh data, so
-    a job that moves on is found in its next table. Only a job that a worker claims meanwhile can be missed, and that
-    worker cannot see the uncommitted request. The search therefore repeats until all jobs are found.
+    Each state has its own table, and a job may change state during the search. The tables are therefore locked and read
+    one by one, in the order in which jobs move: running, waiting, scheduled, ready. A job that moves on is then found
+    in a later table.
+
+    One case remains: a worker claims a ready job after `running` was read. That worker cannot see the uncommitted
+    cancel request, so the search repeats until every job is found.
 
     Dependent jobs and batches are updated last, because all cancelled jobs must be locked before that.
     """

@@ -29,10 +29,10 @@ _ERASE_STATEMENTS = (
 
 
 def refuse_if_needed(tx: Tx, job_id: bytes, *, is_dead: bool) -> None:
-    """Raise Refused if this job must not be deleted, because an unfinished job still needs it.
+    """Check that a job may be deleted. Raises Refused if an unfinished job still needs it.
 
-    A dead job may be deleted even if other jobs are waiting for it to be retried. Deleting it tells them that there
-    will be no retry.
+    A dead job can be deleted even if other jobs are waiting for its retry. Those jobs then stop waiting, and treat it
+    as failed for good.
     """
     for flow in flows_among(tx, [job_id]):
         refuse_delete(tx, flow)
@@ -56,10 +56,10 @@ def unneeded(tx: Tx, job_ids: Sequence[bytes], *, is_dead: bool) -> list[bytes]:
 
 
 def abandon_batches(tx: Tx, dead: Iterable[bytes]) -> list[bytes]:
-    """Mark the batches of these permanently failed jobs as unable to succeed, because the jobs are being deleted.
+    """Record that the batches of these failed jobs can never succeed, because the jobs are being deleted.
 
-    Until now, a retry of the jobs could still have made their batches succeed. Returns the ids of those marked batches
-    in which all jobs have ended.
+    As long as a failed job exists, a retry could still make its batch succeed. Returns the ids of the affected batches
+    that have no unfinished jobs.
     """
     batch_ids = {batch for (batch,) in tx.each("batch_of_job", [{"job_id": job_id} for job_id in dead])}
     batches = tx.each("batch_abandon", [{"batch_id": batch} for batch in sorted(batch_ids)])
@@ -67,7 +67,7 @@ def abandon_batches(tx: Tx, dead: Iterable[bytes]) -> list[bytes]:
 
 
 def erase(tx: Tx, job_ids: Sequence[bytes]) -> None:
-    """Delete all rows of these jobs, which must have ended and must not be needed."""
+    """Delete all rows of these jobs. The caller must check that they have ended and that no other job needs them."""
     rows = [{"job_id": job_id} for job_id in job_ids]
     tx.many("undo_abandoned", [{"job_id": job_id} for (job_id,) in tx.each("undo_job_exists", rows)])
     for name in _ERASE_STATEMENTS:

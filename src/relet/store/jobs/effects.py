@@ -1,4 +1,4 @@
-"""The transaction in which a task writes to the store's own database, committed together with the run's outcome."""
+"""Commit a task's own database writes and its job's outcome in one transaction, in the store's database."""
 
 from __future__ import annotations
 
@@ -19,11 +19,13 @@ class _RollBack(Exception):
 
 
 class RelationalEffects:
-    """The transaction in which a task's own database writes are committed together with the outcome of its job.
+    """A transaction that commits a task's own database writes together with the outcome of its job.
 
-    This implements `relet.store.port.store.EffectsTransaction`. The worker's row in the table `session` is not locked
-    until the outcome is written, because the task may run for a long time. Outside a worker, the class serves as a
-    plain `relet.store.port.store.StoreTransaction`.
+    Saving the outcome locks the worker's row in the table `session`. The task may run for a long time, so that row is
+    locked only just before the commit.
+
+    A worker uses this class as an `EffectsTransaction`. Code outside a worker has no outcome to save, and uses it as a
+    plain `StoreTransaction`. Both interfaces are in `relet.store.port.store`.
     """
 
     def __init__(self, db: DbConnection, session_id: bytes, store: Store) -> None:
@@ -41,10 +43,11 @@ class RelationalEffects:
         return self._tx.connection
 
     def settle(self, settle: Settle, updates: JobUpdates) -> SettleAnswer:
-        """Write the job's outcome and commit. Roll back everything if the outcome is refused.
+        """Commit the job's outcome together with the task's own database writes.
 
-        The worker's row in the table `session` is locked during this write. If the worker's lease expires, its jobs are
-        therefore taken away either before or after the write, never in the middle.
+        If the store refuses the outcome, for example because the worker has lost the job, everything is rolled back.
+        The job cannot be taken from the worker in the middle of this write, even if its lease expires. A lock on the
+        worker's row in the table `session` prevents that.
         """
         answer = SettleAnswer.FENCED
         try:
@@ -70,10 +73,11 @@ class RelationalEffects:
     def _write_updates(self, settle: Settle, updates: JobUpdates) -> list[LimitPause]:
         """Write the job's progress, logs and costs.
 
-        If those costs use up a budget, the per-key limits that the caller must pause are returned.
+        If the costs use up a spending budget, a concurrency or rate limit may have to be paused. Return those pauses
+        for the caller to apply.
 
-        The worker may be writing the same progress and log lines on another connection, in `Store.turn`. Both lock the
-        job's row in the table `running` first, so they cannot deadlock.
+        The worker may be saving the same progress and logs on another connection (`Store.turn`). To avoid a deadlock,
+        both connections first lock the job's row in the table `running`.
         """
         self._tx.all("settle_lock", job_id=settle.job_id, session_id=self._session_id, epoch=settle.epoch)
         return write_spend(self._tx, write_job_updates(self._tx, self._session_id, updates))

@@ -17,16 +17,16 @@ from relet.store.port.values import Enqueued
 
 
 def start_job(tx: Tx, session_id: bytes, record: StepRecord, job: NewJob) -> tuple[Recorded, list[Enqueued]]:
-    """Enqueue a job for a flow, and save the job's id as the step's result. Return the replies to both writes.
+    """Enqueue a job for `flow.start`, and record the job's id in a step of the flow.
 
-    Nothing is written unless the worker still owns the flow. If the job is a duplicate of one with the same unique key,
-    the existing job's id is saved.
+    If the job's unique key is taken, the existing job's id is recorded. Nothing is written unless the worker still owns
+    the flow. Returns (outcome of saving the step, outcome of the enqueue).
     """
     (fence,) = write_records(tx, session_id, [replace(record, writing=WriteMode.FENCE)])
     if fence.row is None:
         return fence, []
     for stored in map(step_of, tx.each("step_one", [asdict(record.row)])):
-        if stored.state is not StepState.OPEN:  # The call is being repeated, because its reply was lost.
+        if stored.state is not StepState.OPEN:  # The worker lost the first reply and resent its request.
             return replace(fence, row=stored), []
     answers = enqueue_in(tx, [job], flow_id=record.row.job_id)
     done = replace(record.row, value=msgspec.json.encode(id_text(answers[0].job_id)).decode())

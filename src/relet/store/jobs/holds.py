@@ -87,10 +87,10 @@ def _select_postponed(tx: Tx, hold: CustomerHold, selection: Selection, max_jobs
 
 
 def _admit_by_rate(tx: Tx, hold: CustomerHold, now: int, selection: Selection) -> list[bytes]:
-    """Return the postponed jobs of a throttled customer that may run now.
+    """Return the ids of a throttled customer's postponed jobs that may start now.
 
-    Each is marked in its options, so that the throttle does not postpone it again. Jobs are let through at even
-    intervals. At most one second's worth of unused capacity is carried over.
+    The throttle's rate spaces the jobs evenly. After an idle period, only one second's worth of jobs may start at once.
+    Each returned job gets a marker in its options, so that the throttle does not postpone it again.
     """
     every_us = max(1, *(rate.window_us // rate.units for rate in parse_rates(hold.rate)))
     clock_was_set_back = hold.next_at > now + every_us + SECOND

@@ -34,7 +34,7 @@ class InboxMethods(StoreMethods):
 
 
 class InboxReading(StoreMethods):
-    """The query that summarizes the job requests waiting in the table `inbox`."""
+    """Summarizes the table `inbox`, into which other programs insert rows to enqueue jobs with plain SQL."""
 
     def inbox(self, cap: int) -> list[InboxGroup]:
         return [
@@ -66,7 +66,10 @@ def _process_rows(builder: InboxJobBuilder, tx: Tx, selection: Selection) -> Inb
 
 
 def _wait_for_closed_queues(tx: Tx, jobs: dict[InboxRow, NewJob]) -> set[InboxRow]:
-    """Set aside the job requests in the table `inbox` whose queue is closed, until it reopens. Return their rows."""
+    """Return the inbox rows whose queue is closed, and mark them to wait until it reopens.
+
+    SQL clients insert these rows into the table `inbox` in order to enqueue jobs.
+    """
     queues = [{"queue": name} for name in sorted({job.queue for job in jobs.values()})]
     closed = {name for name, by, _, _ in tx.each("enqueue_closed", queues) if by is not None} if queues else set[str]()
     waiting = {row for row, job in jobs.items() if job.queue in closed}
@@ -76,10 +79,12 @@ def _wait_for_closed_queues(tx: Tx, jobs: dict[InboxRow, NewJob]) -> set[InboxRo
 
 
 def _enqueue_each(tx: Tx, jobs: Sequence[tuple[InboxRow, NewJob]], waiting: set[InboxRow]) -> dict[InboxRow, Exception]:
-    """Enqueue the jobs that SQL clients have requested, in order, and return the error for each rejected request.
+    """Enqueue the jobs that SQL clients have inserted into the table `inbox`, and return the error for each bad row.
 
-    One rejected job fails the whole enqueue, so the list is halved repeatedly to find it. A request whose queue has
-    just been closed is not an error. It is added to the set `waiting`.
+    All jobs are first tried in one enqueue, in order. One bad job makes that fail, so the list is halved repeatedly to
+    find it.
+
+    A row whose queue has just been closed does not count as bad. It is added to `waiting` instead.
     """
     if not jobs:
         return {}

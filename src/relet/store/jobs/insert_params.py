@@ -50,7 +50,7 @@ def edge_params_of(job: NewJob) -> list[dict[str, Any]]:
 
 
 def batch_params(batch: NewBatch, total: int, cancelled: int = 0) -> dict[str, Any]:
-    """Return the parameters of a new batch."""
+    """Return the SQL parameters for inserting a new batch of jobs."""
     return {"batch_id": batch.id, "label": batch.label, "total": total, "cancelled": cancelled}
 
 
@@ -60,7 +60,10 @@ def is_timed(job: NewJob) -> bool:
 
 
 def group_by_flags(jobs: Iterable[NewJob]) -> list[list[NewJob]]:
-    """Group jobs by their flags, because PostgreSQL's multi-job statements take one value of flags for all jobs."""
+    """Group jobs by `job.flags`, which records the features that a job uses, such as a unique key.
+
+    A bulk insert on PostgreSQL takes a single `flags` value for all of its jobs.
+    """
     groups: dict[int, list[NewJob]] = {}
     for job in jobs:
         groups.setdefault(job.flags, []).append(job)
@@ -68,9 +71,10 @@ def group_by_flags(jobs: Iterable[NewJob]) -> list[list[NewJob]]:
 
 
 class Arrays(NamedTuple):
-    """Builds the array parameters of one PostgreSQL statement that inserts many jobs with the same flags.
+    """Builds the parameters for a bulk insert of jobs into PostgreSQL, as one array per column.
 
-    The three fields convert lists into the array form that the connection's driver accepts.
+    All jobs must have the same `flags` value. `ids`, `texts` and `integers` are functions that convert a list to the
+    database driver's array format.
     """
 
     ids: Callable[[Sequence[bytes]], object]

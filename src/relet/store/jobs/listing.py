@@ -23,8 +23,8 @@ class JobReading(StoreMethods):
     """Read-only queries for jobs and their attempts, logs and usage."""
 
     def job(self, job_id: bytes) -> JobRow | None:
-        # Read inside a transaction, which checks that the server is still the primary. After a failover, the old server
-        # would answer a single query with outdated data.
+        # Read inside a transaction, because beginning one checks that the server is still the primary.
+        # After a failover, the old primary would answer a query outside a transaction with outdated data.
         with self._db.read() as tx:
             return read_job(tx, job_id)
 
@@ -103,7 +103,7 @@ def _conditions(wanted: JobFilter) -> dict[str, Any]:
 
 
 def job_row(row: Row) -> JobRow:
-    """Convert a result row of a statement that ends with the SQL block `job_rows`."""
+    """Build a `JobRow` from a query result with the standard job columns, which the SQL fragment `job_rows` selects."""
     job = JobRow(*row)
     return job._replace(state=State(job.state))
 
@@ -129,10 +129,9 @@ class OrderReading(StoreMethods):
 
 
 def line_row(tx: Tx, key: str) -> LineRow | None:
-    """Return the current job of an order key and the number of jobs waiting behind it, or None if it has no current
-    job.
+    """Return the status of the jobs that were enqueued with `order=key`, which run one at a time.
 
-    Jobs with the same order key run one at a time.
+    The result has the job at the front and the number of jobs behind it. It is None if no job is at the front.
     """
     for job_id, waiting in tx.all("insight_line", key=key, cap=ORDER_KEY_COUNT_CAP):
         if head := read_job(tx, job_id):

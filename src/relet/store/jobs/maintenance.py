@@ -24,13 +24,13 @@ from relet.store.port.isolation import Selection
 from relet.store.port.pending_work import PendingWork
 
 IDLE_TENANT_US = 3600 * SECOND
-"""A tenant that has no jobs and has had no new ones for this long is deleted."""
+"""How long after its last enqueue a tenant (such as a customer) is removed from a queue, if it has no jobs left."""
 
 _GATED = int(Flag.GATED)
 
 
 class MaintenanceMethods(StoreMethods):
-    """Store methods that make due jobs ready, check whether maintenance is needed, and delete old data."""
+    """Store methods for the workers' background work: finding what is needed, readying due jobs, deleting old data."""
 
     def promote(self, limit: int) -> list[tuple[str, int]]:
         whole = partial(self._promote_together, limit)
@@ -52,11 +52,13 @@ class MaintenanceMethods(StoreMethods):
         return sum(counts, Counter[str]())
 
     def _promote(self, tx: Tx, limit: int) -> list[Row]:
-        """Take delayed jobs whose start time has come out of the table `scheduled`, and return one tuple for each.
+        """Remove the jobs that are now due from the table `scheduled`, and make the ordinary ones ready.
 
-        An ordinary job is made ready here, and its tuple is (queue, None, 0). Other jobs must first pass a limit, or
-        get a position among the jobs of other tenants. The caller does that, so their tuple is (queue, job id, job
-        flags).
+        Returns one tuple per job:
+
+        - `(queue, None, 0)` if the job is now ready.
+        - `(queue, job id, job flags)` if the caller must make it ready. This applies to jobs with a concurrency limit,
+          a rate limit or fair sharing among tenants.
 
         A database engine may override this method with a faster version.
         """
@@ -121,9 +123,9 @@ class MaintenanceMethods(StoreMethods):
 
 
 def _admit_promoted(tx: Tx, promoted: Sequence[Row], due_gates: Iterable[Row]) -> Counter[str]:
-    """Finish making due jobs ready if they have per-key limits or are in a fair-share queue.
+    """Apply concurrency limits, rate limits and tenant fairness to `promoted`, the jobs whose delay has just ended.
 
-    `promoted` holds the rows that `_promote` returned. Returns the number of all jobs that became ready, by queue.
+    Returns how many jobs became ready in each queue, including jobs to which none of these rules apply.
     """
     queues = Counter(queue for queue, _, flags in promoted if not flags & _GATED)
     moves = [Moved(job_id, flags, State.WAITING) for _, job_id, flags in promoted if flags]
@@ -164,10 +166,10 @@ def _prune_limit_keys(tx: Tx, selection: Selection) -> int:
 
 
 def _prune_undo_jobs(older_us: int, tx: Tx, selection: Selection) -> int:
-    """Delete the idle rollback jobs of flows that have no steps to roll back.
+    """Delete the unused undo jobs of dead flows that an operator has marked as resolved.
 
-    A rollback job is created in advance, and waits in case its flow must be undone. While it exists, the flow can never
-    be deleted, even after an operator has marked the failure as resolved.
+    Relet creates a flow's undo job in advance, in case the flow fails. If the flow has no steps to undo, that job keeps
+    waiting, and would prevent the flow from ever being deleted.
     """
     rows = selection.take(tx.all("undo_idle", older_us=older_us, limit=selection.read_limit), "job")
     if idle := [job_id for (job_id,) in rows]:

@@ -16,7 +16,7 @@ from relet.store.port.isolation import Selection
 from relet.store.port.rows import MutedRow
 
 MAX_DEAD_EXAMINED = 10_000
-"""The maximum number of dead letters, newest first, that are examined to group or ignore similar failures."""
+"""The maximum number of recent dead letters that one search for similar failures reads."""
 
 
 class MutingMethods(StoreMethods):
@@ -68,7 +68,10 @@ def _read_muted(tx: Tx) -> list[MutedRow]:
 
 
 def _reopen(tx: Tx, muted: MutedRow) -> int:
-    """Reopen the dead letters that were resolved automatically for this kind of failure. Return their number."""
+    """Mark dead letters as unresolved again when their error is unmuted, and return how many changed.
+
+    This affects only the dead letters that Relet resolved automatically while the error was muted.
+    """
     causes = group_by_cause(tx.all("muted_resolved", since_at=muted.muted_at, by=muted.muted_by, cap=MAX_DEAD_EXAMINED))
     jobs = [job_id for cause in causes if cause.key == muted.cause for job_id in cause.jobs]
     return sum(tx.many("dead_reopen", [{"job_id": job_id, "notes": ""} for job_id in sorted(jobs)])) if jobs else 0

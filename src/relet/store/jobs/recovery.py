@@ -46,8 +46,8 @@ class SessionMethods(StoreMethods):
             _withdraw_suspicions(tx, former)
 
     def _record_outages_before_start(self) -> None:
-        # Record any period without workers now. It is detected from the jobs that were left waiting, and this worker is
-        # about to claim those.
+        # If no worker was running before this one, record that period as downtime.
+        # Overdue jobs are the evidence of downtime, so check before the new worker claims them.
         with self._db.write() as tx:
             update_outages(tx, begin_check(tx, lock=True), is_starting=True)
 
@@ -114,8 +114,7 @@ class SessionMethods(StoreMethods):
     def _reclaim_jobs(self, session_id: bytes, cause: str, *, only_lapsed: bool) -> Reclaimed | None:
         """End a worker's registration (its session), and take back the jobs that it had claimed.
 
-        If taking back one job fails, that job stays claimed. `reclaim_candidates` finds it again in its next search for
-        dead workers.
+        If taking back one job fails, that job stays claimed. The next search for dead workers finds it again.
         """
 
         def end(tx: Tx, selection: Selection) -> Reclaimed | None:
@@ -157,10 +156,11 @@ def read_session_status(tx: Tx, session_id: bytes, statement: str = "session_hel
 
 
 def _withdraw_suspicions(tx: Tx, former: bytes) -> None:
-    """Record that a worker whose lease expired did not crash after all. `former` is its old session id.
+    """Stop blaming jobs for a worker crash, because the worker has turned out to be alive.
 
-    When a worker dies, its jobs are suspected of having caused the crash. This clears those suspicions, and prevents
-    new ones if the old session has yet to be ended.
+    When a worker's lease expires, Relet assumes a crash and marks the worker's jobs as possible causes. This removes
+    those marks, or prevents them if they are not set yet. `former` is the id under which the worker was registered
+    before its lease expired.
     """
     tx.run("session_lives", session_id=former)
     for name in ("unsuspect_ready", "unsuspect_running", "unsuspect_scheduled", "unsuspect_waiting", "suspects_clear"):
@@ -210,17 +210,21 @@ def _end_session(
 
 
 def _move_claims(tx: Tx, job_ids: Sequence[bytes], session_id: bytes) -> None:
-    """Change which worker session these running jobs belong to.
+    """Assign these running jobs to the worker with the id `session_id`.
 
-    The SQL that cleans up after a dead worker acts on all jobs of its session. Moving a job to a dummy session and back
-    exempts it from that cleanup.
+    The SQL that recovers a dead worker's jobs handles all of them at once. To leave some jobs out, the caller assigns
+    them to a dummy worker first, and assigns them back afterwards.
     """
     if job_ids:
         tx.many("isolated_claim_move", [{"job_id": job_id, "session_id": session_id} for job_id in job_ids])
 
 
 def _record_suspects(tx: Tx, session_id: bytes, held: Sequence[HeldJob]) -> dict[bytes, int]:
-    """Record the jobs suspected of causing this worker's death. Returns the jobs to postpone, with their due times."""
+    """Mark the jobs of a dead worker as possible causes of its crash.
+
+    Jobs that were involved in repeated crashes restart at different times, to reveal which one is to blame. Returns the
+    restart time of each delayed job, by job id.
+    """
     tx.run("suspects_add", session_id=session_id)
     now = now_in(tx)
     spared, delays = assign_blame(held, now)
@@ -230,7 +234,7 @@ def _record_suspects(tx: Tx, session_id: bytes, held: Sequence[HeldJob]) -> dict
 
 
 def _apply_consequences(tx: Tx, flags: dict[bytes, int], cancelled: Sequence[bytes], dead: Sequence[bytes]) -> None:
-    """Update whatever depends on the jobs that were cancelled or declared dead when their worker's session ended.
+    """Update whatever depends on the jobs that were cancelled or declared dead when their worker stopped or died.
 
     This covers their dependent jobs, batches and limits. The jobs are also recorded for the metrics.
     """

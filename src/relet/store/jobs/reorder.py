@@ -20,7 +20,7 @@ from relet.store.limits.keyed_limits import pass_gates
 from relet.store.limits.shares import free_shared, newly_shared
 
 MAX_SEARCHES = 10
-"""The number of times a job that keeps changing state is searched for before a method raises Contended."""
+"""How many times to search for a job that keeps changing its state, before raising Contended."""
 
 PENDING_STATES = (State.WAITING, State.SCHEDULED, State.READY)
 """The states of an unfinished job that is not running, in the order in which a job passes through them."""
@@ -44,8 +44,8 @@ class PendingJob(NamedTuple):
 class ReorderMethods(StoreMethods):
     """Store methods that change the priority or the due time of jobs.
 
-    To avoid deadlocks, each method first locks all its jobs. Only then does it update per-key limits and the order of
-    fair-share queues.
+    To avoid deadlocks, each method locks all its jobs first. Only then does it update their concurrency limits, their
+    rate limits, and the order in which tenants take turns.
     """
 
     def prioritize(self, job_id: bytes, priority: int) -> State | None:
@@ -112,20 +112,20 @@ def read_state(tx: Tx, job_id: bytes) -> State | None:
 
 
 def kept_moving_error(job_id: bytes) -> Contended:
-    """Build the error for a job that changed state each time it was searched for."""
+    """Build the error for a job that could not be locked, because its state kept changing."""
     return Contended(f"Job {job_id.hex()} kept changing state. Nothing was changed. Try again.")
 
 
 def _by_state(jobs: Sequence[PendingJob], rows: Sequence[Params]) -> list[list[Params]]:
-    """Split the parameter rows of these jobs into the rows of waiting, of scheduled and of ready jobs."""
+    """Split the jobs' SQL parameters (`rows`) into three lists: for waiting, scheduled and ready jobs."""
     return [[row for job, row in zip(jobs, rows, strict=True) if job.state is state] for state in PENDING_STATES]
 
 
 def _change_ranks(jobs: Sequence[PendingJob], priorities: Mapping[bytes, int]) -> SqlScript[None]:
     """Change the priorities of jobs.
 
-    A ready job goes behind the other jobs of its new priority, and keeps the capacity that it has reserved in its
-    limits. A job that waits for a per-key limit joins that limit's waiting list again.
+    A ready job becomes the last in line among the jobs with its new priority. It does not have to pass its concurrency
+    and rate limits again. A job that is still waiting for a limit gets a new place on that limit's waiting list.
     """
     rows = [{"job_id": job.job_id, "rank": -priorities[job.job_id], "run_at": None} for job in jobs]
     waiting, scheduled, ready = _by_state(jobs, rows)
@@ -140,10 +140,12 @@ def _change_ranks(jobs: Sequence[PendingJob], priorities: Mapping[bytes, int]) -
 
 
 def _make_ready_again(jobs: Sequence[PendingJob]) -> SqlScript[set[bytes]]:
-    """Move jobs that were ready before a priority change from the table `waiting` back to `ready`.
+    """Move jobs back from the table `waiting` to `ready`, after their priority has been changed.
 
-    Their limits are not checked again. Jobs in fair-share queues are not moved but returned, because the caller must
-    give them new places among the other tenants' jobs.
+    These jobs were ready before, so their concurrency and rate limits are not checked again.
+
+    In a queue that tenants share fairly, a job needs a new position first. Such jobs stay in `waiting`, and their ids
+    are returned for the caller to handle.
     """
     shared = {job.job_id for job in jobs if job.flags & Flag.FAIR}
     shared |= yield from newly_shared(job.job_id for job in jobs if job.job_id not in shared)
@@ -154,9 +156,10 @@ def _make_ready_again(jobs: Sequence[PendingJob]) -> SqlScript[set[bytes]]:
 
 
 def _make_due_now(jobs: Sequence[PendingJob]) -> SqlScript[list[Moved]]:
-    """Make jobs due now, so that only their parents and limits can delay them.
+    """Remove the delay of these jobs. They may still have to wait for other jobs, or for a concurrency or rate limit.
 
-    Return the state changes, which the caller must pass to `consequences`.
+    Return the jobs' state changes. These can affect other jobs, which the caller must update by calling
+    `consequences(changes)`.
     """
     waiting, scheduled, _ = _by_state(jobs, [{"job_id": job.job_id, "run_at": None} for job in jobs])
     yield SqlStep("reorder_due", waiting)
@@ -166,10 +169,11 @@ def _make_due_now(jobs: Sequence[PendingJob]) -> SqlScript[list[Moved]]:
 
 
 def postpone(jobs: Sequence[PendingJob], due: Mapping[bytes, int]) -> SqlScript[list[Moved]]:
-    """Postpone jobs until their times in `due`. A job that is waiting for a per-key limit stops waiting for it.
+    """Postpone each job until its time in `due`, and return the jobs' state changes.
 
-    The caller must pass the returned state changes to `consequences`, which frees the capacity that the jobs had
-    reserved in their limits.
+    A job that was waiting for a concurrency or rate limit leaves that limit's waiting list. A job that already counts
+    against a limit still does so afterwards. To free that capacity, the caller must pass the result to
+    `consequences()`.
     """
     waiting, scheduled, ready = _by_state(jobs, [{"job_id": job.job_id, "run_at": due[job.job_id]} for job in jobs])
     yield SqlStep("postpone_scheduled", scheduled)
@@ -184,9 +188,9 @@ def postpone(jobs: Sequence[PendingJob], due: Mapping[bytes, int]) -> SqlScript[
 
 
 def postpone_until(job_id: bytes, flags: int, state: State, run_at: int, *, later: bool = False) -> SqlScript[None]:
-    """Postpone one job until `run_at`, and free the capacity that it had reserved in its per-key limits.
+    """Postpone one job until `run_at`, and free the capacity that it uses in concurrency and rate limits.
 
-    With `later`, other jobs get that capacity only in a later transaction (see `consequences`).
+    Jobs that wait for that capacity may then become ready. With `later=True`, a later transaction makes them ready.
     """
     moves = yield from postpone([PendingJob(job_id, flags, state)], {job_id: run_at})
     yield from consequences(moves, later=later)
@@ -195,10 +199,12 @@ def postpone_until(job_id: bytes, flags: int, state: State, run_at: int, *, late
 def _adjust_time_limits(
     tx: Tx, jobs: Sequence[PendingJob], due: Mapping[bytes, int], limits: Mapping[bytes, TimeLimits]
 ) -> None:
-    """Keep postponed jobs from expiring, by dropping any expiry or deadline that would pass before the job is due.
+    """Keep postponed jobs from expiring before their new start times.
 
-    A user who postpones a job wants it to run. For the jobs in `limits`, the expiry and deadline given there are
-    restored instead.
+    A user who postpones a job still wants it to run, so any earlier expiry or deadline is removed. `due` maps job ids
+    to the new start times.
+
+    When a user undoes the postponement, `limits` maps job ids to the original expiry and deadline, which are restored.
     """
     affected = job_params(job.job_id for job in jobs if job.job_id in due or job.job_id in limits)
     rows: list[Params] = []

@@ -79,7 +79,7 @@ def _time_after_enqueue(job: JobRow, us: int | None) -> int | None:
 
 
 def _state_facts(tx: Tx, job: JobRow) -> dict[str, Any]:
-    """Return the facts that are specific to the job's current state."""
+    """Return the details that explain the job's current state, such as the lease of a running job."""
     if job.state is State.RUNNING:
         return {"lease": _lease(tx, job.id)}
     if job.state is State.DEAD:

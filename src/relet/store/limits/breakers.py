@@ -47,8 +47,9 @@ The rest are woken by the maintenance task that makes due jobs ready.
 WAKE_DELAY_US = SECOND
 """How long the jobs that a circuit breaker has postponed still wait after the breaker closes.
 
-This gives every worker time to learn that the breaker is closed. A worker may still consider it open, or may have seen
-failures that are not stored yet. Without the delay, that worker would claim and postpone the same job in a tight loop.
+This gives every worker time to learn that the breaker is closed. Until then, a worker may still treat it as open, for
+example because of failures that it has not reported yet. Without the delay, that worker would claim and postpone the
+same job in a tight loop.
 """
 
 
@@ -107,7 +108,7 @@ class BreakerMethods(StoreMethods, ABC):
     ) -> tuple[tuple[Claim, ...], tuple[LimitedQueue, ...]]:
         """Claim the requested jobs in this transaction.
 
-        Return the claims and the state of the requested queues that have a limit.
+        Return the claims, and the state of each requested queue that has a concurrency or rate limit.
         """
 
     @retry_transient
@@ -245,8 +246,9 @@ def _add_probe(tx: Tx, breaker: str, token: bytes, epoch: int, session_id: bytes
 
 
 def _without_full_breakers(request: ClaimRequest, full: Collection[str]) -> ClaimRequest:
-    """Return the claim request without the tasks and queues whose circuit breakers (`full`) allow no more
-    trial runs.
+    """Remove the tasks and queues of the circuit breakers in `full` from a worker's request for jobs.
+
+    A half-open breaker allows only a few trial jobs. `full` names the breakers that have reached that number.
     """
     tasks = {name.removeprefix(TASK) for name in full if name.startswith(TASK)}
     queues = {name.removeprefix(QUEUE) for name in full if name.startswith(QUEUE)}

@@ -109,8 +109,8 @@ class KeyedLimitMethods(QueueLimitMethods):
         return VerifyResult(tuple(job_id for batch in freed for job_id in batch), bounds["least"])
 
     def _admit_waiting_jobs(self) -> None:
-        # The new limit is already committed. If releasing the waiting jobs fails here, a maintenance task tries again
-        # and reports any error.
+        # Ignore errors, because the change to the limit is already committed.
+        # If unblocking the waiting jobs fails here, a worker tries again later and reports any error.
         with suppress(Exception):
             self.promote(MAX_KEYS_TO_RECHECK)
 
@@ -120,10 +120,10 @@ class KeyedLimitMethods(QueueLimitMethods):
 
 
 def _free_lost_slots(slots: Sequence[Row], bounds: Mapping[str, bytes], tx: Tx, selection: Selection) -> list[bytes]:
-    """Repair per-key limits in which capacity is still reserved for jobs that are neither ready nor running.
+    """Free leaked slots of concurrency and rate limits, and return the ids of the jobs that held them.
 
-    Each of `slots` is one such reservation: (limit name, key, job id). It is checked again under the limit's lock
-    before it is freed. Returns the ids of the jobs whose reservations were freed.
+    A slot has leaked if its job is neither ready nor running. `slots` lists the candidates as (limit name, key, job
+    id). Each is checked again under the limit's lock before it is freed.
     """
     chosen = selection.take(slots, "job", lambda slot: slot[2])
     run_script(tx, lock_gates_and_rules((name, key) for name, key, _ in chosen))
@@ -153,7 +153,10 @@ class KeyedLimitReading(StoreMethods):
 
 
 def gate_rows(tx: Tx, keys: list[GateKey], cap: int = COUNT_CAP) -> list[GateRow]:
-    """Return how much of its concurrency or rate limit each (limit name, key) pair is using now."""
+    """Return the current usage of concurrency or rate limits that apply per key, for example per customer.
+
+    Each item of `keys` is a (limit name, key) pair.
+    """
     now = now_in(tx)
     rows: list[GateRow] = []
     for name, key in keys:
@@ -168,9 +171,10 @@ def gate_rows(tx: Tx, keys: list[GateKey], cap: int = COUNT_CAP) -> list[GateRow
 
 
 def _read_rule(tx: Tx, name: str) -> tuple[QueueRule, tuple[int, str], bool]:
-    """Return a per-key limit's rule, the pause that applies to all its keys, and whether the limit has been declared.
+    """Read a concurrency or rate limit that applies separately to each key, such as each customer.
 
-    The pause is (end time, reason). An end time of 0 means that the limit is not paused.
+    Returns (settings, pause, whether the limit is defined). During a pause, the limit lets no job through for any key.
+    The pause is given as (end time, reason), or (0, "") if there is none.
     """
     rows = tx.all("limit_get_with_pause", rule=name)
     if not rows:

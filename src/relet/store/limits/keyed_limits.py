@@ -1,14 +1,14 @@
 """Enforce per-key concurrency and rate limits, such as "two jobs at a time for each customer".
 
-A job stays in the state `waiting` until its limits admit it. It then becomes ready and holds a "slot", a reservation of
-capacity, in each limit. When the job is no longer ready or running, the slot goes to the next waiting job. A "gate" is
-one key of one limit, such as one customer.
+A job stays in the state `waiting` until all its limits have room. It then becomes ready and takes a slot in each limit.
+When the job is no longer ready or running, the slot goes to the next waiting job. A database row called a "gate" tracks
+one limit for one key, such as one customer.
 
-The functions are generators that yield SQL statements and do no I/O. They run at the end of `consequences`, which
-applies the effects of job state changes. If slots are only being freed, the faster `hand_over` is tried first.
+The functions are generators that yield SQL statements and do no I/O. After jobs change state, `consequences()` calls
+them as its last step. If the jobs only free slots, the faster function `hand_over()` is tried first.
 
-To avoid deadlocks, a transaction handles all its jobs together and locks in this order: the jobs' state rows, the limit
-rules, then all gates at once, sorted by name and key.
+To avoid deadlocks, a transaction handles all its jobs together. It locks the jobs' state rows first, then the limit
+rules, and then all gates at once, sorted by name and key.
 """
 
 from __future__ import annotations
@@ -45,10 +45,10 @@ MAX_WAITERS_CHECKED = 100
 The next transaction checks the rest.
 """
 EXTRA_WAITERS_CHECKED = 3
-"""How many extra waiting jobs to check when a limit has room for more jobs.
+"""How many spare candidates to read when choosing which waiting jobs a concurrency or rate limit lets start.
 
-If there is room for N, checking only N may not fill it. Some of them may have been postponed, or may be blocked by
-another limit.
+For example, if the limit has room for 5 jobs, 8 are read. Some candidates may be unable to start, because they were
+postponed or another limit blocks them.
 """
 
 
@@ -61,13 +61,14 @@ class Admitted(NamedTuple):
     """The waiting jobs that one transaction has allowed to run under their concurrency or rate limits."""
 
     queues: Counter[str]
-    """The number of jobs that their limits have admitted, by queue. Jobs admitted by the shortcut `hand_over` are not
-    counted.
+    """For each queue, how many jobs have stopped waiting for a concurrency or rate limit.
+
+    This leaves out the jobs that the fast path, `hand_over`, has unblocked.
     """
     fair: list[bytes]
-    """The ids of the jobs that passed their limits but are in a fair-share queue.
+    """The ids of the unblocked jobs that the caller must still add to their queues.
 
-    The caller must still give them their places among the other tenants' jobs.
+    Tenants take turns in those queues, so these jobs must be interleaved with other tenants' jobs.
     """
 
 
@@ -78,14 +79,15 @@ def pass_gates(
     pauses: Sequence[LimitPause] = (),
     already_freed: Sequence[FreedSlot] = (),
 ) -> SqlScript[Admitted]:
-    """Make as many waiting jobs ready as their per-key concurrency and rate limits allow.
+    """Make as many waiting jobs ready as their concurrency and rate limits allow.
 
-    - `newcomers` are waiting jobs that nothing but their limits still blocks. The caller has locked them.
-    - `left` are jobs whose capacity can go to other jobs. They are no longer ready or running, or no longer wait for a
-      limit.
-    - `due` are further (limit name, key) pairs whose waiting jobs must be checked.
-    - `pauses` are limits to pause. They take effect before any job is admitted.
-    - `already_freed` is capacity that the caller has freed itself. The caller has locked those limit keys.
+    Each limit is counted separately for each key, such as a customer id.
+
+    - `newcomers`: jobs that need only room under their limits to become ready. The caller has locked them.
+    - `left`: jobs that no longer use or wait for a limit, for example because they finished. Their slots are freed.
+    - `due`: extra (limit name, key) pairs whose waiting jobs should be checked.
+    - `pauses`: limits to pause before any job is made ready.
+    - `already_freed`: slots that the caller has freed. The caller has locked their (limit name, key) pairs.
     """
     to_check = dict.fromkeys(due, MAX_WAITERS_CHECKED)
     lock = _try_lock_gates if already_freed else _lock_gates
@@ -116,8 +118,7 @@ def pass_gates(
     gates = yield from _read_usage(locked, rules, now)
     locked_waiters = yield from _lock_waiters(gates, to_check)
     new_candidates = [ahead_if_resuming(candidate, gates) for candidate in new_candidates]
-    # A new job may already be listed among the jobs waiting for a limit, if its parent finished early. Keep each job
-    # only once.
+    # Remove duplicates, because a newly unblocked job may already be on a limit's waiting list.
     candidates = {candidate.job_id: candidate for candidate in (*new_candidates, *locked_waiters)}
     decision = decide(list(candidates.values()), gates)
     admitted = yield from _write_decision(decision)
@@ -126,10 +127,10 @@ def pass_gates(
 
 
 def defer_admission(newcomers: Sequence[bytes], left: Sequence[bytes]) -> SqlScript[Admitted]:
-    """Mark jobs so that the next `resolve_dependencies` updates their per-key limits. This avoids locking the limits
-    now.
+    """Postpone updating the usage of concurrency and rate limits, so that this transaction need not lock them.
 
-    `newcomers` are jobs that need capacity in a limit. `left` are jobs whose reserved capacity must be freed.
+    The jobs in `newcomers` need capacity under their limits, and the jobs in `left` no longer need theirs. This only
+    marks the jobs. `resolve_dependencies` reserves and frees the capacity in a later transaction.
     """
     for name, job_ids in (("resolve_again", newcomers), ("slot_leave", left)):
         yield SqlStep(name, [{"job_id": job_id} for job_id in sorted(job_ids)])
@@ -137,11 +138,10 @@ def defer_admission(newcomers: Sequence[bytes], left: Sequence[bytes]) -> SqlScr
 
 
 def free_marked(marked: Sequence[Row]) -> SqlScript[None]:
-    """Free the capacity in per-key limits that `defer_admission` has marked for freeing.
+    """Free the slots in concurrency or rate limits that `defer_admission` has marked as no longer used.
 
-    Each row of `marked` is one reservation: (limit name, key, job id). It is kept if the job has reserved it again
-    since. The job's other reservations are kept too, because its key may have changed and it may already hold capacity
-    under the new key.
+    Each entry of `marked` is (limit name, key such as a customer id, job id). If the job has taken a new slot since it
+    was marked, it keeps that one.
     """
     yield from lock_gates_and_rules((name, key) for name, key, _ in marked)
     slots = [{"limit_name": name, "key": key, "job_id": job_id} for name, key, job_id in marked]
@@ -152,9 +152,10 @@ def free_marked(marked: Sequence[Row]) -> SqlScript[None]:
 
 
 def lock_gates_and_rules(keys: Iterable[GateKey]) -> SqlScript[None]:
-    """Lock these keys of concurrency or rate limits, so that no other transaction starts jobs under them.
+    """Lock concurrency or rate limits until the commit, so that no other transaction starts jobs that use them.
 
-    The limits' rules are locked too. The locks last until the commit.
+    Each item of `keys` names a limit and the part of it to lock, such as ("stripe", "customer-7"). The limits' settings
+    are locked too.
     """
     ordered = sorted(set(keys))
     yield from _lock_rules({name for name, _ in ordered})
@@ -162,10 +163,12 @@ def lock_gates_and_rules(keys: Iterable[GateKey]) -> SqlScript[None]:
 
 
 def _free_slots(left: Sequence[bytes]) -> SqlScript[list[FreedSlot]]:
-    """Free the capacity that these jobs have reserved in their per-key limits, and return what was freed.
+    """Stop counting these jobs against their concurrency or rate limits.
 
-    A job without a reservation may have been waiting for one, and other jobs may be queued behind it. An entry of zero
-    units is returned for each of its limit keys, so that the caller checks those other jobs too.
+    Returns the affected limits and the capacity freed in each, so that the caller can let waiting jobs through.
+
+    A job that was only waiting for a limit frees no capacity. Its limit is returned anyway, because the job may have
+    blocked the next one on the waiting list.
     """
     if not left:
         return []
@@ -203,22 +206,23 @@ def _key_params(keys: Iterable[GateKey]) -> list[dict[str, Any]]:
 
 
 def _read_waiters(to_check: Mapping[GateKey, int]) -> SqlScript[list[Candidate]]:
-    """Return the first jobs that wait for each (limit name, key) pair. `to_check` gives the number per pair.
+    """Return the first jobs on the waiting list of each concurrency or rate limit.
 
-    One extra job per pair is included, only to show which job is next.
+    `to_check` says how many to read for each (limit name, key) pair. One extra job per pair is included, only to show
+    which job is next.
     """
     rows = [{"limit_name": name, "key": key, "most": to_check[name, key] + 1} for name, key in sorted(to_check)]
     return [_candidate_from_row(row) for row in (yield SqlStep("gate_waiters", rows, fetch=True))]
 
 
 def _lock_rules(names: Collection[str]) -> SqlScript[dict[str, _Rule]]:
-    """Lock the rules of these limits against changes, and return them by name."""
+    """Lock the settings of these concurrency or rate limits against changes, and return them by limit name."""
     rows = yield SqlStep("gate_rules", [{"rule": name} for name in sorted(names)], fetch=True)
     stored_names = {name for name, *_ in rows}
     rules = {name: _Rule(rule) for name in names if (rule := default_rule(name)) is not None}
     unknown = [{"rule": name, "until_at": FOREVER} for name in sorted(set(names) - stored_names - rules.keys())]
-    # A limit that is not declared yet has no row, so create and lock a placeholder. A concurrent declaration then waits
-    # for this transaction, and sees the jobs that wait for the limit.
+    # A job may use a limit that is not declared yet. Insert a placeholder row, so that there is something to lock.
+    # Otherwise another transaction could declare the limit now, and not see that these jobs wait for it.
     if unknown:
         yield SqlStep("gate_unknown", unknown)
         rows += yield SqlStep("gate_rules", unknown, fetch=True)
@@ -228,11 +232,18 @@ def _lock_rules(names: Collection[str]) -> SqlScript[dict[str, _Rule]]:
 
 
 LockedGates = dict[GateKey, tuple[int | None, int | None]]
-"""Maps each locked (limit name, key) pair to (the end of its pause, the next time to check its waiting jobs)."""
+"""The concurrency and rate limits that a transaction has locked.
+
+Each key names a limit and what it applies to, as in `("stripe", "customer-7")`. Each value holds two times: when the
+limit's pause ends, and when to check the jobs that wait for it.
+"""
 
 
 def _lock_gates(keys: Sequence[GateKey]) -> SqlScript[LockedGates]:
-    """Lock the rows of these (limit name, key) pairs in the given order, creating any that are missing."""
+    """Lock the usage row of each (limit name, key) pair, such as ("stripe", a customer id), in the given order.
+
+    Missing rows are created.
+    """
     locked: LockedGates = {}
     missing = list(keys)
     while missing:  # Repeat until every row is locked, because a newly inserted row may be pruned before it is locked.
@@ -244,10 +255,10 @@ def _lock_gates(keys: Sequence[GateKey]) -> SqlScript[LockedGates]:
 
 
 def _try_lock_gates(keys: Sequence[GateKey]) -> SqlScript[LockedGates]:
-    """Lock the rows of these (limit name, key) pairs, skipping any that another transaction has locked.
+    """Lock the rows that track these concurrency or rate limits, skipping rows that another transaction has locked.
 
-    Use this instead of `_lock_gates` if the transaction has already locked some such rows. They must be locked in
-    sorted order, so waiting for more of them could deadlock.
+    Each limit is given as (limit name, key). Use this if the transaction has already locked other limits. The blocking
+    version, `_lock_gates`, could then deadlock by taking locks out of order.
     """
     yield SqlStep("gate_new", _key_params(keys))
     rows = yield SqlStep("gate_try_lock", _key_params(keys), fetch=True)
@@ -255,7 +266,7 @@ def _try_lock_gates(keys: Sequence[GateKey]) -> SqlScript[LockedGates]:
 
 
 def _read_usage(locked: LockedGates, rules: Mapping[str, _Rule], now: int) -> SqlScript[dict[GateKey, KeyedLimit]]:
-    """Return the current state of each locked (limit name, key) pair: its reserved capacity, rate counters and pause."""
+    """Read how much of each concurrency or rate limit in `locked` is in use, and whether it is paused."""
     keys = sorted(locked)
     counted = [key for key in keys if rules[key[0]].rule.concurrency is not None]
     slots = {(name, key): count for name, key, count in (yield SqlStep("gate_slots", _key_params(counted), fetch=True))}
@@ -269,9 +280,9 @@ def _read_usage(locked: LockedGates, rules: Mapping[str, _Rule], now: int) -> Sq
 
 
 def tallies_at(rules: Mapping[GateKey, QueueRule], now: int) -> SqlScript[defaultdict[GateKey, list[LimitTally]]]:
-    """Return how many jobs have started recently under each (limit name, key) pair, for checking its rate limits.
+    """Count the recent job starts for each rate limit, by limit name and key (such as a customer id).
 
-    A job that has passed the limit but has not started yet counts as if it started now.
+    A job that is allowed to start but still waits for a worker counts as starting now.
     """
     rated = _key_params(key for key, rule in rules.items() if rule.rates)
     tallies = defaultdict[GateKey, list[LimitTally]](list)
@@ -286,9 +297,10 @@ def tallies_at(rules: Mapping[GateKey, QueueRule], now: int) -> SqlScript[defaul
 
 
 def _lock_waiters(gates: Mapping[GateKey, KeyedLimit], to_check: Mapping[GateKey, int]) -> SqlScript[list[Candidate]]:
-    """Lock and return the first jobs that wait for each (limit name, key) pair, as candidates for becoming ready.
+    """Lock and return the first few jobs that are waiting for each concurrency or rate limit.
 
-    `to_check` gives the number of jobs per pair. The job that comes after them is stored in `KeyedLimit.behind`.
+    `gates` holds the limits, and `to_check` says how many jobs to lock for each. The first waiting job beyond that
+    number is saved in the limit's `behind` attribute.
     """
     waiters_by_key: dict[GateKey, list[Candidate]] = defaultdict(list)
     for candidate in (yield from _read_waiters({key: to_check.get(key, 0) for key in gates})):
@@ -312,10 +324,11 @@ def _lock_waiters(gates: Mapping[GateKey, KeyedLimit], to_check: Mapping[GateKey
 
 
 def _write_decision(decision: Decision) -> SqlScript[Admitted]:
-    """Write the result of checking waiting jobs against their per-key limits.
+    """Save which of the jobs that wait for a concurrency or rate limit may now run.
 
-    Admitted jobs get their capacity reserved, and postponed jobs are rescheduled. For every other job, the limit and
-    key that it is waiting for are recorded.
+    - A job that may run reserves capacity in its limits.
+    - A postponed job is scheduled for later.
+    - A blocked job records which limit it waits for, and for which key (such as a customer id).
     """
     slots = [
         {"limit_name": name, "key": key, "job_id": candidate.job_id, "units": units, "epoch": candidate.epoch}
@@ -339,7 +352,10 @@ def _write_decision(decision: Decision) -> SqlScript[Admitted]:
 
 
 def _write_next_checks(gates: Mapping[GateKey, KeyedLimit], locked: LockedGates) -> SqlScript[None]:
-    """Store when to recheck the jobs that wait for each (limit name, key) pair, if that time has changed."""
+    """Save when to next check the jobs that wait for each concurrency or rate limit.
+
+    Only the times that have changed are written.
+    """
     rows = [
         {"limit_name": name, "key": key, "line_at": -1 if gate.next_at is None else gate.next_at}
         for (name, key), gate in sorted(gates.items())
@@ -349,7 +365,7 @@ def _write_next_checks(gates: Mapping[GateKey, KeyedLimit], locked: LockedGates)
 
 
 class FreedSlot(NamedTuple):
-    """The capacity in a per-key concurrency or rate limit that a job has just given up."""
+    """A slot that a job has just released in a concurrency or rate limit, such as a limit per customer."""
 
     key: GateKey
     units: int
@@ -357,13 +373,14 @@ class FreedSlot(NamedTuple):
 
 
 def hand_over(left: Sequence[bytes]) -> SqlScript[tuple[set[bytes], dict[GateKey, int]]]:
-    """Pass the limit capacity that the jobs in `left` no longer need directly to the next waiting jobs.
+    """Let waiting jobs take the slots that other jobs have just freed in a concurrency or rate limit.
 
-    This is a fast path for per-key limits. It applies only if a job has exactly one reservation, and the next waiting
-    job needs nothing else. The affected limit keys stay locked.
+    `left` holds the ids of the jobs that give up their slots.
 
-    Returns two values. The first is the ids of the jobs whose capacity was freed. The second is the capacity that could
-    not be passed on, by (limit name, key). It needs the full check in `pass_gates`.
+    This fast path handles only the simple case, in which the leaving job used exactly one limit and the next job waits
+    for nothing else. The caller must handle the rest with the slower `pass_gates`. The limits stay locked.
+
+    Returns the ids from `left` that were handled, and the number of slots that are still free, by (limit name, key).
     """
     rows = yield SqlStep("slot_vacate", [{"job_id": job_id} for job_id in left], fetch=True)
     if not rows:
@@ -387,10 +404,12 @@ def hand_over(left: Sequence[bytes]) -> SqlScript[tuple[set[bytes], dict[GateKey
 
 
 def keep_tallies(slots: Sequence[FreedSlot], rates: Mapping[str, Sequence[Rate]], now: int) -> SqlScript[None]:
-    """Keep counting jobs against their rate limits after they have given up their reservations in those limits.
+    """Keep counting jobs against their rate limits after they have stopped running.
 
-    A job's start counts for the limit's whole time window. Its start time is therefore moved from the freed reservation
-    (`slots`) to the limit's counters.
+    Under a limit of 10 per minute, a job must count for a whole minute, even if it ran for one second.
+
+    `slots` are the rows that counted these jobs while they ran. Those rows are being deleted, so add the jobs to each
+    limit's counters of recent starts.
     """
     units: Counter[Row] = Counter()
     for (name, key), slot_units, started_at in slots:
@@ -415,8 +434,8 @@ def keep_tallies(slots: Sequence[FreedSlot], rates: Mapping[str, Sequence[Rate]]
 def make_ready(job_ids: Sequence[bytes]) -> SqlScript[None]:
     """Move jobs from the table `waiting` to `ready`, in the given order. Nothing may be blocking them any more.
 
-    This is used on SQLite only, for jobs whose turn has come under an order key or a per-key limit. On PostgreSQL, the
-    statement that finds such jobs also makes them ready.
+    The jobs were waiting for an earlier job with their order key, or for capacity in a limit. Only SQLite needs this
+    function. On PostgreSQL, the statement that finds such jobs also makes them ready.
     """
     ((last,),) = yield SqlStep("seq_reserve", [{"count": len(job_ids)}], fetch=True)
     placed = [{"job_id": job_id, "seq": seq} for seq, job_id in enumerate(job_ids, last - len(job_ids) + 1)]

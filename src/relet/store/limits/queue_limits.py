@@ -1,7 +1,7 @@
-"""Create, change and remove limit rules while workers run, and read the usage of queue limits.
+"""Create, change and remove concurrency and rate limits while workers run, and read the usage of queue limits.
 
-Queue limits and keyed limits share one table of rules. The rule of a queue is named `queue:NAME`, and the rule of a
-keyed limit has the limit's own name.
+One table stores both the limits of queues and the named limits that tasks share (`Limit`). A queue's row is named
+`queue:NAME`, and a shared limit's row has the limit's own name.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from relet.store.db.db_connection import Row, Tx, now_in
 CODE = "code"
 PERSON = "person"
 UNDECLARED = ""
-"""The value of a limit rule's column `origin` if the rule is only a placeholder.
+"""The `origin` of a concurrency or rate limit that a job uses, but that has not been declared yet.
 
-A placeholder is created when jobs use a per-key limit that has not been declared yet.
+The store keeps a placeholder row for such a limit.
 """
 
 
@@ -56,9 +56,9 @@ class QueueLimitMethods(StoreMethods):
 
     @retry_transient
     def _declare_limit(self, name: str, rule: QueueRule, by: str) -> bool:
-        """Store a rule that code declares, and return whether it changed.
+        """Store a concurrency or rate limit that is declared in code, and return whether it changed.
 
-        The rule is usually up to date, so read it before opening a write transaction.
+        The stored limit is usually up to date, so read it before opening a write transaction.
         """
         stored = self._read_rows("limit_get", rule=name)
         if stored and not _needs_update(stored[0], rule):
@@ -72,15 +72,19 @@ class QueueLimitMethods(StoreMethods):
 
 
 def _needs_update(row: Row, rule: QueueRule) -> bool:
-    """Return whether the stored rule is a placeholder, or was declared by code and differs from `rule`.
+    """Return whether the queue limit declared in code (`rule`) should overwrite the one in the database (`row`).
 
-    A rule that an operator has set is never overwritten by code.
+    It overwrites a placeholder row, or different values that the code declared earlier. It never overwrites values that
+    an operator has set.
     """
     return row[4] == UNDECLARED or (row[4] == CODE and rule_of(row) != rule)
 
 
 def change_rule(tx: Tx, name: str, rule: QueueRule, by: str, keep: Collection[str]) -> QueueRule:
-    """Store a rule that an operator has set, and return it. The fields named in `keep` retain their stored values."""
+    """Store a concurrency or rate limit that an operator has set, and return it.
+
+    The fields named in `keep` retain their stored values.
+    """
     before = _lock_rule(tx, name)
     stored_rule = QueueRule() if before is None else rule_of(before)
     new_rule = rule._replace(**{field: getattr(stored_rule, field) for field in keep})
@@ -89,9 +93,10 @@ def change_rule(tx: Tx, name: str, rule: QueueRule, by: str, keep: Collection[st
 
 
 def reset_rule(tx: Tx, name: str, by: str) -> bool:
-    """Reset a limit's rule to "unlimited", and return whether the old rule limited anything.
+    """Set a concurrency or rate limit to "unlimited". Return False if it was already unlimited.
 
-    The new rule is marked as coming from code and not from an operator, so the next declaration in code overwrites it.
+    Unlike an operator's other changes, a reset does not override the app's code. If the code declares this limit again,
+    it comes back.
     """
     before = _lock_rule(tx, name)
     _write_rule(tx, name, before, QueueRule(), CODE, by)
@@ -99,11 +104,11 @@ def reset_rule(tx: Tx, name: str, by: str) -> bool:
 
 
 def _lock_rule(tx: Tx, name: str) -> Row | None:
-    """Lock a limit's rule in order to change it, and return its row if it exists.
+    """Lock the row of a concurrency or rate limit before changing it. Return the row, or None if there is none.
 
-    Giving a queue its first limit needs a second lock, because workers may be claiming its jobs without any check. That
-    lock waits for the claims in progress and blocks new ones. Workers take the two locks in the same order, which
-    prevents deadlocks.
+    If a queue had no limit so far, workers claim its jobs without locking that row. This function then takes a second
+    lock, which waits for the claims in progress and blocks new ones. Workers take the two locks in the same order,
+    which prevents deadlocks.
     """
     locked = tx.all("limit_lock", rule=name)
     queue = queue_of(name)
@@ -139,7 +144,7 @@ def _write_rule(tx: Tx, name: str, before: Row | None, rule: QueueRule, origin: 
 
 
 def rule_of(row: Row) -> QueueRule:
-    """Build a rule from a row that starts with the columns `concurrency, per_worker, rates`."""
+    """Build a concurrency and rate limit from a row that starts with the columns `concurrency, per_worker, rates`."""
     concurrency, per_worker, rates, *_ = row
     return QueueRule(concurrency, per_worker, decode_rates(rates))
 
@@ -168,5 +173,5 @@ def tallies_of(tx: Tx, queue: str) -> list[LimitTally]:
 
 
 def windows_of(tx: Tx, queue: str) -> list[int]:
-    """Return the lengths, in microseconds, of the rate windows for which a queue has counters."""
+    """Return the time windows, in microseconds, over which a queue's job starts are counted for its rate limits."""
     return sorted({tally.window_us for tally in tallies_of(tx, queue)})

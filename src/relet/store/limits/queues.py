@@ -39,9 +39,9 @@ class QueueReading(StoreMethods):
 
 
 def count_states(tx: Tx, cap: int) -> dict[State, int]:
-    """Return the number of jobs in each state.
+    """Return the number of jobs in each state, counting at most `cap` jobs per state.
 
-    Succeeded and cancelled jobs are counted among the newest `cap` finished jobs.
+    The counts of succeeded and cancelled jobs cover only the newest finished jobs, at most `cap` in total.
     """
     states = State.WAITING, State.SCHEDULED, State.READY, State.RUNNING, State.DEAD, State.SUCCEEDED, State.CANCELLED
     counts = *tx.all("count_pointers", cap=cap)[0], *tx.all("count_finished", cap=cap)[0]
@@ -92,10 +92,10 @@ def all_queues(tx: Tx, cap: int, only: str = ANY_TEXT) -> list[QueueRow]:
 
 
 def _count_waiting(tx: Tx, cap: int) -> Counter[str]:
-    """Count the waiting jobs of each queue, without the idle internal jobs that exist only to roll back a failed flow.
+    """Count the waiting jobs of each queue, stopping at a total of `cap` jobs.
 
-    If the total reaches `cap`, those jobs are not subtracted. Callers must still see from the total that counting
-    stopped early.
+    Undo jobs that only wait in case their flow fails are not counted. They are counted if the cap was reached, however,
+    because the caller needs a total of `cap` to recognize that there are more jobs.
     """
     rows = tx.all("queue_waiting", cap=cap)
     waiting = _sum_by_queue(rows)

@@ -33,15 +33,15 @@ from relet.store.db.script import SqlScript, SqlStep
 from relet.store.limits.queue_limits import CODE, PERSON
 
 MAX_SALT = 8192
-"""The upper bound of a small offset that is added to each tenant's queue positions, to avoid ties between tenants.
+"""The upper bound of a small offset in each tenant's queue positions, which keeps different tenants from colliding.
 
-The offset must be smaller than the gap between two consecutive jobs of one tenant. That gap is 11,531,520 at weight 1,
-and 11,531 at the greatest weight.
+The offset must be smaller than the distance between two jobs of the same tenant. That distance ranges from 11,531 at
+the highest tenant weight to 11,531,520 at the lowest.
 """
 
 
 class TenantJob(NamedTuple):
-    """A job that is waiting to be given its place in a queue that interleaves the jobs of different tenants."""
+    """A job that is about to enter a queue that is shared fairly among tenants, such as customers."""
 
     job_id: bytes
     queue: str
@@ -50,9 +50,10 @@ class TenantJob(NamedTuple):
 
 
 def mark_shared(jobs: Sequence[NewJob], fair: Iterable[str]) -> Sequence[NewJob]:
-    """Return the jobs with `is_shared` set on those that go to a fair-share queue without naming a tenant.
+    """Include jobs that have no tenant in fair scheduling, in which the tenants of a queue take turns.
 
-    Such jobs also have to take turns with the tenants' jobs. `fair` has the names of the fair-share queues.
+    `fair` names the queues that use fair scheduling. Returns all of `jobs`, with `is_shared` set on each job that is in
+    such a queue and has no tenant.
     """
     queues = frozenset(fair)
     if not queues:
@@ -61,30 +62,33 @@ def mark_shared(jobs: Sequence[NewJob], fair: Iterable[str]) -> Sequence[NewJob]
 
 
 def has_share(job: NewJob) -> bool:
-    """Return whether the job must take turns with other tenants' jobs, because it is in a fair-share queue.
+    """Return whether the job's queue is shared fairly among tenants, such as customers.
 
-    This gives the same result as testing the job's flags for `Flag.FAIR`, but is faster.
+    This is a faster equivalent of testing the job's flags for `Flag.FAIR`.
     """
     return job.is_shared or job.options.fair is not None
 
 
 def tenant_job_of(job: NewJob) -> TenantJob:
-    """Return the id, queue, rank (negated priority) and tenant of a new job in a fair-share queue."""
+    """Extract the fields of a new job that are needed to share its queue fairly among tenants.
+
+    They are its id, queue, negated priority and tenant.
+    """
     return TenantJob(job.id, job.queue, -job.priority, job.options.fair or "")
 
 
 class TenantGroups(NamedTuple):
-    """Jobs grouped by queue, priority and tenant, in order to give them their places in a fair-share queue.
+    """Jobs grouped by queue, priority and tenant.
 
-    This is the input of the SQL statement `share_take`.
+    The SQL statement `share_take` uses these groups to position the jobs in their queues so that tenants take turns.
     """
 
     rows: list[dict[str, Any]]
-    """The SQL parameters of each group of jobs, sorted in the order in which the tenants' rows must be locked."""
+    """The SQL parameters for each (queue, priority, tenant), sorted in the order in which their rows must be locked."""
     indexes: dict[bytes, tuple[int, int]]
-    """Maps each job id to (group number starting at 1, index in the group).
+    """Maps each job id to (group number, index within the group).
 
-    A group is one tenant's jobs in one queue and priority.
+    A group consists of the jobs with the same queue, priority and tenant. Group numbers start at 1.
     """
 
 
@@ -130,10 +134,10 @@ def assign_positions(jobs: Sequence[TenantJob]) -> SqlScript[dict[bytes, int]]:
 
 
 def free_shared(children: Iterable[bytes]) -> SqlScript[None]:
-    """Release jobs of fair-share queues from the state `waiting`, now that nothing blocks them.
+    """Move unblocked jobs out of the state `waiting`, in queues where tenants take turns.
 
-    They become `scheduled` if they are not due yet, and otherwise `ready`. Each is placed behind the other jobs of its
-    tenant, the oldest first.
+    A job that is not due yet becomes `scheduled`. The others become `ready`, oldest first. Each is placed after the
+    existing jobs of its tenant.
     """
     rows = [{"job_id": child} for child in sorted(set(children))]
     if not rows:
@@ -149,10 +153,10 @@ def free_shared(children: Iterable[bytes]) -> SqlScript[None]:
 
 
 def newly_shared(children: Iterable[bytes]) -> SqlScript[set[bytes]]:
-    """Find the jobs whose queue was switched to fair sharing between tenants after they were enqueued.
+    """Mark the jobs whose queue has switched to fair sharing while they were waiting, and return their ids.
 
-    `children` are waiting jobs without a tenant that are about to become ready. The jobs that are found get the
-    fair-share flag, and are returned.
+    With fair sharing, the tenants of a queue take turns, and jobs without a tenant must take turns too. `children`
+    holds the ids of such jobs that are about to become ready.
     """
     rows = [{"job_id": child} for child in sorted(children)]
     return {job_id for (job_id,) in (yield SqlStep("share_mark", rows, fetch=True))} if rows else set()
@@ -187,9 +191,9 @@ class ShareMethods(StoreMethods):
 
 
 def _needs_update(stored: tuple[int, str] | None, weight: int) -> bool:
-    """Return whether the stored weight is missing, or was declared by code and differs from `weight`.
+    """Return whether to save `weight`, a tenant's share of a queue as declared in the app's code.
 
-    A weight that an operator has set is never overwritten by code.
+    It is saved if it is new or has changed, but it never overwrites a weight that an operator has set.
     """
     return stored is None or (stored[1] == CODE and stored[0] != weight)
 

@@ -22,15 +22,16 @@ RETENTION = ((HOUR, 35 * DAY), (DAY, 400 * DAY))
 """Pairs of (bucket length, retention time) for the hourly and daily cost totals."""
 
 ALL_TIME = 0
-"""The bucket length under which the all-time cost totals are stored, next to the hourly and daily ones."""
+"""The interval length that marks a stored cost total as covering all time, rather than an hour or a day."""
 
 _MAX_ADDITION = 10**17 * ONE
 
 
 def write_spend(tx: Tx, entries: Sequence[JobUsage]) -> list[LimitPause]:
-    """Add the costs that jobs have just reported to the totals, and charge them to budgets.
+    """Add newly reported job costs to the totals, and charge them to budgets.
 
-    Return the per-key limits that must be paused because a budget is used up.
+    A budget that is used up can pause all jobs that use a certain `Limit`. This function only returns such pauses, and
+    the caller must apply them.
     """
     if not entries:
         return []
@@ -74,9 +75,7 @@ def _addition(spent: Spent, total: int, at: int, step_us: int) -> dict[str, obje
 
 
 def cost_pruning_work() -> dict[str, BatchWork[int]]:
-    """Return the maintenance operations that delete old cost totals and old budget usage, keyed by a
-    descriptive name.
-    """
+    """Return the functions that delete old cost totals and old budget usage, keyed by a descriptive name."""
     costs = {
         f"old {'hourly' if step_us == HOUR else 'daily'} costs": one_statement(
             "spend_prune", step_us=step_us, older_us=older_us

@@ -194,10 +194,12 @@ def _drop_gone_workers(tx: Tx, before: Mapping[str, HealthRow], evaluated: Mappi
 def _write_health(
     tx: Tx, subject: str, before: HealthRow | None, state: HealthState, now: int, *, always: bool = False
 ) -> HealthChange | None:
-    """Store the health of `subject` (a queue, a worker or the whole system) if it differs from `before`.
+    """Save the new health `state` of a queue, a worker or the whole system, if it differs from the stored row `before`.
 
-    Returns the change if the subject went from healthy to unhealthy or back, and otherwise None. A subject that has
-    always been healthy is normally not stored at all. With `always`, it is.
+    Returns a `HealthChange` for a switch between healthy and unhealthy, and otherwise None.
+
+    A missing row means healthy, so by default no row is created for a healthy state. Pass `always=True` to create one
+    anyway.
     """
     previous = HEALTHY if before is None else before.standing
     if state == previous and not (before is None and always):

@@ -43,7 +43,7 @@ TIME_TOLERANCE_US = 2 * SECOND
 """Two workers' timestamps may differ by this much and still refer to the same event."""
 RECENT_US = 5 * MINUTE
 STOP_TRACKING_US = 30 * DAY
-"""A queue that has had neither workers nor jobs for this long is no longer tracked."""
+"""Downtime is no longer tracked for a queue that has had neither workers nor jobs for this long."""
 
 
 class OutageCheck(NamedTuple):
@@ -51,16 +51,16 @@ class OutageCheck(NamedTuple):
 
     now: int
     last_checked_at: int | None
-    """The time of the previous health check, corrected for any change of the wall clock since.
+    """The time of the previous health check, or None if there was none.
 
-    None if there was no check.
+    If the system clock has jumped since that check, this time is shifted by the same amount.
     """
     clock_change_us: int = 0
     """How far the wall clock was moved since the previous health check, in microseconds."""
 
     @property
     def follows_long_gap(self) -> bool:
-        """Whether the previous health check was so long ago that no worker can have been working in between."""
+        """Whether the last periodic health check was so long ago that all workers must have been down."""
         return self.last_checked_at is not None and self.now - self.last_checked_at > LONG_GAP_US
 
 
@@ -84,10 +84,10 @@ def begin_check(tx: Tx, *, lock: bool = False) -> OutageCheck:
 
 
 def record_check(tx: Tx, check: OutageCheck) -> None:
-    """Record that a periodic health check has run.
+    """Save the time of this periodic health check.
 
-    Also record the last long gap between checks. A worker that was alive during that gap can then report why it was
-    unable to work.
+    Workers run the check every few seconds, so a long gap means that all of them were down or stuck. The start and end
+    of the latest gap are saved too, so that a worker that was stuck can later record why.
     """
     before = check.now if check.last_checked_at is None else check.last_checked_at - check.clock_change_us
     marks = {"health": check.now, "steady": check.now}
@@ -123,7 +123,7 @@ class _Session(NamedTuple):
     end_cause: str | None
     has_valid_lease: int
     clock_change_us: int
-    """How far the wall clock was moved since the session last renewed its lease, in microseconds."""
+    """How far the wall clock was moved since the worker last renewed its lease, in microseconds."""
 
     def adjusted_for_clock_change(self) -> _Session:
         """Return a copy of this worker's row with all times corrected for a change of the wall clock."""
@@ -144,13 +144,13 @@ class OutageInputs:
     """
 
     def __init__(self, tx: Tx, check: OutageCheck, *, is_starting: bool = False, is_reader: bool = False) -> None:
-        """Prepare to read the workers and waiting jobs from which periods without a working worker are detected.
+        """Read the workers and the waiting jobs, in order to find the queues that had no functioning worker.
 
-        Set `is_starting` if the caller is a worker that has not registered yet. Set `is_reader` if the caller is not a
-        worker, and so does not know whether the store accepts writes.
+        - `is_starting`: the caller is a worker that has not registered yet.
+        - `is_reader`: the caller is not a worker, and cannot know whether the store accepts writes.
 
-        With either flag, a long time without health checks is taken to mean that all workers are gone, even if their
-        leases have not expired.
+        With either flag, a long time without a health check is taken to mean that all workers are gone, even those
+        whose leases look valid.
         """
         self._tx = tx
         self._is_reader = is_reader
@@ -193,10 +193,10 @@ class OutageInputs:
         return server, serves
 
     def _left_at(self, session: _Session) -> int:
-        """Return when a worker that has stopped or died was last known to be working.
+        """Estimate when a stopped or dead worker was last working.
 
-        That is normally the time of its last lease renewal, or the time at which it was deregistered. If the last
-        health check came later, that time may be used instead, because this worker may have run the check.
+        This is normally when the worker deregistered or last renewed its lease. The time of the latest health check is
+        used instead if it is later, and this worker may have been the one that ran it.
         """
         if session.end_cause in CLEAN_EXITS and session.ended_at is not None:
             return session.ended_at
@@ -220,7 +220,7 @@ class OutageInputs:
 
     @cached_property
     def _waiting_since(self) -> Mapping[str, int]:
-        """Maps each queue to the time since which it has had a job waiting for a worker."""
+        """For each queue, the time at which its oldest due job began to wait for a worker."""
         waiting_since = oldest_by_queue(self._tx)
         for queue, run_at in self._tx.all("queues_overdue"):
             waiting_since[queue] = min(run_at, waiting_since.get(queue, run_at))
@@ -228,7 +228,7 @@ class OutageInputs:
 
     @cached_property
     def _unserved_reason(self) -> str:
-        """The reason to give for an outage of a queue that no worker serves."""
+        """The explanation to show when no worker takes a queue's jobs, for example that no worker is running at all."""
         if not self.check.follows_long_gap:
             return UNSERVED
         return (
@@ -243,19 +243,20 @@ class OutageInputs:
         return [server for server in servers if server.can_serve(queue, tasks)]
 
     def _gone_since(self, open_outage: Outage | None) -> Sequence[ServingWorker]:
-        """Return the stopped or dead workers that the queue's ongoing outage does not account for yet.
+        """Return the workers that have stopped or died during a queue's current outage.
 
-        An outage is a period in which no worker could work on the queue. These are the workers that left after it
-        began. If there is no ongoing outage, all stopped or dead workers are returned.
+        An outage is a period in which no worker can run the queue's jobs. If `open_outage` is None, all stopped and
+        dead workers are returned.
         """
         if open_outage is None:
             return self.gone
         return list(takewhile(lambda server: (server.left_at or 0) > open_outage.began_at, self.gone))
 
     def evaluate(self, queue: str, open_outage: Outage | None) -> tuple[int | None, Outage | None]:
-        """Check whether a period in which no worker could work on this queue (an outage) has ended or begun.
+        """Detect the end or the start of an outage, a period in which no worker can run this queue's jobs.
 
-        Returns the end time of `open_outage`, and the new outage. Either is None if there is no such change.
+        `open_outage` is the outage that was in progress at the last check, if any. Returns the time at which that
+        outage ended, and the outage that has newly begun. Either may be None.
         """
         now = self.check.now
         able = self.capable_workers(queue, self.live)
@@ -275,7 +276,7 @@ class OutageInputs:
 
 
 def update_outages(tx: Tx, check: OutageCheck, *, is_starting: bool = False) -> None:
-    """Record, for every queue, whether a period in which no worker could work on it has begun or ended.
+    """Record which queue outages have begun or ended. In an outage, no worker can run a queue's jobs.
 
     Call this before `record_check`. Set `is_starting` if the caller is a worker that has not registered yet.
     """
@@ -326,7 +327,10 @@ def _is_worth_storing(outage: Outage, ended_at: int) -> bool:
 
 
 class OutageMethods(StoreMethods):
-    """The store method with which a worker reports when and why it could not work, to explain unserved queues."""
+    """A store mixin that lets a worker record when and why it was unable to run jobs.
+
+    Operators see these records as the reason why a queue's jobs were left waiting.
+    """
 
     def record_downtime(self, worker: str, downtimes: Sequence[Downtime]) -> None:
         with self._db.write() as tx:
@@ -365,13 +369,13 @@ def _downtime_explains_outage(
     *,
     all_down: bool,
 ) -> bool:
-    """Return whether to record that the queue was not served while this worker was unable to work.
+    """Return whether this queue had an outage because one worker was down from `began` to `ended`.
 
-    Normally the answer is yes if no worker at all could work (`all_down`), or if this was the queue's only worker.
+    If no outage is recorded for that period yet, the answer is True if the queue had no other worker, or if all workers
+    were down (`all_down`).
 
-    `overlapping` lists outages of the queue that are already recorded for that time. If there are any, the worker's
-    report would replace them. The answer is then yes only if this worker serves the queue and they describe the same
-    event.
+    Otherwise the new outage would replace the recorded ones (`overlapping`). The answer is then True only if the worker
+    serves this queue and the times roughly match.
     """
     now = inputs.check.now
     others = [server for server in inputs.capable_workers(queue, inputs.live) if server.worker != worker]
@@ -415,7 +419,11 @@ class OutageReading(StoreMethods):
 
 
 def _current_outages(inputs: OutageInputs, queue: str, known: list[Outage]) -> tuple[Outage, ...]:
-    """Return the periods in which no worker could serve this queue, including changes since the last health check."""
+    """Return an up-to-date list of the periods in which no worker could run this queue's jobs.
+
+    `known` is the list from the last health check. If an outage has ended or begun since then, the result includes that
+    change.
+    """
     known = [_shifted(outage, inputs.check) for outage in known]
     open_outage = known[-1] if known and known[-1].ended_at is None else None
     ended_at, begun = inputs.evaluate(queue, open_outage)

@@ -31,10 +31,13 @@ RETENTION_US = {MINUTE: 6 * HOUR, HOUR: 35 * DAY}
 """How long time buckets are kept, by bucket length."""
 
 ALL_TIMES_US = FAR_FUTURE
-"""A bucket length so large that all timestamps fall into the first bucket, which gives one overall total."""
+"""A time interval so long that grouping the statistics by it gives a single total for all time."""
 
 MAX_PENDING_COUNTS = 10_000
-"""The maximum number of pending run counts (rows of the table `ran`) that one transaction adds to the statistics."""
+"""The maximum number of buffered rows that one transaction adds to the run statistics.
+
+Workers buffer their counts of finished runs in the table `ran`.
+"""
 
 DEPTH_RETENTION_US = DAY
 
@@ -45,18 +48,18 @@ _ACCEPTED = SettleAnswer.ACCEPTED
 
 
 class RunCount(NamedTuple):
-    """The number of job runs that ended in one transaction and have the same queue, task and outcome.
+    """A count of finished job runs for the statistics: `n` runs of `task` in `queue` had the outcome `came`.
 
-    This is one row of the table `ran`. The field `came` is the outcome.
+    Each count covers the runs that one transaction saved, and is stored as a row of the table `ran`.
     """
 
     queue: str
     task: str
     came: str
     excused: int
-    """1 if the task itself chose this outcome, so that the runs do not count against the queue's health. Otherwise 0.
+    """1 if these runs failed on purpose, by raising `Reject` or `RetryLater`, and otherwise 0.
 
-    See `relet.job.run_stats.EXCUSED`.
+    Such failures do not make a queue unhealthy. See `relet.job.run_stats.EXCUSED`.
     """
     n: int
 
@@ -70,10 +73,9 @@ def count_by_outcome(settles: Sequence[Settle]) -> list[RunCount]:
 
 
 def count_runs(tx: Tx, settles: Sequence[Settle], answers: Sequence[SettleAnswer]) -> None:
-    """Count the finished runs whose outcomes the store has accepted, for the run statistics.
+    """Add finished runs to the run statistics. Call this in the transaction that saved their outcomes.
 
-    `answers` has the store's reply to each outcome in `settles`. Call this in the transaction that wrote those
-    outcomes.
+    `settles` lists the outcomes, and `answers` says whether the store accepted each one. Only accepted outcomes count.
     """
     if answers.count(_ACCEPTED) < len(answers):
         settles = [settle for settle, answer in zip(settles, answers, strict=True) if answer is _ACCEPTED]
@@ -85,8 +87,8 @@ class RunStatsMethods(StoreMethods):
     """The store methods that write run statistics and queue depths, shared by all database engines."""
 
     def add_run_stats(self, news: PendingStats) -> None:
-        # Also add the pending run counts from the table `ran`. If a damaged row makes that fail, add only this worker's
-        # own statistics, and leave it to `count_ends` to report the damage.
+        # Save this worker's statistics, together with the run counts that all workers have left in the table `ran`.
+        # If a bad row in that table makes the write fail, save only this worker's. `count_ends` reports the bad row.
         with_turns = partial(self._add_figures, news, MAX_PENDING_COUNTS)
         self.isolation.with_fallback("add figures", with_turns, partial(self._add_figures, news, 0))
 
@@ -131,7 +133,7 @@ class RunStatsMethods(StoreMethods):
             now = now_in(tx)
             known = [DepthRow(*row) for row in tx.all("depth_points", since_at=now // MINUTE * MINUTE, queue="")]
             if sum(row.scheduled + row.waiting for row in known if row.at <= now) >= cap // 10:
-                # Counting this many jobs takes 0.1 seconds or more, so reuse the queue depths from earlier this minute.
+                # The queues are so long that counting takes 0.1 seconds or more, so reuse this minute's earlier counts.
                 return True
             queues = all_queues(tx, cap)
         self._write_batch("queue depths", partial(self._put_depth, queues, now))
@@ -164,10 +166,10 @@ def _count_ends_of_selected(limit: int, tx: Tx, selection: Selection) -> int:
 
 
 def _summed(ran: Iterable[Row], uncounted: Iterable[Row]) -> _Rows:
-    """Sum up the finished runs that are not in the statistics yet, by queue and task.
+    """Add up, by queue and task, the finished jobs that the statistics do not include yet.
 
-    `ran` holds the counts that workers have recorded. `uncounted` holds one row for each job that ended outside a
-    worker.
+    `ran` holds the run counts that workers have recorded. `uncounted` has a row for each job that no worker finished,
+    such as a job that was cancelled in the queue.
     """
     rows: _Rows = {}
     for queue, task, outcome, excused, n in ran:
@@ -219,9 +221,10 @@ class RunStatsReading(StoreMethods):
 
 
 def read_totals(tx: Tx, since_at: int | None, queue: str = "") -> list[RunStatsTotal]:
-    """Return the statistics since `since_at` (or of all time) by queue and task.
+    """Return the run statistics of each queue and task since `since_at`, or of all time if it is None.
 
-    Minute buckets are used if they reach back that far, and hour buckets otherwise.
+    Per-minute statistics are used if they reach back to `since_at`. For an older `since_at`, hourly statistics are
+    used.
     """
     step_us, since_at = (0, 0) if since_at is None else _buckets_since(since_at, now_in(tx))
     wanted = {"since_at": since_at, "queue": queue, "task": ""}
@@ -240,7 +243,10 @@ def read_health_tallies(tx: Tx, now: int, window_us: int) -> dict[str, HealthTal
 
 
 def _buckets_since(since_at: int, now: int) -> tuple[int, int]:
-    """Return the length of the buckets that reach back to `since_at`, and the start of the first bucket."""
+    """Return the bucket size in microseconds and the first bucket's start time, for statistics since `since_at`.
+
+    The size is one minute, or one hour if per-minute statistics are not kept that far back.
+    """
     step_us = MINUTE if now - since_at <= RETENTION_US[MINUTE] else HOUR
     return step_us, since_at // step_us * step_us
 
@@ -254,7 +260,7 @@ def by_queue(figure_sums: Iterable[RunStatsTotal]) -> dict[str, RunCounters]:
 
 
 def metrics_pruning_work() -> dict[str, BatchWork[int]]:
-    """Return the maintenance operations that delete old metrics, keyed by a descriptive name."""
+    """Return the functions that delete old metrics in the background, keyed by a descriptive name."""
     return {
         "old metrics by minute": one_statement("stats_prune", step_us=MINUTE, older_us=RETENTION_US[MINUTE]),
         "old metrics by hour": one_statement("stats_prune", step_us=HOUR, older_us=RETENTION_US[HOUR]),

@@ -35,9 +35,9 @@ def live_workers(tx: Tx, queue: QueueRow) -> tuple[LiveWorker, ...]:
 
 
 def live_worker(row: SessionRow, of_queue: int = 0) -> LiveWorker:
-    """Convert a worker's database row into a description of which jobs the worker can run.
+    """Convert a worker's database row to a `LiveWorker`, which describes the jobs that the worker can run.
 
-    If the caller is examining one queue, `of_queue` is the number of that queue's jobs that the worker is running.
+    If the caller is reporting on one queue, `of_queue` is the number of that queue's jobs running on this worker.
     """
     return LiveWorker(
         row.worker,
@@ -56,11 +56,11 @@ def live_worker(row: SessionRow, of_queue: int = 0) -> LiveWorker:
 
 
 def count_standby_workers(store: Store, row: ScheduleRow) -> int | None:
-    """Return how many live workers could take over the job of this continuous schedule right now.
+    """Count the workers that could take over a schedule's always-running job if its current worker died now.
 
-    Returns None if the schedule does not ask for such spare workers. A worker counts if it is not running the job
-    itself and could start it: it knows the task, serves the queue, has the required labels, has spare capacity, and is
-    not about to stop.
+    Returns None if the schedule does not set `standby`. To count, a worker must be alive and not be running the job
+    already. It must also know the task, serve the queue, have the required labels and spare capacity, and not be about
+    to stop.
     """
     if not row.definition.standby:
         return None

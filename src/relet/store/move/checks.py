@@ -54,7 +54,15 @@ def target_in_use(url: str, tx: Transaction) -> str:
 
 
 def target_taken(target: Database, origin: str) -> str:
-    """Return an error message if the target database is taken by a different move, or else an empty string."""
+    """Return an error message if the target database is still part of another `relet move`, or else "".
+
+    There are two cases:
+
+    - The other move is still copying jobs to or from the target.
+    - The other move has left the target closed, with data from a different store or schema version.
+
+    `origin` is the id of the store that is to be moved now.
+    """
     record = target.record
     if record is None:
         return ""

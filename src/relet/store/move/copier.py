@@ -1,4 +1,7 @@
-"""Copy a store's rows to another database in pages of bounded size, and verify them. The source accepts no writes."""
+"""Copy a store's rows to another database in batches ("pages") of limited size, and verify the copy.
+
+The source database accepts no writes during the copy.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +23,15 @@ from relet.store.move.tables import COPIED, DETAILS, JOBS, OWNER_COLUMNS, ROW_FI
 
 PAGE_ROWS = 2_000
 PAGE_BYTES = 1_000_000
-"""The most data that one transaction copies, unless a single row is larger. A cluster allows much more."""
+"""The most data that one transaction copies to the new database, unless a single row is larger.
+
+This is far below the transaction size limit of a Relet cluster.
+"""
 PARTITIONED_DAYS = 31
-"""The number of past days that get partitions on PostgreSQL. Older jobs go to the default partition."""
+"""When jobs are copied to PostgreSQL, daily table partitions are created for up to this many past days.
+
+Older jobs go to the default partition.
+"""
 
 _JOB_SIZES = """select j.id, length(j.args) + coalesce(length(j.options), 0) + coalesce(
         (select coalesce(length(f.result), 0) + coalesce(length(f.error), 0) from relet.finished f where f.job_id = j.id), 0)
@@ -56,7 +65,8 @@ class _Checksum(msgspec.Struct):
 class Copier:
     """Copies rows from the old store to the new one.
 
-    Only the columns that both stores have are copied. The other columns are caches, which may stay null.
+    A few columns exist on only one database engine, and are not copied. They merely cache other data, so they can stay
+    null.
     """
 
     def __init__(self, source: Database, target: Database, needed: NeededIds, report: Report) -> None:
@@ -122,14 +132,15 @@ class Copier:
         job_count = PAGE_ROWS
         while (below := record.history_below) != LOWEST_ID:
             with self._source.read() as source:
-                # Try at most twice as many jobs as fitted on the last page. Each candidate must be read to find its
-                # size.
+                # `_next_range` reads jobs to measure them, and takes only as many as fit into one batch.
+                # Let it read at most twice as many as fitted last time, so that few reads are wasted.
                 low, job_count = _next_range(source, below, min(2 * job_count, PAGE_ROWS))
                 for name in filter(DETAILS.__contains__, self._filled):
                     for page in _pages(self._history_rows(source, name, low, below)):
                         self._target.write(partial(self._put_history, {name: page}))
                 jobs = {name: list(self._history_rows(source, name, low, below)) for name in JOBS}
-            # Write a job and its state in one commit, after its details such as logs, so it never appears incomplete.
+            # Commit the jobs and their states last, in one transaction.
+            # Their logs and other details are already copied, so the target database never shows a half-copied job.
             record = msgspec.structs.replace(record, history_below=low)
             self._target.advance(record, partial(self._put_history, jobs))
             done += job_count
@@ -188,7 +199,10 @@ def _pages(rows: Iterable[Row]) -> Iterator[list[Row]]:
 
 
 def _next_range(source: Transaction, below: bytes, limit: int) -> tuple[bytes, int]:
-    """Choose the next page of jobs to copy, and return its lowest id and its job count. The last page is empty."""
+    """Choose the next batch of jobs to copy, among those with ids below `below`.
+
+    Returns the batch's lowest job id and its number of jobs. That number is 0 when no jobs are left.
+    """
     low = LOWEST_ID
     job_count = 0
     page_bytes = 0

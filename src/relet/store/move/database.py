@@ -56,7 +56,10 @@ def column_list(columns: Sequence[str]) -> str:
 
 
 class Transaction(ABC):
-    """An open transaction. SQL is written as in `store/sql/`, and ids are 16 bytes on every engine."""
+    """An open transaction on the source or target database of `relet move`.
+
+    It accepts the same SQL syntax as the files in `store/sql/`. Ids are 16 bytes on every database engine.
+    """
 
     @abstractmethod
     def execute(self, sql: str, **params: Any) -> list[Row]:
@@ -87,19 +90,22 @@ class Transaction(ABC):
 
     @abstractmethod
     def read_back(self, table: Table, rows: Sequence[Row]) -> list[Row]:
-        """Return the stored rows that have the same keys as these rows."""
+        """Look up each of `rows` in the table by its primary key, and return the rows that are stored there."""
 
     @abstractmethod
     def delete_some(self, table: str, condition: str) -> None:
-        """Delete as many of the matching rows as one transaction can."""
+        """Delete rows that match `condition`. If they are too many for one transaction, only some are deleted."""
 
     @abstractmethod
     def counters(self) -> dict[str, int]:
-        """Return the last number that each of the `COUNTERS` has given out."""
+        """Return the current values of the sequences that number ready jobs and events (see `tables.COUNTERS`)."""
 
     @abstractmethod
     def finish_filling(self, counters: Mapping[str, int]) -> None:
-        """Complete a copied store by setting what its rows do not carry: counters, sequences and webhook triggers."""
+        """Finish setting up the new database after the rows are copied: set its counters and webhook triggers.
+
+        `counters` holds the old database's values, as returned by `counters()`.
+        """
 
     @abstractmethod
     def set_fence(self, refusal: str) -> None:
@@ -110,10 +116,17 @@ class Transaction(ABC):
         """Let this transaction write during the block, although the store refuses writes because it is being moved."""
 
     def create_partitions(self, days: Sequence[int]) -> None:  # noqa: B027  only PostgreSQL needs it
-        """Create daily table partitions in an empty target store. `days` has the start times of the past days."""
+        """Prepare the empty target database for old jobs, by creating table partitions for past days.
+
+        `days` holds the timestamp at which each of those days began.
+        """
 
     def make_portable(self) -> None:  # noqa: B027  only PostgreSQL needs it
-        """Prepare the rows for another database engine, by completing deferred work that only this engine would do."""
+        """Prepare the source database's rows for being copied to another database engine.
+
+        On PostgreSQL, Relet puts off some work until after a commit, such as numbering new events. On SQLite, nothing
+        would pick that work up, so it is done before the copy.
+        """
 
     def owns_tables(self) -> bool:
         """Return whether this connection may add and remove triggers on Relet's tables."""
@@ -138,7 +151,11 @@ class Transaction(ABC):
         return msgspec.json.decode(self.execute(f"select record from relet.{MOVE_TABLE}")[0][0], type=MoveRecord)
 
     def replace_record(self, old: MoveRecord | None, new: MoveRecord | None) -> None:
-        """Save the new status of the move, and block or allow writes to the store as that status requires."""
+        """Replace the saved progress of `relet move` in this database. None stands for "no move is recorded".
+
+        The progress also determines whether the database accepts writes from other programs. If that differs between
+        `old` and `new`, this blocks or unblocks those writes.
+        """
         if old is None:
             self.execute(_CREATE_RECORD)
         refusal = new.refusal if new else ""
@@ -157,7 +174,7 @@ class Database(ABC):
     url: str
     """The URL without secrets, and with an absolute path."""
     record: MoveRecord | None = None
-    """The status of the move that is saved in this database, as this process last saw it."""
+    """A cached copy of this database's record of how far `relet move` has got."""
     version = 0
     """The schema version that `load` found, or 0 if there was no store."""
 
@@ -166,7 +183,7 @@ class Database(ABC):
 
     @abstractmethod
     def _write(self, work: Callable[[Transaction], T]) -> T:
-        """Run `work` in a write transaction that excludes other moves. It may be repeated after a conflict."""
+        """Run `work` in a write transaction that blocks other `relet move` commands. It may rerun after a conflict."""
 
     @abstractmethod
     def migrate(self) -> None:
@@ -176,23 +193,23 @@ class Database(ABC):
     def close(self) -> None: ...
 
     def load(self) -> None:
-        """Read the move's status (`record`) and the schema version, without creating or changing anything."""
+        """Read this database's schema version, and the progress of any `relet move` that involves it. Write nothing."""
         with self.read() as tx:
             self.record = tx.record()
             if "schema_version" in tx.table_names():
                 self.version = tx.execute("select coalesce(max(version), 0) from relet.schema_version")[0][0]
 
     def write(self, work: Callable[[Transaction], object]) -> None:
-        """Run `work` in a transaction that may write even while the move blocks all other writes.
+        """Run `work` in a write transaction, even while `relet move` has made the database read-only for others.
 
-        Raises Refused if another process has changed the move's status.
+        Raises Refused if another process has meanwhile changed the saved status of the move.
         """
         self.advance(self.record, work)
 
     def advance(self, record: MoveRecord | None, work: Callable[[Transaction], object] | None = None) -> None:
-        """Save the move's new status and then run `work`, in one transaction.
+        """Save the progress of a move between databases, and then call `work` in the same transaction.
 
-        Raises Refused if another process has changed the status.
+        Raises Refused if another `relet move` command has changed the saved progress meanwhile.
         """
 
         def checked(tx: Transaction) -> None:

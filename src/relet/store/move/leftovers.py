@@ -26,7 +26,10 @@ class AbandonedStore(NamedTuple):
     file: Path
     jobs: int
     since_at: int
-    """When its last worker was seen, or when its oldest unfinished job was enqueued if that was later."""
+    """When the old database was last used.
+
+    This is when its last worker was seen, or when its oldest unfinished job was enqueued, whichever is later.
+    """
 
 
 def abandoned_stores(folder: Path, current_url: str, now: int) -> Iterator[AbandonedStore]:
@@ -42,7 +45,7 @@ def abandoned_stores(folder: Path, current_url: str, now: int) -> Iterator[Aband
 
 
 def move_started_at(url: str) -> int | None:
-    """Return when the unfinished move to this store began, or None if there is none."""
+    """Return when an unfinished `relet move` began to copy data into this database, or None if there is no such move."""
     from relet.store.move.protocol import open_database
 
     with closing(open_database(url)) as database:

@@ -24,10 +24,18 @@ _ROOTS = (
     ("firing", "job_id", "job_id is not null and ended_at is null"),
     ("once", "job_id", "status is null"),
 )
-"""Where the search begins for the data that a moved store needs at once, as (table, id column, row condition)."""
+"""Where to find unfinished work in the database, as (table, id column, SQL condition).
+
+For example, `("batch", "id", "ended_at is null")` finds the unfinished batches. `relet move` must copy this work, and
+the data that it refers to, before the new database can be used.
+"""
 
 Reference = tuple[str, str, tuple[str, ...]]
-"""A link to follow when finding the rows to copy first: (table, indexed id column, columns with related ids)."""
+"""A way to look up the data related to a job or batch: (table, indexed column to search, id columns to read).
+
+For example, `("member", "job_id", ("batch_id",))` finds a job's batch. `relet move` uses these lookups to find the data
+that unfinished jobs need.
+"""
 
 _DIRECT: tuple[Reference, ...] = (
     ("edge", "child_id", ("parent_id",)),
@@ -35,9 +43,9 @@ _DIRECT: tuple[Reference, ...] = (
     ("member", "job_id", ("batch_id",)),
     ("delivery", "sender_id", ("id", "job_id")),
 )
-"""The references that are followed only one step from an unfinished job when choosing what to copy first.
+"""The links from an unfinished job to related data, such as its parent jobs, that must be copied along with it.
 
-For example, a job reads the results of its parents, but not those of its grandparents.
+These links are not followed recursively. A job reads the results of its parents, but not those of its grandparents.
 """
 
 _TRANSITIVE: tuple[Reference, ...] = (
@@ -45,16 +53,17 @@ _TRANSITIVE: tuple[Reference, ...] = (
     ("flow", "job_id", ("undo_id", "undoes")),
     ("member", "batch_id", ("job_id",)),
 )
-"""The references between jobs that are followed to any depth when choosing what to copy first.
+"""The references between tables that are followed recursively when an unfinished job is copied to another database.
 
-Rolling back a flow also rolls back its child flows, and their children in turn.
+For example, a flow needs its child flows and their children too, because undoing the flow undoes them all.
 """
 
 
 class NeededIds:
-    """The ids that must be copied before a moved store can be used. A temporary file holds them, to save memory.
+    """The ids of the jobs and related data that `relet move` must copy before the new store can be used.
 
-    The source does not change during a move, so a resumed move finds the same ids again.
+    The ids are kept in a temporary file, to save memory. A resumed move collects them again and gets the same ids,
+    because the old store does not change during a move.
     """
 
     def __init__(self) -> None:
@@ -63,7 +72,7 @@ class NeededIds:
         self._db.execute("begin")
 
     def collect(self, source: Transaction) -> None:
-        """Collect the ids of the source store's unfinished work, and of everything that this work can still read."""
+        """Collect the ids that `relet move` must copy first: the unfinished work and the data that it refers to."""
         for table, column, condition in _ROOTS:
             self._add(source.scan(Table(table, (column,)), condition), 0)
         self._follow(source, _DIRECT, 0)
@@ -80,9 +89,9 @@ class NeededIds:
                     self._add(source.scan_ids(Table(table, referenced), column, ids), depth + 1)
 
     def _parent_flows(self, source: Transaction) -> Iterator[Row]:
-        """Yield the ids of the flows that started the unfinished jobs. They must be copied together with those jobs.
+        """Yield the ids of the flows that started the unfinished jobs, so that they are copied with those jobs.
 
-        For example, the retry of a child job is refused if its flow was cancelled, and checking that needs the flow.
+        A child job needs its flow's data. For example, its retry is refused if the flow was cancelled.
         """
         if not source.has_rows("flow"):
             return
@@ -96,7 +105,11 @@ class NeededIds:
         self._db.raw.executemany("insert or ignore into needed values (?, ?)", values)
 
     def pages(self, depth: int | None = None) -> Iterator[list[bytes]]:
-        """Yield the collected ids in ascending pages. With `depth`, only those that many links from unfinished work."""
+        """Yield the collected ids, which `relet move` must copy first, in sorted chunks.
+
+        `depth` selects only the ids at one distance from unfinished work. Depth 0 is that work itself, such as a
+        pending job. Depth 1 is what it refers to, such as the job's finished parent, and so on.
+        """
         sql = f"select id from needed where id > ? and depth = coalesce(?, depth) order by id limit {_PAGE_IDS}"
         last = b""
         while page := [row[0] for row in self._db.execute(sql, (last, depth))]:
@@ -104,7 +117,10 @@ class NeededIds:
             last = page[-1]
 
     def without(self, rows: Iterable[Row], position: int) -> Iterator[Row]:
-        """Yield the rows whose id is not among the collected ids. `position` is the index of the id column."""
+        """Filter out the rows that belong to unfinished work, which is copied to the new database separately.
+
+        `position` is the index of the id column in each row.
+        """
         for row in rows:
             if not self._db.execute("select 1 from needed where id = ?", (row[position],)):
                 yield row

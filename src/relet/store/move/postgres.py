@@ -34,7 +34,10 @@ DERIVED_SEQUENCES = {
     "ran_id_seq": ("ran", "id"),
     "uncounted_id_seq": ("uncounted", "id"),
 }
-"""The PostgreSQL sequences that SQLite lacks. After a copy, each must exceed the values in its (table, column)."""
+"""The PostgreSQL sequences that have no counterpart in SQLite, each with the (table, column) that it numbers.
+
+After a store has been copied, each sequence is advanced to the largest value in its column.
+"""
 SUSPENDED_TRIGGERS = {"event": "event_committed"}
 """The triggers, by table, that are disabled during a copy because they would change the copied rows."""
 
@@ -125,9 +128,9 @@ class PostgresTransaction(Transaction):
         return self.scan(table, f"{column} = any(:ids::uuid[])", ids="{" + ",".join(map(bytes.hex, ids)) + "}")
 
     def _json_values(self, table: str, columns: Sequence[str]) -> str:
-        """Return SQL expressions that read these columns from `sent`, a JSON array with the values of one row.
+        """Build the SQL expressions that convert a JSON array into the typed columns of one table row.
 
-        Ids are base64-encoded in that array.
+        The query must name the array `sent`. Ids in the array are base64-encoded.
         """
         types = self.layout(table).types
         return ", ".join(
@@ -194,15 +197,14 @@ class PostgresTransaction(Transaction):
         return self.execute(sql)[0][0]
 
     def set_fence(self, refusal: str) -> None:
-        # Skip tables that do not exist. A move can be rolled back by a newer version of Relet, which knows tables that
-        # this database does not have.
+        # Skip missing tables: a newer Relet that runs `relet move --rollback` may know tables that this database lacks.
         present = self.table_names()
         self._lock_order[:] = [table for table in self._lock_order if table in present]
         self._lock_tables()
         self.execute("drop function if exists relet.refuse_moved() cascade")
         if not refusal:
             return
-        # Every database role must be able to read the move's status when it opens the store.
+        # Every database role needs to read this table, to check whether the store has moved to another database.
         self.execute(f"grant select on relet.{MOVE_TABLE} to public")
         self.execute(_FENCE_FUNCTION)
         triggers = (
@@ -215,9 +217,9 @@ class PostgresTransaction(Transaction):
     def _lock_tables(self) -> None:
         """Lock all of Relet's tables exclusively, without causing a deadlock that could abort another transaction.
 
-        A first pass takes weak locks. They block no enqueue, so it can wait long enough for autovacuum to give way. A
-        second pass takes the exclusive locks, with a timeout shorter than the server's deadlock detection. If it times
-        out, Contended is raised, and the next attempt locks the busy table first.
+        1. Take weak locks (SHARE UPDATE EXCLUSIVE) on all tables. This waits for autovacuum, but blocks no enqueue.
+        2. Take the exclusive locks one by one, with a short timeout. If a table is busy, raise Contended before
+           PostgreSQL's deadlock check would run. The next attempt starts with that table.
         """
         tables = ", ".join(f"relet.{table}" for table in self._lock_order)
         self.execute(f"lock table {tables} in share update exclusive mode")
@@ -268,7 +270,7 @@ class PostgresDatabase(Database):
             try:
                 with self._transaction(self._db.write()) as tx:
                     tx.execute("select pg_advisory_xact_lock(hashtext(:name))", name=f"relet move {self._schema}")
-                    # Commit durably, because the source and the target of a move each rely on the other's commits.
+                    # A crash must not lose this commit, because the move then acts on it in the other database.
                     if tx.execute("show synchronous_commit") == [("off",)]:
                         tx.execute("set local synchronous_commit = on")
                     return work(tx)

@@ -1,4 +1,4 @@
-"""The status of a store's move to another database. The source and the target each save their own."""
+"""The progress of `relet move`, which moves a store to another database. Each database saves its own status."""
 
 from __future__ import annotations
 
@@ -10,14 +10,17 @@ from relet.store.db.moved import REFUSAL_PREFIX
 
 
 class Phase(StrEnum):
-    """How far a move has come in one store. The first three phases are the source's, and the others the target's."""
+    """The stage that a move between two databases has reached, as saved in one of them.
+
+    The source goes through LEAVING, SWITCHED and LEFT. The target goes through FILLING, VERIFIED and OPEN.
+    """
 
     LEAVING = "leaving"
-    """The old store refuses work, and the move to the new store can still be rolled back."""
+    """The move has begun, and the old store refuses work. It is still possible to abort the move."""
     SWITCHED = "switched"
-    """The move is complete: the new store has taken over the jobs. The history may still have to be copied."""
+    """`relet move` has switched from this store to the new one, but may not have copied all finished jobs yet."""
     LEFT = "left"
-    """The history has been copied too, so nothing in this old store is needed any more."""
+    """All jobs, including the finished ones, have been copied to the new store. This old store is no longer needed."""
     FILLING = "filling"
     """The new store accepts no work yet, and its copy of the data is incomplete."""
     VERIFIED = "verified"
@@ -32,38 +35,38 @@ LOWEST_ID = bytes(16)
 
 
 class MoveRecord(msgspec.Struct, frozen=True):
-    """The status of a move between two databases, as saved in one of them.
+    """The progress of `relet move`, which copies a store to another database. Each database saves its own record.
 
-    Every write of the move first checks that no other process has changed this status.
+    Before each write, the command checks that no other process has changed the record.
     """
 
     phase: Phase
     move_id: str
-    """The id of one period in which the source database refuses work, so that `relet move` can copy its jobs.
+    """A new id for each attempt of `relet move`, created when the source database stops accepting work.
 
-    If the source accepts work again, its jobs change, and the next such period gets a new id. A copy that was made
-    under an older id is therefore known to be out of date.
+    After an attempt is rolled back, the source accepts work again and its jobs change. The id lets the next attempt
+    recognize that the data copied earlier is out of date.
     """
     origin: str
     """The unique id of the store that is being moved, from its table `origin`."""
     other_url: str
     """The URL of the other store, without secrets."""
     copy_id: str = ""
-    """The id of one attempt to copy the data.
+    """Identifies one copy of the jobs in the new database. A move that has to start copying again gets a new id.
 
-    When the target takes over the jobs, the source saves this id to record which copy is the valid one.
+    When the new database takes over, the old one saves this id too, to record which copy replaced it.
     """
     history_below: bytes = ABOVE_ALL_IDS
-    """The progress of copying the history: finished jobs with ids below this one are not copied yet."""
+    """Finished jobs with an id below this one have not been copied to the new database yet."""
     started_at: int = 0
-    """When the copy began. Only the target saves this time."""
+    """When copying to the new database began. This time is saved only in the new database."""
 
     def in_phase(self, phase: Phase) -> MoveRecord:
         return msgspec.structs.replace(self, phase=phase)
 
     @property
     def refusal(self) -> str:
-        """The error message for users of the store, or an empty string if the store is open."""
+        """The error message for callers while `relet move` blocks this database, or "" if it accepts work."""
         if self.phase is Phase.OPEN:
             return ""
         if self.phase in TARGET_PHASES:

@@ -23,7 +23,7 @@ T = TypeVar("T")
 _DELETE_ROWS = 5_000
 _REPLICA_TABLE = "copy"
 _FOREIGN_TEXT = {"inbox": ("task", "args", "options")}
-"""The columns that other programs write. They may hold blobs, or text that is not UTF-8."""
+"""The columns, by table, that programs other than Relet write. They may hold blobs, or text that is not UTF-8."""
 
 
 class SqliteTransaction(Transaction):
@@ -104,8 +104,8 @@ class SqliteTransaction(Transaction):
 
     @contextmanager
     def bypassing_fence(self) -> Generator[None]:
-        # Set the flag that lets writes pass the blocking triggers. It is cleared again before the commit, so other
-        # connections never see it.
+        # During a move, triggers reject all writes unless the column `bypass` is set.
+        # This transaction clears the column again before it commits, so other writers never see it set.
         self.execute(f"update relet.{MOVE_TABLE} set bypass = 1")
         yield
         self.execute(f"update relet.{MOVE_TABLE} set bypass = 0")
@@ -150,5 +150,8 @@ def _placeholders(values: Sequence[object]) -> str:
 
 
 def _as_text(value: object) -> object:
-    """Convert bytes to text that PostgreSQL can store. Invalid JSON stays invalid, because JSON has no `\\x` escape."""
+    """Convert bytes to text that PostgreSQL can store, by replacing NUL and invalid UTF-8 with hex escapes.
+
+    JSON does not allow these escapes, so corrupt JSON cannot become valid by accident.
+    """
     return value.decode(errors="backslashreplace").replace("\0", "\\x00") if isinstance(value, bytes) else value

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 UNFINISHED = ("waiting", "scheduled", "ready", "running", "dead")
-"""The tables with the state rows of jobs that may still run. A dead job counts, because it can be retried."""
+"""The tables that list jobs which may still run, one table per job state. Dead jobs count, as they can be retried."""
 
 WHOLE = (
     *UNFINISHED,
@@ -15,10 +15,10 @@ WHOLE = (
     *("health", "health_change", "watched", "outage", "muted", "cause", "saved_view", "deployment"),
     *("token", "visit", "once", "common_secret", "origin", "alert_channel", "outbox", "webhook"),
 )
-"""The tables that are copied completely, in this order, before the new store takes over.
+"""The tables that `relet move` copies completely, in this order, before the new database is put to use.
 
-`queue` comes after `share`, because a trigger on `share` writes to it. `webhook` comes last, so that copying the other
-tables sends no webhooks.
+The table `queue` comes after the table `share`, because a trigger on `share` writes to `queue`. The table `webhook`
+comes last, so that copying the other tables sends no webhooks.
 """
 
 DETAILS = {
@@ -35,19 +35,20 @@ DETAILS = {
     "bulk_action": "id",
     "audit": "id",
 }
-"""The tables with the details of finished jobs, such as logs. They may be copied separately, before their jobs."""
+"""The tables with the details of finished jobs, such as logs. `relet move` may copy them before the jobs themselves."""
 
 JOBS = {"flow": "job_id", "finished": "job_id", "job": "id"}
-"""The main tables of a finished job. Its rows in all of them are copied in one commit.
+"""The main tables that store a finished job, in the order in which one transaction copies the job's rows.
 
-`job` comes last so that no webhook is sent. The webhook triggers ignore rows whose job does not exist yet.
+`job` comes last so that copying sends no webhooks. The database triggers that send webhooks do nothing while the job
+has no row in `job`.
 """
 
 OWNER_COLUMNS = DETAILS | JOBS
-"""The tables that hold the history of finished jobs, each with the id column that its primary key starts with.
+"""The tables of job history, each with the column that says which job, batch or other record a row belongs to.
 
-Only the rows that unfinished jobs need are copied before the new store takes over (see `needed.py`). The other rows are
-copied afterwards.
+That column is the first of the primary key. `relet move` copies these tables in two phases. The rows that unfinished
+jobs need go first (see `needed.py`). The rest follow once the new database is in use.
 """
 
 COPIED = (*OWNER_COLUMNS, *WHOLE)
@@ -59,13 +60,20 @@ NOT_COPIED = {
 }
 
 ROW_FILTERS = {"done_last": "what <> 'timeline' and substr(what, 1, 6) <> 'steady'"}
-"""SQL conditions, by table, that keep rows about the old server or its clock from being copied."""
+"""For each listed table, a SQL condition that selects the rows to copy when a store is moved.
+
+The other rows describe the old database server or its clock, and do not apply to the new one.
+"""
 
 NOT_FENCED = frozenset({"done_last"})
-"""The tables that stay writable while a store is being moved.
+"""The tables that stay writable while `relet move` blocks all other writes.
 
-After a PostgreSQL failover, every connection writes to `done_last`, including the connection that moves the store.
+After a PostgreSQL failover, every new connection writes to `done_last`, the table that records when background work
+last ran. If that write were blocked, `relet move` itself could not reconnect.
 """
 
 COUNTERS = ("ready", "event")
-"""The counters that both engines have. PostgreSQL keeps each in a sequence with the suffix `_seq`."""
+"""The counters that number ready jobs and events. They exist in both SQLite and PostgreSQL, so their values are copied.
+
+PostgreSQL keeps each in a sequence with the suffix `_seq`.
+"""

@@ -118,7 +118,10 @@ class AccessPort(Protocol):
         ...
 
     def find_visit(self, hash_: str) -> VisitRow | None:
-        """Return the sign-in with this hash if both it and its token are still valid, and otherwise None."""
+        """Look up a browser session by the hash of its cookie.
+
+        Return None unless both the session and the access token that was used to sign in are still valid.
+        """
         ...
 
     def end_visit(self, hash_: str) -> bool:
@@ -154,10 +157,12 @@ class AccessPort(Protocol):
         ...
 
     def begin_once(self, scope: str, key: str, request: str, job_id: bytes, hold_us: int = 0) -> OnceRow:
-        """Record a request under its idempotency key, and return it or the earlier request that has this key.
+        """Record a request under its idempotency key, so that a repeat of the request is not executed again.
 
-        If the result has `should_execute` set, the caller has the exclusive right to execute the request for `hold_us`, or until
-        it calls `end_once` or `leave_once`.
+        Returns the new record, or the existing one if the key was used before.
+
+        If the record's `should_execute` is true, the caller holds an exclusive lock and may execute the request. The
+        lock expires after `hold_us` microseconds. `end_once` and `leave_once` release it earlier.
         """
         ...
 

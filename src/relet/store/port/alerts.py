@@ -10,9 +10,9 @@ from relet.job.severity import Severity
 from relet.runtime.clock import MINUTE
 
 MAX_DELAY_US = 10 * MINUTE
-"""The longest time until an alert channel next checks for problems to report.
+"""The longest interval between two checks for problems to report to an alert channel.
 
-A check that is scheduled even later means that the clock was set back, so that check runs now.
+If the next check is further away than this, the clock must have been set back, and the check runs at once.
 """
 
 
@@ -30,7 +30,10 @@ class AlertChannelRow(NamedTuple):
     failing_since: int | None
     error: str
     next_at: int
-    """The time of the alert channel's next check for problems. While the channel is leased, the lease's end."""
+    """When Relet next checks for problems to report to this alert channel.
+
+    While a process has locked the channel to send alerts, this field holds the time at which the lock expires.
+    """
     is_due: bool
 
 
@@ -40,11 +43,11 @@ class AlertPort(Protocol):
     def put_alert_channel(
         self, name: str, destination: Destination, severity: Severity, dashboard: str, by: str
     ) -> None:
-        """Add a channel or change its settings. A changed channel keeps its open and unsent alerts."""
+        """Add an alert channel, such as Slack or email, or change its settings. Its ongoing and unsent alerts are kept."""
         ...
 
     def delete_alert_channel(self, name: str) -> bool:
-        """Delete a channel with its unsent alerts. Returns False if it does not exist."""
+        """Delete an alert channel, such as Slack or email, with its unsent alerts. Returns False if it does not exist."""
         ...
 
     def alert_channels(self) -> list[AlertChannelRow]:
@@ -63,7 +66,11 @@ class AlertPort(Protocol):
         ...
 
     def save_alert_state(self, name: str, token: bytes, state: AlertState, delay_us: int) -> bool:
-        """Save an alert channel's state and schedule its next check. Returns False if the lease `token` was lost."""
+        """Save the state of an alert channel, such as email, and schedule the next check for alerts to send.
+
+        The caller must have locked the channel by calling `claim_alert_channel` with the same `token`. Returns False if
+        it has lost that lock.
+        """
         ...
 
     def record_alert_attempt(self, name: str, error: str) -> None:

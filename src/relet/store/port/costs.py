@@ -15,7 +15,10 @@ class CostFilter(msgspec.Struct, frozen=True):
     """The size of the time buckets to read, either an hour or a day."""
     since: int
     until: int
-    """The end of the period. Only time buckets that begin before it are included."""
+    """The end of the period to query. Costs are stored in hourly or daily buckets.
+
+    A bucket is included only if it starts before this time.
+    """
     by: Collection[str] = ()
     """The columns by which the cost totals are grouped, as in SQL's GROUP BY.
 
@@ -29,7 +32,11 @@ class CostFilter(msgspec.Struct, frozen=True):
 
 
 class CostRow(msgspec.Struct, frozen=True):
-    """One cost total. Columns that the query did not group by are empty, or 0 in the case of `at`."""
+    """The total cost of one group in a cost report, for example of one queue.
+
+    Only the fields that the report groups by are filled in. Other text fields are empty, and an unused time (`at`) is
+    0.
+    """
 
     at: int
     queue: str
@@ -48,7 +55,7 @@ class BudgetRow(msgspec.Struct, frozen=True):
     name: str
     rule: BudgetRule
     origin: str
-    """The source of the rule: "code" if the app declared it, or "person" if an operator set it."""
+    """Where the budget comes from: "code" if the app declared it, or "person" if an operator set it."""
     changed_by: str
     changed_at: int
 

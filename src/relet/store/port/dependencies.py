@@ -15,15 +15,13 @@ class EdgeRow(NamedTuple):
     hold: bool
     """If True and the parent becomes a dead letter, the child keeps waiting for the parent to be retried."""
     outcome: str | None
-    """The parent job's outcome as recorded on this dependency, or None if the child job is still waiting for the
-    parent.
-    """
+    """How the parent job ended, or None if the child job is still waiting for it."""
     name: str | None
-    """The task name or batch label at the other end of this dependency, or None if that job or batch was deleted."""
+    """The task name of the listed parent or child job, or its label if it is a batch. None if it was deleted."""
     is_batch: bool
-    """Whether the other end of this dependency is a batch instead of a job."""
+    """True if the listed parent or child is a batch of jobs, and False if it is a single job."""
     state: str | None
-    """The state of the job at the other end of this dependency. For a batch it is "open", "succeeded" or "failed"."""
+    """The state of the job at the other end of this dependency. For a batch, it is "open", "succeeded" or "failed"."""
 
 
 class ParentRow(msgspec.Struct, frozen=True):

@@ -15,9 +15,9 @@ class Encryption(Protocol):
     current: str | None
     """The fingerprint of the key that encrypts new values, or None if values are written unencrypted."""
     concealing: bool
-    """While True, reads return values still encrypted, as if no keys were set.
+    """While True, queries do not decrypt job data. This is for users who may not see that data.
 
-    The arguments of claimed jobs are decrypted regardless.
+    The arguments of jobs that a worker takes to run are still decrypted.
     """
     decrypted: int
     """The number of values that this connection has decrypted."""
@@ -28,7 +28,7 @@ class Encryption(Protocol):
 
 
 class Scanned(NamedTuple):
-    """The result of counting one page of stored values by the key that each is encrypted with."""
+    """The result of scanning one page of stored values: how many of them use each encryption key."""
 
     values: Counter[str | None]
     """The number of stored values per encryption key fingerprint, after any re-encryption.
@@ -37,7 +37,7 @@ class Scanned(NamedTuple):
     """
     rewritten: int
     next: str | None
-    """The cursor for the next page, or None if this was the last page."""
+    """The value to pass as `after` to scan the next page, or None if this was the last page."""
 
 
 class EncryptionPort(Protocol):
@@ -66,9 +66,8 @@ class EncryptionPort(Protocol):
         ...
 
     def find_encrypted(self, terms: Sequence[str], before: bytes | None, window: int) -> list[bytes]:
-        """Return the ids of jobs whose encrypted arguments contain all these searchable terms, for example
-        `user.id=42`.
+        """Search encrypted job arguments, and return the ids of the jobs that match all `terms`, such as `user.id=42`.
 
-        Only the next `window` jobs before the id `before` are searched.
+        One call checks at most `window` jobs, going back in time from the job id `before`.
         """
         ...

@@ -27,20 +27,29 @@ class WriteMode(StrEnum):
     The flow continues without waiting for this write, and a later write may replace it.
     """
     BLAME = "blame"
-    """Mark this failed step as the cause of the flow's failure, so that retrying the flow runs the step again."""
+    """Record that this step made the flow fail. If the flow is retried, this step runs again."""
     REFUSE = "refuse"
     """Reject an event whose value is invalid, so that the flow goes on waiting for the next event."""
     FENCE = "fence"
-    """Save no step. Only check that the worker still owns the flow's job, and apply any changes to the job itself."""
-    NUMBER = "number"
-    """Update only a finished step's `result_no`, which records in what order the flow received its steps' results."""
-    START = "start"
-    """Enqueue one job, and save its id as the flow step's result. Only `record_steps` accepts this mode."""
-    ABANDON = "abandon"
-    """Delete an unfinished step, because the flow's code has cancelled the branch that waited for the step.
+    """Save no step, but check that the worker still owns the flow's job.
 
-    The step is a wait, a sleep, or a child job that has not started. Such a job is cancelled. Only `record_steps`
-    accepts this mode, and one call cannot mix it with other modes.
+    If the request also updates that job, the update is applied as usual.
+    """
+    NUMBER = "number"
+    """Save only the field `result_no`, the order in which the flow received this step's result: 1st, 2nd and so on.
+
+    Concurrent steps can finish in any order, but a resumed flow must get their results in the same order as before.
+    """
+    START = "start"
+    """Save a `flow.start` call: enqueue its job, and store the job's id as the step's result.
+
+    Only the store method `record_steps` accepts this mode.
+    """
+    ABANDON = "abandon"
+    """Delete an unfinished step, because the flow has cancelled the asyncio task that was awaiting it.
+
+    The step can be a sleep, a wait for an event, or a child job that has not started. A child job is also cancelled.
+    Only the store method `record_steps` accepts this mode, and all steps in that call must use it.
     """
 
 
@@ -66,16 +75,20 @@ class StepRecord(msgspec.Struct, frozen=True, gc=False):
     The job's counts of failed attempts, crashes and suspected crashes are then reset.
     """
     undo_id: bytes | None = None
-    """The id for the job that would roll back the flow's completed steps. Ignored if the flow has such a job."""
+    """The id to use when creating this flow's undo job. Ignored if that job already exists."""
     undo_options: str | None = None
     needs_current_workers: bool = False
-    """True if older versions of Relet would misread the flow from now on, so that their workers must not claim it."""
-    previous_key: str | None = None
-    """If this step waits for the next event in a series (a mailbox), the key of the step that got the previous one."""
-    reset_name: str | None = None
-    """The name of the old step that this waiting step replaces, if an operator has retried the flow from a chosen step.
+    """True if saving this step must stop workers with an older version of Relet from claiming the flow.
 
-    The new step receives only the events that were emitted after that retry.
+    Those workers would misread the flow's saved steps.
+    """
+    previous_key: str | None = None
+    """Identifies the step that received the previous event, if the flow is looping over events with `flow.each`."""
+    reset_name: str | None = None
+    """Set when a flow repeats a wait for an event, after an operator has retried the flow from an earlier step.
+
+    It is the name under which the old, discarded wait is stored. The new wait uses it to ignore the events that were
+    emitted before the retry.
     """
     progress: tuple[float, str] | None = None
     """The percentage and the message to show while the flow waits."""
@@ -117,26 +130,28 @@ class FlowRow(NamedTuple):
     round: int
     """The number of the flow's current iteration, starting at 1.
 
-    The number increases when the flow restarts itself with `flow.again`, or is retried after its steps were rolled
-    back.
+    The number increases when the flow restarts itself with `flow.again`, or is retried after its steps were undone.
     """
     undo_id: bytes | None
-    """The id of the job that would roll back the flow's completed steps. It stays idle unless that is needed.
+    """The id of the job that will undo the flow's completed steps if needed. The job is deleted if the flow succeeds.
 
-    It covers only the steps since the flow last started over, and is deleted when the flow succeeds.
+    If the flow has restarted from the top, steps from before that restart are not undone.
     """
     undo_state: State | None
-    """The state of the job that rolls back the flow's steps. `waiting` means that no rollback was triggered."""
+    """The state of the job that undoes the flow's steps.
+
+    That job is created in advance, and stays `waiting` until the flow has to be undone.
+    """
     undoes: bytes | None
-    """If this job rolls back the completed steps of a flow, the id of that flow."""
+    """If this job undoes the completed steps of a flow, the id of that flow."""
     released: bool
-    """True if the flow is in the dead letters and the job that undoes its steps has been allowed to run."""
+    """True if the flow has failed permanently and its undo job has been triggered."""
     abandoned: bool = False
-    """True if the flow's rollback may be incomplete, because the job that performs it was cancelled or deleted."""
+    """True if the flow may not be fully undone, because its undo job was cancelled or deleted."""
     round_at: int | None = None
     """The time at which the flow last restarted itself with `flow.again`, or None if it never has."""
     was_reset: bool = False
-    """True if an operator has retried the flow from a chosen step since the flow last started over."""
+    """True if an operator has retried the flow from a chosen step. A restart from scratch clears this."""
 
 
 class NextRound(NamedTuple):
@@ -145,15 +160,18 @@ class NextRound(NamedTuple):
     args: str
     """The new arguments as JSON."""
     received: Sequence[StepKey]
-    """For each event name, the step that received the last such event before the flow restarted itself."""
+    """For each event name, the step in which the flow last received such an event.
+
+    This keeps the flow from receiving the same events again after it restarts with `flow.again`.
+    """
     mailboxes: Sequence[str]
-    """The step names of the event streams (mailboxes) that the flow read from before restarting itself."""
+    """The step names of the loops over events (`flow.each`) that the flow ran before it restarted."""
 
 
 class EventHorizon(NamedTuple):
-    """The point before which events may be deleted, given both as an event number and as a time.
+    """The cutoff for deleting old flow events, as an event sequence number and as a time.
 
-    No unfinished or dead job can still receive an event from before that point.
+    Older events are safe to delete. No flow can receive them any more, not even a failed flow that is retried.
     """
 
     event_mark: int
@@ -183,10 +201,10 @@ class NewEvent(NamedTuple):
 
 
 class FlowPort(Protocol):
-    """Store methods for flows (tasks whose steps are stored).
+    """Store methods for flows, which are tasks that save each step so that they can resume.
 
-    Most steps are not written through these methods but by `Store.turn`, in the transaction that also writes the
-    outcomes of runs and claims jobs.
+    Most steps are not saved through these methods. A worker saves them in the transaction in which it also saves job
+    outcomes and claims new jobs (`Store.turn`).
     """
 
     def record_steps(
@@ -198,9 +216,10 @@ class FlowPort(Protocol):
     ) -> list[Recorded]:
         """Save steps of one running flow and enqueue its new child jobs, in one transaction.
 
-        Nothing is written if the worker no longer owns the flow's job. Raises the same errors as `enqueue`, with one
-        exception. The queues of the flow and of its parent flows accept the jobs even while closed, unless a spending
-        budget has closed them.
+        Nothing is written if the worker no longer owns the flow's job. Raises the same errors as `enqueue`.
+
+        A closed queue normally refuses new jobs. It still accepts child jobs from its own flows and from their child
+        flows, unless it was closed because a budget ran out.
         """
         ...
 
@@ -223,9 +242,9 @@ class FlowPort(Protocol):
         ...
 
     def undo_dead(self, job_id: bytes, by: str) -> bytes | None:
-        """Start rolling back the steps of a dead flow, and return the id of the job that does so.
+        """Start undoing the steps of a dead flow, and return the id of the job that does so.
 
-        Returns None if the flow is not in the dead letters. Raises Refused if the flow has no rollback job that is
+        Returns None if the flow is not in the dead letters. Raises Refused if the flow has no undo job that is
         waiting to be started, and UniqueConflict if another job has the flow's unique key.
         """
         ...
@@ -248,10 +267,14 @@ class FlowPort(Protocol):
         ...
 
     def keep_earliest_event(self, session_id: bytes, record: StepRecord, rows: Sequence[StepRow]) -> Recorded:
-        """Decide which event came first when a flow waits for one of several (`flow.first`), and return that event's
-        step.
+        """Pick the event that arrived first, when a flow waits for several events with `flow.first`.
 
-        If the worker passes that step as done in `rows`, the choice becomes final and the other steps are deleted.
+        `rows` has one flow step for each awaited event. The worker calls this method twice:
+
+        - The first call returns the step whose event arrived first. The worker validates the event and marks the step
+          as done.
+        - The second call deletes the other steps, if that event is still the earliest.
+
         Nothing is written unless the worker still owns the flow's job, which `record` identifies.
         """
         ...
@@ -269,31 +292,43 @@ class FlowPort(Protocol):
         ...
 
     def mark_plain_dead(self, plain_tasks: Collection[str], after: bytes, limit: int) -> bytes | None:
-        """Mark dead jobs that are not flows, so that old events are no longer kept in case those jobs are retried.
+        """Record which dead letters are ordinary jobs and not flows, so that old flow events can be deleted.
 
-        `plain_tasks` are the tasks that are known not to be flows. One call handles one page of dead letters. Returns
-        the cursor for the next page, or None after the last page.
+        A dead flow may need old events when it is retried. The store cannot always tell whether a dead job is a flow,
+        so it keeps the events until this method has marked the job as ordinary. `plain_tasks` names the tasks that are
+        not flows.
+
+        One call handles up to `limit` dead letters. It returns a cursor to pass as `after` in the next call, or None at
+        the end.
         """
         ...
 
     def event_horizon(self) -> EventHorizon:
-        """Return the cutoff before which no job needs events any more. This reads every unfinished and dead job."""
+        """Return the cutoff before which flow events can be deleted, because no job can receive them any more.
+
+        Computing it reads every unfinished and dead job.
+        """
         ...
 
     def prune_events(self, older_us: int, limit: int, horizon: EventHorizon | None = None) -> int:
-        """Delete events that are older than `older_us` and that no job needs any more. Return the number deleted.
+        """Delete flow events that are older than `older_us`, and return how many were deleted.
 
-        `horizon` is the cutoff from `event_horizon`, by default the current one. An event is kept while it is unread in
-        a flow's mailbox.
+        An event is kept if a job could still receive it, or if a `flow.each` loop has not read it yet. The argument
+        `horizon` identifies the oldest event that a job could still receive. By default it is looked up with
+        `event_horizon()`.
         """
         ...
 
     def sweep_flows(self, after: bytes, limit: int) -> bytes | None:
-        """Clean up one page of flows after workers with an older version of Relet (schema version 17).
+        """Clean up one page of flows on behalf of workers that run an older Relet (schema version 17).
 
-        Those workers leave three things undone: deleting the steps of deleted jobs, passing the outcomes of finished
-        child jobs to their flows, and recording that a flow's rollback job was cancelled. Returns the cursor for the
-        next page, or None after the last page.
+        This does three things that those workers omit:
+
+        - It deletes the steps of deleted jobs.
+        - It passes the outcomes of finished child jobs to their flows.
+        - It records that a flow's undo job was cancelled.
+
+        Returns the value to pass as `after` for the next page, or None at the end.
         """
         ...
 
@@ -304,20 +339,22 @@ class FlowInsights(Protocol):
     def flow(self, job_id: bytes) -> FlowRow | None:
         """Return the flow with this job id, or None if the job has no stored steps.
 
-        A job that undoes a flow is returned too.
+        The id may also belong to a job that undoes a failed flow.
         """
         ...
 
     def undo_ahead_of(self, job_id: bytes, task: str, key: str) -> bytes | None:
-        """Return the job that is still rolling back an earlier flow with this unique key. The new flow must wait for
-        it.
+        """Return the id of an undo job that the flow `job_id` must wait for, or None.
+
+        A flow must wait while an earlier flow with the same task and unique key is being undone.
         """
         ...
 
     def unfinished_descendant(self, flow_id: bytes, undo_id: bytes) -> bytes | None:
-        """Return a job that must end before this flow can be rolled back, or None.
+        """Return the id of a job that must end before this flow's steps can be undone, or None.
 
-        That is an unfinished child job, or the unfinished rollback of a child flow at any depth.
+        The undo waits for the flow's child jobs. If a child is itself a flow that is being undone, it also waits for
+        that undo, and so on at any depth.
         """
         ...
 
@@ -326,9 +363,9 @@ class FlowInsights(Protocol):
         ...
 
     def steps(self, job_id: bytes, *, only_open: bool = False) -> list[StepRow]:
-        """Return all stored steps of a flow, in the order in which the flow requested them.
+        """Return all stored steps of a flow, in the order in which its code reached them.
 
-        Steps from earlier rounds (before the flow was undone and retried) are included.
+        If the flow was undone and then retried, the steps from before the retry are included.
         """
         ...
 
@@ -337,15 +374,16 @@ class FlowInsights(Protocol):
         ...
 
     def step_generations(self, job_id: bytes, round_: int) -> dict[StepKey, int]:
-        """Return how often each step of a flow had already succeeded before an operator reset it to run again.
+        """Return, for each step of a flow, how often an operator has made it run again after it had succeeded.
 
-        Only steps in the flow's iteration `round_` are counted.
+        A flow can loop by calling `flow.again`. Only the loop iteration with the number `round_` is counted.
         """
         ...
 
     def steps_named(self, job_id: bytes, round_: int, keys: Sequence[StepKey]) -> list[StepRow]:
-        """Return the stored steps of a flow that have these keys and belong to its iteration `round_`.
+        """Look up a flow's saved steps by their keys.
 
-        A new iteration begins when the flow restarts itself with `flow.again`, or is retried after a rollback.
+        A flow starts over when it calls `flow.again`, or is retried after an undo. Each such pass through the flow has
+        a number, and `round_` says in which one to look.
         """
         ...

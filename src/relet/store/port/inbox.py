@@ -36,18 +36,29 @@ class InboxBatch(NamedTuple):
     """The result of one transaction that turned rows of the table `inbox` into jobs."""
 
     rows: int
-    """The number of rows that were enqueued, rejected, or set to wait for a closed queue."""
+    """How many job requests (rows of the table `inbox`) the transaction handled.
+
+    This includes rejected requests, and requests that must wait because their queue accepts no new jobs.
+    """
     rejections: Sequence[InboxRejection] = ()
     is_busy: bool = False
-    """True if nothing was done, because another worker is already turning rows of the table `inbox` into jobs."""
+    """True if nothing was done, because another worker is already processing the job requests that clients inserted
+    with SQL.
+    """
 
 
 class InboxGroup(NamedTuple):
-    """A summary of the job requests in the table `inbox` that have the same task and wait for the same reason."""
+    """A count of the job requests that were inserted by SQL into the table `inbox` and have not become jobs yet.
+
+    There is one count for each task and cause of delay.
+    """
 
     task: str
     closed_queue: str
-    """The closed queue that these job requests wait for, or "" if no worker has processed the requests yet."""
+    """The queue that these jobs were requested for, if it is closed and refuses new jobs.
+
+    If this is empty, the requests are only waiting for a worker to turn them into jobs.
+    """
     rows: int
     oldest_at: int
 
@@ -57,15 +68,21 @@ class InboxJobBuilder(Protocol):
 
     @property
     def task_names(self) -> Sequence[str]:
-        """The tasks that this builder knows. Requests for other tasks stay in the table `inbox`."""
+        """The names of the tasks for which this object can build jobs.
+
+        SQL clients request jobs by inserting rows into the table `inbox`. Requests for other tasks stay in that table.
+        """
         ...
 
     def build(self, row: InboxRow) -> NewJob:
-        """Build the job of a row. Any exception means that the row is invalid."""
+        """Build the job that a row of the table `inbox` requests. Any exception means that the row is invalid."""
         ...
 
     def reject(self, row: InboxRow, error: Exception) -> InboxRejection:
-        """Build the dead letter of a row whose job could not be built or was refused."""
+        """Build a dead letter for a job request that could not be turned into a job or enqueued.
+
+        `row` is the request, which was inserted by SQL into the table `inbox`. The dead letter replaces it.
+        """
         ...
 
 
@@ -84,5 +101,9 @@ class InboxInsights(Protocol):
     """The read-only queries for the table `inbox`, through which SQL clients enqueue jobs."""
 
     def inbox(self, cap: int) -> list[InboxGroup]:
-        """Summarize the oldest `cap` job requests in the table `inbox`. The longest-waiting group comes first."""
+        """Summarize the rows that SQL clients have inserted into the table `inbox` to enqueue jobs.
+
+        Reads at most `cap` rows, oldest first, and groups them by task and reason for waiting. The longest-waiting
+        group comes first.
+        """
         ...

@@ -116,11 +116,11 @@ class Insights(
         ...
 
     def children(self, node_id: bytes, limit: int = 100) -> list[EdgeRow]:
-        """Return the dependencies of the jobs that wait for this job or batch, oldest first."""
+        """Return one dependency row for each job that depends on this job or batch, oldest first."""
         ...
 
     def results(self, job_id: bytes) -> list[ParentRow]:
-        """Return the results of all parents of a job, sorted by parent id."""
+        """Return the results of all parents of a job, in the order in which the job named them."""
         ...
 
     def batch(self, batch_id: bytes) -> BatchRow | None:
@@ -149,8 +149,9 @@ class Insights(
         ...
 
     def limit_keys(self, name: str, after: str | None = None, limit: int = 50) -> list[GateRow]:
-        """Return a page of a per-key limit's keys, such as customers, with their usage. It starts after the key
-        `after`.
+        """Return one page of the usage of a concurrency or rate limit, with a row for each key (such as a customer id).
+
+        To get the next page, pass the last row's key as `after`.
         """
         ...
 
@@ -197,20 +198,20 @@ class Insights(
         ...
 
     def window(self, before: bytes | None, count: int, state: State | None = None) -> bytes | None:
-        """Go back `count` jobs from the job `before`, and return the id of the job there.
+        """Return the job id at which a newest-first search must stop, so that it scans only `count` jobs.
 
-        Callers use that id as a lower bound, to limit how many jobs a query scans. Returns None if there are not that
-        many jobs.
+        Counting starts at the job id `before`, or at the newest job if `before` is None. Returns None if there are not
+        enough jobs.
 
-        If `before` is None, counting starts at the newest job. With `state`, only jobs in that state count, and
-        succeeded and cancelled are treated as one state. The query reads only an index.
+        If `state` is given, only jobs in that state are counted. Succeeded and cancelled jobs are counted together. The
+        query reads only an index.
         """
         ...
 
     def job_ids_ending(self, digits: str, least: bytes | None, before: bytes | None) -> list[bytes]:
-        """Return up to 100 job ids that end in these hexadecimal digits, of which there may be at most twelve.
+        """Return up to 100 job ids that end in `digits`, a hexadecimal string of at most twelve characters.
 
-        Only the ids from `least` up to but excluding `before` are compared. The query reads only an index.
+        The search covers the range `least <= id < before`, and reads only an index.
         """
         ...
 
@@ -223,13 +224,14 @@ class Insights(
         ...
 
     def standby_undos(self, cap: int) -> int:
-        """Count the idle internal jobs that exist only to roll back a flow if it fails. Examines at most `cap` jobs."""
+        """Count the idle jobs that were created in advance to undo a flow if it fails. Examines at most `cap` jobs."""
         ...
 
     def search(self, text: str, before: bytes | None = None, window: int = 1_000) -> SearchResult:
-        """Search the next `window` jobs before `before`, newest first, for a text in their task, arguments or errors.
+        """Search the task names, arguments and errors of jobs for `text`, newest job first.
 
-        ASCII letters match regardless of case.
+        One call examines at most `window` jobs, all older than the job id `before`. ASCII letters match regardless of
+        case.
         """
         ...
 
@@ -241,13 +243,15 @@ class Insights(
         ...
 
     def queue(self, name: str, cap: int = 100_000) -> QueueRow:
-        """Return one queue with its counts. A queue that has never been used is returned as empty."""
+        """Return one queue with its job counts. Counting stops at `cap`. A queue that was never used is returned as
+        empty.
+        """
         ...
 
     def counts(self, cap: int = 100_000) -> dict[State, int]:
-        """Count the jobs in each state, up to `cap`.
+        """Count the jobs in each state, up to a maximum of `cap` per state.
 
-        Succeeded and cancelled are counted among the newest `cap` finished jobs.
+        Succeeded and cancelled jobs share one maximum: only the newest `cap` finished jobs are counted.
         """
         ...
 
@@ -278,10 +282,12 @@ class Insights(
         ...
 
     def session(self, session_id: bytes) -> SessionRow | None:
-        """Return one worker's registration (its session), or None if it does not exist.
+        """Return the record that a worker created when it registered, or None if it does not exist.
 
-        Two fields come from other tables and are not filled in: `held`, the number of running jobs, and `holder`, the
-        active worker of its active/standby group.
+        Two fields are not filled in, because they come from other tables:
+
+        - `held`: how many jobs the worker is running.
+        - `holder`: which worker is active, if this one belongs to an active/standby group.
         """
         ...
 
@@ -325,10 +331,10 @@ class Insights(
         ...
 
     def catch_up(self) -> bool:
-        """Wait until reads include every acknowledged write, and return whether earlier reads may have missed one.
+        """Wait until this copy of the database has every acknowledged write. Return whether it may have been behind.
 
-        Call this before reporting that something does not exist. Only a cluster node can be behind, and it raises
-        StoreUnavailable if it cannot catch up.
+        Call this before reporting that something does not exist, and read again if the result is True. Only a cluster
+        node can be behind. Raises StoreUnavailable if the node cannot catch up.
         """
         ...
 

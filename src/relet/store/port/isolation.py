@@ -1,7 +1,7 @@
-"""The interface through which maintenance work runs in pieces, so that one failing item does not stop the others.
+"""The interface for running background work in pieces, so that one bad job or other item does not stop the rest.
 
-The base class `Isolation` lets every error reach the caller. The maintenance runner gives its connection a
-`relet.store.db.quarantine.Quarantine` instead, which sets failing items aside.
+The base class `Isolation` lets every error reach the caller. Workers use `relet.store.db.quarantine.Quarantine`
+instead, which skips the items that cause errors.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ NO_LIMIT = 2**30
 
 
 class Item(NamedTuple):
-    """One object that maintenance works on, such as a job or a schedule."""
+    """One job, schedule or other object that background work processes, and can skip if it causes errors."""
 
     kind: str
     key: Hashable
@@ -32,7 +32,7 @@ class Item(NamedTuple):
 
 
 def is_item_error(error: BaseException) -> bool:
-    """Return whether this error may be caused by the particular job or other object that maintenance was working on.
+    """Return whether this error may be caused by one bad row, such as a job, which could then be skipped.
 
     Returns False for problems of the whole store, such as outages, lock contention and a full disk.
     """
@@ -45,10 +45,10 @@ def _first_column(row: object) -> Hashable:
 
 
 class Selection:
-    """Chooses which rows one attempt at a maintenance transaction works on, and records the choice.
+    """A filter that keeps one bad row from blocking a maintenance task, such as deleting old jobs.
 
-    The transaction reads up to `read_limit` candidate rows, passes them to `take`, and works on the rows that `take`
-    returns. This allows a later attempt to leave out a row that fails.
+    The task reads up to `read_limit` rows and filters them with `take()`, which drops rows that have caused errors
+    before. The filter remembers the remaining rows, because they are the suspects if the task now fails.
     """
 
     def __init__(
@@ -60,22 +60,21 @@ class Selection:
     ) -> None:
         self.limit = limit
         self.read_limit = limit if read_limit is None else read_limit
-        """The number of rows to read. It can exceed `limit`, to make up for failing rows that are skipped."""
+        """How many rows to read in order to get `limit` usable ones. Rows known to cause errors will be skipped."""
         self._skip = skip
         self._only = only
         self.taken: list[Item] = []
-        """The objects (for example jobs) whose rows the last call of `take` selected."""
+        """The items, such as jobs, that the latest `take()` call chose for processing."""
         self.skipped: list[Item] = []
-        """The objects (for example jobs) whose rows the last call of `take` left out because they are in `skip`."""
+        """The items, such as jobs, that the last call to `take()` skipped because they had caused errors before."""
         self.took_all = True
 
     def take(
         self, rows: Iterable[T], kind: str, key: Callable[[T], Hashable] = _first_column, max_rows: int = NO_LIMIT
     ) -> list[T]:
-        """Select and return at most `max_rows` of the candidate rows for this maintenance transaction.
+        """Return up to `max_rows` of these rows to process now, leaving out rows that have caused errors before.
 
-        `key` is a function that takes a row and returns the id of the object (for example a job) that it describes. By
-        default, the id is the row's first column.
+        `kind` says what the rows are, such as "job". `key(row)` returns a row's id, by default its first column.
         """
         chosen: list[T] = []
         max_rows = min(max_rows, self.limit)
@@ -96,32 +95,34 @@ class Selection:
 
 
 class Isolation:
-    """Runs maintenance work in separate pieces, so that a subclass can keep one failure from stopping the rest.
+    """Decides what happens when part of a worker's background work raises an error.
 
-    Each piece has a `name`, under which a failure is reported if no particular job or other object caused it.
+    This base class lets the error propagate. The subclass `Quarantine` reports the job or other item that caused the
+    error, and continues with the rest.
+
+    Each method takes a `name` for the work, which is reported if no single item is to blame.
     """
 
     has_skipped_items = False
-    """Whether the current run of the maintenance task has skipped a job or other object that causes an error."""
+    """True if the current maintenance run has skipped a job or other item that causes errors."""
 
     def batch(self, name: str, attempt: Callable[[Selection], R], limit: int = NO_LIMIT) -> list[R]:  # noqa: ARG002  for subclasses
-        """Run the maintenance transaction `attempt` on up to `limit` objects (for example jobs), and return its
-        results.
+        """Process up to `limit` items, such as jobs, in a transaction. The callback `attempt` runs that transaction.
 
-        `attempt` may be called several times to isolate a failing object, and reads its candidate rows again each time.
-        The list has one result for each call that succeeded.
+        After a failure, the callback may be called several more times to find the item that caused it. The callback
+        must therefore query its rows afresh each time. Returns the results of the successful calls.
         """
         return [attempt(Selection(limit))]
 
     def run_one(self, name: str, action: Callable[[], R]) -> R | None:
-        """Run an action that succeeds or fails as a whole. Returns None if it failed or was postponed."""
+        """Run a piece of background work that cannot be split. Returns None if it failed or was postponed."""
         results = self.batch(name, lambda _selection: action())
         return results[0] if results else None
 
     def with_fallback(self, name: str, fast: Callable[[], R], item_by_item: Callable[[], R]) -> R:  # noqa: ARG002  for subclasses
-        """Run the bulk operation `fast`, and fall back to `item_by_item` for as long as `fast` keeps failing.
+        """Call `fast`, a function that does a batch of background work all at once.
 
-        `item_by_item` does the same work through `batch` and `run_one`, so that a failing job or other object can be
-        skipped. This base class only runs `fast`.
+        This base class ignores `item_by_item`, a slower function that does the same work in small parts. The subclass
+        `Quarantine` falls back to it while `fast` keeps failing, so that a damaged row can be skipped.
         """
         return fast()

@@ -1,7 +1,7 @@
 """Store methods for active/standby groups, in which one worker claims jobs and the others wait to take over.
 
-The active role is called the group's "seat". A worker keeps it until it gives it up or its session ends. The seat
-therefore needs no lease of its own.
+The active role is called the group's "seat". The seat needs no lease of its own: a worker keeps it until the worker
+steps down, exits or is declared dead.
 
 The rules for all store methods are in `store.py`.
 """
@@ -35,9 +35,9 @@ class Seat(msgspec.Struct, frozen=True):
     As long as that worker is alive, no other can become active.
     """
     best: int | None = None
-    """The lowest `seat_rank` setting among the group's live standby workers. A worker with that rank should take over.
+    """The lowest `seat_rank` setting among the live standby workers. A worker with this rank should become active next.
 
-    This is set only while no worker is active.
+    It is set only while no worker is active.
     """
 
 
@@ -64,8 +64,8 @@ class LeadershipPort(Protocol):
         ...
 
     def promise_seat(self, name: str, session_id: bytes) -> bool:
-        """Choose this worker to become active next in its active/standby group, so that the active worker hands over.
+        """Request that the active worker of the failover group `name` hands over to this standby worker.
 
-        Returns False if the worker is not alive, is shutting down, or is already active.
+        Returns False if this worker is not alive, is shutting down, or is already active.
         """
         ...

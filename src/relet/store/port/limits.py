@@ -29,7 +29,10 @@ class LimitPort(Protocol):
         ...
 
     def forget_queue_limit(self, queue: str) -> bool:
-        """Remove a queue's limit until code declares one again. Returns False if there was none."""
+        """Delete a queue's concurrency and rate limits. Returns False if the queue had none.
+
+        The application's code can declare the limits again later.
+        """
         ...
 
     def declare_queue_limits(self, rules: Mapping[str, QueueRule], by: str) -> int:
@@ -37,24 +40,28 @@ class LimitPort(Protocol):
         ...
 
     def set_limit(self, name: str, rule: QueueRule, by: str, keep: Collection[str] = ()) -> QueueRule:
-        """Set a per-key concurrency or rate limit, and return the resulting rule.
+        """Set a concurrency or rate limit that is counted per key, such as a customer id. Return the saved rule.
 
-        The fields named in `keep` retain their stored values. Jobs that are already ready or running are not affected.
-        Waiting jobs that the new rule allows are ready when this returns.
+        `keep` names the fields of the rule to leave unchanged. If the new rule has room for waiting jobs, this call
+        makes them ready. Jobs that are already ready or running are not affected.
 
-        Raises UsageError if `name` is reserved for a queue's own limit (`queue:NAME`).
+        Raises UsageError if `name` has the form `queue:NAME`, which is reserved for the limits of queues.
         """
         ...
 
     def declare_limits(self, rules: Mapping[str, QueueRule], by: str) -> int:
-        """Store the per-key limits declared in code, except where an operator has set one. Returns the number changed.
+        """Store the named concurrency and rate limits that are declared in code, and return the number changed.
 
-        Until a limit has been declared or set, the jobs that use it cannot run.
+        A limit that an operator has set is kept. Until a limit has been declared or set, the jobs that use it cannot
+        run.
         """
         ...
 
     def forget_limit(self, name: str, by: str) -> bool:
-        """Remove a per-key concurrency or rate limit until code declares it again. Returns False if there was none."""
+        """Remove a named concurrency or rate limit. Returns False if there was none.
+
+        The limit comes back if the app's code declares it again.
+        """
         ...
 
     def pause_limit(self, name: str, key: str | None, until: int | None, by: str, reason: str = "") -> bool:
@@ -66,25 +73,32 @@ class LimitPort(Protocol):
         ...
 
     def resume_limit(self, name: str, key: str | None, by: str) -> bool:
-        """End the pause of a per-key limit, or of one of its keys. Returns False if it was not paused."""
+        """Undo `pause_limit`, so that the jobs which use this concurrency or rate limit can start again.
+
+        `key` is one key of the limit, such as a customer, or None for the whole limit. Returns False if there was no
+        such pause.
+        """
         ...
 
     # ── shares of tenants ─────────────────────────────────────────────────────────────────────────────────────────
     def set_weight(self, queue: str, tenant: str, weight: int, by: str) -> None:
-        """Set how many jobs a tenant may start in this queue for each job of a tenant with weight 1.
+        """Set a tenant's share of a queue. With weight 3, it starts three jobs for each job of a tenant with weight 1.
 
         Jobs that already have a position in the queue keep it.
         """
         ...
 
     def forget_weight(self, queue: str, tenant: str) -> bool:
-        """Reset a tenant's weight to 1 until code declares another. Returns False if no weight was set."""
+        """Reset a tenant's share of a queue to the default weight of 1, until code declares another.
+
+        Returns False if no weight was set.
+        """
         ...
 
     def declare_weights(self, weights: Mapping[str, Mapping[str, int]], by: str) -> int:
-        """Store the tenant weights declared in code, except where an operator has set one.
+        """Store the weights that code declares for dividing queues among tenants, and return the number changed.
 
-        Returns the number changed.
+        A weight that an operator has set is kept.
         """
         ...
 
@@ -101,9 +115,9 @@ class LimitPort(Protocol):
         ...
 
     def forget_budget(self, budget: str) -> bool:
-        """Remove a budget until code declares it again, and unblock its jobs.
+        """Delete a spending budget, and unblock the jobs that it held back. Returns False if it did not exist.
 
-        Returns False if there was no such budget.
+        The application's code can declare the budget again later.
         """
         ...
 
@@ -137,10 +151,10 @@ class LimitPort(Protocol):
         ...
 
     def claim_probe(self, session_id: bytes, request: ClaimRequest, breakers: Collection[str]) -> ProbeClaim:
-        """Claim one job as a trial run (a "probe"), to test whether a half-open circuit breaker can close again.
+        """Claim one trial job, to test whether a half-open circuit breaker can close again.
 
-        A job qualifies only if all of `breakers` that apply to it are half-open and allow one more concurrent trial. It
-        counts as a trial in progress for as long as the worker owns it.
+        If several of `breakers` apply to the job, each must be half-open and below its maximum number of trial jobs.
+        The job counts toward that maximum for as long as the worker owns it.
         """
         ...
 
@@ -153,9 +167,7 @@ class LimitPort(Protocol):
         ...
 
     def return_probe(self, breaker: str, token: bytes) -> None:
-        """Give back the permission for a circuit breaker's probe (trial call), because the call showed neither success
-        nor failure.
-        """
+        """Tell a half-open circuit breaker that its trial call was inconclusive, so that it can allow another one."""
         ...
 
     def open_breaker(self, breaker: str, by: str, reason: str, probe_at: int | None = None) -> BreakerRow | None:
@@ -166,10 +178,11 @@ class LimitPort(Protocol):
         ...
 
     def close_breaker(self, breaker: str, by: str, *, forget: bool = False) -> BreakerRow | None:
-        """Close a circuit breaker and reset its counts. With `forget`, also clear how often it has opened and its last
-        failure.
+        """Close a circuit breaker, so that its jobs can run again, and reset its counts.
 
-        The jobs that the breaker has postponed are rescheduled to run soon. This call reschedules some of them, and
-        `promote` reschedules the rest.
+        With `forget`, also erase its history: how often it has opened, and its last failure.
+
+        Jobs that were postponed while it was open are rescheduled to run soon. If there are many, this call reschedules
+        only some. Workers reschedule the rest in the background (see `promote`).
         """
         ...

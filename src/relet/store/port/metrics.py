@@ -43,7 +43,7 @@ class RunStatsTotal(NamedTuple):
 
 
 class DepthRow(NamedTuple):
-    """The job counts of a queue at one minute. A count that equals the cap of the query means "at least this many"."""
+    """A per-minute sample of a queue's job counts. Counts are capped, so a very large queue may have more jobs."""
 
     at: int
     queue: str
@@ -102,7 +102,7 @@ class HealthReport(NamedTuple):
     queues: tuple[QueueHealthRow, ...]
     workers: tuple[WorkerHealthRow, ...]
     open_sessions: int = 0
-    """The number of workers whose sessions have not ended, as far as the store knows."""
+    """The number of workers that are still registered in the store, including any that have died unnoticed."""
 
     @property
     def verdict(self) -> HealthState:
@@ -166,10 +166,7 @@ class MetricsPort(Protocol):
     """
 
     def add_run_stats(self, news: PendingStats) -> None:
-        """Add collected run statistics and event counts to all totals that they belong to.
-
-        A repeated call counts them twice.
-        """
+        """Add a process's latest job statistics and event counts to the stored totals. This is not idempotent."""
         ...
 
     def count_ends(self, limit: int) -> int:
@@ -180,10 +177,10 @@ class MetricsPort(Protocol):
         ...
 
     def record_depths(self, every_us: int, cap: int = 100_000) -> bool:
-        """Record how many jobs each queue has, counting up to `cap`.
+        """Record how many jobs each queue has. Counting stops at `cap` jobs.
 
-        Returns False and does nothing if that was already done within the last `every_us`. Counting many jobs is slow,
-        so it happens only once a minute if at least a tenth of `cap` jobs are scheduled or waiting.
+        Returns False and does nothing if the last count is less than `every_us` old. A large backlog is slow to count,
+        so it is counted only once a minute. Large means at least `cap / 10` scheduled or waiting jobs.
         """
         ...
 
@@ -192,34 +189,40 @@ class MetricsPort(Protocol):
         ...
 
     def confirm_health(self, rules: Rules) -> bool:
-        """Mark the last queue depths and health evaluation as still current, if all is healthy and nothing has happened
-        since.
+        """Try a quick health check that takes one SQL statement. Return False if a full check is needed.
 
-        This is a shortcut that takes one SQL statement. Returns False if `record_depths` and `evaluate_health` must be
-        called instead, which happens at least once a minute.
+        If the system is healthy and idle, this marks the stored queue sizes and health status as up to date. A full
+        check (`record_depths` and `evaluate_health`) is still needed at least once a minute.
         """
         ...
 
     def claim_node_check(self, every_us: int) -> bool:
-        """Return whether the caller should query the store's nodes. Only one caller within `every_us` gets True."""
+        """Return whether the caller should check the health of the database servers now.
+
+        Only one caller within `every_us` gets True, so that workers do not repeat each other's checks.
+        """
         ...
 
     def record_node_health(self, *, is_degraded: bool) -> None:
-        """Move `ProblemFacts.nodes_healthy_at` to now. If the nodes are degraded, only set it the first time."""
+        """Track when the database servers were last healthy, to show how long a problem has lasted.
+
+        The current time is saved if the servers are healthy, or if this is the first check. It is read back as
+        `ProblemFacts.nodes_healthy_at`.
+        """
         ...
 
     def record_downtime(self, worker: str, downtimes: Sequence[Downtime]) -> None:
-        """Record the periods in which this worker was unable to work, to explain why queues were not served then.
+        """Record when this worker was alive but unable to run jobs, so that reports can explain why a queue stalled.
 
-        A period is recorded for a queue if this worker would have served the queue, or if no other worker could work
-        either.
+        Such a period counts as a queue's downtime if this was the queue's only worker, or if all workers were down at
+        once.
         """
         ...
 
     def evaluate_worker_health(self, worker: str, tally: HealthTally, rules: Rules) -> HealthChange | None:
-        """Evaluate a worker's health from its own run counts within the rules' time window.
+        """Decide whether a worker is healthy, and return the change in its health, or None if there is no change.
 
-        Returns None if it is unchanged.
+        `tally` counts the worker's recent successes and failures. `rules` sets the thresholds and the time window.
         """
         ...
 

@@ -34,11 +34,13 @@ class OrderPort(Protocol):
         ...
 
     def sweep_lines(self, after: str, limit: int) -> str | None:
-        """Repair order keys whose first job has finished without unblocking the next job.
+        """Unblock jobs that are stuck waiting for an earlier job that has already finished.
 
-        This happens if the job was finished by an older version of Relet, or inside the application's own transaction.
-        Checks the next `limit` keys after `after`, and returns the cursor for the next call, or None after the last
-        key.
+        Jobs with the same order key run one after another. The next one can get stuck if an older version of Relet, or
+        the application's own transaction, finished the previous one.
+
+        One call checks up to `limit` order keys, starting after the key `after`. Returns the key to continue from, or
+        None at the end.
         """
         ...
 
@@ -54,8 +56,9 @@ class OrderInsights(Protocol):
         ...
 
     def line(self, key: str, limit: int = 50) -> tuple[LineRow, list[JobRow]] | None:
-        """Return the first job with this order key, and up to `limit` of the jobs that wait behind it.
+        """Return the jobs that run one at a time under this order key: the job whose turn it is, and the jobs behind
+        it.
 
-        Jobs with the same order key run one at a time. Returns None if the key has no first job at the moment.
+        At most `limit` waiting jobs are returned. Returns None if it is currently no job's turn.
         """
         ...

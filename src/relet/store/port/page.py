@@ -1,6 +1,4 @@
-"""Paging and filtering helpers for all list queries, including the parameter values that mean "no condition"
-in SQL.
-"""
+"""Paging and filtering helpers for list queries, including the SQL parameter values that turn a filter off."""
 
 from __future__ import annotations
 
@@ -14,12 +12,12 @@ MAX_PAGE_SIZE = 1_000
 
 
 class SearchResult(msgspec.Struct, frozen=True):
-    """The result of a text search through one window (a limited range of consecutive jobs)."""
+    """The result of searching a limited range of consecutive jobs for a text."""
 
     ids: tuple[bytes, ...]
     """The ids of the matching jobs, newest first."""
     last: bytes | None
-    """The cursor at which the search continues with older jobs, or None if no jobs are left to search."""
+    """The job id at which to continue the search with older jobs, or None if no jobs are left to search."""
     last_at: int | None
     """The time at which the oldest of the searched jobs was enqueued, or None if no job was searched."""
     looked_at: int

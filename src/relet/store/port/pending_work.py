@@ -15,56 +15,58 @@ class PendingWork(Enum):
     """
 
     DUE = auto()
-    """Something is due soon: a scheduled job, the end of a pause, or a recheck of jobs that wait for a per-key limit.
+    """Some delayed jobs may be able to run soon.
 
-    Also set if a circuit breaker has closed, but jobs that it postponed are still waiting.
+    This is set when a scheduled job is nearly due, a pause is about to end, or a concurrency or rate limit must soon be
+    checked again. It is also set if a circuit breaker has closed and its jobs are still postponed.
     """
     SCHEDULES = auto()
-    """A schedule is due soon, was triggered, or waits for another schedule."""
+    """A schedule may have to create a job: it is due soon, was triggered, or waits for another schedule."""
     CONTINUOUS = auto()
-    """A task that is scheduled to run continuously has an unfinished job."""
+    """A task that runs in an endless loop (`continuous=True`) has an unfinished job."""
     CANCELS = auto()
     UNRESOLVED = auto()
-    """Jobs were enqueued in the application's own transaction, and `Store.resolve_dependencies` must still process
-    them.
+    """Some new jobs still need a check of whether their dependencies and limits allow them to run.
+
+    Jobs that are enqueued in the application's own transaction get this check later, from `Store.resolve_dependencies`.
     """
     FAN_OUT = auto()
     ORDER_KEYS = auto()
-    """There are jobs that must run one at a time, in order, because they have an order key."""
+    """Some jobs exist that must run one at a time and in order (the option `order`)."""
     FLOWS = auto()
     """An event, or the outcome of a child job, has not been delivered to its flow yet."""
     WAITING = auto()
-    """The consistency check has something to check: a waiting job, reserved capacity in a limit, or an unfinished
-    batch.
+    """There is work for the periodic check that repairs stuck jobs and wrong counts.
+
+    That check covers waiting jobs, unfinished batches, and jobs that count against a concurrency or rate limit.
     """
     ENDS = auto()
-    """A run has finished in the last two or three minutes."""
+    """Cleanup, such as deleting old jobs, may be needed because a job run ended in the last two or three minutes."""
     DEAD = auto()
     """A job has become a dead letter in the last two or three minutes."""
     MUTED = auto()
-    """A new dead letter may need to be resolved automatically.
+    """The worker should look for new dead letters whose error an operator has muted, and mark them as resolved.
 
-    Set if an operator has chosen to ignore (mute) some kind of failure, and a run has finished in the last two or three
-    minutes.
+    This flag is set if at least one error is muted and a job run has finished in the last two or three minutes.
     """
     HOLDS = auto()
     BULK = auto()
     BUDGETS = auto()
     """A budget is used up or nearly so, and the alert has not been emitted yet."""
     WEBHOOKS = auto()
-    """An event has not been turned into webhook deliveries yet, or a delivery is ready to be sent."""
+    """Webhook messages are waiting to be created or sent."""
     ALERTS = auto()
     """It is time to check whether an alert channel has problems to report."""
     INBOX = auto()
-    """A SQL client has requested a job for one of this worker's tasks, through the table `inbox`.
+    """The table `inbox`, through which programs enqueue with plain SQL, has rows for this worker to turn into jobs.
 
-    Requests that wait for a closed queue do not count.
+    A row counts only if the worker knows its task, and its queue accepts new jobs.
     """
     SESSION_CHANGED = auto()
-    """An idle worker has news to fetch with `Store.poll_session`.
+    """The store has news for this idle worker, which the worker must fetch with `Store.poll_session`.
 
-    Set if an operator has asked the worker to exit, if its registration has expired or ended, or if a circuit breaker
-    is open.
+    The news may be that an operator has asked it to exit, that its lease has expired or ended, or that a circuit
+    breaker is open.
     """
     DEPTH = auto()
     """The job counts of the queues are due to be recorded."""

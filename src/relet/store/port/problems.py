@@ -9,11 +9,11 @@ from relet.store.port.metrics import HealthRow
 from relet.store.port.rows import ScheduleRow
 
 MAX_STUCK_JOBS = 1_000
-"""The number of stuck jobs that are read for each reason."""
+"""The maximum number of stuck jobs to load. It applies separately to each reason for being stuck."""
 
 
 class StuckReason(StrEnum):
-    """A reason why a job makes no progress. Each has a SQL statement, whose name is `stuck_` and the value."""
+    """A reason why a job makes no progress. Each reason has a matching SQL query, such as `stuck_dead_parent`."""
 
     FAILED_UNDO = auto()
     HELD_FLOW = auto()
@@ -24,10 +24,10 @@ class StuckReason(StrEnum):
 
 
 class StuckJobs(NamedTuple):
-    """The jobs of one task, or at one limit, that are stuck for the same reason."""
+    """A group of jobs that are stuck for the same reason. They have the same task, or wait for the same limit."""
 
     name: str
-    """The name of the task or the limit."""
+    """The name of the task that these stuck jobs belong to, or of the concurrency or rate limit that they wait for."""
     jobs: int
     oldest_id: bytes
     since_at: int
@@ -44,12 +44,15 @@ class ProblemFacts(NamedTuple):
     oldest_dead_at: int | None
     store_created_at: int
     nodes_healthy_at: int | None
-    """When the hosts of a PostgreSQL URL were last found healthy, or else first checked. None if they never were."""
+    """The time at which the PostgreSQL servers were last found healthy.
+
+    If they have never been healthy, this is the time of their first check. None if they have never been checked.
+    """
     stuck: dict[StuckReason, list[StuckJobs]]
     failing: dict[str, HealthRow]
     """The queues and workers with too many failed runs, by `queue:NAME` or `worker:NAME`."""
     schedules: list[ScheduleRow]
-    """The schedules that no operator has stopped. Their lists of unfinished runs are not filled in."""
+    """The schedules that have not been stopped by an operator. They are loaded without their unfinished jobs."""
 
 
 class ProblemInsights(Protocol):
@@ -58,8 +61,8 @@ class ProblemInsights(Protocol):
     def problem_facts(self, cap: int, schedules: int) -> ProblemFacts:
         """Read the data that Relet needs to list problems for operators, such as stuck jobs and failing queues.
 
-        `cap` is the most jobs to examine for each reason why a job can be stuck. `schedules` is the most periodic tasks
-        to return. Failing ones come first, and then the ones that are due soonest.
+        - `cap`: the maximum number of stuck jobs of each kind to examine.
+        - `schedules`: the maximum number of schedules to return. Failing schedules come first, then those due soonest.
         """
         ...
 

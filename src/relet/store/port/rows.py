@@ -171,13 +171,13 @@ class MutedRow(msgspec.Struct, frozen=True):
     muted_by: str
     notes: str
     jobs: int
-    """The number of dead letters that were resolved automatically because this kind of failure is ignored."""
+    """The number of permanently failed jobs that Relet marked as resolved, because an operator muted their error."""
     last_at: int | None
-    """The failure time of the latest dead letter of this kind that was resolved automatically."""
+    """When Relet last resolved a dead letter with this error. It does that automatically while the error is muted."""
 
 
 class QueueRow(NamedTuple):
-    """One queue with its settings and job counts. Counts stop at the query's cap, and are then shown like "10,000+"."""
+    """One queue with its settings and job counts. Counts stop at a maximum, and are then shown like "10,000+"."""
 
     name: str
     paused_at: int | None = None
@@ -214,9 +214,9 @@ class LimitRow(msgspec.Struct, frozen=True):
     changed_at: int
     keys: int
     passed: int
-    """The number of jobs that have passed the limit and are now ready or running, summed over all its keys."""
+    """The number of ready or running jobs that count against this limit, summed over all keys (such as customers)."""
     waiting: int
-    """The number of jobs that wait for the limit to admit them."""
+    """The number of jobs that are waiting for free capacity in this concurrency or rate limit."""
 
 
 class GateRow(msgspec.Struct, frozen=True):
@@ -228,9 +228,12 @@ class GateRow(msgspec.Struct, frozen=True):
     passed: int
     waiting: int
     used: tuple[int, ...]
-    """For each rate limit in the rule, the units that this key has used in the current time window."""
+    """This key's usage in the current time window, with one number for each of the limit's rates.
+
+    For example, a customer who is limited to "50/min" may have used 30.
+    """
     opens_at: int | None
-    """If a pause or a rate limit currently blocks this key, the time at which the next job can be admitted."""
+    """If the limit is paused or used up for this key (such as one customer), the time when it next lets a job start."""
     paused_until: int | None
     pause_reason: str
     declared: bool
@@ -238,13 +241,16 @@ class GateRow(msgspec.Struct, frozen=True):
 
 
 class ShareRow(msgspec.Struct, frozen=True):
-    """A tenant of a queue. It is listed if it has jobs there, had some recently, or has a weight."""
+    """A tenant, such as a customer, that shares a queue with others.
+
+    It is listed if it has jobs there, had some recently, or was given a weight that sets its share.
+    """
 
     tenant: str
     """The tenant's name, as derived by the task's `fair_by` option. Empty for jobs without a tenant."""
     weight: int
     ready: int
-    """The number of the tenant's ready jobs, up to the cap of the query."""
+    """The number of the tenant's ready jobs. Counting stops at a maximum that the caller chooses."""
     oldest_ready_at: int | None
     """The time at which the tenant's first ready job became ready."""
 
@@ -265,9 +271,9 @@ class ScheduleRow(NamedTuple):
     disable_reason: str | None
     progress: ScheduleProgress
     seen: dict[str, int]
-    """For each schedule that this one depends on, its number of successful runs when this one last created a job.
+    """For each schedule that this one depends on, how often it had succeeded when this one last created a job.
 
-    A higher number now means that the dependency has succeeded since.
+    A higher count now means that it has succeeded since then, so that the dependency is met.
     """
     successes: int
     failures: int
@@ -290,11 +296,11 @@ class ScheduleRow(NamedTuple):
     making_up: int = 0
     """The number of the schedule's unfinished runs that were created late, to catch up on past due times."""
     running: tuple[bytes, ...] = ()
-    """The job ids of the unfinished runs that a worker has claimed."""
+    """The ids of this schedule's jobs that workers are running now."""
 
     @property
     def queued(self) -> tuple[bytes, ...]:
-        """The job ids of the unfinished runs that have not started yet."""
+        """The ids of this schedule's jobs that are waiting to run."""
         return tuple(job_id for job_id in self.live if job_id not in self.running)
 
     @property
@@ -328,7 +334,7 @@ class ScheduleRow(NamedTuple):
 
     @property
     def trial_at(self) -> int | None:
-        """The time of the disabled schedule's next trial run, or None if it does not try again by itself."""
+        """When this disabled schedule will run once to test whether it works again, or None if it will not."""
         if not self.recovers or self.paused_at is not None or self.ended_at is None:
             return None
         return next_trial_at(self.definition, self.failures, self.ended_at)
@@ -353,14 +359,16 @@ class ScheduleCountsRow(NamedTuple):
 
 
 class FiringRow(msgspec.Struct, frozen=True):
-    """The outcome of one due time of a schedule."""
+    """An entry in a schedule's history: a time at which it was due, and what happened then."""
 
     schedule: str
     due_at: int
     job_id: bytes | None
-    """The job that was created, or None if the due time was skipped."""
+    """The job that the schedule created for this scheduled time, or None if it skipped the run."""
     cause: str
-    """Why a job was or was not created: "due", the name of the user who triggered the run, or the reason for skipping.
+    """Why the schedule created a job or skipped this run.
+
+    This is "due" for a regular run, the user's name for a manual run, or the reason for a skipped run.
     """
     fired_at: int
     ended_at: int | None
@@ -380,7 +388,7 @@ class BreakerRow(NamedTuple):
     revision: int
     """A counter that increases with each change."""
     out: int = 0
-    """The number of probes (trial runs or calls while the circuit breaker is half-open) that are in progress."""
+    """The number of trial jobs or calls in progress that test whether the half-open circuit breaker can close."""
 
 
 class LeaseRow(NamedTuple):
@@ -402,7 +410,10 @@ class LeaseRow(NamedTuple):
 
 
 class JobFilter(msgspec.Struct, frozen=True):
-    """A query for jobs. All given conditions must hold. `before` and `limit` page by id, newest first."""
+    """A query for jobs, which must match all given conditions.
+
+    It returns up to `limit` of them, newest first. To get the next page, set `before` to the last id returned.
+    """
 
     state: State | None = None
     task: str | None = None
@@ -415,18 +426,24 @@ class JobFilter(msgspec.Struct, frozen=True):
     resolved: bool | None = None
     """For dead jobs, match only resolved (True) or unresolved (False) dead letters."""
     mentions: str | None = None
-    """A text to look for in the JSON of the jobs' arguments or options.
+    """A text that the jobs' arguments or options should contain in their JSON.
 
-    This is only an optimization. The store may omit jobs that cannot contain the text, but may also return them.
+    This is only a hint to speed up a search. The store may still return jobs that lack the text.
     """
     before: bytes | None = None
     least: bytes | None = None
-    """The lowest job id to include. It keeps a query with few matches from scanning all jobs. See `Insights.window`."""
+    """The lowest job id to search. `Insights.window` explains how to choose it.
+
+    Without this bound, a search that finds few matches would read every job.
+    """
     limit: int = 50
 
 
 class DeadFilter(msgspec.Struct, frozen=True):
-    """A query for dead letters. All given conditions must hold. `before` and `limit` page by id, newest first."""
+    """A query for dead letters, which must match all given conditions.
+
+    It returns up to `limit` of them, newest first. To get the next page, set `before` to the last id returned.
+    """
 
     task: str | None = None
     queue: str | None = None
@@ -434,7 +451,7 @@ class DeadFilter(msgspec.Struct, frozen=True):
     error_like: str | None = None
     """A substring of the error text as it is displayed, that is, with secrets redacted. Case is ignored."""
     causes: tuple[str, ...] | None = None
-    """Match only dead letters in these groups of similar failures, which are given by their keys."""
+    """Match only dead letters with one of these causes. Each string identifies a group of similar errors."""
     failed_after: int | None = None
     failed_before: int | None = None
     resolved: bool | None = False

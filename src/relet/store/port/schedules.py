@@ -61,7 +61,7 @@ class SchedulePort(Protocol):
         ...
 
     def disable_schedule(self, schedule: str, by: str, reason: str) -> bool:
-        """Stop a schedule from creating jobs until it is enabled. It cannot be triggered manually either."""
+        """Stop a schedule from creating jobs until it is enabled. Triggering it manually then requires `force`."""
         ...
 
     def enable_schedule(self, schedule: str) -> bool:
@@ -72,13 +72,14 @@ class SchedulePort(Protocol):
         ...
 
     def next_firing(self) -> int | None:
-        """Return the next time at which `fire_due` has work, or None if it has none until something changes."""
+        """Return when the schedules must next be checked for jobs to create, or None if not until something changes."""
         ...
 
     def correct_schedules(self, after: str, limit: int) -> str | None:
-        """Recompute the next due time of `limit` schedules whose names follow `after`, with today's time zone rules.
+        """Recompute when schedules are next due, in case the rules of a time zone have changed.
 
-        Returns the name to pass as `after` for the next page, or None after the last page.
+        One call handles `limit` schedules in name order, starting after the name `after`. Returns the `after` for the
+        next call, or None if no schedules are left.
         """
         ...
 
@@ -90,7 +91,10 @@ class SchedulePort(Protocol):
         ...
 
     def next_admission(self) -> int | None:
-        """Return the earliest time at which a job that is blocked by a per-key rate limit or pause may run, or None."""
+        """Return the next time at which a job that is held back by a named `Limit` may start, or None.
+
+        Such a job is waiting either for the rate limit to allow it, or for a pause to end.
+        """
         ...
 
     def next_start(self) -> int | None:
@@ -117,18 +121,19 @@ class SchedulePort(Protocol):
         ...
 
     def record_passes(self, passes: Sequence[Passes]) -> None:
-        """Record successful passes (iterations) of tasks that run continuously.
+        """Record that tasks with `continuous=True` have completed more iterations.
 
-        Each pass counts as a success of the task's schedule, and resets the job's failure counters. Nothing is written
-        for a run that has ended in the meantime.
+        Such a task runs as one long job that calls the task's function again and again. Each successful call counts as
+        a success of the task's schedule, and resets the job's failure counters. Jobs whose run has ended in the
+        meantime are skipped.
         """
         ...
 
     def trim_schedules(self, grace_us: int) -> list[SurplusRun]:
-        """Cancel the jobs of continuously running schedules that are no longer needed, and return them.
+        """Cancel the endlessly looping jobs (`continuous=True`) that their schedules no longer need, and return them.
 
-        A job is no longer needed if its schedule was disabled, paused, deleted or redefined, or now specifies fewer
-        replicas.
+        A job is no longer needed if its schedule was disabled, paused, deleted or redefined, or now asks for fewer
+        copies.
         """
         ...
 

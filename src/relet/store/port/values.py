@@ -36,21 +36,23 @@ class SessionInfo(msgspec.Struct, frozen=True):
     tier: int = 0
     version: str = ""
     host_boot: str = ""
-    """An id that changes whenever the worker's host restarts.
+    """The boot id of the worker's host, which changes with each reboot.
 
-    Another process with the same `host_boot` and `lock_place` can tell from this worker's lock file whether it is
-    alive.
+    A worker holds a file lock while it is alive, so a free lock shows that it has died. Only a process with the same
+    boot id and the same lock directory can make that check.
     """
     lock_place: str = ""
-    """The `device:inode` of the directory on the worker's host that contains its lock file, or empty if there is none.
-    """
+    """Identifies the directory that holds the worker's lock file, as `device:inode`. Empty if there is none."""
     seat: str = ""
-    """The name of a standby group, in which one worker claims jobs at a time. If set, the worker starts on standby."""
+    """The name of the worker's failover group, if it has one.
+
+    One worker of the group claims jobs while the others stand by. Each worker starts on standby.
+    """
     seat_rank: int = 0
     former: bytes = b""
-    """The id under which this process was registered before, if it lost its lease and is now registering again.
+    """The worker's previous session id, if the worker is registering again after its lease expired.
 
-    It shows that the process did not crash, so its earlier jobs are not suspected of having caused a crash.
+    This tells the store that the worker never crashed. The store then does not blame the worker's jobs for a crash.
     """
 
 
@@ -78,15 +80,15 @@ class ClaimRequest(msgspec.Struct, frozen=True):
     tasks: tuple[str, ...]
     offers: tuple[str, ...] = ()
     younger_than_us: int | None = None
-    """The minimum time that a job must have been ready before this worker may claim it.
+    """The worker skips jobs that have been ready for less than this time.
 
-    It is set for a reserve worker (setting `tier` above 0), which takes only jobs that other workers have left waiting.
+    This lets a backup worker (setting `tier` above 0) take only jobs that the other workers have left waiting.
     """
     limited: tuple[str, ...] = ()
-    """The requested queues that the worker knows to have a concurrency or rate limit.
+    """The requested queues that, as far as the worker knows, have a concurrency or rate limit.
 
-    On PostgreSQL, where workers claim concurrently, no jobs are claimed from a limited queue unless it is listed here.
-    The store's reply names any queue that was missing, so that the worker can list it next time.
+    On PostgreSQL, the store locks these limits so that concurrent workers cannot exceed them. If the worker omits a
+    limited queue, it gets no jobs from that queue. The store's reply then tells the worker to list the queue next time.
     """
     durable: bool = True
     """If False, a transaction that only claims jobs may return before its commit has reached the disk."""
@@ -124,7 +126,7 @@ class LogLine(NamedTuple):
 
 
 class JobUsage(NamedTuple):
-    """An amount of a resource that a running job has consumed. `n` numbers the usage entries of one run."""
+    """A running job's report of what it has consumed, such as tokens. `n` is its sequence number in the run."""
 
     job_id: bytes
     epoch: int
@@ -142,7 +144,7 @@ class QueuePause(NamedTuple):
     job_id: bytes
     epoch: int
     delay_us: int
-    """The length of the pause, counted from the store's current time."""
+    """How long to pause the queue, in microseconds from now on the store's clock."""
     resume_at: int | None
     """The time at which the pause ends, in microseconds since 1970. If it is set, `delay_us` is ignored."""
     by: str
@@ -150,20 +152,18 @@ class QueuePause(NamedTuple):
 
 
 class LimitPause(NamedTuple):
-    """A running job's request to pause a rate or concurrency limit for a while, from `ctx.limits[…].pause(…)`.
+    """A running job's request to hold back, for a while, the jobs that share one of its rate or concurrency limits.
 
-    A limit can count jobs separately by a key, such as the customer. Only jobs with the same key as this job are
-    paused.
-
-    The request never ends or shortens an existing pause.
+    It comes from `ctx.limits[…].pause(…)`. If the limit applies per key, such as per customer, only jobs with the same
+    key are held back. The request never ends or shortens an existing pause.
     """
 
     limit_name: str
     key: str
     delay_us: int
-    """The length of the pause, counted from the store's current time."""
+    """How long to pause the jobs that use this limit, in microseconds from now on the store's clock."""
     resume_at: int | None
-    """The time at which the pause ends, in microseconds since 1970. If it is set, `delay_us` is ignored."""
+    """The time at which jobs may start again, in microseconds since 1970. If it is set, `delay_us` is ignored."""
 
 
 JobUpdate = JobProgress | LogLine | JobUsage | QueuePause | LimitPause | StepRecord
@@ -173,7 +173,7 @@ JobUpdate = JobProgress | LogLine | JobUsage | QueuePause | LimitPause | StepRec
 class JobUpdates(msgspec.Struct, frozen=True):
     """Progress, logs and other updates from running jobs.
 
-    `Store.turn` writes them before the outcomes of finished runs.
+    If a worker sends updates and job results in the same call (`Store.turn`), the updates are written first.
     """
 
     progress: Sequence[JobProgress] = ()
@@ -181,9 +181,10 @@ class JobUpdates(msgspec.Struct, frozen=True):
     usage: Sequence[JobUsage] = ()
     pauses: Sequence[QueuePause] = ()
     limit_pauses: Sequence[LimitPause] = ()
-    """Requests to pause per-key limits.
+    """Requests to stop starting jobs under a concurrency or rate limit, each for one key such as a customer id.
 
-    They take effect before the finished jobs' capacity is passed on to waiting jobs.
+    The store saves these pauses before it saves job results. Saving a result makes room for the next job, which could
+    otherwise start before the pause.
     """
     records: Sequence[StepRecord] = ()
 
@@ -192,32 +193,34 @@ class JobUpdates(msgspec.Struct, frozen=True):
 
     @property
     def lines(self) -> tuple[LogLine | JobUsage, ...]:
-        """The log lines and usage entries, which are the updates that the store keeps as history."""
+        """The jobs' log lines and usage entries. Unlike a progress report, a new entry does not replace the previous
+        one.
+        """
         return (*self.logs, *self.usage)
 
 
 class LimitedQueue(NamedTuple):
-    """How many more jobs a worker may start from a queue with a concurrency or rate limit, after it has
-    claimed jobs.
-    """
+    """The capacity that is left under a queue's concurrency or rate limit, after a worker has claimed jobs."""
 
     queue: str
     held: bool
-    """Whether the worker got the lock on this queue's limit, which it needs in order to claim jobs from the queue.
+    """Whether the worker got the lock on this queue's limit. Without the lock, it cannot claim the queue's jobs.
 
-    False if `ClaimRequest.limited` did not list the queue, or if another worker held the lock.
+    False if another worker had the lock, or if this worker did not list the queue in `ClaimRequest.limited`.
     """
     left: int = 0
-    """The number of further jobs that the queue's limit would let this worker start now."""
+    """How many more jobs this worker may start now without exceeding the queue's concurrency or rate limit."""
     next_at: int | None = None
     """The time at which the next job may start, if a rate limit is currently used up."""
 
 
 WhileWaiting = Callable[[float], None] | None
-"""A callback that lets the worker do other work while a store call waits for the database server or the disk.
+"""A callback that the store calls while it waits for the database or the disk, so that the worker can use the time.
 
-`Store.turn` calls it with the fraction of the remaining work to do now, where 1 means all. It may be called with 1
-twice, or not at all if the transaction fails. It must not use the store or raise.
+The argument is the fraction of its pending work that the worker should do now: 0.5 for half, 1 for all.
+
+The callback must not use the store or raise. The worker cannot rely on the number of calls: `Store.turn` might call
+`callback(1)` twice, or not at all if the transaction fails.
 """
 
 
@@ -231,7 +234,7 @@ class TurnResult(msgspec.Struct, frozen=True):
     """
     now: int
     answers: tuple[SettleAnswer, ...] = ()
-    """For each run outcome passed to `Store.turn`, in the same order, whether the store accepted it."""
+    """Whether the store accepted each job result, in the order in which the worker sent the results."""
     claims: tuple[Claim, ...] = ()
     limited: tuple[LimitedQueue, ...] = ()
     """The remaining capacity of each requested queue that has a limit."""
@@ -241,16 +244,16 @@ class TurnResult(msgspec.Struct, frozen=True):
     None if it is not reported.
     """
     recorded: Sequence[Recorded] = ()
-    """The store's reply for each flow step that the worker sent to be stored, in the order sent."""
+    """The result of saving each flow step, in the order in which the worker sent the steps."""
     is_awake: bool = False
     """True if the worker is so busy that the store has stopped notifying it of new jobs."""
 
 
 class ProbeOutcome(NamedTuple):
-    """The outcome of a probe, which is a trial run or call that a half-open circuit breaker lets through.
+    """The outcome of a trial ("probe") that a half-open circuit breaker has let through.
 
-    If the probe is a job, `token` is the job id and `epoch` is the number of times that the job has been claimed. If it
-    is a call, `token` identifies the call and `epoch` is 0.
+    - For a trial job, `token` is the job id, and `epoch` counts how often workers have claimed the job.
+    - For a trial function call, `token` identifies that call, and `epoch` is 0.
     """
 
     token: bytes
@@ -268,7 +271,7 @@ class BreakerReport(NamedTuple):
     For example, (3, -2) is three successes and then two failures.
     """
     verdicts: tuple[ProbeOutcome, ...] = ()
-    """The outcomes of probes, the trial runs or calls that the circuit breaker let through while it was half-open."""
+    """The outcomes of the trial jobs or calls that tested whether the half-open circuit breaker can close."""
     error: str = ""
     """The error text of the last failure."""
 
@@ -278,7 +281,7 @@ class ProbeClaim(NamedTuple):
 
     turned: TurnResult
     breakers: tuple[BreakerRow, ...]
-    """The current rows of the circuit breakers for which the worker requested a trial job."""
+    """The current state of the half-open circuit breakers that the worker asked to test with a trial job."""
 
 
 class RunControl(NamedTuple):
@@ -333,15 +336,15 @@ class Reclaimed(NamedTuple):
 
 
 class VerifyResult(NamedTuple):
-    """The result of a consistency check of waiting jobs, of the reservations in limits, or of an unfinished batch."""
+    """The result of a consistency check, which unblocks stuck jobs or corrects the counts of limits and batches."""
 
     repaired: tuple[bytes, ...]
-    """The ids of the jobs or batches that the check had to repair, for example a job that waited for nothing.
+    """The ids of the jobs or batches that a consistency check repaired, such as a job that waited for nothing.
 
     Repairs should never be needed, so the caller must report them.
     """
     last: bytes | None
-    """The cursor for the next check, or None if this was the last page."""
+    """The id after which the next consistency check should continue, or None if this one reached the end."""
 
 
 def uuid_of(job_id: bytes) -> UUID:
@@ -369,34 +372,34 @@ class FiringRound(NamedTuple):
     An unknown time zone is one possible cause.
     """
     disabled: tuple[tuple[str, str], ...] = ()
-    """The schedules that were disabled because of failures, as (schedule, reason).
+    """The schedules that Relet has disabled because they kept failing, as (schedule name, reason).
 
-    Each is reported once, to one caller.
+    Each disabling appears in the result of only one `fire_due` call, so that only one worker reports it.
     """
     looked: int = 0
     """The number of schedules that were checked."""
     left: tuple[str, ...] = ()
-    """The schedules that were checked but are still due.
+    """The names of the schedules that are still due, because this check could not create their jobs.
 
-    They are waiting for other schedules, or this host cannot compute their due times.
+    Such a schedule is waiting for another schedule to succeed, or has due times that this host cannot compute.
     """
     recovered: tuple[str, ...] = ()
-    """The schedules that failures had disabled, and that were enabled because a run has succeeded."""
+    """The schedules that were enabled again because a run has succeeded. Repeated failures had disabled them."""
 
 
 class Passes(NamedTuple):
-    """The number of successful passes (iterations) that one continuously running job has completed."""
+    """A report of how many iterations a task that runs in an endless loop has completed successfully."""
 
     session_id: bytes
     job_id: bytes
     epoch: int
     schedule: str
     passes: int
-    """The number of iterations that the job has completed since its last report to the store."""
+    """For a task that runs in an endless loop, the number of iterations since its last report to the store."""
 
 
 class SurplusRun(NamedTuple):
-    """A run of a continuous schedule that was cancelled because it is no longer needed."""
+    """A cancelled job of an always-running schedule (`continuous=True`), and the reason why it is no longer needed."""
 
     schedule: str
     job_id: bytes
@@ -414,26 +417,26 @@ class BackfillResult(NamedTuple):
     """The result of backfilling a schedule."""
 
     fired: tuple[Firing, ...]
-    """The runs that were created, in the order of their due times."""
+    """The jobs that a backfill created for a schedule's past runs, in the order of their scheduled times."""
     had: int
-    """The number of due times that already had a run."""
+    """The number of scheduled times that the backfill skipped, because a job had already been created for them."""
     next_at: int | None
-    """The due time at which to continue, or None if the backfill is complete."""
+    """The scheduled time at which the next backfill call should continue, or None if the backfill is complete."""
 
 
 class BackfillPreview(NamedTuple):
     """The runs that a backfill would create."""
 
     due_times: tuple[int, ...]
-    """The due times that would each get a run, in ascending order."""
+    """The past scheduled times for which the backfill would create a job, in ascending order."""
     had: int
-    """The number of due times that already have a run."""
+    """The number of scheduled times that the backfill would skip, because they already have a run."""
     next_at: int | None
-    """The due time at which to continue, or None if the whole period is covered."""
+    """The scheduled time at which the next backfill call should continue, or None if the whole period is covered."""
 
 
 class ReassignedRoutine(NamedTuple):
-    """A report that two programs seem to be competing for the name of a schedule that is declared in code.
+    """A warning that two programs define a schedule with the same name but different tasks.
 
     The schedule was just declared with a new task, but live workers still have the old task. Either two apps use the
     same schedule name, or the task's function has moved and workers of both versions are running.
@@ -443,7 +446,7 @@ class ReassignedRoutine(NamedTuple):
     task: str
     before: str
     by: str
-    """Who last declared or changed the schedule before this declaration."""
+    """The author of the schedule's previous definition, which had the old task."""
 
 
 class DeclareResult(NamedTuple):
@@ -453,6 +456,7 @@ class DeclareResult(NamedTuple):
     """The number of schedules that were created or changed."""
     taken: tuple[ReassignedRoutine, ...] = ()
     refused: tuple[tuple[str, str], ...] = ()
-    """The declared schedules that were not stored because a schedule of another kind has the same name, as (name,
-    reason).
+    """The schedules that were not saved because their names are taken, as (name, reason).
+
+    For example, a schedule that is declared in code cannot replace one that was added at run time.
     """

@@ -95,7 +95,7 @@ class WebhookBacklog(NamedTuple):
     """Flags that show whether there is webhook work to do."""
 
     told: bool
-    """True if an event has not been turned into a delivery yet."""
+    """True if some events are still waiting to be turned into webhook messages."""
     listening: bool
     """True if at least one webhook is active."""
     sending: bool

@@ -29,8 +29,8 @@ _DEFAULTS = {
     "client_encoding": "UTF8",
     "connect_timeout": "5",
     "target_session_attrs": "read-write",
-    # These TCP options detect within 15 s that the server's machine is unreachable. A server that is reachable but
-    # hangs is detected by Relet's own statement deadline.
+    # These TCP options detect within 15 s that the server's machine is unreachable.
+    # A server that is reachable but hangs is detected by Relet's own statement deadline.
     "keepalives": "1",
     "keepalives_idle": "5",
     "keepalives_interval": "3",
@@ -49,7 +49,7 @@ class Address(msgspec.Struct, frozen=True):
     schema: str = "relet"
     pooler: bool | None = None
     listen: Address | None = None
-    """The direct address on which to listen for notifications if this one leads to a pooler."""
+    """The address of the PostgreSQL server itself, used for LISTEN if the main address is a connection pooler."""
 
     def split_secrets(self) -> tuple[dict[str, str], dict[str, str]]:
         """Split `conninfo` into two dicts: the options that are safe to display, and the secrets."""
@@ -75,7 +75,8 @@ class Address(msgspec.Struct, frozen=True):
             key: str(options[key]).split(",") for key in ("host", "hostaddr", "port") if "," in str(options.get(key))
         }
         if len({len(values) for values in lists.values()}) != 1 or set(lists) == {"port"}:
-            # There is only one host, or the host and port lists differ in length, which libpq will report.
+            # Keep the URL whole if it has only one host.
+            # Do the same if its hosts and ports do not pair up, so that libpq reports that error.
             return (self,)
         per_host = [dict(zip(lists, values, strict=True)) for values in zip(*lists.values(), strict=True)]
         if balanced and options.get("load_balance_hosts") == "random":

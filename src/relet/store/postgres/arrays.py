@@ -71,9 +71,10 @@ def takes_arrays(names: tuple[str, ...]) -> bool:
 
 
 def columns(names: Sequence[str], rows: Sequence[Params]) -> dict[str, list[Any]]:
-    """Transpose rows of parameters into one list per array parameter.
+    """Convert rows of SQL parameters to one list per column, for a statement that takes arrays.
 
-    For example, `job_ids` collects each row's `job_id`, and `done_integers` collects each row's `done`.
+    For example, `[{"job_id": a}, {"job_id": b}]` becomes `{"job_ids": [a, b]}`. `names` lists the arrays to build. A
+    name may end in its type: `done_integers` holds the column `done`.
     """
     return {name: list(map(itemgetter(column_of(name)), rows)) for name in names}
 
@@ -85,7 +86,7 @@ def encoded_columns(names: Sequence[str], rows: Sequence[Params]) -> dict[str, b
 
 @cache
 def column_of(name: str) -> str:
-    """Return the name of the per-row parameter that an array parameter collects, such as `job_id` for `job_ids`."""
+    """Return the singular form of a SQL array parameter's name, for example `job_id` for `job_ids`."""
     suffix = _array_suffix(name)
     return name.removesuffix(suffix) + _ROW_SUFFIXES[suffix]
 

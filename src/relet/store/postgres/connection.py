@@ -40,8 +40,7 @@ select pg_backend_pid(), pg_is_in_recovery(), current_setting('transaction_read_
 TIMEOUTS = {
     "statement_timeout": str(STATEMENT_MS),
     "lock_timeout": str(LOCK_MS),
-    # End the transaction of a client that freezes. Its locks would otherwise keep other workers from taking over its
-    # jobs.
+    # End the transaction of a frozen worker, whose locks would keep other workers from taking over its jobs.
     "idle_in_transaction_session_timeout": str(STATEMENT_MS),
 }
 PLANNER_SETTINGS = {
@@ -66,8 +65,8 @@ lock would not see what the lock's holder committed.
 RELET_SETTINGS = TIMEOUTS | PLANNER_SETTINGS | {"relet_wake.by_notice": "on"}
 """All PostgreSQL settings of Relet's transactions.
 
-`relet_wake.by_notice` is Relet's own setting. It tells Relet's SQL functions that they may leave the NOTIFY that wakes
-workers to this client, which sends it after the commit.
+`relet_wake.by_notice` is Relet's own setting. Its SQL functions normally send a NOTIFY to wake workers. With this
+setting, they may ask the client to send that NOTIFY after the commit instead.
 """
 USE_DEFAULT_SETTINGS = "; ".join(f"set local {name} to default" for name in (TIMEOUTS | PLANNER_SETTINGS)).encode()
 """SQL that restores the server's default timeouts and planner settings for the current transaction."""
@@ -131,7 +130,7 @@ class DeadlineConnection(psycopg.Connection[tuple[Any, ...]]):
         object has psycopg's default row factory, adapters and handlers, whatever the user has set on this one.
         """
         successor = DeadlineConnection(self.pgconn, tuple_row)
-        self.pgconn = PGconn.connect_start(b"=")  # These options are invalid, so libpq contacts no server.
+        self.pgconn = PGconn.connect_start(b"=")  # This dummy never connects, as "=" is an invalid address.
         self.pgconn.finish()
         successor.autocommit = True
         successor.prepare_threshold = None
@@ -153,12 +152,12 @@ class OpenedConnection(NamedTuple):
     connection: DeadlineConnection
     pooled: bool
     keeps_statements: bool
-    """Whether a transaction-mode pooler keeps the client's prepared statements."""
+    """Whether a connection pooler, such as PgBouncer, keeps prepared statements from one transaction to the next."""
     must_set_isolation: bool
-    """Whether the isolation level READ COMMITTED must be set anew for each autocommit statement.
+    """Whether the isolation level READ COMMITTED must be set before every autocommit statement.
 
-    That is needed if the server has a different default, and a connection pooler prevents setting it once for the
-    session.
+    Normally it is set once for the session, but a connection pooler does not keep session settings. This is True if
+    there is a pooler and the server defaults to another level.
     """
 
 
@@ -217,8 +216,10 @@ def pooler_keeps_statements(connection: DeadlineConnection) -> bool:
     """Test whether named prepared statements work through this connection pooler.
 
     They do with PgBouncer 1.21 or later in transaction mode, if `max_prepared_statements` is set. PgBouncer then
-    prepares them on each server connection under names of its own. The test prepares a statement and checks that the
-    server does not know it by the client's name. It leaves nothing behind under that name.
+    renames each statement, and prepares it again on every server connection that needs it.
+
+    The test therefore prepares a statement and looks for its name on the server. If the name is missing, the pooler has
+    renamed the statement, and so supports it. If the name is found, the statement is deallocated again.
     """
     pg = connection.pgconn
     with connection.transaction():
@@ -245,7 +246,7 @@ _POOLER_TEST_US = SECOND
 The test waits for a second connection, and then for a notification.
 """
 UNLISTEN_ATTEMPTS = 20
-"""The maximum number of attempts to undo the LISTEN that was run to detect a connection pooler's mode.
+"""How many times to try UNLISTEN after testing whether LISTEN works through a connection pooler.
 
 One attempt may not be enough, because the pooler can send UNLISTEN to a different server connection.
 """
@@ -254,9 +255,11 @@ One attempt may not be enough, because the pooler can send UNLISTEN to a differe
 def has_dedicated_session(address: Address, connection: DeadlineConnection) -> bool:
     """Return whether this connection has a PostgreSQL server session to itself. Returns False if in doubt.
 
-    Behind a pooler in session mode, it has. In transaction mode, the server session can change after each transaction,
-    so no state may be left on it. Poolers do not report their mode, so this function runs a test: only a connection
-    with its own session receives notifications while it is idle.
+    A pooler in session mode gives each connection its own session. A pooler in transaction mode shares sessions, so no
+    state may be left on them between transactions.
+
+    Poolers do not report their mode, so this function sends a test notification. An idle connection receives it only if
+    it has its own session.
     """
     with suppress(psycopg.Error), closing(DeadlineConnection.connect(address.conninfo, autocommit=True)) as other:
         # Wait only briefly, because a session-mode pooler may have no server connection left for a second client.
@@ -269,9 +272,9 @@ def has_dedicated_session(address: Address, connection: DeadlineConnection) -> b
 
 
 def _server_process(connection: DeadlineConnection, first: str = "") -> int:
-    """Return the id of the PostgreSQL process that is serving the connection at the moment.
+    """Return the PID of the PostgreSQL backend that currently serves this connection.
 
-    `first` is optional SQL to run just before, in the same request and so in the same process.
+    To run some SQL on that same backend beforehand, pass it as `first`.
     """
     cursor = connection.execute(f"{first}select pg_backend_pid()".encode())
     while cursor.nextset():

@@ -58,7 +58,7 @@ class PostgresEffects(RelationalEffects):
             tx.execute(*APPLY_RELET_SETTINGS)
             return super()._write_outcome(settle, updates)
         before = [APPLY_RELET_SETTINGS]
-        # Take locks in the same order as the slower, general code, to avoid deadlocks.
+        # Take locks in the same order as the base class's implementation, to avoid deadlocks.
         if updates:
             before += tx.bind("session_lock_shared", [{"session_id": self._session_id}])
             before += tx.bind("settle_lock", [fence_of(self._session_id, settle)])
@@ -80,7 +80,10 @@ class PostgresEffects(RelationalEffects):
         super().commit()
 
     def _end_user_statements(self) -> None:
-        """Restore Relet's deadline. Roll back and raise UsageError if one of the user's statements has failed."""
+        """Restore Relet's own timeout on the connection, now that the user's SQL has run.
+
+        If one of the user's statements has failed, roll back and raise UsageError.
+        """
         self.connection.deadline_us = DEADLINE_US
         if self.connection.info.transaction_status == TransactionStatus.INERROR:
             self.roll_back()
@@ -91,10 +94,10 @@ class PostgresEffects(RelationalEffects):
             )
 
     def is_connection_loss(self, error: BaseException) -> bool:
-        """Return whether this error is due to a lost connection that is not the task's fault.
+        """Return whether this error is due to a lost connection, which does not count as the task's fault.
 
-        It is the task's fault if the server closed the connection because the task left its transaction idle or open
-        for too long.
+        The result is False if the server closed the connection because the transaction was idle or open for too long.
+        The task has caused that itself.
         """
         ended = isinstance(error, psycopg.Error) and error.sqlstate in TRANSACTION_TIMED_OUT
         return self.connection.closed and not ended

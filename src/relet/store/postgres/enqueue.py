@@ -56,27 +56,27 @@ def insert_jobs(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], *, repeatab
 
 
 class SharedQueue(Exception):
-    """Raised internally when an enqueue discovers that its queue uses fair sharing between tenants.
+    """Raised internally when jobs cannot simply be appended to their queue, because tenants take turns in that queue.
 
-    The jobs were about to be appended to the end of the queue. The caller repeats the enqueue, and this time
-    interleaves them with other tenants' jobs.
+    The caller then repeats the enqueue, and interleaves the jobs with those of other tenants.
     """
 
 
 def _raise_refusal(closed: Sequence[Row]) -> None:
-    """Raise an error if the insert statement has rejected the jobs because of their queue.
+    """Raise an error if an insert of jobs was rejected. `closed` lists the queues that rejected it.
 
-    `closed` is the statement's result, with a row for each such queue. Raises Refused if the queue is closed, and
-    SharedQueue if it uses fair sharing between tenants, which needs a different insert.
+    Raises Refused if the queue is closed to new jobs. Raises SharedQueue if the queue is shared fairly among tenants.
+    Such a queue needs a different INSERT statement, with which the caller can retry.
     """
     for name, by, reason in closed:
         raise SharedQueue(name) if by is None else queue_closed_error(name, by, reason)
 
 
 def with_shares(tx: PostgresTx, jobs: Sequence[NewJob]) -> Sequence[NewJob]:
-    """Look up which of the jobs' queues use fair sharing between tenants, and mark the jobs that have no tenant.
+    """Return the jobs, with `is_shared` set on those that have no tenant but go to a queue with fair sharing.
 
-    Returns all the jobs, with `is_shared` set on each job without a tenant that goes to such a queue.
+    In such a queue, tenants take turns to start jobs. The flag makes jobs without a tenant take turns too. This queries
+    the database to find out which queues have fair sharing.
     """
     names = texts(sorted({job.queue for job in jobs}))
     return mark_shared(jobs, [name for (name,) in tx.all("share_queues", queue_texts=names)])
@@ -84,9 +84,7 @@ def with_shares(tx: PostgresTx, jobs: Sequence[NewJob]) -> Sequence[NewJob]:
 
 Values = Sequence[bytes | None]
 ExtraColumns = Callable[[Sequence[NewJob]], dict[str, object]]
-"""A function that returns extra array parameters for inserting some kinds of jobs, for example the due times of delayed
-jobs.
-"""
+"""A function that returns extra array parameters for an insert, such as the due times of delayed jobs."""
 
 
 def compose_insert(schema: str, jobs: Sequence[NewJob], *, repeatable: bool) -> tuple[Prepared, Iterator[Values]]:
@@ -99,7 +97,8 @@ def compose_insert(schema: str, jobs: Sequence[NewJob], *, repeatable: bool) -> 
 def run_insert(tx: PostgresTx, statement: Prepared, values: Iterator[Values], job_count: int) -> None:
     """Insert `job_count` jobs by running the statement once for each chunk in `values`.
 
-    Raises Refused or SharedQueue.
+    Raises Refused if a queue is closed to new jobs. Raises SharedQueue if a queue is shared fairly among tenants,
+    because such queues need a different insert statement.
     """
     if job_count <= CHUNK:
         _raise_refusal(tx.execute(statement, next(values)).rows)
@@ -119,18 +118,18 @@ def _chunk_values(statement: Prepared, jobs: Sequence[NewJob], extra: ExtraColum
 def insert_with_dependencies(
     tx: PostgresTx, schema: str, jobs: Sequence[NewJob], batches: Sequence[NewBatch], *, repeatable: bool
 ) -> dict[bytes, Enqueued]:
-    """Write jobs that may have unique keys, parents or batches.
+    """Insert jobs that may have a unique key, depend on other jobs, or belong to a batch.
 
-    Returns results by job id. A job without an entry was simply created. Raises Refused, AlreadyThere, UniqueConflict
-    or NotFound.
+    Returns the enqueue results by job id. A job that is missing from this dictionary was created normally. Raises
+    Refused, AlreadyThere, UniqueConflict or NotFound.
     """
     run_script(tx, check_parents_exist(jobs, batches))
     plain = [job for job in jobs if job.options.unique is None and not job.waits]
     for group in group_by_flags(job for job in plain if not has_share(job)):
         insert_jobs(tx, schema, group, repeatable=repeatable)
     unique = [job for job in jobs if job.options.unique is not None]
-    # Let parents take their unique keys before their children. If a child won a key that its parent also has, the
-    # parent would count as its duplicate, and the child would wait for itself.
+    # Of several jobs with the same unique key, the first in this list is kept and the others are its duplicates.
+    # So put each dependency before the jobs that need it, or a job could end up waiting for itself.
     if unique and any(job.after for job in jobs):
         unique = [job for job in topological_order(jobs) if job.options.unique is not None]
     answers, already_written = take_unique_keys(tx, schema, unique) if unique else ({}, set[bytes]())
@@ -150,16 +149,19 @@ def insert_with_dependencies(
 def _write_fair_share_jobs(
     tx: PostgresTx, schema: str, jobs: Sequence[NewJob], answers: Mapping[bytes, Enqueued], *, repeatable: bool
 ) -> None:
-    """Write only the jobs that go to a fair-share queue and wait for no other job or limit.
+    """Insert the jobs for queues in which tenants take turns (fair sharing).
 
-    Any unique keys must already have been acquired. Call this last. It locks the tenants' rows in the table `share`,
-    and to avoid deadlocks these must be a transaction's last locks.
+    This skips jobs that must wait for another job, or for a concurrency or rate limit. The caller must already have
+    reserved the jobs' unique keys.
+
+    Call this last in the transaction. It locks a row for each tenant, and taking any other lock afterwards could
+    deadlock.
     """
     to_write = [
         job for job in jobs if has_share(job) and not job.waits and (job.id not in answers or answers[job.id].created)
     ]
-    # If this enqueue is a retry, jobs without a unique key may already exist. Jobs with a unique key are known to be
-    # new, because they have only just acquired it.
+    # If this enqueue is a retry, the insert must skip the jobs that the first attempt has already written.
+    # Jobs with a unique key need no such check, because `take_unique_keys` has already made it.
     if repeatable:
         insert_fair_share_jobs(tx, schema, [job for job in to_write if job.options.unique is None], repeatable=True)
         to_write = [job for job in to_write if job.options.unique is not None]
@@ -167,9 +169,9 @@ def _write_fair_share_jobs(
 
 
 def insert_fair_share_jobs(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], *, repeatable: bool) -> None:
-    """Insert jobs of fair-share queues, like `insert_jobs`.
+    """Like `insert_jobs`, but for queues that alternate fairly between the jobs of different tenants.
 
-    Delayed jobs get their queue positions when they become due.
+    A delayed job gets its place in the queue only when it becomes due.
     """
     due_now = sorted((job for job in jobs if not is_timed(job)), key=lambda job: tenant_job_of(job)[1:])
     variants: tuple[tuple[str, ExtraColumns, list[list[NewJob]]], ...] = (
@@ -183,7 +185,11 @@ def insert_fair_share_jobs(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], 
 
 
 def insert_ordered_jobs(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], *, repeatable: bool) -> None:
-    """Insert jobs that must run in order, like `insert_jobs`. They must be due now and wait for nothing else."""
+    """Insert jobs that have an order key. Jobs with the same order key run one after another.
+
+    Pass only jobs that are due now and need to wait for nothing but their turn. See `insert_jobs` for the meaning of
+    `repeatable` and for the errors.
+    """
     statement = _statement(schema, "part_ordered", repeatable)
     run_insert(tx, statement, _chunk_values(statement, jobs, _order_key_columns), len(jobs))
 
@@ -225,10 +231,10 @@ def _write_waiting_jobs(
     *,
     repeatable: bool,
 ) -> None:
-    """Write only the jobs that must wait for parent jobs or per-key limits.
+    """Insert the jobs that cannot start yet, because they wait for other jobs or for a concurrency or rate limit.
 
-    Any unique keys must already have been acquired. Duplicates of existing jobs are skipped, and so are the jobs in
-    `already_written`.
+    The caller must already have reserved the jobs' unique keys. Jobs that duplicate a stored job are skipped, and so
+    are the jobs in `already_written`.
     """
     children = [
         job
@@ -238,13 +244,14 @@ def _write_waiting_jobs(
     if not children:
         return
     known: set[bytes] = set()
-    if not repeatable:  # This is not a repeated enqueue, so all jobs are new and none of them can have finished yet.
+    if not repeatable:  # This enqueue is not a retry, so the jobs that it creates cannot have finished yet.
         known = {job.id for job in jobs if job.id not in answers or answers[job.id].created} - set(already_written)
         known |= {batch for batch, job_ids in batch_members(jobs, batches, answers).items() if job_ids}
     key_owners = KeyOwners(jobs, answers)
     placed_children = [key_owners.with_actual_parents(job) for job in children]
     for group in group_by_flags(placed_children):
-        # Jobs with a unique key are known to be new here, so their insert need not check for existing rows.
+        # A retried enqueue normally checks whether its jobs were already inserted.
+        # Jobs with a unique key skip the check, because it was done when their keys were reserved.
         statement = _statement(schema, "part_waiting", repeatable and not group[0].flags & Flag.UNIQUE)
         run_insert(
             tx, statement, _chunk_values(statement, group, lambda chunk: _waiting_columns(chunk, known)), len(group)
@@ -255,10 +262,12 @@ def _write_waiting_jobs(
 
 
 def _waiting_columns(jobs: Sequence[NewJob], known: Collection[bytes]) -> dict[str, object]:
-    """Return the extra SQL array parameters for inserting jobs in the state `waiting`.
+    """Return the extra SQL parameters for inserting jobs in the state `waiting`, as arrays with one item per job.
 
-    For each job they give the number of its parents, and whether all those parents are in `known`, the jobs and batches
-    of the same enqueue. A job without parents waits only for per-key limits, which `resolve_dependencies` checks later.
+    - `edge_integers`: how many parents the job depends on. It is 0 if the job waits only for a concurrency or rate
+      limit.
+    - `told_integers`: 0 if `resolve_dependencies` must check the job after the commit. It is 1 if the job has parents
+      and all of them are in `known`, the ids that this same enqueue creates.
     """
     ordered = sorted(jobs, key=lambda job: job.id)
     return _ARRAYS.due(jobs) | {
@@ -268,14 +277,13 @@ def _waiting_columns(jobs: Sequence[NewJob], known: Collection[bytes]) -> dict[s
 
 
 def take_unique_keys(tx: PostgresTx, schema: str, jobs: Sequence[NewJob]) -> tuple[dict[bytes, Enqueued], set[bytes]]:
-    """Acquire the unique keys of new jobs in bulk, and handle duplicates.
+    """Reserve the unique keys of many new jobs at once, and detect the duplicates.
 
-    This works only for jobs whose `on_conflict` policy is to keep the existing job or to raise an error. A job that
-    gets its key is also inserted, unless it must start in the state `waiting`. If this enqueue is a retry, jobs that
-    the earlier attempt has written are left as they are.
+    - A job whose key is free is inserted, unless it must start in the state `waiting`.
+    - A duplicate is dropped or raises UniqueConflict. Only these two `on_conflict` modes are supported here.
+    - A job is left alone if an earlier attempt at this enqueue has already stored it.
 
-    Returns the results by job id, and the ids of the jobs for which nothing remains to be written. Raises
-    UniqueConflict or Refused.
+    Returns the enqueue results by job id, and the ids of the jobs that the caller must not insert. May raise Refused.
     """
     known: set[bytes] = {row[0] for row in tx.all("bulk_known", new_ids=ids([job.id for job in jobs]))}
     takers = _first_of_each_key(job for job in jobs if job.id not in known)
@@ -300,9 +308,8 @@ def take_unique_keys(tx: PostgresTx, schema: str, jobs: Sequence[NewJob]) -> tup
     for winners in group_by_flags(
         job for job in takers if job.id in answers and answers[job.id].created and not starts_waiting(job)
     ):
-        # Fail if one of the jobs already exists. An earlier attempt at this enqueue may have committed it since the
-        # check above. If that job has finished meanwhile, nothing would ever release the unique key that was just taken
-        # for it.
+        # An earlier attempt at this enqueue may have committed just now, and its jobs may even have finished.
+        # A key reserved for a finished job would never be released, so fail if a job exists instead of skipping it.
         insert_jobs(tx, schema, winners, repeatable=False)
     return (
         (answers | _resolve_key_conflicts(tx, conflicting), known | {job.id for job in conflicting})
@@ -314,8 +321,8 @@ def take_unique_keys(tx: PostgresTx, schema: str, jobs: Sequence[NewJob]) -> tup
 class NeedsGeneralEnqueue(Exception):
     """Raised internally when the fast bulk enqueue cannot handle the jobs. The caller then writes them one by one.
 
-    This happens if a job is a duplicate by its unique key and also has parents or an order key, so that it needs a
-    check for dependency cycles.
+    This happens when a job's unique key is already taken, and the job has dependencies or an order key. Handling such a
+    duplicate can create a dependency cycle, and the fast path does not check for cycles.
     """
 
 
@@ -351,5 +358,5 @@ def _first_of_each_key(jobs: Iterable[NewJob]) -> list[NewJob]:
 
 
 def key_of(job: NewJob) -> tuple[str, str]:
-    """Return the scope (the task name) and the unique key of a job that has one."""
+    """Return (task name, unique key), the pair by which duplicates of this job are recognized."""
     return job.task, job.options.unique or ""

@@ -35,14 +35,17 @@ REFRESH_US = 60 * SECOND
 Reads from a former primary still succeed, so errors alone would not reveal every failover.
 """
 TIMELINE_MEMORY_US = 2 * REFRESH_US
-"""How long to keep rejecting former primaries after the newest primary has disappeared.
+"""How long to keep rejecting older primaries after the newest primary has disappeared.
 
-The newest primary is recognized by its timeline, a number that PostgreSQL increases with each failover. The highest
-number must be forgotten eventually, because pg_upgrade resets it to 1.
+Each failover increases PostgreSQL's timeline number, so a server with a lower number than the highest one seen is
+outdated. That number must be forgotten eventually, because pg_upgrade resets it to 1.
 """
 
 UNKNOWN = 0
-"""The timeline value for a server that does not report one, such as some hosted variants of PostgreSQL."""
+"""The placeholder for a server's timeline (PostgreSQL's failover counter) if the server does not report one.
+
+Some hosted variants of PostgreSQL do not.
+"""
 _CONTENDED = ("40", "55P03", "57014")
 
 
@@ -54,7 +57,10 @@ class Hosts:
         self._clock = clock
         self._changed = Condition()
         self._answers: dict[Address, int | Exception] = {}
-        """For each host, its timeline if it is writable, or else the error from querying it."""
+        """The result of checking each host: a timeline number if the host accepts writes, and otherwise an exception.
+
+        PostgreSQL increases the timeline number at each failover.
+        """
         self._pending: set[Address] = set()
         self._highest_timeline = UNKNOWN
         self._highest_seen_at = self._refresh_at = clock.steady()
@@ -73,15 +79,15 @@ class Hosts:
                 self._query_all()
                 self._changed.wait_for(lambda: self._known_primary() or not self._pending)
                 self._wait_for_other_hosts()
-                # Wait again, because another thread may have started a new round of host queries in the meantime.
+                # Another thread may have just started a new search for the primary, so wait for that search too.
                 self._changed.wait_for(lambda: self._known_primary() or not self._pending)
             return self._known_primary() or self._raise_no_primary()
 
     def is_superseded(self, timeline: int) -> bool:
-        """Return whether a server with this timeline number has been replaced by a newer primary.
+        """Return whether a server is no longer the primary, because a failover has promoted another one.
 
-        PostgreSQL increases the timeline with each failover. This blocks only when the hosts are due to be queried
-        again, and then for at most `GRACE_US`.
+        `timeline` is the server's timeline id, a number that PostgreSQL increases at each failover. Occasionally, this
+        call first asks all hosts for their timeline ids, which blocks for at most `GRACE_US`.
         """
         if self._clock.steady() >= self._refresh_at:
             with self._changed:
@@ -141,9 +147,9 @@ def hosts_of(address: Address) -> Hosts | None:
 
 @lru_cache(64)
 def _hosts(address: Address, _pid: int) -> Hosts | None:
-    """Create the `Hosts` object.
+    """Return the object that tracks which of the URL's hosts is the primary, or None if there is only one host.
 
-    It is cached per process id, because a forked child cannot use its parent's threads or lock.
+    `_pid` gives each process its own cached object, because a forked child cannot use its parent's threads or lock.
     """
     servers = address.servers(balanced=True)
     return Hosts(servers, SystemClock()) if len(servers) > 1 else None
@@ -175,7 +181,10 @@ def failover_statement(name: str, schema: str = "relet") -> bytes:
 
 
 def timeline_of(connection: DeadlineConnection) -> int:
-    """Return the timeline on which the server is writing, or `UNKNOWN`. Raises psycopg.Error."""
+    """Return the server's timeline, a number that PostgreSQL increases with each failover, or `UNKNOWN`.
+
+    Raises psycopg.Error.
+    """
     with _if_supported():
         return _query_number(connection, failover_statement("timeline_now"))
     return UNKNOWN
@@ -201,10 +210,10 @@ def _query_number(connection: DeadlineConnection, sql: bytes) -> int:
 
 @contextmanager
 def _if_supported() -> Generator[None]:
-    """Ignore errors in the block that are due to a missing function, schema or write privilege.
+    """Ignore errors such as a missing SQL function, schema or write privilege in the `with` block.
 
-    This wraps the code that detects a failover and renews the workers' leases afterwards. Skipping the renewal is safe,
-    because a connection with such a problem could not expire any lease either.
+    The block either checks for a failover, or renews the workers' leases after one. Skipping the renewal is safe. A
+    connection that lacks the means for it cannot take jobs away from workers with expired leases either.
     """
     try:
         yield

@@ -13,7 +13,7 @@ from relet.store.postgres.migrate import version as schema_version
 from relet.store.relational.insights import RelationalInsights
 
 _PROBE = "doctor"
-"""The payload of a test notification. It matches no session id, so it wakes no worker."""
+"""The payload of the NOTIFY with which `relet doctor` tests notifications. It is no worker's id, so it wakes none."""
 
 
 class PostgresInsights(RelationalInsights):
@@ -73,6 +73,6 @@ class PostgresInsights(RelationalInsights):
         with suppress(Contended), db.translating_errors():  # The server's notification queue may be full.
             db.wire.command(f"notify \"{channel}\", '{_PROBE}'".encode())
         if db.pooled and (listening := db.listening_wire) is not None:
-            with suppress(psycopg.Error):  # The server delivers pending notifications before it ends a reply.
+            with suppress(psycopg.Error):  # An empty query makes the server deliver any pending notifications.
                 listening.command(b"select")
         return db.take_notified()

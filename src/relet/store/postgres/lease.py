@@ -1,8 +1,8 @@
 """Read which jobs a worker still owns, and whether an operator has asked it to stop or to cancel a job.
 
-Listing all of a worker's jobs can be slow. Each finished job leaves a dead index entry, which vacuum cannot remove
-while an old snapshot is open. A worker therefore asks for the full list only rarely. Its check each second covers just
-the jobs that it knows it is running.
+A worker makes this check every second, but usually only for the jobs that it knows it is running. It rarely asks for
+the list of all its jobs, because that query can be slow. Each finished job leaves a dead index entry behind, and vacuum
+cannot remove those while an old transaction is open.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from relet.store.postgres.arrays import ids, integers
 from relet.store.postgres.db_connection import PostgresDbConnection
 
 LIST_CLAIMS_TIMEOUT_MS = 2_000
-"""The timeout for listing all jobs that a worker owns, during a lease renewal.
+"""The timeout of the query that lists a worker's claimed jobs when the worker renews its lease.
 
-After a timeout, only the jobs that the worker says it is running are checked.
+If the query times out, the renewal checks only the jobs that the worker reports as running.
 """
 
 
@@ -50,10 +50,10 @@ def read_idle_state(db: PostgresDbConnection, session_id: bytes) -> SessionStatu
 
 
 def read_state_with_all_claims(db: PostgresDbConnection, session_id: bytes, known: KnownClaims) -> SessionStatus:
-    """Read a worker's status, including a list of all the jobs that it owns.
+    """Read a worker's status after a lease renewal, including all the jobs that the worker owns.
 
-    If listing them times out, only the jobs in `known` are checked. This runs right after the worker's lease was
-    renewed, and a slow listing must not make the renewal appear to have failed.
+    If listing all jobs times out, check only the jobs in `known`. Raising the timeout error would make the successful
+    renewal look like a failure.
     """
     try:
         with db.read() as tx:

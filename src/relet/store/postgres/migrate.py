@@ -78,9 +78,9 @@ def migrate(db: PostgresDbConnection, report: Report | None = None) -> int:
 
 
 def _create_schema(connection: DeadlineConnection, schema: str) -> None:
-    """Create the schema if it is missing.
+    """Create the PostgreSQL schema if it is missing.
 
-    The check comes first, because its owner may lack the right to create schemas.
+    `CREATE SCHEMA IF NOT EXISTS` alone would fail for a user who may not create schemas, even if the schema exists.
     """
     if not connection.execute("select 1 from pg_namespace where nspname = %s", (schema,)).fetchone():
         connection.execute(f'create schema if not exists "{schema}"'.encode())

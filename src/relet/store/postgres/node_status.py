@@ -59,8 +59,8 @@ def query_hosts(url: str) -> NodeStatusReport:
     if confirming < needed:
         obstacle = "commits wait for a synchronous standby that is not connected"
     standbys = min(len(primary.connected), sum(server.streaming for server in servers))
-    # Compute how many servers may still fail. Enough standbys must remain to confirm commits, and a majority of all
-    # hosts must remain to elect a new primary.
+    # Compute how many more servers may fail.
+    # Enough standbys must remain to confirm commits, and a majority of all hosts must remain to elect a new primary.
     may_fail = max(0, standbys - max(needed, len(servers) // 2)) if needed and not obstacle else 0
     return NodeStatusReport("postgresql", nodes, obstacle, may_fail, primary.position, tuple(_advice(nodes, needed)))
 
@@ -97,7 +97,9 @@ def _read_status(connection: DeadlineConnection, server: _Server) -> None:
 
     sent = _CLOCK.now()
     now, server.standby, server.read_only, server.version = row("server_facts")
-    # The server read its clock at some point during the query. Report only the offset beyond that time span.
+    # Do not mistake network latency for a clock offset.
+    # The offset is 0 if the server's time lies between the start and the end of the query.
+    # Otherwise it is the distance to the nearer of those two times.
     server.clock_offset_us = now - min(max(now, sent), _CLOCK.now())
     if server.standby:
         server.position, server.streaming, server.timeline, server.slot = row("standby_facts")
@@ -126,7 +128,8 @@ def _role_and_problem(server: _Server, primary: _Server | None) -> tuple[NodeRol
         return "down", server.error
     if server.standby or primary is None:
         return "follower", "" if server.streaming else "it does not stream from a primary"
-    # A writable host with the primary's timeline number is the primary itself, possibly reached through a pooler.
+    # This host accepts writes. It is either the primary under a second address, such as a pooler's, or an old primary.
+    # An old primary has a different timeline, the number that PostgreSQL increases at each failover.
     if server.timeline == primary.timeline:
         return "leader", ""
     return "stale", "a deposed primary that still runs"

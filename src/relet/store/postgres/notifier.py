@@ -14,9 +14,12 @@ IDLE_GAP_US = 3 * MS
 FLOOD_GAP_US = 5 * MS
 """If notifications are on average closer together than this, the worker turns them off and polls instead."""
 POLLING_US = SECOND
-"""How long a worker polls before it turns notifications on again, to see whether they are still too frequent."""
+"""How long a worker turns notifications off and polls for jobs, when notifications arrive too fast.
+
+It then turns them on again to see whether they have slowed down.
+"""
 MAX_EMPTY_POLLS = 8
-"""A polling worker turns notifications on early if this many polls in a row find no job."""
+"""A worker switches from polling back to notifications as soon as this many polls in a row find no job."""
 
 
 class PostgresNotifier:
@@ -37,9 +40,9 @@ class PostgresNotifier:
         return self._db.take_notified()
 
     def close(self) -> None:
-        """Close the placeholder socket that `fileno` returns while the database is disconnected.
+        """Close the placeholder sockets, but not the database connection.
 
-        The database connection itself stays open.
+        The placeholders give the worker a socket to wait on while the database is disconnected.
         """
         for end in self._idle_sockets:
             end.close()
@@ -51,8 +54,11 @@ class SleepState:
     A worker is marked as asleep when it finds no job to claim. It is marked as awake only after it has kept finding
     jobs for a while. Under light load each job therefore causes a notification, and under heavy load none does.
 
-    Workers that share a heavy load often find no job, because another worker was faster. A worker is therefore also
-    marked as awake while notifications would arrive more often than it polls. This class does no I/O.
+    That rule alone fails when several workers share a heavy load. Each often finds no job because another was faster,
+    and so would be flooded with notifications. A worker that gets too many is therefore marked as awake for a while,
+    and polls instead.
+
+    This class does no I/O.
     """
 
     def __init__(self) -> None:
@@ -71,12 +77,19 @@ class SleepState:
         return not self._marked_asleep
 
     def begin_turn(self, now: int) -> None:
-        """Record that the worker calls the store again, in order to notice whether it was idle in between."""
+        """Restart the timer that measures how long the worker has been busy, if the worker has been idle.
+
+        Once the timer reaches `BUSY_US`, the worker stops getting notifications of new jobs. Call this before each
+        transaction that saves results or claims jobs.
+        """
         if self._exhausted_at is not None and now - self._exhausted_at >= IDLE_GAP_US:
             self._busy_since = None
 
     def record_notifications(self, total: int, now: int) -> None:
-        """Switch to polling if notifications have been very frequent. `total` counts all that have ever arrived."""
+        """Switch the worker to polling if new-job notifications arrive too often.
+
+        `total` is the number of notifications received so far.
+        """
         counted_us = now - self._counting_since
         if counted_us >= BUSY_US:
             if (total - self._counted) * FLOOD_GAP_US > counted_us:
@@ -85,11 +98,14 @@ class SleepState:
             self._counting_since = now
 
     def record_claim(self, session_id: bytes, claimed: int, now: int, *, exhausted: bool = False) -> bool | None:
-        """Record how many jobs a worker has just claimed, and return whether it should now be notified of new jobs.
+        """Decide, after a worker has polled for jobs, whether it should be sent a NOTIFY for new ones.
 
-        Returns True to mark the worker as asleep, which turns notifications on, False to mark it as awake, and None for
-        no change. `now` is a reading of any monotonic clock. `exhausted` means that the worker got fewer jobs than it
-        asked for.
+        Returns True to turn notifications on (the worker is idle), False to turn them off (it is busy), or None for no
+        change.
+
+        - `claimed`: the number of jobs that the poll returned.
+        - `exhausted`: the poll returned fewer jobs than the worker asked for.
+        - `now`: the time on any monotonic clock.
         """
         self._exhausted_at = now if exhausted else None
         if session_id != self._session_id:

@@ -18,7 +18,7 @@ def open_postgres(url: str, reconnect_window: ReconnectWindow | None = None, lis
     """Connect and check the schema. Raises SettingsError, StoreUnavailable or SchemaMismatch (run `relet migrate`)."""
     db = PostgresDbConnection(Address.parse(url, listen_url), reconnect_window)
     try:
-        db.ready(writes=False)  # Connect first, so that an unreachable server is not tried twice.
+        db.ready(writes=False)  # Connect without retries, so that an unreachable server fails fast.
         retry_after_disconnect(SystemClock(), verify, db)
     except BaseException:
         db.close()

@@ -34,7 +34,7 @@ POOLED_TIMELINE_CHECK_US = SECOND
 The check is needed because a pooler keeps the client's connection open during a failover.
 """
 HELD_NOTIFICATION = "RL001"
-"""The SQLSTATE of a notice from Relet's SQL functions, which asks this client to send a NOTIFY after the commit."""
+"""A custom SQLSTATE with which Relet's SQL functions tell the client: "send a NOTIFY after you commit"."""
 
 
 _CLOCK = SystemClock()
@@ -53,11 +53,11 @@ class ReconnectingConnection:
         self.notified = False
         """Set when a notification arrives, and cleared by `take_notified`."""
         self.notification_count = 0
-        """The number of notifications that have arrived for this connection's worker session."""
+        """The number of notifications that have arrived for the worker that uses this connection."""
         self.listener = b""
-        """The id of the worker session whose notifications this connection accepts."""
+        """The session id of the worker that uses this connection. Notifications for other workers are ignored."""
         self.held_notifications: set[str] = set()
-        """The wake-up notifications for workers that the SQL function `wake` has deferred until after the commit."""
+        """The NOTIFY messages that will wake workers, which this client must send after its transaction commits."""
         self.committing = False
         """Whether a commit may have been sent and not yet acknowledged."""
         self.unreplicated = ""
@@ -246,9 +246,9 @@ class ReconnectingConnection:
         return notified
 
     def _on_notify(self, notify: Notify) -> None:
-        """Handle a notification.
+        """Record a PostgreSQL NOTIFY if it is meant for this worker.
 
-        An empty payload is for all workers, and any other lists the session ids that it is for.
+        The payload lists the session ids of the workers to wake. An empty payload means all workers.
         """
         if not notify.payload or self.listener.hex() in notify.payload:
             self.notified = True
@@ -258,11 +258,14 @@ class ReconnectingConnection:
         """Handle a notice from the server.
 
         Three kinds matter:
+
         - A request from Relet's SQL functions to send a NOTIFY after the commit.
         - A FATAL notice, which means that the server is closing the connection.
-        - A warning during a commit, which means that the synchronous standby has not confirmed the commit. It is
-          recognized by its SQLSTATE, because its text depends on the server's language. An immediate shutdown
-          (`quickdie`) sends a similar warning that says nothing about the commit, so that one is ignored.
+        - A warning during a commit, which means that the synchronous standby has not confirmed the commit.
+
+        That warning is recognized by its SQLSTATE, because its text depends on the server's language. PostgreSQL's
+        immediate shutdown (the function `quickdie`) sends an unrelated warning with the same SQLSTATE, which is
+        ignored.
         """
         if notice.sqlstate == HELD_NOTIFICATION and notice.message_primary:
             self.held_notifications.add(notice.message_primary)
@@ -272,10 +275,12 @@ class ReconnectingConnection:
             self.unreplicated = notice.message_primary or "a warning during the commit"
 
     def reset_for_reuse(self) -> bool:
-        """Undo what user code has changed on the connection. Returns False if the connection must be closed instead.
+        """Reset the connection after user code has used it. Returns False if it must be closed instead.
 
-        Behind a pooler in transaction mode, the server session is not reset, because it already belongs to other
-        clients. Behind any other pooler, or if the mode is unknown, the result is False.
+        - On a direct connection, the server session is reset.
+        - Behind a pooler in transaction mode, the connection is reused as it is. Its server session has already gone
+          back to the pooler.
+        - Behind any other pooler, or if the mode is unknown, the connection must be closed.
         """
         wire = self.connected
         if wire is None or self._listening or wire.connection.pgconn.transaction_status != TransactionStatus.IDLE:
@@ -286,7 +291,7 @@ class ReconnectingConnection:
             wire.connection.add_notice_handler(self._on_notice)
             if self.pooled:
                 return self._is_transaction_pooled(wire)
-            # The counts of prepared statements differ if user code has prepared its own, or has deallocated Relet's.
+            # A different count means that user code has added or removed prepared statements, so do not reuse it.
             return reset_session(wire.connection) == wire.prepared_count
         except psycopg.Error:
             return False

@@ -41,10 +41,10 @@ MANY_CLAIMS = 100
 """When at least this many jobs are claimed at once, one index scan finds them faster than one lookup per job."""
 
 LARGE_TURN = 100
-"""The size from which a worker saves job outcomes and claims new jobs in parallel, on two connections.
+"""How many jobs a worker must both finish and claim at once before it uses two database connections.
 
-Both the number of outcomes and the number of requested jobs must reach it. Below this size, a second statement and its
-commit cost more than they save.
+One connection then saves the outcomes while the other claims the new jobs. With fewer jobs, the second statement and
+its commit cost more time than they save.
 """
 SECOND_CONNECTION_IDLE_US = 60 * SECOND
 """The idle time after which the extra connection for parallel statements is closed.
@@ -59,9 +59,10 @@ _SUCCEEDED = State.SUCCEEDED
 _UNIQUE = int(Flag.UNIQUE)
 _COUNTED = int(Flag.COUNTED)
 _SLOW_PATH_FLAGS = ~(_UNIQUE | _COUNTED | int(Flag.FAIR | Flag.FLOW | Flag.RESUMES))
-"""The job flags that rule out saving the job's outcome with the fast single SQL statement.
+"""A bit mask of the job features that need extra work when the job ends, such as having dependent jobs.
 
-The mask is a plain integer, because enum operations would be the slowest part of the check.
+The outcome of such a job cannot be saved with one fast SQL statement. The mask is a plain integer, because enum
+operations are slow.
 """
 
 
@@ -69,27 +70,27 @@ class TurnStatementResult(msgspec.Struct, frozen=True):
     """The result of the SQL statement that writes the outcomes of runs and claims new jobs."""
 
     now: int | None
-    """The store's time, or None if the worker is no longer registered."""
+    """The database's current time, or None if the worker that ran the statement is no longer registered."""
     live: bool
     claims: tuple[Claim, ...]
     missing: list[int]
-    """The indexes of the run outcomes that the SQL statement did not write.
+    """The job results that this statement did not save, as indexes into the list that the worker sent.
 
-    Either the worker no longer holds the job, or the job needs extra work, for example because another job has started
-    to depend on it.
+    The statement handles only simple cases. It skips a job that the worker no longer owns. It also skips a job that
+    needs extra work, for example because another job now depends on it.
     """
     limited: tuple[LimitedQueue, ...] = ()
     walk_us: int | None = None
     first_rows: Sequence[Row] = ()
-    """The result rows of the first of the statements that were sent together in one round trip."""
+    """The rows that the first SQL statement returned, when several were sent in one round trip."""
 
 
 @cache
 def _statement(schema: str, settles: bool, unique: bool, claims: str, limited: bool, effect: str) -> Prepared:
-    """Compose the SQL statement that writes run outcomes and claims jobs, using only the fragments that are needed.
+    """Build the SQL statement that saves job results and claims new jobs, leaving out the parts that are not needed.
 
-    `claims` is "few" or "many" for the number of jobs to claim, or "" for none. `effect` names a fragment that is
-    included only for its side effect, such as waking other workers, or is "".
+    - `claims`: how many jobs to claim: "few", "many", or "" for none.
+    - `effect`: the name of an extra piece of SQL to run, for example to wake other workers, or "" for none.
     """
     part = load_parts()
     middle = [part["part_settle"], part["part_ran"]] * settles + [part["part_unique"]] * unique
@@ -118,10 +119,10 @@ def load_parts() -> dict[str, str]:
 
 
 def all_plain(settles: Sequence[Settle], ignoring: int = 0) -> bool:
-    """Return whether all these job outcomes are simple enough to be saved by one fast SQL statement.
+    """Return whether one fast SQL statement can save all these job outcomes.
 
-    They must be successes of distinct jobs that no other job waits for. Job flags in `ignoring` are tolerated, but the
-    caller must then do the extra work that those flags require.
+    Each job must have succeeded, and must appear only once. It must not have a flag that requires extra work, such as
+    unblocking a dependent job. A caller that does this work itself can pass the flag in `ignoring`.
     """
     special = _SLOW_PATH_FLAGS & ~ignoring
     jobs = {settle.job_id for settle in settles if settle.to is _SUCCEEDED and not settle.flags & special}
@@ -211,10 +212,11 @@ def _claim_params(request: ClaimRequest) -> dict[str, object]:
 
 
 def _limited_queues(limits: list[str] | None, left: str | None, request: ClaimRequest) -> tuple[LimitedQueue, ...]:
-    """Return how many more jobs the worker may start from each requested queue that has a concurrency or rate limit.
+    """Return the requested queues that have a concurrency or rate limit, with their free capacity.
 
-    If the worker did not know about any limits (`request.limited` is empty), they were not locked, and nothing was
-    claimed from those queues. The entries then only name the queues, with `held` set to False.
+    A worker can claim from such a queue only if it asks to lock the queue's limit, in `request.limited`. A worker that
+    does not know about the limits yet locks none. The queues are then returned with `held=False` and no capacity, which
+    tells the worker to lock them next time.
     """
     if limits is None:
         return ()
@@ -226,9 +228,9 @@ def _limited_queues(limits: list[str] | None, left: str | None, request: ClaimRe
 
 
 def _unaccepted_indexes(settles: Sequence[Settle], accepted: set[tuple[bytes, int]]) -> list[int]:
-    """Return the indexes of the run outcomes that the store did not accept.
+    """Return the indexes of the job results in `settles` that the store did not accept.
 
-    If the same run appears twice, only its first outcome counts as accepted.
+    If the list has two results for the same run of a job, the second is never accepted.
     """
     indexes: list[int] = []
     for index, settle in enumerate(settles):
@@ -283,9 +285,10 @@ def _claims_from_rows(rows: list[Row], now: int, request: ClaimRequest, cipher: 
 
 
 def _in_order(job_ids: list[bytes], found_ids: list[bytes] | None, column: list[Any] | None) -> list[Any]:
-    """Reorder the values in `column` from the order of `found_ids` to that of `job_ids`.
+    """Return the values in `column`, reordered to match `job_ids`.
 
-    A job that is missing from `found_ids`, because it was deleted manually from the database, gets None.
+    `column` and `found_ids` are parallel lists from a query. A job that the query did not find, because it was manually
+    deleted from the database, gets None.
     """
     return list(map(dict(zip(found_ids or (), column or (), strict=True)).get, job_ids))
 
@@ -293,11 +296,12 @@ def _in_order(job_ids: list[bytes], found_ids: list[bytes] | None, column: list[
 def settle_and_admit_next(
     tx: PostgresTx, schema: str, session_id: bytes, settles: Sequence[Settle], before: Sequence[Bound]
 ) -> tuple[SettleAnswer, ...]:
-    """Save the outcomes of successful jobs, add them to the statistics, and release the jobs that were waiting behind
-    them.
+    """Save the results and statistics of successful jobs, and let the jobs that were queued behind them proceed.
 
-    A released job is either the next one with the same order key, or was waiting for capacity in a per-key limit. The
-    finished jobs must need no other extra work, such as updating dependent jobs. The statements in `before` run first.
+    A job is queued behind another if they have the same order key, or use the same per-key concurrency or rate limit.
+    This fast path updates nothing else, so do not use it for a job that has dependent jobs, for example.
+
+    The SQL statements in `before` run first.
     """
     missing = frozenset(run_turn_statement(tx, schema, session_id, settles, None, before).missing)
     if not missing:
@@ -331,11 +335,12 @@ def settle_any(
 def collect_answers(
     settles: Sequence[Settle], missing: Sequence[int], write: Callable[[list[Settle]], Sequence[SettleAnswer]]
 ) -> tuple[SettleAnswer, ...]:
-    """Save the job outcomes that a bulk statement has skipped, and return the store's answer for every outcome, in
-    order.
+    """Finish saving a batch of job outcomes, after a bulk write has saved only some of them.
 
-    `missing` holds the indexes of the skipped outcomes in `settles`, and `write` saves them. All others were already
-    saved, and are reported as accepted.
+    `settles` is the whole batch, and `missing` holds the indexes of the unsaved outcomes. The function `write` saves
+    those.
+
+    Returns the store's answer for each outcome, in order. The answer for an outcome that was already saved is ACCEPTED.
     """
     answers = [SettleAnswer.ACCEPTED] * len(settles)
     for index, answer in zip(missing, write([settles[index] for index in missing]), strict=True):
@@ -361,9 +366,9 @@ def _write_successes(
 class TurnRunner:
     """Saves a worker's job outcomes and claims new jobs for it, on two connections in parallel if there are many.
 
-    A SQL statement runs in a single server process, which limits how fast a worker can get through a backlog. Saving
-    and claiming touch different rows, so they can run in parallel unless a queue has a limit. Both run in autocommit
-    mode.
+    PostgreSQL runs each statement in a single process, so two statements get through a backlog faster than one. Saving
+    and claiming can run side by side because they touch different rows. If a queue has a concurrency or rate limit,
+    that is no longer true, and one connection is used. Both connections are in autocommit mode.
     """
 
     def __init__(self, db: PostgresDbConnection, clock: Clock) -> None:
@@ -375,9 +380,9 @@ class TurnRunner:
     def turn(
         self, session_id: bytes, settles: Sequence[Settle], request: ClaimRequest | None, meanwhile: WhileWaiting = None
     ) -> TurnStatementResult:
-        """Write the outcomes of runs and claim new jobs. Raises StoreError.
+        """Save the results of a worker's finished jobs, and claim new jobs for it. Raises StoreError.
 
-        After OutcomeUnknown, the outcomes, the claims or both may have been written.
+        If the error is OutcomeUnknown, either or both of these writes may have been committed.
         """
         large = request is not None and min(len(settles), request.limit) >= LARGE_TURN and not request.limited
         if not (large and self._second_is_ready()):
@@ -397,7 +402,8 @@ class TurnRunner:
                 _run_autocommit_turn(self._first, session_id, (), request, settle), missing=settled.result(0).missing
             )
         except Exception as error:
-            # Stop using the second connection for a while. If the retry fails too, it is then clear what was written.
+            # Saving results and claiming jobs ran on two connections, and either may have committed despite the error.
+            # Use only one connection for a while.
             self._failed_at = self._clock.steady()
             raise OutcomeUnknown(
                 "An error occurred while the worker was saving the outcomes of finished jobs and claiming new "

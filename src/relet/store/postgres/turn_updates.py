@@ -54,10 +54,9 @@ def run_turn_with_updates(
     updates: JobUpdates,
     request: ClaimRequest | None,
 ) -> tuple[TurnStatementResult, Sequence[Recorded]]:
-    """Store job updates, write the outcomes of runs and claim new jobs, in one transaction.
+    """Save the logs, progress and flow steps of jobs, save job outcomes, and claim new jobs, in one transaction.
 
-    Returns the result of the statement that writes outcomes and claims jobs, and the store's reply for each step, in
-    order.
+    Returns the result for the outcomes and claims, and one reply for each flow step, in order.
     """
     before = bind_updates(tx, session_id, settles, updates)
     result = run_turn_statement(tx, schema, session_id, settles, request, before)
@@ -65,9 +64,10 @@ def run_turn_with_updates(
 
 
 def bind_updates(tx: PostgresTx, session_id: bytes, successes: Sequence[Settle], updates: JobUpdates) -> list[Bound]:
-    """Return the statements that lock the worker's session and then save logs, progress and successful flow steps.
+    """Return the SQL statements that save the logs, progress and successful flow steps of running jobs.
 
-    The updates must satisfy `fits_one_round_trip`.
+    The first statement locks the worker's row. The caller must check that the updates can be sent in a single database
+    request (see `fits_one_round_trip`).
     """
     if not updates:
         return []
@@ -81,9 +81,9 @@ def bind_updates(tx: PostgresTx, session_id: bytes, successes: Sequence[Settle],
 def bind_logs_and_progress(
     tx: PostgresTx, session_id: bytes, successes: Sequence[Settle], updates: JobUpdates
 ) -> list[Bound]:
-    """Return the statements that write these log lines and progress reports.
+    """Return the SQL statements that save the jobs' log lines and progress.
 
-    The progress of the runs in `successes` is left out, because a job that has succeeded has none.
+    Progress is skipped for the jobs in `successes`, because a job's progress is not kept once it has succeeded.
     """
     ended = {(settle.job_id, settle.epoch) for settle in successes}
     progress = [report for report in updates.progress if (report.job_id, report.epoch) not in ended]

@@ -93,11 +93,11 @@ class _DecodingContext:
 
 
 class Wire:
-    """Low-level access to one open connection, bypassing psycopg's cursors.
+    """Low-level access to one open PostgreSQL connection, bypassing psycopg's cursors.
 
-    `dedicated` means that the connection has a server session to itself, on which prepared statements and settings
-    persist. That is not so behind a pooler in transaction mode. `keeps_statements` then tells whether the pooler
-    supports prepared statements anyway.
+    - `dedicated`: True if the connection has its own server session, which keeps prepared statements and settings.
+      False behind a pooler such as PgBouncer in transaction mode.
+    - `keeps_statements`: True if such a pooler supports prepared statements.
     """
 
     def __init__(
@@ -110,14 +110,18 @@ class Wire:
     ) -> None:
         self.connection = connection
         self._setup_statements = [_SET_ISOLATION] * must_set_isolation + [APPLY_RELET_SETTINGS]
-        """The settings to send before each autocommit statement when a pooler shares the server session."""
+        """The statements that apply Relet's session settings.
+
+        Behind a pooler such as PgBouncer, which does not keep settings, they are sent before every autocommit
+        statement.
+        """
         self._pg = connection.pgconn
         self._dedicated = dedicated
         self.keeps_statements = dedicated or keeps_statements
         self._prepared_names: set[bytes] = set()
         self._decode = Transformer(_DecodingContext(connection))
         self.meanwhile: WhileWaiting = None
-        """A callback with the caller's own work, which is run once while the server executes the next statement."""
+        """A callback to run once, while the server executes the next SQL statement. It puts the waiting time to use."""
         self.rejected_write = False
         """Whether the server has rejected a write because it is read-only."""
 
@@ -149,7 +153,10 @@ class Wire:
         self._send(statement, next(rows))
 
     def execute_autocommit(self, statement: Prepared, values: Sequence[bytes | None]) -> StatementResult:
-        """Run one statement as its own transaction. Behind a pooler, the settings are sent in the same round trip."""
+        """Run one statement as its own transaction.
+
+        A connection pooler does not preserve session settings, so behind one they are resent in the same round trip.
+        """
         if self._dedicated:
             return self.execute(statement, values)
         return self.execute_together([(statement, values)], autocommit=True)[0]
@@ -175,14 +182,19 @@ class Wire:
         return len(self._prepared_names)
 
     def replace_connection_object(self) -> None:
-        """Continue with a new psycopg object on the same server connection. See `DeadlineConnection.hand_over`."""
+        """Wrap the open server connection in a new psycopg object, and make the old object unusable.
+
+        User code may have kept the old object, and must not write into a later transaction with it. See
+        `DeadlineConnection.hand_over`.
+        """
         self.connection = self.connection.hand_over()
         self._decode = Transformer(_DecodingContext(self.connection))
 
     def begin(self, sql: str, timeout_sql: str = "") -> None:
-        """Open a transaction. `timeout_sql` is an extra setting for this transaction only.
+        """Open a transaction. `timeout_sql` is an optional statement that sets a timeout for this transaction only.
 
-        Behind a pooler, Relet's settings are sent too, because the server session may be a different one each time.
+        A pooler such as PgBouncer may give each transaction a different server session. Behind a pooler, this therefore
+        also applies Relet's session settings again.
         """
         settings = [] if self._dedicated else [USE_RELET_SETTINGS]
         self.command(b"; ".join([sql.encode(), *settings, *([timeout_sql.encode()] if timeout_sql else [])]))

@@ -1,4 +1,7 @@
-"""Assemble the store methods that operators use, and implement saved search queries and the record of app releases."""
+"""The store methods for operators.
+
+This module implements saved searches and the history of app releases. The other methods come from other modules.
+"""
 
 from __future__ import annotations
 

@@ -49,16 +49,18 @@ class CauseMethods(StoreMethods):
 
 
 def _recurred_causes(tx: Tx, causes: Sequence[Cause], histories: Mapping[str, CauseHistory]) -> set[str]:
-    """Return the keys of the groups of similar failures that have come back after being resolved.
+    """Return the keys of the errors that have come back after being fixed.
 
-    A group has come back if it has new dead letters and all its older ones are resolved. Its latest old dead letter is
-    checked first. During an incident that one is usually still unresolved, so the rest need not be read.
+    An error has come back if it has new dead letters, and all its old dead letters are marked as resolved.
+
+    To save reading all the old ones, the most recent is checked first. If the error was never fixed, that one is
+    usually unresolved, which settles the question.
     """
     renewed = [known for cause in causes if (known := histories.get(cause.key)) and cause.first_at > known.last_at]
     quiet = [known for known in renewed if known.key not in (_open_causes(tx, known.last_at, known.last_at) or ())]
     if not quiet:
         return set()
-    # Look for unresolved dead letters only up to each group's latest known failure. Later ones are the new failures.
+    # Look for older dead letters that are still unresolved. They show that their error was never fixed.
     until_at = max(known.last_at for known in quiet)
     older = _open_causes(tx, min(known.first_at for known in quiet), until_at)
     if older is None:
@@ -67,7 +69,7 @@ def _recurred_causes(tx: Tx, causes: Sequence[Cause], histories: Mapping[str, Ca
 
 
 def _open_causes(tx: Tx, since_at: int, until_at: int) -> dict[str, int] | None:
-    """Return when each group of similar failures had its first unresolved dead letter in this period.
+    """Group this period's unresolved dead letters by similar errors, and return the time of each group's first failure.
 
     Returns None if there are too many dead letters to examine.
     """
@@ -86,10 +88,10 @@ def _write_history(tx: Tx, cause: Cause, before: CauseHistory | None, history: C
 
 
 def _notify_webhooks(tx: Tx, cause: Cause, event: str) -> None:
-    """Notify webhooks that a kind of failure has appeared for the first time or has come back.
+    """Notify webhooks that jobs are failing with a new error, or with an error that has come back.
 
-    Skips failures that an operator has chosen to ignore. Also skips old dead letters that are examined for the first
-    time, for example after an upgrade.
+    Nothing is sent if an operator has muted the error. Nothing is sent either for old failures that Relet notices only
+    now, for example after an upgrade.
     """
     job = read_job(tx, cause.jobs[0])
     is_old = cause.first_at < int(tx.all("session_now")[0][0]) - DAY

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 SCAN_PAGE_SIZE = 200
 SCAN_PAGE_BYTES = 2_000_000
-"""The size at which a page of values to re-encrypt ends early, so that other writers are not blocked for long."""
+"""A batch of values to re-encrypt is full at this many bytes, so that it does not block other writers for long."""
 
 
 class EncryptionMethods(StoreMethods):
@@ -102,7 +102,7 @@ def _scan_page(db: DbConnection, after: str, *, rotate: bool) -> Scanned:
 
 
 def _decode_cursor(after: str) -> tuple[int, dict[str, Any]]:
-    """Decode a scan cursor into the index of a table and the primary key after which to continue."""
+    """Decode the paging cursor of a scan over encrypted values into (table index, last primary key read)."""
     with suppress(ValueError, IndexError, msgspec.MsgspecError):
         table_index, key = msgspec.msgpack.decode(bytes.fromhex(after), type=tuple[int, list[Any]])
         least = TABLES[table_index].least_key

@@ -49,10 +49,13 @@ class WebhookMethods(StoreMethods, ABC):
 
     @abstractmethod
     def _resolve_after_commit(self, jobs: Sequence[NewJob]) -> None:
-        """Make newly committed jobs that send webhooks ready, as far as each receiver's concurrency limit allows."""
+        """Let these new webhook delivery jobs start, now that they are committed.
+
+        A job keeps waiting if its receiver already has the maximum number of deliveries in progress.
+        """
 
     def _sync_triggers(self, tx: Tx) -> None:
-        """Enable the triggers that record events if any webhook is active, and disable them otherwise."""
+        """Enable the database triggers that record events for webhooks if any webhook is active, and else disable them."""
         tx.all("listen_out")
 
     @retry_transient
@@ -300,10 +303,10 @@ def _webhook_row(row: Row) -> WebhookRow:
 
 
 def _delivery_params(tx: Tx, row: Row) -> dict[str, Any] | None:
-    """Return the SQL parameters for the webhook message about one event from the table `outbox`.
+    """Return the SQL parameters that create a webhook message from an event, which is a row of the table `outbox`.
 
-    If the event names no registered webhook, the message goes to the URL in its job's `notify` option. Returns None if
-    that job no longer exists.
+    The message goes either to a registered webhook or to the URL in a job's `notify` option. In the second case,
+    returns None if the job has been deleted.
     """
     _, webhook, event, job_id, epoch, at, details = row
     url = "" if webhook else _notify_url(tx, job_id)
@@ -331,7 +334,7 @@ def _receiver_key(webhook: str, url: str) -> str:
 
 
 def _sender_job(job_id: bytes, delivery_id: bytes, receiver: str) -> NewJob:
-    """Build the job that sends a delivery."""
+    """Build the job that sends one webhook message."""
     options = Options(deadline_us=GIVE_UP_US, gates=((LIMIT, receiver, 1),))
     return NewJob(job_id, TASK, QUEUE, args=json.dumps({"delivery": delivery_id.hex()}), options=options)
 

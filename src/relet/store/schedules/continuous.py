@@ -25,7 +25,10 @@ CANCELLED_BY = "relet"
 
 
 class _Run(NamedTuple):
-    """A job of a continuous schedule, with the settings that it was created with. It has no pending cancel request."""
+    """A job that a continuous schedule has started, and that is not being cancelled. It repeats its task endlessly.
+
+    The fields are the job's own, so they differ from the schedule's if the schedule has been edited since.
+    """
 
     schedule: str
     job_id: bytes
@@ -35,7 +38,7 @@ class _Run(NamedTuple):
     priority: int
 
     def matches(self, schedule: Schedule) -> bool:
-        """Return whether the schedule's current definition would create the same job."""
+        """Return whether this job still has the same task, queue, arguments and priority as its schedule."""
         return self[2:] == (schedule.task, schedule.queue, schedule.args, schedule.priority)
 
 
@@ -44,9 +47,9 @@ class ContinuousScheduleMethods(ControlMethods):
 
     @retry_transient
     def record_passes(self, passes: Sequence[Passes]) -> None:
-        """Record successful passes (iterations) of continuously running jobs.
+        """Record successful iterations of jobs that call their task in an endless loop (`continuous=True`).
 
-        Jobs are locked before their schedules, because a transaction that ends a run locks them in that order too.
+        To avoid deadlocks, this locks jobs first and schedules second, like the transaction that finishes a job.
         """
         counters = [
             {"job_id": report.job_id, "session_id": report.session_id, "epoch": report.epoch}
@@ -61,9 +64,9 @@ class ContinuousScheduleMethods(ControlMethods):
             tx.many("pass_record", successes)
 
     def trim_schedules(self, grace_us: int) -> list[SurplusRun]:
-        """Cancel the continuously running jobs that their schedules no longer need, each in its own transaction.
+        """Cancel always-running jobs that are no longer needed, for example because their schedule was paused.
 
-        Other workers may find the same jobs, which is safe because cancelling is idempotent.
+        Each job is cancelled in its own transaction. It is harmless if another worker cancels the same job too.
         """
         surplus = [run for batch in self.isolation.batch("continuous schedules", self._find_surplus) for run in batch]
         run_one = self.isolation.run_one
@@ -90,15 +93,16 @@ def _find_surplus_runs(tx: Tx, selection: Selection) -> list[SurplusRun]:
 
 
 def _surplus_of(name: str, row: ScheduleRow | None, runs: Sequence[_Run]) -> Iterator[SurplusRun]:
-    """Yield the jobs of a continuously running schedule that must be cancelled. `runs` is sorted oldest first.
+    """Yield the jobs to cancel for a schedule that keeps a fixed number of copies of a task running.
 
-    If more copies are running than the schedule specifies, the newest are cancelled.
+    `runs` is sorted oldest first. If there are too many copies, the newest are cancelled.
     """
     reason = _stop_reason(name, row)
     if row is None or reason:
         yield from (SurplusRun(name, run.job_id, reason) for run in runs)
         return
-    if row.unreadable:  # A later version of Relet wrote this schedule, and its workers manage the runs.
+    # A newer version of Relet wrote this schedule, so leave its jobs to the workers of that version.
+    if row.unreadable:
         return
     schedule = row.definition
     kept = 0
@@ -112,7 +116,7 @@ def _surplus_of(name: str, row: ScheduleRow | None, runs: Sequence[_Run]) -> Ite
 
 
 def _stop_reason(name: str, row: ScheduleRow | None) -> str:
-    """Return why the schedule must have no runs at all, or an empty string if it may have runs."""
+    """Return why all jobs of this schedule must be stopped, or "" if they may keep running."""
     if row is None:
         return f"schedule {name!r} was deleted"
     kind = row.definition.kind

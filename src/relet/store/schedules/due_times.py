@@ -49,7 +49,7 @@ def _correct_retries(tx: Tx, selection: Selection) -> int:
     retries = [
         {"job_id": job_id, "epoch": epoch, "ahead_us": ahead_us}
         for job_id, epoch, ahead_us in selection.take(tx.all("retries_ahead", limit=selection.read_limit), "job")
-        # The value can be missing or no longer positive if another transaction has just moved the job.
+        # Another transaction may just have changed the job, so that its due time needs no correction.
         if ahead_us is not None and ahead_us > 0
     ]
     tx.many("retry_move_back", retries)

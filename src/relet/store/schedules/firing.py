@@ -41,7 +41,7 @@ class PlannedRun(NamedTuple):
 
     @property
     def planned(self) -> bool:
-        """Whether the run is for a regular due time that has just arrived.
+        """Whether this is a regular run of the schedule, as opposed to a manual run or a backfill, for example.
 
         Only such runs get the schedule's random start delay.
         """
@@ -56,9 +56,10 @@ class _Planned(NamedTuple):
 def fire_due_schedules(
     ids: MakeIds, leave: Collection[str], tx: Tx, selection: Selection
 ) -> tuple[FiringRound, list[NewJob]]:
-    """Lock the due schedules and create their jobs.
+    """Lock the schedules that are due, and enqueue their jobs.
 
-    Schedules named in `leave` are skipped. `selection` limits how many are handled, and can exclude failing ones.
+    The schedules named in `leave` are skipped. `selection` limits how many schedules one call handles, and may exclude
+    schedules that raised errors earlier.
     """
     due = [name for (name,) in tx.all("schedule_due", limit=selection.read_limit + len(leave)) if name not in leave]
     return check_schedules(tx, selection.take(due, "schedule"), ids)
@@ -121,7 +122,7 @@ def take_newly_disabled(tx: Tx, selection: Selection) -> tuple[tuple[str, str], 
 
 
 def fired_by(jobs: Sequence[NewJob]) -> tuple[Firing, ...]:
-    """Return the schedule, due time and job id of each of these jobs that a schedule has created."""
+    """Return the schedule, due time and id of each job. Jobs that were not created by a schedule are skipped."""
     fires = [job.options.fire for job in jobs]
     return tuple(Firing(fired.schedule, fired.due_at, job.id) for fired, job in zip(fires, jobs, strict=True) if fired)
 
@@ -140,8 +141,8 @@ def _plan_firings(tx: Tx, rows: Sequence[ScheduleRow], now: int) -> tuple[list[_
         live = len(row.live) - row.making_up
         times = frozenset(taken.get(schedule.name, ()))
         if live and schedule.mode is not Mode.CONTINUOUS:
-            # Do not count earlier runs that are being cancelled. The new run should wait for them to end, instead of
-            # being skipped because it would overlap.
+            # Do not count the schedule's earlier runs that are being cancelled.
+            # Otherwise the schedule might skip its new run to avoid overlapping with a run that is about to stop.
             live = max(0, live - len(tx.each("firing_cancelled", [{"job_id": job_id} for job_id in row.live])))
         facts = ScheduleFacts(now, live, bool(row.unmet), schedule.queue in closed, times)
         try:
@@ -155,7 +156,10 @@ def _plan_firings(tx: Tx, rows: Sequence[ScheduleRow], now: int) -> tuple[list[_
 
 
 def _fired_due_times(tx: Tx, rows: Sequence[ScheduleRow], now: int) -> dict[str, list[int]]:
-    """Return the due times that have already been handled and need no new job, by schedule name."""
+    """Return, by schedule name, the due times that must not get a job because they were already handled.
+
+    A schedule can reach the same due time twice, for example after the clock was set back.
+    """
     params = [
         {
             "schedule": row.definition.name,
@@ -178,10 +182,7 @@ def _closed_queues(tx: Tx, rows: Sequence[ScheduleRow]) -> frozenset[str]:
 
 
 def _write_progress(tx: Tx, planned: Sequence[_Planned], now: int) -> None:
-    """Save the result of checking these schedules.
-
-    This stores how far each has got through its due times, which due times it skipped, and when it last created a job.
-    """
+    """Save, for each of these schedules, when it is next due, which runs it skipped and when it last created a job."""
     progress = [
         progress_params(row.definition.name, plan.progress) for row, plan in planned if _has_progressed(row, plan, now)
     ]
@@ -202,10 +203,9 @@ def _record_fired(tx: Tx, fired: Sequence[Schedule]) -> None:
 
 
 def _has_progressed(row: ScheduleRow, plan: FiringPlan, now: int) -> bool:
-    """Return whether checking a schedule has changed its stored progress, such as its next due time.
+    """Return whether a schedule's row must be updated, for example because its next due time has changed.
 
-    This avoids needless writes, because a schedule that waits for other schedules is checked repeatedly, usually
-    without any change.
+    This saves writes. A schedule that depends on other schedules is checked often, and usually nothing has changed.
     """
     before = row.progress
     after = plan.progress
@@ -213,7 +213,7 @@ def _has_progressed(row: ScheduleRow, plan: FiringPlan, now: int) -> bool:
 
 
 def progress_params(name: str, progress: ScheduleProgress) -> Mapping[str, Any]:
-    """Return the parameters of the statement `schedule_set_progress`."""
+    """Return the SQL parameters that save a schedule's progress, such as its next due time."""
     return {
         "schedule": name,
         "settled_at": progress.settled_until,
@@ -256,9 +256,9 @@ def fire(tx: Tx, runs: Sequence[PlannedRun], ids: MakeIds, statement: str = "fir
 
 
 def _build_job(run: PlannedRun, job_id: bytes, before: NewJob | None) -> NewJob:
-    """Build the job for a run.
+    """Build the job for one run of a schedule.
 
-    `before` is the preceding job of the same schedule in this transaction, if there is one.
+    `before` is the previous job that this transaction has built for the same schedule, if there is one.
     """
     schedule = run.row.definition
     live = run.row.live
@@ -275,8 +275,7 @@ def _build_job(run: PlannedRun, job_id: bytes, before: NewJob | None) -> NewJob:
         schedule.priority,
         schedule.args,
         replace(schedule.options, fire=Fired(schedule.name, run.due_at, previous, run.missed, run.cause)),
-        # The arguments may be encrypted with a key that not every worker has, so the job requires a worker with that
-        # key.
+        # If the arguments are encrypted, the job requires a worker that has their encryption key.
         needs_for(schedule.args, schedule.needs),
         run_at=start_at,
         after=(After(predecessor, ParentEnd.END),) if is_sequential and predecessor is not None else (),

@@ -20,7 +20,7 @@ LATEST_AT = FAR_FUTURE
 
 
 class ScheduleReading(StoreMethods):
-    """The store methods that read schedules and their firings."""
+    """The store methods that read schedules, and the history of the jobs that they have created or skipped."""
 
     def schedules(self, kind: str = "") -> list[ScheduleRow]:
         with self._db.read() as tx:
@@ -79,15 +79,21 @@ def read_success_counts(tx: Tx, names: Iterable[str]) -> dict[str, int]:
 
 
 def unmet(schedule: Schedule, seen: Mapping[str, int], success_counts: Mapping[str, int]) -> tuple[str, ...]:
-    """Return the schedules that this one depends on, and that have not succeeded since this one last created a job."""
+    """Return the names of the other schedules that `schedule` is still waiting for.
+
+    For example, if "report" depends on "import", then "import" must succeed again before each new job of "report".
+
+    - `success_counts`: how often each schedule has succeeded so far.
+    - `seen`: the same counts at the time when `schedule` created its last job.
+    """
     return tuple(name for name in schedule.depends_on if success_counts.get(name, 0) <= seen.get(name, 0))
 
 
 def encode_seen_successes(schedule: Schedule, success_counts: Mapping[str, int]) -> str:
-    """Return a JSON object with the current number of successful runs of each periodic task in `schedule.depends_on`.
+    """Return, as a JSON object, how often each schedule that `schedule` depends on has succeeded so far.
 
-    These counts are saved whenever the schedule creates a job. Its next job waits until every count has risen, which
-    shows that each of those tasks has succeeded again.
+    For example, "report" depends on "import". Each time "report" creates a job, it saves a value such as `{"import":
+    7}`. It creates its next job only after the eighth success of "import".
     """
     return msgspec.json.encode(
         {name: success_counts[name] for name in schedule.depends_on if name in success_counts}

@@ -1,7 +1,7 @@
-"""Let schedules recover after repeated failures have disabled them.
+"""Re-enable schedules that were disabled after repeated failures, once they work again.
 
-Such a schedule gets an occasional trial run, and is enabled again when a run succeeds. It has no regular due times, so
-its column `next_at` holds the time of the next check for a trial run instead.
+A disabled schedule is occasionally run once as a trial, and is enabled again when a run succeeds. While it is disabled,
+its column `next_at` says when to consider the next trial, not when the next regular run is due.
 """
 
 from __future__ import annotations
@@ -18,26 +18,30 @@ from relet.store.db.db_connection import Tx
 from relet.store.port.rows import ScheduleRow
 
 RECHECK_US = MINUTE
-"""How long to wait before looking again at a periodic task that was disabled after repeated failures.
+"""How often to check a schedule that repeated failures have disabled, while its trial run is pending.
 
-Relet occasionally runs such a task once, to see whether it works again. This interval applies while that trial run is
-unfinished or cannot start.
+A trial run is one job that shows whether the task works again. It is pending while it is unfinished or cannot start
+yet.
 """
 
 
 class TrialChecks(NamedTuple):
-    """The result of checking disabled schedules."""
+    """Which schedules are due for a trial run, and which have recovered.
+
+    A schedule that keeps failing is disabled. A later trial run re-enables it if the run succeeds.
+    """
 
     trials: list[tuple[ScheduleRow, int]]
-    """The disabled schedules that should run once now to test their recovery, each with the due time to record."""
+    """The disabled schedules that should run once now to see whether they work again, each with that run's time."""
     recovered: list[str]
-    """The names of the schedules that were enabled, because a run has succeeded."""
+    """The schedules that were re-enabled by a successful run, after being disabled for repeated failures."""
 
 
 def check_disabled(tx: Tx, rows: Sequence[ScheduleRow], closed_queues: Collection[str], now: int) -> TrialChecks:
-    """Decide which schedules that failures have disabled need a trial run, and enable the ones that have recovered.
+    """Check whether schedules that were disabled after repeated failures can run again.
 
-    Also store when each must be checked next. The caller must have locked the schedules.
+    A schedule is enabled if one of its jobs has succeeded in the meantime. For each remaining schedule, this decides
+    whether a trial run is due, and stores when to check again. The caller must have locked the schedules.
     """
     checks = TrialChecks([], [])
     for row in rows:
@@ -49,8 +53,8 @@ def check_disabled(tx: Tx, rows: Sequence[ScheduleRow], closed_queues: Collectio
             )
             checks.recovered.append(schedule.name)
             continue
-        # A schedule that runs only when triggered gets no automatic trial run. Its next triggered run serves as the
-        # trial.
+        # Decide when to run the disabled schedule once, to see whether it works again.
+        # A schedule that runs only when triggered needs no such run, because its next triggered run shows that.
         check_at = None if schedule.mode is Mode.TRIGGERED else row.trial_at
         if check_at is not None and check_at <= now:
             if not (row.live or row.unmet or schedule.queue in closed_queues):
@@ -68,10 +72,10 @@ def _trial_due_time(tx: Tx, schedule: Schedule, trial_at: int, now: int) -> int:
 
 
 def unused_due_time(tx: Tx, schedule: Schedule, now: int) -> int:
-    """Choose a due time under which to record an extra run of a schedule, such as a trial run or a manual trigger.
+    """Return a due time for an extra run of a schedule, such as a manually triggered one.
 
-    A schedule can have only one run per due time. The result is therefore the first time from `now` on that is neither
-    a regular due time nor used by an earlier run.
+    A schedule's runs are identified by their due times, so no two may have the same one. The result is normally `now`.
+    It is increased by a microsecond as long as it collides with an existing run or a regular due time.
     """
     at = now
     while _is_regular_due_time(schedule, at) or tx.all("firing_at", schedule=schedule.name, due_at=at):
@@ -87,10 +91,10 @@ def _is_regular_due_time(schedule: Schedule, at: int) -> bool:
 
 
 def restarted_progress(row: ScheduleRow, now: int) -> ScheduleProgress:
-    """Return the progress (such as the next due time) of a schedule that restarts now.
+    """Return the progress to save for a schedule that is resumed or enabled at `now`, including its next due time.
 
-    If this process cannot compute the next due time, the schedule is marked as due at once. Another worker that can
-    compute the time then checks it.
+    This process may be unable to compute that time, for example if a newer version of Relet saved the schedule. The
+    schedule is then marked as due now, so that a worker that can compute the time does so at once.
     """
     try:
         return ScheduleProgress(now, now) if row.unreadable else progress_from_now(row.definition, now)

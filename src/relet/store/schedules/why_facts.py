@@ -64,9 +64,9 @@ def _run_states(tx: Tx, row: ScheduleRow) -> tuple[tuple[bytes, str], ...]:
 
 
 def _limit_waits(tx: Tx, live: Sequence[tuple[bytes, str]]) -> Iterator[tuple[bytes, LimitWait]]:
-    """Yield (job id, limit status) for the schedule's jobs that wait for a per-key concurrency or rate limit.
+    """Find the jobs of a schedule that are blocked by a concurrency or rate limit, such as one job per customer.
 
-    Only the first few jobs are checked.
+    Yields (job id, status of the limit). Only the first few waiting jobs are checked.
     """
     waiting = [job_id for job_id, state in live if state == State.WAITING][:MAX_LISTED]
     waits = ((job_id, limit_wait_of(tx, job_id)) for job_id in waiting)

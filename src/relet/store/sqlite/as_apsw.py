@@ -118,7 +118,10 @@ _QUOTED = re.compile(r"""'(?:[^']|'')*'|"[^"]*"|--[^\n]*|/\*.*?\*/""", re.DOTALL
 
 
 def _split_statements(sql: str, values: Values) -> Iterator[tuple[str, Values]]:
-    """Yield each statement in `sql` with its values. As in apsw, a sequence of values is consumed from the left."""
+    """Split `sql` into statements, and yield each with the values for its placeholders.
+
+    As in apsw, each statement takes as many of the next positional values as it has `?` placeholders.
+    """
     if ";" not in sql.rstrip(" \n;"):
         yield sql, values
         return

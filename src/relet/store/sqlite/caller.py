@@ -20,13 +20,14 @@ from relet.store.connections.caller import caller_id
 from relet.store.connections.proxies import without_proxies
 
 _CHECKOUTS: ContextVar[tuple[tuple[weakref.ref[Any], int], ...]] = ContextVar("relet_pooled", default=())
-"""The connections that this context has checked out of SQLAlchemy pools, each with the id of its task or thread."""
+"""The SQLAlchemy connections that the current code has checked out, each with its asyncio task's or thread's id."""
 
 
 def listen_to_pools() -> None:
     """Start recording which async task or thread takes each connection from a SQLAlchemy pool.
 
-    The deadlock check needs this to find the caller's connections, because pooled connections are not tied to a thread.
+    Relet uses this to detect a deadlock in which its own caller holds SQLite's write lock. A pooled connection is not
+    tied to a thread, so its user would otherwise be unknown.
     """
     pools: Any = sys.modules.get("sqlalchemy.pool")
     event: Any = sys.modules.get("sqlalchemy.event")
@@ -78,7 +79,7 @@ def close_abandoned() -> None:
     For example, a task may have raised before its commit. Its connection is part of a reference cycle, so it stays open
     until the garbage collector runs. In a process that is only waiting for the lock, that would never happen.
     """
-    # After `gc.freeze`, the search below cannot see frozen connections, so always collect garbage.
+    # `gc.get_objects` omits the objects frozen by `gc.freeze`, so if there are any, collect without looking.
     frozen_count = gc.get_freeze_count()
     if frozen_count or any(
         issubclass(type(candidate), sqlite3.Connection) and _in_transaction(candidate) for candidate in gc.get_objects()
@@ -92,8 +93,7 @@ def caller_has_open_transaction(file: str, origins: Mapping[int, tuple[str, int]
     `origins` maps the `id` of each known connection to its file and to the task or thread that created it.
     """
     caller = caller_id()
-    # Also count connections that this thread created outside the async task, because a blocking call stalls the whole
-    # thread.
+    # An asyncio task that waits for a SQLite lock blocks its whole thread, so check the thread's connections too.
     caller_ids = (caller, threading.get_ident())
     pooled = [
         _driver_connection(ref) for ref, owner in _CHECKOUTS.get() if owner == caller
@@ -103,7 +103,8 @@ def caller_has_open_transaction(file: str, origins: Mapping[int, tuple[str, int]
             path, creator = origins.get(id(candidate)) or (None, caller)
             if path not in (None, file):
                 continue
-            # Read the file name only from the caller's own connections, because others may be in use or closing.
+            # Query a connection for its file name only if the calling code owns that connection.
+            # Any other connection may be in use or closing.
             is_mine = any(candidate is without_proxies(connection) for connection in pooled) or (
                 creator in caller_ids and _is_thread_bound(candidate)
             )
@@ -139,7 +140,7 @@ def _is_thread_bound(connection: sqlite3.Connection) -> bool:
         try:
             connection.cursor().close()
         except sqlite3.ProgrammingError:
-            # A closed connection also raises ProgrammingError, so check that this one still has a transaction.
+            # The error means either "wrong thread" or "connection closed". An open transaction rules out the latter.
             refused.append(_in_transaction(connection))
 
     thread = threading.Thread(target=probe)

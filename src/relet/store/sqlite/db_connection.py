@@ -29,7 +29,7 @@ POLLING_US = 50 * MS
 """How long to poll rapidly for the write lock. After that, SQLite's own busy handler waits, which uses less CPU."""
 LONG_WAIT_US = SECOND
 MAX_RECORDED_WAITS = 100
-"""The maximum number of waits for the write lock that a connection remembers until its `delays` method is called."""
+"""How many long waits for SQLite's write lock a connection remembers. The method `delays` returns and clears them."""
 
 _BEGIN_WRITE = "begin immediate"
 _SYNCHRONOUS_NORMAL = 1
@@ -77,9 +77,9 @@ class SqliteDbConnection:
         self._busy = threading.Lock()
         """Held during each transaction. Between transactions, another thread may close the connection."""
         self.should_give_way: Callable[[], bool] | None = None
-        """A callback that is polled while this connection waits for the write lock.
+        """A callback that detects a deadlock with another thread while this connection waits for the write lock.
 
-        If it returns True, the connection stops waiting and raises `EnqueueGaveWay`.
+        The connection polls it. If it returns True, the connection aborts its enqueue by raising `EnqueueGaveWay`.
         """
         self.meanwhile: WhileWaiting = None
         """A callback that lets the caller do other work while the database is busy.
@@ -129,7 +129,7 @@ class SqliteDbConnection:
                 self._open_tx = outer
 
     def take_over(self, thread: int) -> None:
-        """Record that `thread` is now responsible for ending the open transaction."""
+        """Record that the open transaction has been handed to `thread`, which must now commit it or roll it back."""
         self._transactions.take_over(self, thread)
 
     @property
@@ -157,7 +157,7 @@ class SqliteDbConnection:
             yield
         finally:
             try:
-                # Restore the sync level. This is harmless if the connection was reopened during the block.
+                # Restore `pragma synchronous`. This is harmless if the connection was reopened in the meantime.
                 with self.outside_transaction() as driver:
                     driver.execute(f"pragma synchronous = {level}")
             except StoreError:
@@ -205,7 +205,7 @@ class SqliteDbConnection:
     def _savepoint(self, outer: SqliteTx) -> Generator[SqliteTx]:
         """Run the block as a savepoint of the open transaction.
 
-        Workers are notified only when that transaction commits.
+        If the block makes jobs ready, idle workers are woken only when the outer transaction commits.
         """
         driver = outer.driver
         if not driver.in_transaction():
@@ -250,9 +250,10 @@ class SqliteDbConnection:
             raise Contended(self._transactions.lock_timeout_message(self))
 
     def close_between_transactions(self, timeout_s: float) -> str:
-        """Close this connection once it is idle, so that the application can safely open the file with `sqlite3`.
+        """Wait for the current transaction to end, and close this connection. Return "", or a message if that fails.
 
-        Returns "" on success, or else the reason why the connection could not be closed.
+        This is needed before the application opens the same file with `sqlite3`. Relet uses apsw, and opening a file
+        with both libraries at once can corrupt it.
         """
         own_transaction = self._transactions.is_owned_by_this_thread(self)
         if not self._busy.acquire(timeout=0 if own_transaction else timeout_s):
@@ -279,8 +280,8 @@ class SqliteDbConnection:
             self._transactions.begin(self)
             try:
                 if self._in_greenlets:
-                    # With greenlets, do not let SQLite wait for the lock. That would block the whole thread, including
-                    # the greenlet that holds the lock. `pause` below lets that greenlet run.
+                    # Do not wait inside SQLite: that would block all greenlets, including the one that holds the lock.
+                    # The `pause` at the end of this retry loop lets other greenlets run instead.
                     driver.execute_without_waiting(begin)
                 elif not (begin == _BEGIN_WRITE and self._poll_for_write_lock(driver, began)):
                     driver.execute(begin)
@@ -298,8 +299,8 @@ class SqliteDbConnection:
                 waited_until = now = self._real.steady()
                 self._fair_lock.keep_waiting(now - began)
                 if now > deadlock_check_at:
-                    # Repeat the deadlock check at growing intervals, because the connection that holds the lock may be
-                    # abandoned later on.
+                    # Check whether the caller's own code holds the lock, and repeat the check at growing intervals.
+                    # One check is not enough, because user code may leak a connection that holds the lock later on.
                     deadlock_check_at = now + (now - began)
                     self.raise_if_caller_holds_lock()
                 if now > deadline:
@@ -307,9 +308,10 @@ class SqliteDbConnection:
             pause(self._rng.uniform(100, 300))
 
     def _poll_for_write_lock(self, driver: Driver, began: int) -> bool:
-        """Try to begin a write at short, even intervals during the first moments of a wait. Return True on success.
+        """Poll rapidly for SQLite's write lock for a short time. Return True if a write transaction was started.
 
-        SQLite's own busy handler sleeps for growing intervals, and so misses the gaps between another writer's commits.
+        SQLite's own busy handler sleeps longer after each try. It therefore misses the brief moments in which a busy
+        writer releases the lock.
         """
         while self._watched_file is not None and (waited_us := self._real.steady() - began) < POLLING_US:
             try:

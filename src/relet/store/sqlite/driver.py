@@ -86,10 +86,11 @@ class Driver(ABC):
     def abandon(self) -> None:
         """Close a connection that this process inherited through a fork, without writing to the file.
 
-        It must be closed because SQLite tracks file locks per process. While it is open, SQLite believes that this
-        process already holds the parent's locks, and takes none for new connections. Another process could then think
-        that it is the file's last user, and delete the write-ahead log when it closes. Commits of this process would be
-        lost.
+        Leaving it open could lose data:
+
+        1. SQLite would believe that this process holds the parent's file locks, and take none for new connections.
+        2. Another process would see no locks, and conclude that it is the file's last user.
+        3. On closing, it would delete the write-ahead log, which holds this process's commits.
         """
 
 
@@ -111,7 +112,7 @@ class ApswDriver(Driver):
         return self.execute("pragma busy_timeout")[0][0]
 
     def execute_without_waiting(self, sql: str) -> None:
-        # Avoid the timeout pragma, which SQLite would have to prepare again for every write.
+        # Use apsw's method instead of `pragma busy_timeout`, which SQLite would have to recompile for every write.
         timeout_ms = self._busy_timeout_ms
         self.raw.set_busy_timeout(0)
         try:
@@ -167,7 +168,8 @@ class StdlibDriver(Driver):
             uri=target.startswith("file:"),
             factory=self.connection,
         )
-        self.raw: sqlite3.Connection = without_proxies(opened)  # A tracing library may have patched `connect`.
+        # A tracing library may have patched `sqlite3.connect` to return a proxy, so unwrap the real connection.
+        self.raw: sqlite3.Connection = without_proxies(opened)
         if sys.version_info >= (3, 12):
             # Keep SQLite from recompiling a statement whenever its parameter values change.
             self.raw.setconfig(sqlite3.SQLITE_DBCONFIG_ENABLE_QPSG, True)

@@ -21,25 +21,29 @@ from relet.store.sqlite.notifier import datagram_socket
 ANNOUNCE_AFTER_US = 4 * MS
 """How long a connection waits for SQLite's write lock before it asks other writers to let it go first.
 
-Without this delay, an enqueueing process and a worker would take the lock strictly in turns. The worker would then need
-one commit for every job.
+The delay lets a producer enqueue several jobs in a row, which a worker then handles in one commit. Without it, the two
+would alternate, and the worker would commit once per job.
 """
 BACK_TO_BACK_US = 2 * MS
-"""The longest gap between two writes for which a connection counts as writing without pause.
+"""Two writes of a connection count as back-to-back if they are at most this far apart.
 
-Only such a connection lets waiting writers go first.
+Back-to-back writes could starve other writers of the SQLite file, so the connection lets a waiting one go first.
 """
 MAX_YIELD_US = 10 * MS
 IGNORE_US = 20 * MAX_YIELD_US
-"""How long a writer ignores requests to let another connection go first, after one such request went unused.
+"""How long a connection ignores other waiting writers after one of them has missed its turn.
 
-The waiting connection may fail to take the write lock, for example because its process is frozen.
+A connection normally pauses to let a waiting writer take SQLite's write lock. That pause is wasted if the writer never
+takes the lock, for example because its process is frozen.
 """
 POLL_US = 200
 
 
 class FairLock:
-    """Makes one connection share the write lock of the SQLite file at `path` fairly. An empty path disables it."""
+    """Makes a connection take turns with other writers to the SQLite file at `path`, so that none of them starves.
+
+    It does nothing if `path` is empty.
+    """
 
     def __init__(self, path: str, clock: Clock) -> None:
         self._address = f"\0relet/waiter/{crc32(os.fsencode(path))}" if path and sys.platform == "linux" else ""

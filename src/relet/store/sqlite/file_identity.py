@@ -52,9 +52,9 @@ class WatchedFile:
         return False
 
     def prepare_reopening(self, unfinished_jobs: int) -> None:
-        """Prepare the path for reopening, and log the replacement. The old connection must already be closed.
+        """Prepare to reopen a database file that was deleted or replaced while it was open, and log that this happened.
 
-        `unfinished_jobs` is the number of unfinished jobs in the old file.
+        The old connection must already be closed. `unfinished_jobs` is the number of unfinished jobs in the old file.
         """
         self._discard_old_wal()
         was_replaced = self._wait_for_replacement()
@@ -70,9 +70,10 @@ class WatchedFile:
         return self.file.exists()
 
     def _discard_old_wal(self) -> None:
-        """Delete the write-ahead log that the replaced database file left behind.
+        """Delete the old write-ahead log after the database file has been replaced.
 
-        If another process has already deleted it, a log at that path belongs to the new file and is kept.
+        The log is deleted only if it is still the same file as before. Another process may already have deleted it, and
+        the log now at that path would then belong to the new database.
         """
         with _creation_lock(self.file):
             if self._wal_identity is not None and identity(_companion_file(self.file, "-wal")) == self._wal_identity:
@@ -127,10 +128,11 @@ def _companion_file(file: Path, suffix: str) -> Path:
 
 @contextmanager
 def _creation_lock(file: Path) -> Generator[None]:
-    """Keep other processes from creating the file or deleting its logs during the block."""
+    """Keep other processes from creating the database file or deleting its write-ahead logs during the block."""
     try:
         descriptor = open_creation_lock(_companion_file(file, ""))
-    except OSError:  # For example, the directory has execute permission but no read permission.
+    except OSError:
+        # Continue without a lock if it cannot be opened, for example because the directory is not readable.
         yield
         return
     try:
@@ -141,9 +143,9 @@ def _creation_lock(file: Path) -> Generator[None]:
 
 
 def _lock(descriptor: int) -> None:
-    """Take a file lock that lasts until the descriptor is closed.
+    """Lock the file until the descriptor is closed.
 
-    After a timeout, assume that the process that holds the lock hangs, and continue without the lock.
+    If another process keeps the lock for too long, it is presumed stuck, and this function returns without the lock.
     """
     clock = SystemClock()
     until = clock.steady() + CREATION_TIMEOUT_US

@@ -25,10 +25,13 @@ CHILD_TIMEOUT_S = 1.0
 
 
 class ForkLockHandlers:
-    """Fork handlers that make each child take the SQLite file locks that it did not inherit."""
+    """Locks the open SQLite files again in a forked process, because a fork does not inherit file locks."""
 
     def __init__(self, files: Callable[[], Iterable[str]]) -> None:
-        """Register the handlers. `files` returns the database files that this process has open through `sqlite3`."""
+        """Arrange for each forked child to take its own locks on the open SQLite files.
+
+        `files` returns the database files that this process has open through `sqlite3`.
+        """
         self._files = files
         self._pipe: tuple[int, int] | None = None
         register_at_fork(
@@ -59,9 +62,9 @@ class ForkLockHandlers:
 
 
 def _take_shared_lock(file: str, start: int, length: int) -> None:
-    """Take a shared lock for this process.
+    """Take a shared lock on a byte range of the file.
 
-    The descriptor stays open, because closing it would drop all locks on the file.
+    The file is left open on purpose. Closing it would release every lock that this process holds on it.
     """
     import fcntl  # Only systems that can fork have this module.
 

@@ -55,21 +55,22 @@ class ClaimLimits:
     def is_out_of_units(self, queue: str) -> bool:
         """Return whether the queue has used up a rate limit.
 
-        Workers may then claim only flows that continue after a wait, because those do not count as new starts.
+        Workers may then take only flows that are resuming after a wait, because rate limits do not apply to those.
         """
         return queue in self._out_of_units
 
     def counted_marker(self, queue: str) -> int | None:
-        """Return the value for the column `charge` of a job that is claimed from this queue.
+        """Return 1 if the queue has a concurrency or rate limit, and None otherwise.
 
-        It is 1 if the queue has a limit, so that the job counts against it, and otherwise None.
+        The value is stored with each job that a worker takes (column `charge`), to mark it as counting against the
+        limit.
         """
         return 1 if queue in self._rules else None
 
     def charge(self, claims: Sequence[Claim]) -> list[Claim]:
-        """Count jobs that were just claimed from one queue against that queue's limit.
+        """Count jobs that a worker has just taken from one queue against that queue's concurrency and rate limits.
 
-        Returns the claims with the flag COUNTED set, or unchanged if the queue has no limit.
+        Returns the jobs marked with `Flag.COUNTED`, or unchanged if the queue has no limit.
         """
         if not claims or claims[0].queue not in self._rules:
             return list(claims)
@@ -80,10 +81,10 @@ class ClaimLimits:
         return [replace(claim, flags=claim.flags | _COUNTED) for claim in claims]
 
     def remaining(self) -> tuple[LimitedQueue, ...]:
-        """Return the remaining capacity of each queue that has a limit.
+        """Return how many more jobs may start in each queue that has a concurrency or rate limit.
 
-        As a side effect, full queues are removed from the set `tx.freed`, so that no idle worker is woken for them
-        after the commit.
+        Also avoid waking idle workers for a queue in which no job may start. To do so, remove the queue from
+        `tx.freed`, the set of queues to notify after the commit.
         """
         left = self._capacity | dict.fromkeys(self._out_of_units, 0)
         self._tx.freed.difference_update([queue for queue, capacity in left.items() if capacity <= 0])
@@ -106,8 +107,9 @@ class ClaimLimits:
 
 
 def record_freed_slots(tx: SqliteTx, session_id: bytes, job_ids: Sequence[bytes]) -> None:
-    """Record that these ending jobs free capacity in queues with a limit, so that workers are woken after
-    the commit.
+    """Remember which queues these finishing jobs make room in, so that their workers are woken after the commit.
+
+    This applies only to queues with a concurrency or rate limit.
     """
     for job_id in job_ids:
         tx.freed.update([row[0] for row in tx.driver.execute(tx.sql("counted_queue"), (job_id, session_id))])

@@ -17,16 +17,17 @@ from relet.store.sqlite.driver import ApswDriver, Driver
 from relet.store.sqlite.migrate import migrate
 
 _COPY_LOCK = ProcessLock()
-"""Prevents writes between checking that a database is empty and copying the template into it.
+"""Held while a thread checks that an in-memory database is empty and copies the initial tables into it.
 
-A thread lock suffices, because only this process can reach an in-memory database.
+Without the lock, the copy could overwrite another thread's data. A thread lock suffices, because only this process can
+reach an in-memory database.
 """
 
 
 def copy_template(db: SqliteDbConnection) -> None:
-    """Copy the migrated template into an empty in-memory database, and give the new store a unique name.
+    """Create Relet's tables in an empty in-memory database, by copying a prebuilt template database.
 
-    A database that is not empty is left unchanged.
+    The new store gets a unique name. A database that is not empty is left unchanged.
     """
     with _COPY_LOCK.here(), db.outside_transaction() as driver:
         if _is_empty(driver):

@@ -25,9 +25,9 @@ _TABLE = """create table if not exists relet_schema_version (
 
 
 def version(driver: Driver) -> tuple[int, int]:
-    """Return the file's schema version, and the oldest schema version whose Relet release may still write to the file.
+    """Return the file's (schema version, oldest compatible schema version), or (0, 0) if the file is empty.
 
-    Returns (0, 0) for an empty file.
+    A Relet release may write to the file only if it knows at least the second version.
     """
     if not driver.execute("select 1 from sqlite_master where name = 'relet_schema_version'"):
         return 0, 0
@@ -36,10 +36,12 @@ def version(driver: Driver) -> tuple[int, int]:
 
 
 def intact_version(execute: Callable[[str], list[Row]], url: str) -> tuple[int, int]:
-    """Return the file's schema version, and the oldest schema version whose Relet release may still write to the file.
+    """Check that the database file is usable, and return (schema version, minimum version).
 
-    `execute` runs one query. Raises TablesMissing if any of Relet's tables have been dropped, and StoreMoved if a
-    move has closed the store.
+    Relet may write to the file only if it supports at least that minimum schema version. `execute` is a function that
+    runs one SQL query.
+
+    Raises TablesMissing if any of Relet's tables were dropped, and StoreMoved if `relet move` has closed the database.
     """
     return checked_version("sqlite", url, lambda: _read_inventory(execute))
 

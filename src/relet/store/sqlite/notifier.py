@@ -16,13 +16,13 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 MAX_LISTENERS = 8
-"""The number of processes on one host that can be woken for one file. Further processes poll."""
+"""How many workers on one host can be notified of new jobs in one SQLite file. Any further workers poll."""
 
 _SUPPORTED = sys.platform == "linux"
 
 
 def channel_name(file: Path | None, shared_name: str | None) -> str:
-    """Return the name from which a store's socket addresses are built, or "" if the store cannot send notifications."""
+    """Return the base name of the sockets that notify this database's workers of new jobs, or "" if there are none."""
     if file is not None:
         stat = file.stat()
         return f"{stat.st_dev}:{stat.st_ino}"
@@ -37,8 +37,10 @@ class SqliteNotifier:
 
     @classmethod
     def bind(cls, name: str) -> SqliteNotifier | None:
-        """Return a notifier bound to the first free socket address for the store's channel `name`, or None if none is
-        free.
+        """Start listening for "jobs are ready" notifications from the store that `name` identifies.
+
+        Each store has a fixed number of socket addresses, and the first free one is used. Returns None if all are
+        taken.
         """
         if not (_SUPPORTED and name):
             return None
@@ -49,9 +51,10 @@ class SqliteNotifier:
         return None
 
     def rebind(self, name: str) -> None:
-        """Listen for notifications on the channel `name` instead, after the database file was replaced.
+        """Listen for new-job notifications on a new socket, because the database file was replaced.
 
-        If all socket addresses of that channel are taken, no more notifications arrive.
+        `name` identifies the new file. Each database file has only a few socket addresses. If other workers have taken
+        them all, this worker gets no more notifications.
         """
         self._socket.close()
         self._socket = datagram_socket()
@@ -73,9 +76,10 @@ class SqliteNotifier:
 
 
 def notify_workers(name: str) -> None:
-    """Wake every worker that listens on a store's channel.
+    """Wake every worker that listens for new jobs on the notification channel `name`.
 
-    This never blocks or fails. A socket whose buffer is full already has a notification pending.
+    This never blocks or fails. If a worker's socket buffer is full, that worker is skipped, because its unread
+    notifications will wake it anyway.
     """
     if not (_SUPPORTED and name):
         return

@@ -22,13 +22,15 @@ from relet.store.sqlite.tx import SqliteTx
 
 _ZERO_COUNTERS = Counters()
 FAST_PATH_FLAGS = int(Flag.UNIQUE | Flag.FAIR | Flag.FLOW | Flag.RESUMES)
-"""The job flags that allow the fast path for recording a success.
+"""A successful job can be saved by the fast bulk statements if it has no flags other than these.
 
-They require no follow-up work, apart from releasing the job's unique key.
+Such a job needs no extra work when it ends, except that its unique key is released.
 """
 
 ONLY_RESUMING = {"until_seq": 0, "flags": int(Flag.RESUMES)}
-"""The SQL parameters that restrict a claim to flows that continue after a wait. These are at the front of their queue.
+"""SQL parameters that make a worker take only flows that are resuming after a wait, and no other jobs.
+
+Such flows are always at the front of their queue.
 """
 _END_OF_LANE = 2**63 - 1
 
@@ -40,9 +42,10 @@ Separate queries are faster when there are many jobs. With more pairs than this,
 
 MANY_ROWS = 100
 PENDING_WORK_SHARE = 0.3
-"""The fraction of its remaining Python work that a worker does before each large SQL statement.
+"""The fraction of its pending Python work that a worker does before each large SQL statement.
 
-The work is run through the callback `tx.meanwhile`. Spreading it out lets Python and SQLite work at the same time.
+Spreading that work over the transaction lets Python and SQLite run in parallel. The store calls
+`tx.meanwhile(fraction)` to trigger each portion.
 """
 
 Success = tuple[bytes, int, str | None]
@@ -52,10 +55,12 @@ Success = tuple[bytes, int, str | None]
 def move_to_succeeded(
     tx: SqliteTx, session_id: bytes, endings: Sequence[Success], flags: int = FAST_PATH_FLAGS
 ) -> bool:
-    """Move succeeded jobs from the table `running` to `finished`. Each job may appear only once.
+    """Copy succeeded jobs to the table `finished`, and then delete them from `running`. Return True on success.
 
-    Returns False if the worker no longer owns some of the jobs. The others are then already in `finished`, but the
-    caller must still delete them from `running`.
+    Some jobs may not be copied, for example because the worker no longer owns them. In that case the others are still
+    copied, but none is deleted. The result is False, and the caller must delete the copied jobs from `running`.
+
+    `endings` must not list a job twice.
     """
     valid_count = tx.each_row("succeed_finished", endings, tx.clocks["now_us"], session_id, flags)
     if valid_count < len(endings):
@@ -84,10 +89,10 @@ def claim_from_lane(
     now: int,
     counted: int | None = None,
 ) -> list[Row]:
-    """Claim up to `limit` ready jobs of one queue and priority (`lane`), in order, and return their rows.
+    """Claim up to `limit` ready jobs for a worker, mark them as running, and return their rows.
 
-    The jobs move from the table `ready` to `running`. There are usually none, so a cheap check comes first. Pass 1 as
-    `counted` if the jobs count against a limit of the queue.
+    The jobs come from one queue and one priority, which `lane` gives. Usually there are no such jobs, so a cheap query
+    checks for them first. Pass `counted=1` if the jobs count against the queue's concurrency or rate limit.
     """
     if not tx.driver.execute(tx.sql("lane_any"), lane):
         return []
@@ -104,23 +109,24 @@ def claim_from_lane(
     _let_caller_work(tx, len(rows))
     tx.run("claim_taken", **position_range)
     orphans = [row for row in rows if row[11] is None]
-    if orphans:  # The `job` rows of these jobs were deleted manually, so drop the claims that were just made for them.
+    if orphans:
+        # Undo the claim of jobs that no longer exist, because someone deleted their rows in `job` by hand.
         tx.many("settle_running", [{"job_id": row[0], "session_id": session_id, "epoch": row[1]} for row in orphans])
         rows = [row for row in rows if row[11] is not None]
     return rows
 
 
 def _let_caller_work(tx: SqliteTx, rows: int) -> None:
-    """Run part of the worker's pending Python work (the `tx.meanwhile` callback) before a large SQL statement.
+    """Let the worker start some of its claimed jobs now, so that they run while SQLite executes a large statement.
 
-    This lets Python and SQLite work at the same time. Running all of the work would delay the next statement.
+    Only some are started, because starting all of them would delay the statement.
     """
     if rows >= MANY_ROWS and tx.meanwhile is not None:
         tx.meanwhile(PENDING_WORK_SHARE)
 
 
 def claims_from_rows(lane: Lane, rows: Sequence[Row], now: int) -> list[Claim]:
-    """Convert the rows that were claimed from one lane (queue and priority) into `Claim` objects."""
+    """Build a `Claim` for each database row of a job that a worker has taken. `lane` is their queue and priority."""
     queue, rank, _ = lane
     return [
         Claim(job, epoch, task, queue, rank, seq, flags, counters, args, options, created_at, now, None, ready_at)
@@ -134,10 +140,10 @@ def claims_from_rows(lane: Lane, rows: Sequence[Row], now: int) -> list[Claim]:
 
 
 def claim_from_many_lanes(tx: SqliteTx, session_id: bytes, request: ClaimRequest, now: int) -> list[Claim]:
-    """Claim jobs from many lanes (queue and priority pairs), in the order of `request.lanes`.
+    """Take ready jobs for a worker from many queues at once. None of the queues may have a concurrency or rate limit.
 
-    None of the queues may have a limit. This needs three statements for hundreds of lanes, instead of up to four per
-    lane.
+    `request.lanes` lists the (queue, priority) pairs to search, in order. Three SQL statements cover hundreds of pairs,
+    instead of up to four statements for each pair.
     """
     lanes = list({lane[:2]: lane for lane in request.lanes}.values())
     taken = tx.all(

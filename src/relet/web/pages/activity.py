@@ -18,7 +18,7 @@ from relet.web.pages.page import PageRequest
 
 JOBS_PER_STATE = 20
 SCAN_WINDOW = 10_000
-"""The number of newest jobs that are scanned for events."""
+"""The dashboard's activity feed searches only this many of the newest jobs."""
 STATES = (State.SUCCEEDED, State.DEAD, State.CANCELLED, State.RUNNING, State.SCHEDULED)
 MAX_EVENTS = 7
 ENDED_WITHIN_US = 3_600_000_000

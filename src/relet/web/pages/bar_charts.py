@@ -39,7 +39,7 @@ class ChartColumn(NamedTuple):
 
     @property
     def before(self) -> str:
-        """Return the `before` parameter for the link from this column to the job list.
+        """Return the paging cursor at which the job list opens when the user clicks this column of the chart.
 
         It is a made-up job id for the end of the column's time range. Job ids are ordered by time, so the list can
         start there and skip millions of newer jobs.
@@ -53,7 +53,7 @@ class Chart(NamedTuple):
     title: str
     series: Sequence[Series]
     width: float
-    """The width of one column, as a percentage of the chart's width."""
+    """The width of one bar's column, as a percentage of the chart's width."""
     columns: list[ChartColumn]
     ticks: list[tuple[float, str]]
     times: list[tuple[float, str]]
@@ -61,7 +61,7 @@ class Chart(NamedTuple):
     zone: str = ""
     """The time zone of the labels, or empty for the page's time zone."""
     job_query: str = ""
-    """The job search that a column links to. The link adds the column's time range."""
+    """The job search that opens when the user clicks a bar. The link adds the bar's time range."""
     releases: Sequence[tuple[float, str, str]] = ()
     """The markers that show when new releases of the application appeared, each as (x position, name, time)."""
 
@@ -77,8 +77,8 @@ def chart(
 ) -> Chart:
     """Build a bar chart with the first series at the bottom.
 
-    With `stacked=False`, each value is the height of its bar's top instead of being added to the series below. Each
-    series must then be at least as high as the one before it.
+    By default, the series are stacked on top of each other. With `stacked=False`, all values are measured from zero,
+    and each series must be at least as high as the one before it.
     """
     steps = list(zip(*(entry.values for entry in series), strict=True))
     tops = [list(accumulate(values) if stacked else values) for values in steps]

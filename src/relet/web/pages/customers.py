@@ -28,7 +28,7 @@ def list_customers(request: PageRequest, limit: int) -> CustomerList:
 
 
 def load_page(request: PageRequest) -> PageData:
-    """Return the selected field and time range, and the fields that can be chosen."""
+    """Return the options of the customers page: the field to group jobs by, its alternatives, and the time range."""
     argument_fields = {
         ARGS + name for task in request.call.app.tasks.values() for name in task.codec.signature.parameters
     }
@@ -40,7 +40,7 @@ def load_page(request: PageRequest) -> PageData:
 
 
 def _load_customers(request: PageRequest) -> PageData:
-    # Load more customers when sorting, because the template sorts them and then shows only the first page.
+    # Load more than one page of customers when sorting, because the template sorts first and then cuts the list.
     limit = MAX_PAGE_SIZE if request.param("sort") else PAGE_SIZE
     return {**asdict(list_customers(request, limit)), "page_size": PAGE_SIZE, "scan_limit": MAX_COUNTED}
 

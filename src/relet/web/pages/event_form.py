@@ -17,7 +17,7 @@ from relet.job.payload import parse_json
 
 PREFIX = "value:"
 DECISION_FIELDS = ("", "approved", "approve", "accepted", "accept", "ok")
-"""The names of the boolean fields for which the form shows Approve and Decline buttons.
+"""If a flow waits for an event with one of these boolean fields, its form shows Approve and Decline buttons.
 
 The empty name stands for an event whose whole value is a boolean.
 """
@@ -38,7 +38,7 @@ class Field(NamedTuple):
 
 
 def fields_of(schema: Schema | None) -> list[Field]:
-    """Return the form inputs for an event value of this schema, or no inputs if the flow expects no particular type."""
+    """Build the form in which a user enters an event's value. Without a JSON schema for it, the form has no inputs."""
     if schema is None:
         return []
     top = _resolved(schema, schema)
@@ -72,8 +72,8 @@ def _field(name: str, schema: Schema, *, required: bool) -> Field:
         case {"type": "integer" | "number"}:
             widget = schema["type"]
         case {"type": "array", "items": {"type": "string"}}:
-            # A required list gets a text area with one item per line. An optional list gets a JSON input, because an
-            # empty text area would mean an empty list, leaving no way to choose the default.
+            # A required list gets a text area with one item per line.
+            # An optional list gets a JSON input, since an empty text area would mean [] and not "use the default".
             widget = "lines" if required else "json"
         case _:
             widget = "json"

@@ -118,8 +118,8 @@ def _with_logs(request: PageRequest, job_id: UUID, rows: Sequence[StepBar]) -> l
         positions[row.label].append(position)
     logs = defaultdict[int, list[LogEntry]](list)
     for entry in map(LogEntry.of, read_log(job_id.bytes, (0, -1), MAX_PAGE_SIZE)):
-        # After a flow has restarted, several steps can have the same label. Give the log line to the first of them that
-        # had not yet ended when the line was written.
+        # A log line names its step by label, but a restarted flow can have several steps with that label.
+        # Choose the first of them that ended after the line was written.
         if candidates := positions.get(str(entry.fields.pop(LOG_FIELD, ""))):
             logs[next((n for n in candidates if rows[n].end >= entry.at), candidates[-1])].append(entry)
     children = [(position, row.child_id) for position, row in enumerate(rows) if row.child_id]
@@ -129,10 +129,10 @@ def _with_logs(request: PageRequest, job_id: UUID, rows: Sequence[StepBar]) -> l
 
 
 def earlier_answer(form: Mapping[str, Any], zone: tzinfo, request: PageRequest) -> str:
-    """Check whether the flow still waits for the event that this form sends.
+    """Return a message for a user who answers a waiting flow too late, or "" if the flow is still waiting.
 
-    Return "" if it does, and otherwise a message for the user. In that case the event must not be sent. It would be
-    stored, and would wrongly end the flow's next wait for an event of that name.
+    For example, another user may already have sent the approval that the flow was waiting for. The caller must not send
+    a late answer. It would be stored, and the flow would mistake it for the next approval that it needs.
     """
     if not request.may("jobs.steps"):
         return ""

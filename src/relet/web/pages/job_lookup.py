@@ -37,8 +37,7 @@ def _named_id(page: Page, request: Request) -> ShortId | None:
         return short if short and len(short.digits) < ID_DIGITS else None
     if page.name != "jobs":
         return None
-    # Look only at the search terms that are job ids. Users often paste an id after filters that are still in the search
-    # bar.
+    # Ignore all search terms except job ids, because users often paste an id without clearing the search bar.
     clauses = [clause for clause in parse_search(request.query_params.get("q", "")) if clause[0].job_id]
     terms = [term for clause in clauses for term in clause]
     return terms[0].job_id if len(terms) == 1 and not terms[0].excluded else None

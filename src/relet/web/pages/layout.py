@@ -137,8 +137,8 @@ class Layout:
         """Load a page's data and render it, or reuse an identical recent rendering."""
         has_flash = FLASH_COOKIE in request.cookies
         if has_flash:
-            # A flash message means that the user has just changed data, possibly through another server process. Drop
-            # the cached pages, so that the user sees the change.
+            # A flash message means that the user has just changed data, possibly through another server process.
+            # Drop the cached pages, so that the user sees their own change.
             self.pool.cache.clear()
         data = await self.load_data(visitor, page, decode_path_params(request.path_params), query_of(request))
         render_key = visitor, origin(request), current_path(request), display_preferences(request)
@@ -197,7 +197,7 @@ class Layout:
         query: Mapping[str, str] = _NONE,
         path_params: Mapping[str, str] = _NONE,
     ) -> T:
-        """Call `load` with a `PageRequest` for this user, without caching, and return the result."""
+        """Load a page's data for this user by calling `load` with a `PageRequest`. The result is not cached."""
 
         def work(store: Store) -> T:
             page_request = PageRequest(Invocation(self.pool.app, store, visitor, b""), query, path_params)
@@ -228,8 +228,7 @@ class Layout:
             "base": request.scope.get("root_path", "") + ROOT,
             "visitor": visitor,
             "signed_in": visitor.via == "browser"
-            # Offer sign-out only to users with Relet's own cookie. A user who signed in to the application that embeds
-            # the dashboard has none.
+            # Offer sign-out only with Relet's own cookie, not to users whom a host application has signed in.
             and COOKIE in request.cookies,
             "may": partial(may, visitor),
             "navigation": [entry for entry in self._navigation if may(visitor, entry.required_operation)],

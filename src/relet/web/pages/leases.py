@@ -32,7 +32,7 @@ class LeaseBar(TypedDict):
 
 
 def lease_bars(leases: Sequence[LeaseInfo], workers: Sequence[WorkerInfo], now: int) -> list[LeaseBar]:
-    """Return the bar for each lease at the time `now`."""
+    """Return a progress bar for each lease, which shows how much of the lease is left at `now`."""
     lengths: dict[UUID | None, float] = {worker.id: worker.lease_seconds for worker in workers}
     return [lease_bar(lease, lengths.get(lease.session, 0.0), now) for lease in leases]
 

@@ -45,7 +45,7 @@ class PageSource:
         self.task: asyncio.Task[None] | None = None
 
     def publish(self, data: PageData, error: str) -> None:
-        """Store new data or an error message, and wake the listening streams."""
+        """Save the page's latest data or error message, and wake the streams that send it to browsers."""
         self.data = data
         self.error = error
         updated, self.updated = self.updated, asyncio.Event()
@@ -170,7 +170,7 @@ class LiveUpdates:
 
 
 def render_live_blocks(page: Page, data: Mapping[str, Any]) -> dict[str, str]:
-    """Render the live blocks of a page, and return their HTML by block name."""
+    """Render the template blocks that are refreshed while a page is open, and return their HTML by block name."""
     variables = {**data, "title": page.title, "section": page.section, "live": page.blocks}
     shared_blocks = {name: render_template(f"{name}.html", variables) for name in ("nav", "stale")}
     return {name: render_block(page.template, name, variables) for name in page.blocks} | shared_blocks

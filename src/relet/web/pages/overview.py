@@ -113,7 +113,7 @@ def summary_sentence(workload: Workload) -> str:
 
 
 def _live_workers(workload: Workload) -> list[WorkerInfo]:
-    """Return the live workers that run users' jobs, without the webhook senders that run beside them."""
+    """Return the live workers, except for Relet's internal workers that only send webhooks."""
     return [worker for worker in workload.workers if worker.state == "live" and worker.queues != (WEBHOOK_QUEUE,)]
 
 

@@ -99,7 +99,7 @@ class Page:
     parent: str = ""
     """The name of the navigation entry that this page belongs to."""
     live: tuple[str, ...] = ()
-    """The names of further template blocks that are updated while the page is open. Panels are always updated."""
+    """The names of the template blocks to refresh while the page is open, in addition to those in `panels`."""
     template_name: str = ""
     """The name of the page's template, if it differs from the page's name."""
 

@@ -24,12 +24,12 @@ _LISTS = (
 
 
 async def serve_entries(layout: Layout, _request: Request, visitor: Visitor) -> Response:
-    """Return the palette entries that the user may see, as JSON."""
+    """Return the entries of the command palette (Ctrl+K) that the user may see, as JSON."""
     return Response(msgspec.json.encode(await layout.read(visitor, palette_entries)), media_type="application/json")
 
 
 def palette_entries(request: PageRequest) -> list[PaletteEntry]:
-    """List the palette entries that the user may see, grouped by kind."""
+    """List the entries of the command palette (Ctrl+K) that the user may see, grouped by kind."""
     return [
         (kind, record.name, path.format(segment(record.name)))
         for kind, operation, field, path in _LISTS

@@ -19,9 +19,9 @@ from relet.web.filters import arguments
 MAX_ITEMS = 30
 """The maximum number of jobs in a timeline, and of attempts shown for each job."""
 _IMMEDIATE_US = 50 * MS
-"""The shortest delay between enqueuing a job and its becoming ready that the timeline draws.
+"""The timeline does not show a job as delayed if it became ready within this time after its enqueue.
 
-A shorter delay is not shown, because merely storing the job can take this long.
+Merely storing the job can take this long.
 """
 _STATE_BY_OUTCOME = {
     "success": "succeeded",
@@ -122,7 +122,7 @@ def _spans_before_attempt(since: int, ready_at: int | None, started_at: int) -> 
 def related_job_rows(insights: Insights, job_id: bytes) -> list[TimelineRow]:
     """Return the timeline rows for a job and the jobs linked to it by dependencies.
 
-    The job that would roll back a flow is included only if it has run.
+    A flow's undo job is included only if it has run.
     """
     rows = _relatives(insights, job_id)
     return [

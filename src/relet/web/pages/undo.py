@@ -45,7 +45,7 @@ def is_undo_operation(name: str) -> bool:
 
 
 def _undo_queue_resume(request: PageRequest, fields: Fields) -> UndoForm | None:
-    """Return the Undo form for resuming a queue. The form pauses or drains the queue again, as it was before."""
+    """Return the form that undoes "resume queue", by pausing or draining the queue again as it was before."""
     previous: QueueInfo = request.read("queues.show", name=fields["name"])
     if previous.state == "open":
         return None
@@ -56,10 +56,12 @@ def _undo_queue_resume(request: PageRequest, fields: Fields) -> UndoForm | None:
 
 
 def _undo_schedule_resume(noun: str, verb: str, reason: str) -> Inverse:
-    """Return a function that builds the Undo form for resuming or enabling a scheduled task.
+    """Return a function that builds the Undo form for "resume schedule" or "enable schedule".
 
-    The form runs the operation `{noun}.{verb}`, which pauses or disables the scheduled task again. `reason` names the
-    field that holds the reason for which it was paused or disabled before.
+    Clicking Undo pauses or disables the schedule again, with its original reason.
+
+    `noun` and `verb` name the operation that Undo runs, such as "routines" and "pause". `reason` is the name of the
+    status field that holds the original reason.
     """
 
     def inverse(request: PageRequest, fields: Fields) -> UndoForm | None:
@@ -107,9 +109,10 @@ def _undo_hold(request: PageRequest, fields: Fields) -> UndoForm | None:
 
 
 def _undo_mute(request: PageRequest, fields: Fields) -> UndoForm | None:
-    """Return the Undo form for muting errors. The dead letters of a muted error are resolved automatically.
+    """Return the form behind the Undo button that appears after a user mutes errors.
 
-    The form unmutes only the errors that this action mutes, not those that were muted before.
+    Muting an error resolves its dead letters automatically. The form unmutes only the newly muted errors, and reopens
+    their dead letters.
     """
     already_muted = {cause_info.key for cause_info in request.read("dead.muted").muted}
     causes = [cause for cause in fields.get("causes", ()) if cause not in already_muted]
@@ -140,6 +143,9 @@ _INVERSES: Mapping[str, Inverse] = {
     **{f"{noun}.resume": _undo_schedule_resume(noun, "pause", "pause_reason") for noun in _SCHEDULE_NOUNS},
     **{f"{noun}.enable": _undo_schedule_resume(noun, "disable", "disable_reason") for noun in _SCHEDULE_NOUNS},
 }
-"""The operations whose undo depends on the previous state, each with the function that builds its undo."""
+"""Maps a dashboard operation to the function that prepares its Undo button.
+
+Undoing these operations requires an old value, such as the priority that a job had before.
+"""
 
 _UNDO_OPERATIONS = frozenset((*_OPPOSITES, *_OPPOSITES.values(), *_INVERSES, "dead.unmute", "bulk.undo"))

@@ -54,7 +54,10 @@ def _load_leases(request: PageRequest) -> PageData:
 
 
 def load_detail_page(request: PageRequest) -> PageData:
-    """Load the processes with one worker name, the live or newest one first, and the jobs that they are running."""
+    """Load the page of one worker, with the jobs that it is running.
+
+    Several processes can have the same worker name. The live or newest one is shown first.
+    """
     name = request.path_params["name"]
     processes: list[WorkerInfo] = [
         item for item in request.read("workers.list", ended_within="30d").workers if item.name == name

@@ -20,7 +20,7 @@ from relet.work.claiming.breakers import FAILED
 
 
 class TurnBreakers:
-    """The open and half-open circuit breakers, as seen by one request of a remote worker."""
+    """Applies circuit breakers during one HTTP request of a remote worker, using a snapshot of their states."""
 
     def __init__(self, declared: Collection[str], tripped: Iterable[BreakerRow]) -> None:
         self._declared = declared
@@ -29,8 +29,8 @@ class TurnBreakers:
     def report(self, store: Store, finished: Iterable[tuple[Claim, Outcome]]) -> None:
         """Report the successes and failures of finished jobs to their circuit breakers.
 
-        Call this before the jobs are marked as finished in the store. A half-open breaker counts the result of its
-        trial job only while that job is still claimed.
+        Call this before marking the jobs as finished in the store. A half-open breaker accepts the result of its trial
+        job only while the store lists that job as running.
         """
         if not (self._declared or self._tripped):
             return
@@ -52,9 +52,9 @@ class TurnBreakers:
         return BreakerReport(name, outcomes, tuple(probes) if name in self._tripped else (), error)
 
     def allowed(self, request: ClaimRequest) -> ClaimRequest | None:
-        """Return the request for jobs without the tasks and queues whose circuit breaker is open or half-open.
+        """Narrow a worker's request for new jobs, by removing each task and queue whose circuit breaker is not closed.
 
-        Return None if nothing is left to claim.
+        Return the narrowed request, or None if it could no longer yield any job.
         """
         lanes = tuple(lane for lane in request.lanes if queue_breaker(lane.queue) not in self._tripped)
         tasks = tuple(task for task in request.tasks if task_breaker(task) not in self._tripped)

@@ -20,16 +20,17 @@ from relet.store.port.values import DeclareResult
 
 DECLARED_BY = "relet web"
 RESTART_US = HOUR
-"""How long after a Python worker has exited the server assumes that it is only restarting.
+"""How long after a worker exits the web server still expects it to restart.
 
-During that time, the server does not overwrite the limits and schedules that the worker has stored.
+Python workers and the web server both save the app's limits and schedules to the database. During this time, the server
+does not overwrite the values that the worker saved.
 """
 
 
 def declare_as_server(store: Store, app: App) -> DeclareResult:
-    """Write the app's limits and scheduled tasks to the store, as a worker does at startup.
+    """Save the app's limits and scheduled tasks to the store. This is the web server's version of `declare`.
 
-    Values that Python workers have written from their own settings are kept.
+    Python workers save the same data at startup. Any values that they saved from their own settings are kept.
     """
     kept = _declared_by_others(store) if _has_python_workers(store) else KEEP_NOTHING
     return declare(store, app, replace(app.settings, worker=DECLARED_BY), kept)
@@ -47,10 +48,10 @@ def _has_python_workers(store: Store) -> bool:
 
 
 def _declared_by_others(store: Store) -> KeptNames:
-    """Return the names of the stored limits and schedules that another process wrote, so that this server keeps them.
+    """Return the names of the limits and schedules that this HTTP server must not overwrite.
 
-    Schedules are included because their stored form depends on a setting too (`max_concurrent_routines`), which may
-    differ between the processes.
+    Another process saved them, and its settings may differ from the server's. Schedules are included because the
+    setting `max_concurrent_routines` affects them.
     """
     routines = store.insights.limit(ROUTINES, cap=1)
     return KeptNames(

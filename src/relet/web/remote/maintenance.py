@@ -63,10 +63,10 @@ class RemoteMaintenance:
 
 
 def _without_default_retention(settings: Settings) -> Settings:
-    """Return a copy of the settings in which each retention period is "for ever", unless it was set explicitly.
+    """Return a copy of the settings in which every unset retention period means "keep forever".
 
-    With the default periods, the server could delete data that workers are configured to keep longer. The cleanup task
-    cannot simply be turned off, because it also creates PostgreSQL's partitions.
+    Otherwise the HTTP server would apply the default periods, and could delete data that the workers are configured to
+    keep. The server must still run the cleanup, because that also creates PostgreSQL's table partitions.
     """
     return replace(settings, **{f"{name}_us": FOREVER_US for name in RETENTION if name not in settings.given})
 
@@ -81,7 +81,7 @@ class ReclaimWhenReachable:
     name = "reclaim"
     every_us = SECOND
     OUTAGE_GAP_US = 5 * SECOND
-    """If this task has not run for this long, the server or the store is assumed to have been down."""
+    """If the check for expired leases has not run for this long, the server or the database is assumed to have been down."""
 
     def __init__(self, heartbeat_us: int, clock: Clock, work: NotifyWork, emit: Emitter) -> None:
         self._heartbeat_us = heartbeat_us

@@ -46,7 +46,7 @@ def work(call: Invocation, given: WorkRequest) -> WorkAnswer:
 
     The server registers and deregisters the worker automatically, so a remote worker needs no other request.
     """
-    # Only a worker's first request gets here. Later ones carry a cursor, and web/remote_routes.py handles them.
+    # Only a remote worker's first `POST /work` gets here. web/remote_routes.py handles its later requests.
     return WorkCall(given).replace_session(_remote(call), None)
 
 

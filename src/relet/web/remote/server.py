@@ -34,11 +34,11 @@ class SessionCache:
     limited: tuple[str, ...] = ()
     """The worker's queues that have a concurrency or rate limit."""
     wants_notifications: bool = False
-    """Whether the store has been told that this worker is waiting, so that new jobs trigger a notification."""
+    """Whether this worker is marked in the database as waiting for jobs, so that an enqueue sends a notification."""
 
 
 class RemoteServer:
-    """The tasks, statistics and session caches for all remote workers of one server. Thread-safe."""
+    """The state that a web server keeps for its remote workers: tasks, statistics and worker caches. Thread-safe."""
 
     def __init__(self, app: App, emit: Emitter) -> None:
         self.app = app

@@ -40,7 +40,7 @@ These changes must be polled, because the store sends no notification for them.
 """
 
 CONTENDED_US = 50 * MS
-"""How long to wait before trying a queue again if another worker had locked its concurrency or rate limit."""
+"""How long to wait before fetching jobs from a queue again, if another worker held the lock on the queue's limits."""
 
 _ACCEPTED = SettleAnswer.ACCEPTED
 _SUCCEEDED = State.SUCCEEDED
@@ -78,11 +78,14 @@ class RemoteTurn:
 
     @property
     def now(self) -> int:
-        """Return the store's time when the handling of this request or recheck began."""
+        """Return the database's time at the start of this request or, in a long poll, of the latest check for jobs."""
         return self._host.at
 
     def holds(self, job_id: bytes, claim: int) -> bool:
-        """Return whether the remote worker still owns this run of a job. Call this after `take`."""
+        """Return whether this job is still assigned to the remote worker. `claim` is the number of the job's run.
+
+        Call this only after `take()` has processed the worker's request.
+        """
         return (job_id, claim) in self._runs
 
     def warnings(self, tasks: Sequence[str]) -> list[str]:
@@ -90,9 +93,9 @@ class RemoteTurn:
         return unserved_reasons(self._server, tasks, decode_string_list(self.session.tasks))
 
     def time_left(self, job_id: bytes, claim: int) -> float | None:
-        """Return for how many seconds a run may continue: 0 if it must be aborted, or None if it has no time limit.
+        """Return for how many more seconds a job may run: 0 if it must be aborted, or None if it has no time limit.
 
-        Call this after `take`.
+        The answer is valid only after `take()` has processed the worker's request.
         """
         run = self._runs.get((job_id, claim))
         if run is None or job_id in self._cancels:
@@ -175,8 +178,8 @@ class RemoteTurn:
         is_waiting = bool(self._request.take and self._request.wait and not found_jobs)
         if first and (is_waiting or (found_jobs and cache.wants_notifications)):
             self._store.set_session_waiting(self.session.id, is_waiting)
-            # The store notifies only workers that are marked as waiting. Poll again at once, to find any job that was
-            # enqueued just before the mark was set.
+            # The store notifies a worker of new jobs only once the worker is registered as idle.
+            # A job that arrived just before that caused no notification, so poll again at once.
             cache.wants_notifications, self.next_poll_us = is_waiting, 0
 
     # ── Settling finished runs ──
@@ -214,11 +217,11 @@ class RemoteTurn:
             yield StopRun(UUID(bytes=job_id), claim, "this claim has ended")
 
     def _corrected_answer(self, report: RunReport, answer: SettleAnswer) -> SettleAnswer:
-        """Correct the store's answer for a success that the worker reported too late.
+        """Tell a remote worker that its success was rejected, if the job had already timed out or been cancelled.
 
-        After a timeout or cancellation, the server ends the job on the worker's behalf. If the worker then reports a
-        success, the store takes it for a repeat of that write and answers REPLAYED (duplicate). The success was never
-        saved, so the answer is changed to FENCED (rejected).
+        The store answers such a late report with REPLAYED ("already saved"), because the run already has an outcome.
+        That would suggest that the success was saved, so this method returns FENCED ("rejected"). All other answers are
+        returned unchanged.
         """
         if answer is SettleAnswer.REPLAYED and report.succeeded:
             attempts = self._store.insights.attempts(report.job.bytes)
@@ -232,10 +235,10 @@ class RemoteTurn:
         return self._read_claims(sorted(self._runs.keys() - self._holding)[: self._request.take])
 
     def _build_claim_request(self, redelivered: int, freed: set[tuple[str, int]]) -> ClaimRequest | None:
-        """Build the request to claim jobs for the worker, or return None if the worker cannot take more jobs.
+        """Build the request that claims new jobs for the worker. Return None if the worker cannot take more jobs.
 
-        The request searches the queues and priorities that have ready jobs. It also searches those in `freed`, where
-        jobs are finishing now, because that may unblock other jobs there.
+        The request searches the queues and priorities that have ready jobs. It also searches those in `freed`, where a
+        job has just finished and may have unblocked another job.
         """
         row = self.session
         server = self._server
@@ -248,8 +251,8 @@ class RemoteTurn:
         ordered = sorted(pairs, key=lambda pair: (queue_order[pair[0]], sign * pair[1]))
         lanes = tuple(Lane(*pair) for pair in ordered[:MAX_LANES])
         tasks = tuple(filter(server.offers, decode_string_list(row.tasks)))
-        # The worker's stored capabilities (`offers`) include encryption key ids, which another server may have written.
-        # Remove them, because the store adds this server's own key ids to the request.
+        # Only this web server's encryption keys decide which encrypted jobs the remote worker can get.
+        # Ignore the keys in the worker's registration, which may be those of another web server.
         return ClaimRequest(
             limit, lanes, tasks, tuple(offer for offer in decode_string_list(row.offers) if not offer.startswith(NEED))
         )
@@ -267,8 +270,8 @@ class RemoteTurn:
         known = self._cache.limited
         result = self._write(settles, self._breakers.allowed(self._remaining_request(claim_request, claims)))
         claims += result.claims
-        # Jobs from a queue with a concurrency or rate limit can be claimed only if the request lists that queue as
-        # limited. If the reply has revealed a limit that the request did not list, claim again.
+        # The store skips a queue with a concurrency or rate limit, unless the request lists it in `limited`.
+        # If this server has only just learned of a queue's limit, repeat the request with that queue listed.
         if any(not limited.held and limited.queue not in known for limited in result.limited):
             claims += self._write((), self._breakers.allowed(self._remaining_request(claim_request, claims))).claims
         return result.answers, claims
@@ -312,8 +315,8 @@ class RemoteTurn:
         updates, self._host.notes = self._host.notes, []
         if not (settles or updates or claim_request):
             return TurnResult(True, self._host.at)
-        # On SQLite, renew the lease in the same transaction, which saves a second disk sync.
-        # On PostgreSQL, a separate renewal does not wait for the disk.
+        # On SQLite, each commit waits for the disk, so save the job updates and renew the lease in one transaction.
+        # On PostgreSQL, renewing a lease does not wait for the disk, so a second transaction is cheap.
         together = self._store.has_single_writer and not is_cluster(self._store.url)
         with _single_transaction(self._store) if together else nullcontext():
             result = self._store.turn(
@@ -356,8 +359,9 @@ def _single_transaction(store: Store) -> Generator[None]:
 
 
 def _settle_for_lost_claim(report: RunReport) -> Settle:
-    """Build a placeholder write for a result that the worker reported for a job that it no longer owns.
+    """Build a dummy result for a job that a remote worker has reported on but no longer owns.
 
-    The store saves nothing for it. It only answers whether the report is a duplicate or came too late.
+    The store never saves the dummy, but its reply reveals what happened. Either the worker's real result was already
+    saved, or the job was taken away from the worker.
     """
     return Settle(*report.key, Ended.RELEASE if report.release or report.aborted else Ended.FAILURE, State.READY)

@@ -49,7 +49,7 @@ class Waiters:
             del self._waiting[event]
 
     def notify(self, *, again: bool = False) -> None:  # noqa: ARG002  no queue position is cached here
-        """Signal that this process has made jobs ready. Safe to call from any thread."""
+        """Wake the remote workers' waiting requests, because new jobs are ready. Safe to call from any thread."""
         self._wake.set()
 
     def close(self) -> None:

@@ -18,22 +18,23 @@ from relet.work.claiming.lanes import LanePlan
 
 
 class Failure(StrEnum):
-    """The kind of a failed store call, which determines whether data was written and whether a retry can help."""
+    """The ways in which a store call can fail. Each says whether data was written and whether a retry can help."""
 
     NOTHING = "nothing"
-    """Nothing was written, and the call can be repeated."""
+    """The failed store call wrote nothing, so it is safe to retry."""
     UNKNOWN = "unknown"
-    """The data may or may not have been written. The call can be repeated."""
+    """The failed store call may or may not have written its data. The worker can repeat the call."""
     DATA = "data"
     """Nothing was written because the store rejects the data. Repeating the call unchanged will not help."""
     DEFECT = "defect"
-    """Nothing was written, for an unknown reason. The data of the call may or may not be the cause."""
+    """The store call failed for an unknown reason and wrote nothing. Invalid data is one possible cause."""
 
 
 class Turn(msgspec.Struct, frozen=True):
     """A request to save the results of finished jobs and claim new jobs, in one transaction (`store.turn`).
 
-    Before that transaction, `ConsumerThread` looks up where each of the queues in `lanes_to_measure` currently ends.
+    Before that transaction, the worker may also have to look up the last ready job of some queues. See
+    `lanes_to_measure`.
     """
 
     session_id: bytes
@@ -42,16 +43,17 @@ class Turn(msgspec.Struct, frozen=True):
     request: ClaimRequest | None = None
     plan: LanePlan | None = None
     part: Part | None = None
-    """The subset of job results that this transaction retries after the store rejected a larger one, or None.
+    """The subset of rejected job results that this transaction tries to save again, or None.
 
-    Rejected results are retried in ever smaller subsets, to find the one that caused the rejection.
+    When the store rejects a batch of results, the worker retries ever smaller subsets to find the bad result.
     """
 
     @property
     def lanes_to_measure(self) -> tuple[Lane, ...]:
-        """The queues and priorities whose current end should be looked up before jobs are claimed from them.
+        """The (queue, priority) pairs whose last ready job the worker should look up before it claims jobs.
 
-        The next poll can then continue from that end, instead of scanning the same jobs again.
+        If the claim then finds nothing that this worker can run, later claims can start after that job. They need not
+        read the whole queue again.
         """
         return () if self.plan is None else self.plan.to_measure
 
@@ -66,16 +68,17 @@ class FetchLanes(NamedTuple):
 
 
 class ListClaims(NamedTuple):
-    """A request to ask the store which jobs this worker currently has claimed.
+    """A request that asks the store which jobs this worker has claimed.
 
-    The reply goes to `Consumer.handle_claim_list` with `exact=True`, because no claim is in flight at the same time.
+    The worker stops claiming until the reply arrives, so the reply is a complete list. Pass it to
+    `Consumer.handle_claim_list` with `exact=True`.
     """
 
     session_id: bytes
 
 
 class FetchClaims(NamedTuple):
-    """A request to load jobs that the store assigned to this worker, although its reply never arrived.
+    """A request to load jobs that this worker has claimed but never received, because the store's reply was lost.
 
     `ConsumerThread` calls `store.claims` and passes the result to `Consumer.handle_fetched_claims`.
     """
@@ -87,9 +90,11 @@ class FetchClaims(NamedTuple):
 class ClaimAwaited(NamedTuple):
     """A request to claim a job that one of this worker's running jobs is waiting for.
 
-    `ConsumerThread` first asks the store which of the awaited jobs or their dependencies are ready
-    (`store.ready_prerequisites`). `SlotLending.claim_request` then chooses one that this worker can run. The thread
-    claims that job in a separate transaction, and passes the reply to `Consumer.handle_extra_claims`.
+    Suppose that a running job waits for job A. `ConsumerThread` then does the following:
+
+    - It asks the store whether A, or any job that A depends on, is ready (`store.ready_prerequisites`).
+    - It picks a ready job that this worker can run (`SlotLending.claim_request`).
+    - It claims that job in a separate transaction, and passes the reply to `Consumer.handle_extra_claims`.
     """
 
     session_id: bytes
@@ -97,9 +102,9 @@ class ClaimAwaited(NamedTuple):
 
 
 class ReportOutcomes(NamedTuple):
-    """A request to send the results of runs to the circuit breakers in the store.
+    """A request to add job successes and failures to the circuit breakers' counters in the store.
 
-    The store's reply goes to `WorkerBreakers.report_succeeded`.
+    `WorkerBreakers.report_succeeded` handles the store's reply.
     """
 
     reports: tuple[BreakerReport, ...]
@@ -119,12 +124,12 @@ class Probe(NamedTuple):
 
 
 class Sleep(NamedTuple):
-    """A request to wait, because the worker has no store call to make yet.
+    """Tells the worker to wait, because it has nothing to send to the store or fetch from it yet.
 
     The wait ends as soon as one of these happens:
     - The time `until` is reached. None means that there is no deadline.
     - An event arrives, such as a new-job notification.
-    - The number of jobs given by `ended` have finished.
+    - The number of finished jobs reaches `ended`.
     - The last running job has finished.
     """
 
@@ -146,8 +151,14 @@ class TurnSummary(NamedTuple):
     refused: list[tuple[Settle, SettleAnswer]]
     """The job results that the store refused, because this worker no longer owned the job or the job was deleted."""
     unsuccessful: list[Settle]
-    """The saved state changes of the jobs whose run did not succeed."""
+    """The saved outcomes of the jobs that did not succeed, for example of jobs that will be retried."""
     soonest_us: int | None
-    """The delay until the first of the rescheduled jobs is due, or None if no job was rescheduled."""
+    """The time until the first of the rescheduled jobs is due, for example for a retry.
+
+    None if this transaction rescheduled no job.
+    """
     live: bool
-    """False if the store reported that the worker's lease is no longer valid. The heartbeat thread must then check."""
+    """False if the store reported that the worker's lease is no longer valid.
+
+    The heartbeat thread then tries to renew the lease, to find out whether it is really lost.
+    """

@@ -29,27 +29,30 @@ RETRY_DELAY_US = 30 * SECOND
 
 
 class Part(msgspec.Struct, frozen=True):
-    """A subset of the job results from a rejected transaction, retried separately to isolate the bad one."""
+    """A group of job results that the worker tries to save again.
+
+    When the store rejects a transaction, the worker retries the results in smaller groups to find the bad result.
+    """
 
     session_id: bytes
     settles: tuple[Settle, ...]
     original: Settle | None = None
-    """The job result that the store rejected, if a simplified copy of it is being tried instead. Otherwise None.
+    """The job's original result, if the store refused to save it and the worker is retrying with a simpler version.
 
-    The copy has no return value, and its error text is ASCII only.
+    The simpler version has no return value, and only ASCII in its error text. None if no result was simplified.
     """
     tries: int = 0
 
 
 class Bisection:
-    """Retries the job results of a rejected transaction in ever smaller groups, to isolate the bad one."""
+    """Finds the job result that made a batched write fail, by saving the results in ever smaller groups."""
 
     def __init__(self) -> None:
         self._parts: deque[Part] = deque()
         self._postponed: list[tuple[int, Part]] = []
 
     def next(self, now: int) -> Part | None:
-        """Return the next group of run outcomes to try writing again now, or None."""
+        """Return the next group of job results that the worker should try to save again, or None if none is due."""
         if self._parts:
             return self._parts.popleft()
         if self._postponed and self._postponed[0][0] <= now:
@@ -57,27 +60,30 @@ class Bisection:
         return None
 
     def wake_at(self) -> int | None:
-        """Return when to retry saving the next job result that the store rejected, or None if no retry is scheduled."""
+        """Return the time of the next attempt to save a rejected job result, or None if no attempt is scheduled."""
         return self._postponed[0][0] if self._postponed else None
 
     def begin(self, session_id: bytes, settles: Sequence[Settle]) -> None:
-        """Schedule the job results of a rejected transaction to be saved again, in a transaction with nothing else."""
+        """Begin the search for the bad job result, after the store has rejected a transaction that saved `settles`.
+
+        The first step is to save all these results again in a transaction of their own. They are split into halves only
+        if that fails too.
+        """
         if settles:
             self._parts.append(Part(session_id, tuple(settles)))
 
     def put_back(self, part: Part) -> None:
-        """Put a group of run outcomes back at the front of the retry queue, because the store did not reply to their
-        write.
-        """
+        """Put a group of job results back at the front of the retry queue, after a write of them got no reply."""
         self._parts.appendleft(part)
 
     def refused(self, part: Part, now: int, *, is_data_error: bool) -> Settle | None:
-        """Decide how to continue after the store has rejected a retried group of job results.
+        """Plan the next attempt to save a group of job results (`part`), after the store has rejected it again.
 
-        A group of several results is split in half. A single result is tried again, postponed, or replaced by a
-        simplified copy without the job's return value.
+        A group of several results is split into halves, to find the bad result. A single result is tried again, now or
+        after a delay.
 
-        Return the original result if it was replaced by such a copy, and otherwise None.
+        If the store keeps rejecting the data of a single result, that result is replaced by a simpler copy without the
+        job's return value. This method then returns the original result. In all other cases it returns None.
         """
         culprit, *others = part.settles
         if others:
@@ -96,9 +102,10 @@ class Bisection:
 
 
 def _simplified(culprit: Settle) -> Settle:
-    """Return a copy of a run outcome that is easier to store: no result, no traceback, and a short ASCII error.
+    """Simplify a job outcome that the store has rejected, so that the worker can try to save it again.
 
-    A successful job becomes a dead letter, because its result cannot be saved.
+    The returned copy has no result, no traceback, and a short ASCII error. A successful job becomes a dead letter,
+    because its result cannot be saved.
     """
     error = culprit.error.encode("ascii", "replace").decode()[:500] or "the store refused the result of this run"
     simplified = msgspec.structs.replace(culprit, result=None, error=error, stack="")

@@ -45,12 +45,18 @@ Failures and the results of probes (trial jobs) are reported at once.
 """
 
 RETRY_DELAY_US = SECOND
-"""The delay before retrying when outcomes could not be reported to the store, or no probe (trial job) could
-be claimed.
+"""How long a worker waits before retrying a circuit breaker operation.
+
+The worker retries if it could not report job results to a breaker, or if it got no job with which to test a half-open
+breaker.
 """
 
 LISTING_LAG_US = 100 * MS
-"""How long a circuit breaker that has just opened may be missing from the store's list of open breakers."""
+"""How far the store's list of open circuit breakers may be out of date.
+
+If an open breaker is missing from that list, the worker normally concludes that it has closed. The exception is a
+breaker that opened less than this long ago, because the list may not show it yet.
+"""
 
 TIME_BUDGET_RATIO = 20
 """Limits the time that a worker spends looking for trial jobs for half-open circuit breakers.
@@ -90,13 +96,14 @@ class _PendingReport(msgspec.Struct):
 
     @property
     def urgent(self) -> bool:
-        """True if the report contains a failure or the result of a probe (trial job), which must be sent
-        without delay.
+        """Whether these job outcomes must be sent to the store at once, because they may open or close a breaker.
+
+        That is the case if a job has failed, or if a half-open breaker's trial job has finished.
         """
         return bool(self.verdicts) or any(count < 0 for count in self.outcomes)
 
     def count(self, passed: bool, error: str) -> None:
-        """Add the success or failure of one run to the report.
+        """Record one run's success or failure, to be reported to the circuit breaker later.
 
         Outcomes are run-length encoded. For example, 3 means three successes in a row and -2 means two failures.
         """
@@ -117,9 +124,9 @@ class WorkerBreakers:
     def __init__(
         self, rules: Mapping[str, BreakerRule] | None = None, on_unblocked: Callable[[], None] | None = None
     ) -> None:
-        """`rules` are the breakers that the app declares, by name.
+        """Start tracking circuit breakers. `rules` holds the breakers that the app declares, by name.
 
-        `on_unblocked` is called when a task or queue becomes claimable again.
+        `on_unblocked` is called when a breaker stops blocking a task or queue, so that the worker can claim its jobs.
         """
         self._on_unblocked = on_unblocked
         self._rules = {name: rule for name, rule in (rules or {}).items() if name.startswith((TASK, QUEUE))}
@@ -186,7 +193,10 @@ class WorkerBreakers:
                 self._set_status(name, self._count(name, (1 if outcome.passed else -1,), now, outcome.error))
 
     def ended(self, keys: Iterable[ClaimKey]) -> None:
-        """Stop tracking these jobs as trial jobs of half-open breakers, because their outcomes have been written."""
+        """Stop tracking finished trial jobs. A trial job tests whether a half-open circuit breaker can close.
+
+        Any other jobs in `keys` are ignored.
+        """
         if self._probes:
             for key in keys:
                 self._probes.pop(key, None)
@@ -216,7 +226,10 @@ class WorkerBreakers:
         return max(self._retry_at, self._unreported_since + (0 if urgent else FLUSH_US))
 
     def take_reports(self) -> tuple[BreakerReport, ...]:
-        """Return the reports to send now. The caller must then call `report_succeeded` or `report_failed`."""
+        """Return the successes and failures to report to the stored circuit breakers now.
+
+        The caller must then call `report_succeeded` or `report_failed`.
+        """
         self._in_flight, self._unreported = self._unreported, {}
         return tuple(
             [
@@ -226,14 +239,14 @@ class WorkerBreakers:
         )
 
     def report_succeeded(self, rows: Iterable[BreakerRow], now: int) -> None:
-        """Apply the breaker states that the store returned for the last report."""
+        """Update the local circuit breaker states from the store's reply, after job outcomes were reported to it."""
         self._in_flight = {}
         self._apply_rows(rows, now)
 
     def report_failed(self, now: int) -> None:
-        """Handle a failed attempt to report successes and failures to the store, by queuing them to be sent again.
+        """Queue the circuit breakers' results to be sent again, because sending them to the store has failed.
 
-        If the store did receive the first report and only its reply was lost, they are counted twice.
+        If the store did save the results and only its reply was lost, the results are counted twice.
         """
         for name, before in self._in_flight.items():
             after = self._unreported.get(name, _PendingReport())
@@ -281,9 +294,9 @@ class WorkerBreakers:
             self._on_unblocked()
 
     def _set_status(self, name: str, status: BreakerFacts) -> None:
-        """Set the state of a breaker.
+        """Update the worker's copy of a circuit breaker's state.
 
-        If it opened or closed, queue an event and update the blocked tasks and queues.
+        If the breaker has opened or closed, record a log event and recompute which tasks and queues are blocked.
         """
         before = self._status.get(name, BreakerFacts())
         self._status[name] = status
@@ -316,13 +329,13 @@ class WorkerBreakers:
     def next(
         self, session_id: bytes, config: WorkerConfig, lanes: Lanes, limits: WorkerLimits, now: int, *, may_claim: bool
     ) -> ReportOutcomes | Probe | None:
-        """Return the store call that the circuit breakers need now, or None.
+        """Return the next database request that the worker must make for its circuit breakers, or None.
 
-        The call either reports successes and failures, or claims a trial job for a half-open breaker. A trial job is
-        claimed only if `may_claim` is true.
+        - `ReportOutcomes` tells the breakers which jobs succeeded or failed.
+        - `Probe` claims a trial job for a half-open breaker. It is returned only if `may_claim` is True.
 
-        A job's result is reported to its breaker before the job is marked as finished. A trial job therefore counts as
-        running until the breaker knows its result.
+        The worker sends `ReportOutcomes` before it marks those jobs as finished. Otherwise a half-open breaker could
+        see that its trial job has ended, without knowing whether it succeeded.
         """
         if self.has_unreported and self.report_at() <= now:
             return ReportOutcomes(self.take_reports())
@@ -360,9 +373,10 @@ class WorkerBreakers:
     def _probe_candidates(
         self, name: str, config: WorkerConfig, lanes: Lanes, half_open: Collection[str]
     ) -> tuple[tuple[Lane, ...], tuple[str, ...]]:
-        """Return where to look for a trial job for the half-open breaker `name`, as (queues with priorities, tasks).
+        """Return the queues (with priorities) and the tasks from which the circuit breaker `name` may pick a trial job.
 
-        A queue or task is left out if another breaker blocks it and is not half-open itself.
+        A trial job tests whether the breaker can close. Queues and tasks that another open breaker blocks are left out.
+        Half-open breakers, listed in `half_open`, do not block trial jobs.
         """
         task = name.removeprefix(TASK) if name.startswith(TASK) else None
         blocked = [queue for queue in self.queues if QUEUE + queue not in half_open]
@@ -376,8 +390,9 @@ class WorkerBreakers:
     def handle_probe_result(
         self, probe: Probe, claims: Sequence[Claim], rows: Iterable[BreakerRow], now: int, took_us: int
     ) -> None:
-        """Record the jobs that were claimed as probes (trial jobs), and apply the breaker states from the same store
-        reply.
+        """Handle the store's reply to a request for a trial job, which tests whether a circuit breaker can close.
+
+        This remembers the claimed jobs as trial jobs, and updates the breakers' states from `rows`.
         """
         for claim in claims:
             guards = {task_breaker(claim.task), queue_breaker(claim.queue)}.intersection(probe.breakers)
@@ -387,7 +402,5 @@ class WorkerBreakers:
             self._probe_retry_at[probe.breaker] = now + max(RETRY_DELAY_US, TIME_BUDGET_RATIO * took_us)
 
     def probe_failed(self, name: str, now: int) -> None:
-        """Delay the next attempt to claim a trial job for this breaker, because the last request to the
-        store failed.
-        """
+        """Schedule a retry after a store error prevented the worker from claiming a job to test a half-open breaker."""
         self._probe_retry_at[name] = now + RETRY_DELAY_US

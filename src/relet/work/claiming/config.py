@@ -60,19 +60,20 @@ class WorkerConfig(msgspec.Struct, frozen=True):
 
     @property
     def has_few_slots(self) -> bool:
-        """Whether the worker runs so few jobs at once that it is cheapest to replace them all in one transaction.
+        """Whether the worker's concurrency is so low that it may claim all the jobs it can run in one transaction.
 
-        With few jobs, most of a transaction's cost is fixed overhead. Such a worker may therefore claim one new job for
-        each result that it saves, even if that exceeds `max_claims_per_turn`.
+        Other workers claim at most half their concurrency at a time (`max_claims_per_turn`). With only a few jobs, that
+        is not worth the extra transactions.
         """
         return self.slots <= FEW_SLOTS
 
     @property
     def can_rely_on_notifier(self) -> bool:
-        """Whether the worker can rely on being notified of every new job that it may claim.
+        """Whether the worker can count on being notified of every new job that it may claim.
 
-        The store chooses which worker to notify without looking at the settings `offers` (special capabilities) and
-        `tier` (a delay before claiming). A worker with either setting can therefore miss a notification.
+        The store ignores two worker settings when it chooses which worker to notify: `offers` (special capabilities)
+        and `tier` (claim jobs only after a delay). A notification may therefore go to a worker that cannot take the
+        job. So this is False if the worker uses either setting.
         """
         return not (self.offers or self.tier)
 
@@ -94,7 +95,7 @@ class WorkerConfig(msgspec.Struct, frozen=True):
 
 
 def worker_config(settings: Settings, tasks: Registry, breakers: Mapping[str, Breaker]) -> WorkerConfig:
-    """Build the configuration of a worker's consumer and heartbeat from its settings."""
+    """Build the configuration that a worker uses to claim jobs and renew its lease."""
     return WorkerConfig(
         settings.slots,
         settings.turn_size,

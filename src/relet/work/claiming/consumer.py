@@ -60,10 +60,10 @@ from relet.work.claiming.unconfirmed import UnconfirmedClaims
 from relet.work.claiming.update_buffer import NO_UPDATES, UpdateBuffer
 
 CLAIM_SIZES = (1000, 500, 250, 100, 50, 25, 10, 5, 2, 1)
-"""The numbers of jobs that one query may ask for.
+"""The allowed values of `LIMIT` in the query that claims jobs.
 
-The number is a literal in the SQL, so each one needs its own prepared statement and query plan. That is why only a few
-are allowed.
+The limit is written into the SQL text, so each value needs its own prepared statement and query plan. That is why there
+are only a few values.
 """
 
 MAX_UPDATE_DELAY_US = 200 * MS
@@ -112,9 +112,10 @@ class Consumer:
 
     # ── Events from the heartbeat thread ──
     def open(self, session_id: bytes) -> None:
-        """Start claiming jobs under a new session id, which the worker has just registered in the store.
+        """Start claiming jobs, now that the worker has registered in the store under the id `session_id`.
 
-        Jobs that were claimed before keep their old session id, and their results are saved under that id.
+        A worker registers at startup, and again with a new id after losing its lease. The results of jobs that it
+        claimed earlier are still saved under the old id.
         """
         self._leave_session()
         self.session_id = session_id
@@ -124,7 +125,7 @@ class Consumer:
         self.poll_timer.reset()
 
     def lapse(self) -> None:
-        """Stop claiming jobs, because the worker's lease may have expired. Claiming resumes after the next `open`."""
+        """Stop claiming jobs, because the worker's lease may have expired. Claiming resumes once it registers again."""
         self._leave_session()
         self.session_id = None
 
@@ -147,7 +148,7 @@ class Consumer:
 
     # ── Events from the runner and the notifier ──
     def finish(self, session_id: bytes, settles: Sequence[Settle], now: int) -> None:
-        """Queue the results of finished jobs for saving. `session_id` is the worker session that claimed the jobs."""
+        """Queue the results of finished jobs for saving. `session_id` is the id under which the worker claimed them."""
         if session_id != self.session_id:
             self._old_session_settles.setdefault(session_id, deque()).extend(settles)
             return
@@ -157,9 +158,7 @@ class Consumer:
         self._settle_timer.record_ends(settles)
 
     def settled_elsewhere(self, key: ClaimKey, ended: Ended) -> None:
-        """Stop tracking a claimed job whose result is already saved, because the task's `ctx.transaction()` included
-        it.
-        """
+        """Stop tracking a job that has already saved its own result, as part of its `ctx.transaction()` block."""
         self.held.discard(key)
         self.limits.ended((key,))
         self.done += ended is Ended.SUCCESS
@@ -176,7 +175,10 @@ class Consumer:
             self.lanes.reset_positions()
 
     def rescan(self) -> None:
-        """Scan all queues from their front right away, even queues that were at a concurrency or rate limit."""
+        """Poll every queue for jobs right away, starting again at its first job.
+
+        This includes queues that the worker was skipping because they had reached a concurrency or rate limit.
+        """
         self.lanes.start_over()
         self.limits.unblock_all()
         self.poll_timer.reset()
@@ -251,7 +253,8 @@ class Consumer:
         self.limits.unblock_for_settles((one.job_id, one.epoch) for one in settles)
         request, plan = self._claim_request(len(settles), now)
         updates = self.updates.take(now - MAX_UPDATE_DELAY_US)
-        if request is None and not settles and not updates:  # No queue can be claimed from at the moment.
+        # There is nothing to save and no queue to claim jobs from, so skip the transaction.
+        if request is None and not settles and not updates:
             self.lanes.claim_skipped()
             self.poll_timer.record_claim(0, exhausted=True, now=now)
             return None
@@ -285,10 +288,10 @@ class Consumer:
         return self._is_claiming() and self._free_slots() > 0
 
     def _lendable_slots(self) -> int:
-        """Return how many extra jobs the worker may start because some of its running jobs are only waiting.
+        """Return how many extra jobs a full worker may start, because some of its running jobs are only waiting.
 
-        A job that waits for another job lends its worker slot to that job, and to no unrelated one. The result is 0
-        while the worker still has a free slot of its own.
+        If job A waits for the result of job B, the worker may run B in A's place, beyond its concurrency limit. It may
+        not use that place for any other job. Return 0 if the worker is not full.
         """
         return (
             self.lending.lendable_slots(len(self.held) + self._unconfirmed.count)
@@ -350,9 +353,9 @@ class Consumer:
     def handle_turn_result(
         self, turn: Turn, answer: TurnResult, now: int, took_us: int, ends: Sequence[int] | None = None
     ) -> TurnSummary:
-        """Apply the store's reply to a transaction that wrote run outcomes and claimed jobs.
+        """Update the worker's state after the store has saved its job results and given it new jobs.
 
-        Return the jobs to start and the outcomes to log.
+        Return the jobs to start and the results to log.
         """
         self._last_turn_at = now
         self._backoff_us = FIRST_BACKOFF_US
@@ -429,10 +432,12 @@ class Consumer:
             self.finish(session_id, [settle(one, because or _RELEASED, Policy(), self._rng) for one in claims], now)
 
     def handle_turn_failure(self, turn: Turn, failure: Failure, now: int) -> list[Settle]:
-        """Handle a failure of the transaction that saves job results and claims new jobs.
+        """Plan the retry of a failed transaction (`turn`) that was meant to save job results and claim new jobs.
 
-        After a back-off, the transaction is repeated, or split up if the store rejected it. Return the job results that
-        were found to contain data that the store rejects. Each of those is retried without the job's return value.
+        Normally, the whole transaction is retried after a back-off. If the store rejected the data, the results are
+        retried in smaller groups to find the bad one.
+
+        Returns any result that has been identified as bad. That result is sent again without the job's return value.
         """
         if turn.plan is not None:
             self.poll_timer.reset()
@@ -445,10 +450,10 @@ class Consumer:
         return []
 
     def _bisect(self, turn: Turn, now: int, *, is_data_error: bool) -> list[Settle]:
-        """Split a transaction that the store rejected, in order to find the part that caused the rejection.
+        """Plan to retry a rejected transaction in smaller pieces, to find the data that the store cannot save.
 
-        The logs, progress and costs in the transaction are retried first, on their own. They are dropped if the store
-        rejects them again.
+        The first piece holds only the jobs' logs, progress and costs. That piece is discarded if the store rejects it
+        too.
         """
         if turn.part is not None:
             culprit = self._bisection.refused(turn.part, now, is_data_error=is_data_error)
@@ -468,7 +473,8 @@ class Consumer:
             self.lanes.fetch_failed(now)
         elif isinstance(action, ReportOutcomes):
             self.breakers.report_failed(now)
-        # The store may have claimed a trial job for the circuit breaker despite the error.
+        # The worker asked for one job to test a half-open circuit breaker, and the request failed.
+        # The store may have assigned the job anyway, so keep capacity free for it.
         elif isinstance(action, Probe):
             self.breakers.probe_failed(action.breaker, now)
             self._unconfirmed.reserve(1, now)
@@ -495,9 +501,10 @@ class Consumer:
 
     # ── Claims whose reply was lost ──
     def handle_claim_list(self, held: Iterable[ClaimKey], now: int, *, exact: bool = False, live: bool = True) -> None:
-        """Compare the jobs that the store lists as claimed by this worker (`held`) with the ones the worker knows of.
+        """Find jobs that the database assigned to this worker in a reply that never arrived.
 
-        `exact` means that no claim request was in flight while the store made the list.
+        `held` lists the worker's jobs according to the database. Pass `exact=True` if that list is certainly complete,
+        because no request for more jobs was in progress when it was read.
         """
         self._session_in_doubt = self._session_in_doubt or not live
         self._unconfirmed.compare(held, self.held, now, exact=exact)
@@ -517,8 +524,9 @@ class Consumer:
         return self._accept_claims(session_id, new[:free_slots], now)
 
     def handle_lanes(self, pairs: Iterable[Pair], now: int, took_us: int) -> None:
-        """Apply the store's list of the queues and priorities that have ready jobs, given as (queue, negated priority)
-        pairs.
+        """Update the worker's list of the queues and priorities that have ready jobs.
+
+        `pairs` is the new list from the store, as (queue, negated priority) tuples.
         """
         if self.lanes.update(pairs, now, took_us):
             self.limits.notify()
@@ -526,7 +534,10 @@ class Consumer:
 
     # ── Claims outside the regular transaction: breaker probes and lent slots ──
     def handle_probe_result(self, probe: Probe, answer: ProbeClaim, now: int, took_us: int) -> list[Claim]:
-        """Handle the reply to a circuit breaker probe request, and return the claims to start."""
+        """Handle the reply to a request for a trial job, which tests whether a circuit breaker can close.
+
+        Return the jobs to start.
+        """
         self.breakers.clock_offset_us = answer.turned.now - now
         self.breakers.handle_probe_result(probe, answer.turned.claims, answer.breakers, now, took_us)
         return self.handle_extra_claims(probe.session_id, probe.request, answer.turned, now)

@@ -1,21 +1,21 @@
 """Choose which queues and priorities a worker claims jobs from, in which order, and where each scan starts.
 
-One priority of one queue is called a "lane". Queues share the worker by weight. Within a queue, the highest priority
-goes first. Every sixteenth claim takes the lowest priority first, so that no priority starves. This module does no I/O.
+One priority of one queue is called a "lane". A queue with a higher weight gets more of the worker's claims. Within a
+queue, the highest priority goes first. Every sixteenth claim takes the lowest priority first, so that no priority
+starves. This module does no I/O.
 
-With at most 64 lanes, every claim query scans all of them. With more, it scans only the lanes that have jobs. The
-worker fetches the list of those lanes ten times a second, and at once when it knows of none. It skips lanes that it has
-emptied. If each queue has only a few jobs, one query covers more lanes. A job therefore costs the same with 10,000
-queues as with 100.
+If there are at most 64 lanes, every claim query scans all of them. If there are more, a query scans only the lanes that
+have jobs. The worker fetches the list of those lanes ten times a second, or at once if it knows of none. It skips lanes
+that it has emptied since. If each queue has only a few jobs, one query covers more lanes. Claiming a job therefore
+costs the same with 10,000 queues as with 100.
 
-A query may have to skip many jobs that this worker cannot run, because of an unknown task or an unmet requirement. If
-that makes the query slow, the worker remembers how far it got and continues from there next time. While scans are fast,
-it remembers nothing.
+A scan can be slow if a lane is full of jobs that this worker cannot run, because their task is unknown or their
+requirements are not met. Only after a slow scan does the worker remember how far it got, and start the next scan there.
 
-Continuing like that can miss jobs, because a transaction that commits late can insert a job into the part already
-scanned. So the worker scans from the start again after one second, or after twenty times the duration of the last full
-scan. It does not wait the full second if tenants share a queue fairly, because there new jobs are constantly inserted
-ahead of older ones.
+A scan that starts in the middle can miss a job, because a transaction that commits late can insert one into the part
+that was already scanned. So the worker regularly scans from the start again. It does so after one second, or after
+twenty times the duration of the last full scan if that is longer. The one-second minimum does not apply if tenants take
+turns in a queue, because new jobs are then constantly inserted ahead of older ones.
 """
 
 from __future__ import annotations
@@ -42,14 +42,19 @@ MAX_LANES = 64
 If the worker serves more pairs than this, the query scans only the ones that are known to have jobs.
 """
 MAX_SPARSE_LANES = 512
-"""The most (queue, priority) pairs that one query for jobs may scan. It applies when each queue has few jobs."""
+"""The maximum number of (queue, priority) pairs that a worker searches for jobs in one query.
+
+The normal maximum is `MAX_LANES`. This higher one applies when there are many queues with only a few jobs each.
+"""
 
 LOWEST_FIRST_EVERY = 16
 EXPENSIVE_US = 2 * MS
 TIME_BUDGET_RATIO = 20
-"""Limits the time that a worker spends on slow queries to one part in this many, so 20 means 5%.
+"""Before a worker repeats a slow query, it waits this many times as long as the query took.
 
-Two kinds of query each get this much: scanning queues from their start, and listing the queues that have ready jobs.
+For example, it waits at least 200 ms after a 10 ms query, so the query uses at most 5% of its time. Two queries are
+throttled in this way, each on its own: searching queues from the beginning, and listing the queues that have ready
+jobs.
 """
 
 FORGET_US = 300 * SECOND
@@ -60,10 +65,10 @@ having jobs again.
 """
 
 REFRESH_INTERVAL_US = 100 * MS
-"""How often the worker asks the store which queues and priorities have ready jobs.
+"""How often a worker with very many queues or priorities refreshes its list of those that have ready jobs.
 
-This applies only if there are too many to scan in one query. A new job in a previously empty queue or priority can then
-wait this long to be noticed.
+Such a worker cannot poll them all in one query, so it relies on this list. It may therefore take this long to notice a
+job in a queue or priority that was empty.
 """
 
 _FAIR = int(Flag.FAIR)
@@ -73,16 +78,24 @@ Pair = tuple[str, int]
 
 
 class LanePlan(NamedTuple):
-    """The plan for one query for jobs: which queues and priorities it scans, in which order, and from where."""
+    """The plan for one attempt to claim jobs.
+
+    It lists the queues and priorities to search, in order, and the position at which to start in each.
+    """
 
     lanes: tuple[Lane, ...]
     full: bool
-    """True if the query scans every queue from its start. False if it continues where the last scan stopped."""
+    """True if the query for jobs reads every queue from its start. False if it continues where the previous query
+    stopped.
+    """
     to_measure: tuple[Lane, ...]
-    """The queues and priorities whose current end should be looked up before jobs are claimed from them.
+    """The queues whose last ready job the worker must look up before it searches them for jobs.
 
-    The next scan can then start at that end, and skip the jobs that this scan has covered. This is done only when the
-    scan will probably be slow and find few jobs. Each entry also records where its previous scan stopped.
+    This is an optimization for queues that are full of jobs that this worker cannot run. Once it has searched such a
+    queue in vain, the worker can start later searches after that last job. The tuple is empty unless recent searches
+    were slow and the last one found too few jobs.
+
+    Each entry holds a queue, a priority, and the position at which the previous search stopped.
     """
 
 
@@ -96,9 +109,13 @@ class Lanes:
         self._seen: dict[str, int] = {}
         """The time at which the store last listed each queue as having ready jobs."""
         self._ranks: dict[str, list[int]] = {}
-        """For each queue that has jobs with a non-standard priority, all the priorities to scan. They are negated."""
+        """Maps a queue's name to the priorities that the worker polls in it, negated so that the highest sorts first.
+
+        A queue is listed only if it has jobs with a custom priority. Other queues are polled at the four standard
+        priorities.
+        """
         self._found: Collection[str] = ()
-        """The queues that had ready jobs in the store's latest list."""
+        """The queues that had ready jobs when the worker last asked the store."""
         self._round_robin = WeightedRoundRobin()
         self._recently_emptied: dict[str, None] = {}
         """The queues that this worker has recently emptied, the most recent one last."""
@@ -123,29 +140,33 @@ class Lanes:
     # ── Discovering the lanes that have jobs ──
     @property
     def wanted_queues(self) -> tuple[str, ...]:
-        """The queues to include when listing the priorities that have ready jobs. An empty tuple means all queues."""
+        """The queues that the worker asks about when it checks the store for ready jobs. Empty means all queues."""
         return () if self._default_weight else tuple(self._named)
 
     def fetch_at(self) -> int:
-        """Return when to ask the store again which queues and priorities have ready jobs.
+        """Return when the worker should refresh its list of the queues and priorities that have ready jobs.
 
-        A busy worker asks between two claims. An idle worker tries to claim first, so that a new job starts without
-        delay. A worker that has just started always asks before its first claim.
+        A new worker loads the list before it claims any job. A busy worker refreshes the list between claims. An idle
+        worker tries to claim before it refreshes, so that the refresh does not delay a new job.
         """
         min_interval_us = 0 if self._needs_fetch else SECOND if self._all_fit else REFRESH_INTERVAL_US
         return self._fetched_at + max(min_interval_us, TIME_BUDGET_RATIO * self._fetch_took_us)
 
     @property
     def never_fetched(self) -> bool:
-        """True until the worker has first asked the store which queues and priorities have ready jobs.
+        """True if the worker has not yet asked the store which queues and priorities have ready jobs.
 
-        Before that, it could overlook high-priority jobs in a queue or priority that it does not know.
+        Until it asks, the worker may overlook high-priority jobs, because it does not know where to look for them.
         """
         return self._fetched_at < 0
 
     @property
     def is_up_to_date(self) -> bool:
-        """True if the list of non-empty queues is current, and no queue needs to be rescanned from its front."""
+        """True if the worker has no reason to think that it is overlooking ready jobs.
+
+        It is False if the worker still has to fetch the list of non-empty queues, or to search its queues again from
+        the start.
+        """
         return not (self.never_fetched or self._needs_fetch or self._needs_full_scan)
 
     def start_over(self) -> None:
@@ -154,17 +175,17 @@ class Lanes:
         self.reset_positions()
 
     def idle_fetch_at(self) -> int:
-        """Return when an idle worker should ask the store which queues and priorities have ready jobs.
+        """Return when an idle worker should next ask the store which queues and priorities have ready jobs.
 
-        That is soon if the queues that it scans are all empty, but other queues may have jobs. Otherwise it is never
-        (`FAR_FUTURE`).
+        That time is soon if the worker's last query skipped some queues and so may have missed jobs. Otherwise it is
+        `FAR_FUTURE`, meaning never.
         """
         return self.fetch_at() if self._needs_fetch else FAR_FUTURE
 
     def update(self, pairs: Iterable[Pair], now: int, took_us: int) -> bool:
-        """Record which queues and priorities have ready jobs, given as (queue, negated priority) pairs.
+        """Record which queues have ready jobs, and at which priorities. Each pair is (queue, negated priority).
 
-        Return True if the list contains a pair that the worker was not yet scanning.
+        Return True if this gives the worker a new queue or priority to claim jobs from.
         """
         self._fetched_at = now
         self._fetch_took_us = took_us
@@ -187,17 +208,18 @@ class Lanes:
         return new
 
     def fetch_failed(self, now: int) -> None:
-        """Postpone listing the queues with ready jobs after a failed attempt.
+        """Record a failed query for the list of non-empty queues, so that it is not repeated at once.
 
-        Claims continue with the queues already known.
+        Meanwhile, the worker keeps claiming jobs from the queues that it already knows.
         """
         self._fetched_at = now
 
     def _update_round_robin(self, found: Collection[str] | None = None) -> None:
-        """Choose the queues that take part in the round robin from which the worker claims jobs.
+        """Update the list of queues that the worker polls in turn.
 
-        Normally all known queues do. If they are too many to scan in one query, only the queues in `found` do, which
-        are the ones with ready jobs. If `found` is None, all known queues are used regardless.
+        The worker normally polls all queues that it knows. If those are too many for one query, it polls only `found`,
+        the queues that the store has listed as having ready jobs. `found` is None at startup, before there is such a
+        list.
         """
         known = self._always | self._seen.keys()
         self._all_fit = len(known) * len(RANKS) + sum(map(len, self._ranks.values())) <= MAX_LANES
@@ -225,10 +247,10 @@ class Lanes:
         return LanePlan(lanes, full, resumed if self._expensive and self._short else ())
 
     def _pairs(self, blocked: Container[str], *, lowest_first: bool) -> list[Pair]:
-        """Return the (queue, negated priority) pairs for the next query for jobs, as many as one query can scan.
+        """Choose the queues and priorities in which the worker looks for jobs next, as (queue, -priority) pairs.
 
-        The queues come in round-robin order. If there is room left, queues that this worker recently emptied are added
-        at the end. New jobs in those queues are then found without waiting for the next list of non-empty queues.
+        One query can search only a limited number of pairs, so the queues take turns. Any spare room in the query goes
+        to queues that recently became empty, so that the worker notices their new jobs sooner.
         """
         pairs: list[Pair] = []
         self._covered_all = True
@@ -251,10 +273,11 @@ class Lanes:
         return pairs
 
     def from_start(self, queue: str | None, blocked: Container[str]) -> tuple[Lane, ...]:
-        """Return the queues and priorities to scan for one special job, such as a circuit breaker's trial job.
+        """Return the queues and priorities to search for a job, each positioned at the front of its queue.
 
-        The result covers all priorities of `queue`. If `queue` is None, it covers every queue that may have jobs.
-        Queues in `blocked` are left out. Each scan begins at the start of its queue.
+        This is for claims outside regular polling, such as finding a circuit breaker's trial job. The result covers all
+        priorities of `queue`, or of every queue that may have jobs if `queue` is None. Queues in `blocked` are left
+        out.
         """
         queues = [queue] if queue is not None else {**dict.fromkeys(self._round_robin), **dict.fromkeys(self._found)}
         return tuple(
@@ -262,28 +285,29 @@ class Lanes:
         )
 
     def full_scan_at(self) -> int:
-        """Return when the worker may next scan its queues from their start.
+        """Return the earliest time at which the worker may read its queues from the beginning again.
 
-        Until then, each scan continues where the previous one stopped. The full scan comes sooner if the last claim
-        found fewer jobs than it asked for.
+        While such full scans are slow, the worker normally does at most one a second. In between, each poll continues
+        where the previous one stopped. The next full scan may come sooner if such a poll has found too few jobs, or if
+        tenants take turns in a queue.
         """
         wait = TIME_BUDGET_RATIO * self._full_scan_took_us
         return self._last_full_scan_at + (wait if self._needs_full_scan or self._has_tenants else max(SECOND, wait))
 
     @property
     def needs_full_scan(self) -> bool:
-        """True if the queues should be scanned from their start, because the last scan may have missed jobs.
+        """True if the worker may have missed jobs, and should search its queues again from the beginning.
 
-        That scan continued from where an earlier one had stopped, and found fewer jobs than requested. New jobs may
-        have been inserted into the part that it skipped.
+        This is the case if the last query started in the middle of the queues, to save time, and found fewer jobs than
+        it asked for. New jobs may have been inserted into the part that it skipped.
         """
         return self._needs_full_scan
 
     @property
     def covered_all(self) -> bool:
-        """True if the recent queries for jobs have scanned every queue and priority that may have any.
+        """True if the worker's recent queries have searched every queue and priority that may have ready jobs.
 
-        In that case, a query that returns fewer jobs than requested shows that none are left.
+        If so, getting fewer jobs than requested means that no ready jobs are left.
         """
         return self._covered_all
 
@@ -293,16 +317,18 @@ class Lanes:
         self._request_fetch()
 
     def _request_fetch(self) -> None:
-        """Ask the store soon which queues and priorities have ready jobs, because the ones being scanned are all empty.
+        """Plan to ask the store again which queues have jobs, because those that it listed last time are now empty.
 
-        There is no need to ask if every query already scans all queues. The worker also does not ask again if the
-        previous answer has only just added new queues or priorities.
+        There is no need to ask in two cases:
+
+        - The worker has so few queues that it polls all of them anyway.
+        - The worker has only just asked, and the answer included new queues.
         """
         self._needs_fetch = not (self._all_fit or self._just_found_lanes)
         self._just_found_lanes = False
 
     def reset_positions(self) -> None:
-        """Forget how far each queue was scanned, because jobs may have returned to the front of their queues."""
+        """Make the next search for jobs start at the front of each queue, so that it also finds requeued jobs."""
         self._after.clear()
         self._expensive = False
 
@@ -316,10 +342,10 @@ class Lanes:
         took_us: int,
         limited_queues: Collection[str] = (),
     ) -> None:
-        """After claiming jobs, record how far each queue was scanned and which queues are now empty.
+        """Remember how far the worker has read each queue and which queues were empty, to plan its next query for jobs.
 
-        `limited_queues` are the queues in which a concurrency or rate limit ended the scan early. They do not count as
-        empty.
+        A queue in `limited_queues` has reached a concurrency or rate limit. It may have more jobs, so it does not count
+        as empty.
         """
         self._short = len(claims) < limit
         self._needs_full_scan = self._short and not plan.full
@@ -344,9 +370,9 @@ class Lanes:
     def _drop_empty_lanes(
         self, lanes: Sequence[Lane], reached: Pair | None, served: Collection[str], limited_queues: Collection[str]
     ) -> None:
-        """Stop scanning the queues and priorities that the last query for jobs has emptied.
+        """Stop polling each (queue, priority) pair in which the last query left no ready jobs.
 
-        They are scanned again once the store lists them as having jobs.
+        Polling resumes when the store reports that the pair has jobs again.
         """
         scanned: dict[str, list[int]] = {}
         for queue, rank, _ in lanes:
@@ -380,13 +406,14 @@ class Lanes:
         ends: Sequence[int] | None,
         limited_queues: Collection[str],
     ) -> None:
-        """Remember how far each queue and priority was scanned, so that the next query for jobs can continue there.
+        """Remember where the last poll stopped reading each queue, so that the next poll can continue from there.
 
-        `reached` is the (queue, negated priority) pair in which the query got the last job that it needed. The pairs
-        before that one were scanned to their end.
+        A poll reads `lanes` in order until it has enough jobs. Each lane is one priority of one queue, and has its own
+        position. `reached` is the lane in which the poll stopped, as (queue, negated priority). The lanes before it
+        were read completely.
         """
-        # `claims` is sorted by queue and priority, so the last job of each shows how far the scan got. Jobs of
-        # different tenants can share a sequence number. For such a job, step back by one so that none is skipped.
+        # The next poll of each queue and priority starts after the last job claimed from it (`claims` is sorted).
+        # In a queue where tenants take turns, two jobs can share a position, so the poll starts one position earlier.
         one_lane = claims and (claims[0].queue, claims[0].rank) == (claims[-1].queue, claims[-1].rank)
         last = {
             (claim.queue, claim.rank): claim.seq - bool(claim.flags & _FAIR)
@@ -404,9 +431,10 @@ class Lanes:
 
 
 ROUND = 2**40
-"""How far a queue of weight 1 moves toward the back of the round robin after jobs were claimed from it.
+"""The scale of the scores that decide which queue a worker serves next.
 
-A queue with a higher weight moves only `ROUND / weight`, and so is served again sooner.
+The queue with the lowest score goes first. Taking jobs from a queue adds `ROUND / weight` to its score, so a queue with
+a higher weight is served again sooner.
 """
 
 Position = tuple[int, int, str]
@@ -425,14 +453,15 @@ class WeightedRoundRobin:
     def __init__(self) -> None:
         self._positions: dict[str, Position] = {}
         self._heap: list[Position] = []
-        """A heap of the queues' round-robin positions.
+        """A heap of the queues, ordered by which is served next.
 
         It also holds outdated entries, which are discarded when popped.
         """
         self._now = 0
-        """How far the round robin has advanced: the highest position of any queue at the time it was served.
+        """The highest position at which any queue has been served so far.
 
-        A newly added queue is placed behind this position.
+        The queue with the lowest position is served next, and positions only grow. A new queue therefore starts from
+        this value. If it started at 0, it would be the only queue served until it had caught up with the others.
         """
         self._numbers = count()
 
@@ -447,7 +476,7 @@ class WeightedRoundRobin:
 
     @property
     def queues(self) -> KeysView[str]:
-        """The queues in the round robin."""
+        """The names of the queues from which the worker claims jobs in round-robin order."""
         return self._positions.keys()
 
     def join(self, queue: str, weight: int) -> None:
@@ -456,17 +485,20 @@ class WeightedRoundRobin:
             self._put(queue, self._now + ROUND // weight)
 
     def leave(self, queue: str) -> None:
-        """Remove a queue from the round robin."""
+        """Remove a queue from the set of queues that the worker serves in turn."""
         self._positions.pop(queue, None)
 
     def keep(self, queues: Collection[str]) -> None:
-        """Remove every queue that is not in `queues`."""
+        """Remove all queues except `queues` from the round robin."""
         self._positions = {queue: position for queue, position in self._positions.items() if queue in queues}
         self._heap = list(self._positions.values())
         heapify(self._heap)
 
     def serve(self, queue: str, weight: int) -> None:
-        """Move a queue back in the round robin after it has been served. A higher weight moves it less far."""
+        """Move a queue back in the round-robin order, because the worker has just given it a turn.
+
+        The higher the queue's weight, the sooner it gets its next turn.
+        """
         if (position := self._positions.get(queue)) is not None:
             self._now = max(self._now, position[0])
             self._put(queue, position[0] + ROUND // weight)
@@ -476,9 +508,9 @@ class WeightedRoundRobin:
         heappush(self._heap, position)
 
     def in_order(self, blocked: Container[str]) -> Generator[str]:
-        """Yield the queues in serving order, without the `blocked` ones.
+        """Yield the queues in the order in which the worker should take jobs from them, skipping those in `blocked`.
 
-        Close the generator when done, and do not modify the round robin while it is open.
+        Close the generator when done, and do not modify this object until then.
         """
         seen: list[Position] = []
         try:

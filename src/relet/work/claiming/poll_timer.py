@@ -56,10 +56,11 @@ class PollTimer:
         return self._last_claim_at + self._notify_delay_us if self._notified else self._poll_at
 
     def record_claim(self, found: int, *, exhausted: bool, now: int, is_awake: bool = False) -> None:
-        """Schedule the next poll after one that returned `found` jobs.
+        """Schedule the next poll for jobs, after a poll has returned `found` jobs.
 
-        `exhausted` means that no more jobs are ready. `is_awake` means that the store has stopped notifying this
-        worker, which must therefore keep polling at the shortest interval.
+        - `exhausted`: the poll took all jobs that were ready.
+        - `is_awake`: the store considers this worker busy, and so will not notify it of new jobs. The worker must then
+          keep polling at the shortest interval.
         """
         polled = not self.exhausted or now >= self._poll_at
         expects_more = found > 0 or is_awake

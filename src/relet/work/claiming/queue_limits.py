@@ -34,11 +34,11 @@ To claim from a queue with a concurrency or rate limit, a worker must lock that 
 
 
 class QueueBlock(NamedTuple):
-    """The retry state of a queue whose limit currently allows no job to start."""
+    """The backoff timers with which a worker polls a queue that has reached its concurrency or rate limit."""
 
     since: int
     until: int
-    """The time at which to try the queue again, unless an event unblocks it earlier."""
+    """When to next try claiming from a queue that is at its limit, unless capacity is freed earlier."""
     poll_us: int
     notify_delay_us: int
 
@@ -75,7 +75,10 @@ class WorkerLimits:
         return min(waiting, default=FAR_FUTURE)
 
     def notify(self) -> None:
-        """Retry the blocked queues early, because capacity may have become free."""
+        """Shorten the wait before the worker next polls the queues that were at their concurrency or rate limit.
+
+        This is called when the worker is notified of new jobs, because those queues may then have room again.
+        """
         for queue, block in self._blocked.items():
             self._blocked[queue] = block._replace(until=min(block.until, block.since + block.notify_delay_us))
 
@@ -84,10 +87,10 @@ class WorkerLimits:
         self._blocked.clear()
 
     def unblock_for_settles(self, keys: Iterable[ClaimKey]) -> None:
-        """Stop skipping the queues of these finished jobs, even if those queues were at their limit.
+        """Resume fetching from the queues of these jobs, which have just finished.
 
-        The finished jobs free capacity under the limit. The transaction that saves their results can claim new jobs
-        with that capacity.
+        The worker skips a queue that has reached its concurrency limit. A finished job makes room, so the transaction
+        that saves its result can also fetch a new job.
         """
         if self._queue_by_claim:
             for key in keys:
@@ -120,10 +123,10 @@ class WorkerLimits:
         return [state.queue for state in limited if self._update_block(state, state.queue in started, now, wall_now)]
 
     def _update_block(self, limited: LimitedQueue, started: bool, now: int, wall_now: int) -> bool:
-        """Decide whether to skip a queue for a while because of its concurrency or rate limit. Return True if so.
+        """Stop polling a queue for a while if it has reached its concurrency or rate limit. Return True if polling
+        stops.
 
-        The queue is skipped if it has reached its limit. It is also skipped briefly if the last attempt to claim jobs
-        could not lock the limit in the store.
+        Polling also stops briefly if the worker's last claim did not get the database lock that protects the limit.
         """
         before = self._blocked.pop(limited.queue, None)
         if limited.next_at is not None:

@@ -1,11 +1,11 @@
 """Decide when a worker saves the results of finished jobs, so that several can share one transaction.
 
-A result normally waits up to 2 ms for other results. The worker saves more transactions in two cases:
+A result normally waits up to 2 ms for other results. Two further rules save more transactions:
 
-- There is a backlog, and the worker runs only a few jobs at once. It waits for the jobs that it has just started, and
-  then replaces them all in one transaction.
-- Jobs arrive in a steady stream. A success that nothing depends on then waits ("lingers") for the transaction that
-  claims the next job.
+- If a worker with low concurrency has a backlog, it waits for all the jobs that it has just started. One transaction
+  then saves all their results and claims the next jobs.
+- If jobs arrive in a steady stream, a successful result waits ("lingers") until the next job arrives. One transaction
+  then saves the result and claims that job. A result never waits like this if anything depends on it.
 
 This module does no I/O.
 """
@@ -24,21 +24,22 @@ MAX_SETTLE_DELAY_US = 2 * MS
 """The longest time that a finished run's outcome waits to be written in one transaction with other outcomes."""
 
 LINGER_US = 20 * MS
-"""How long saving a job's success may be delayed, so that it shares a transaction with claiming the next job.
+"""How long a worker may delay saving a successful result, in the hope that another job arrives.
 
-The time counts from the last poll that found a job.
+The worker can then save the result and claim the new job in one transaction. The delay is measured from the last poll
+that found a job.
 """
 
 MIN_STREAM = 2
 MAX_STREAM = 256
-"""The bounds of an adaptive threshold for detecting a steady stream of jobs.
+"""The upper bound on how many polls in a row must find a job before the worker treats jobs as a steady stream.
 
-The worker counts the polls that find a job in quick succession. Once the count reaches the threshold, the worker
-expects another job soon, and delays saving each success until the next poll.
+During a steady stream, the worker delays saving each successful result until it claims the next job, which saves a
+transaction. But that slows down an application that waits for each result before it enqueues the next job.
 
-The threshold doubles if no job arrives during the first such delay. The producer may then be waiting for each job to
-end before it enqueues the next, so the delay would slow every job. The threshold halves if the stream ends at any other
-point.
+The threshold therefore adapts, between `MIN_STREAM` and this value. If the stream stops just as the worker begins to
+delay results, the delay is the likely cause, so the threshold doubles. If the stream stops at any other time, the
+threshold halves.
 """
 
 _FLAGS_WITH_DEPENDANTS = ~int(Flag.FAIR)
@@ -61,7 +62,7 @@ class SettleTimer:
         return self._stream >= self._stream_needed
 
     def record_claim(self, claims: Sequence[Claim], now: int, *, exhausted: bool, is_notified: bool) -> None:
-        """Record newly claimed jobs, to track how fast jobs arrive. `exhausted` means that no ready job is left."""
+        """Record new claims, to track how fast jobs arrive. Set `exhausted` if the worker took all ready jobs."""
         self._just_started = {claim.job_id for claim in claims} if self._has_few_slots and not exhausted else set()
         if self._stream and (not is_notified or now - self._claimed_at >= LINGER_US):
             self._end_stream()
@@ -82,10 +83,12 @@ class SettleTimer:
             self._just_started.difference_update([settle.job_id for settle in settles])
 
     def due_at(self, ended: Collection[Settle], ended_since: int, running: int, *, may_linger: bool) -> int:
-        """Return when to save the results of the finished jobs in `ended`, which have been waiting since `ended_since`.
+        """Return the time at which the worker should save its unsaved job results.
 
-        `running` is the number of jobs that are still running. With `may_linger`, successes may wait for the
-        transaction that claims the next job.
+        - `ended`: the unsaved results.
+        - `ended_since`: when they began to wait.
+        - `running`: the number of jobs that are still running.
+        - `may_linger`: whether successes may be saved later, in the transaction that claims the next job.
         """
         if len(ended) < self._batch_size and running > 0:
             due_at = ended_since + MAX_SETTLE_DELAY_US
@@ -108,8 +111,8 @@ class SettleTimer:
 def _has_no_dependants(settle: Settle) -> bool:
     """Return whether this job's result can be saved a little later without making anything else wait.
 
-    That is true if the job succeeded and returned None. In addition, no other job may depend on it, and it must not
-    occupy a unique key, an order key or capacity under a limit.
+    The job must have succeeded and returned None, and no other job may depend on it. It also must not hold anything
+    that other jobs wait for: a unique key, its place in an ordered sequence of jobs, or capacity under a limit.
     """
     return (
         settle.to is State.SUCCEEDED and settle.result in (None, "null") and not settle.flags & _FLAGS_WITH_DEPENDANTS

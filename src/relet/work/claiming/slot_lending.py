@@ -20,28 +20,30 @@ from relet.work.claiming.queue_limits import WorkerLimits
 
 FIRST_DELAY_US = 5 * MS
 MAX_DELAY_US = SECOND
-"""The longest delay between attempts to claim a job whose result a running job needs.
+"""When running job A waits for the result of job B, the worker keeps trying to claim B.
 
-The delay starts at `FIRST_DELAY_US` and doubles.
+The delay between these attempts starts at `FIRST_DELAY_US`, and doubles up to this maximum.
 """
 
 MAX_JOBS_PER_QUERY = 20
-"""The most jobs to look up in one query, when checking whether the jobs that running jobs wait for are ready.
+"""The maximum number of subtasks that the worker looks up in one query.
 
-If more jobs are awaited, each query checks the next group of them.
+A subtask is a job that a running job is waiting for. The worker looks it up to see whether it can run the subtask
+itself. Any further subtasks are left for later queries.
 """
 
 WARN_AFTER_ATTEMPTS = 8
-"""How many times the worker may fail to claim a job that a running job is waiting for, before it logs a warning.
+"""When a running job waits for a second job, the worker tries to claim and run that second job itself.
 
-This many attempts take about two seconds.
+The worker logs a warning after this many failed attempts, which take about two seconds.
 """
 
 
 class SlotLending:
-    """Decides when to claim the jobs that this worker's running jobs are waiting for.
+    """Decides when a worker claims a job that one of its running jobs is waiting for.
 
-    Such a job may start even if the worker is at its concurrency limit, because the waiting job lends it its place.
+    If job A waits for job B, then A is idle and lends its slot to B. The worker can therefore start B even at its
+    concurrency limit.
     """
 
     def __init__(self, config: WorkerConfig) -> None:
@@ -52,14 +54,13 @@ class SlotLending:
         self._offset = 0
         self._failed_attempts = 0
         self.blocked_jobs: tuple[ReadyPosition, ...] = ()
-        """The jobs that running jobs are waiting for, and that the worker keeps failing to claim although they are
-        ready.
+        """Ready jobs that this worker repeatedly fails to claim, although one of its running jobs is waiting for them.
 
-        `ConsumerThread` logs them once and then clears this attribute.
+        `ConsumerThread` warns about them once and then clears this attribute.
         """
 
     def wait(self, waits: Mapping[ClaimKey, Collection[bytes]], now: int) -> None:
-        """Record which jobs each waiting run is waiting for."""
+        """Record which running jobs wait for other jobs, given as {running job: ids of the awaited jobs}."""
         if waits != self._waits:
             self._waits = waits
             self._check_at = now
@@ -67,9 +68,9 @@ class SlotLending:
             self._failed_attempts = 0
 
     def lendable_slots(self, held: int) -> int:
-        """Return how many more jobs the worker may start, if each job that is waiting for another job frees its place.
+        """Return how many more jobs the worker may start. A job that is waiting for another job takes up no slot.
 
-        `held` is the number of jobs that the worker has claimed.
+        For example, a worker with 10 slots has claimed 10 jobs (`held`). If 3 of them are waiting, it may start 3 more.
         """
         return self._config.slots - held + len(self._waits)
 
@@ -80,8 +81,8 @@ class SlotLending:
     def next(self, session_id: bytes, lendable: int, now: int) -> ClaimAwaited | None:
         """Return a request to claim a job that one of this worker's running jobs is waiting for.
 
-        `lendable` is the number of extra jobs that the worker may start in place of waiting ones. Return None if that
-        number is 0, or if it is too early to try again.
+        A waiting job lends its worker slot to the job that it waits for. `lendable` is the number of slots that can be
+        lent. Return None if that number is 0, or if the last request was too recent.
         """
         if lendable <= 0 or now < self.check_at():
             return None
@@ -96,10 +97,10 @@ class SlotLending:
     def claim_request(
         self, positions: Sequence[ReadyPosition], limits: WorkerLimits, tasks: Iterable[str]
     ) -> ClaimRequest | None:
-        """Return a request to claim one of the jobs that this worker's running jobs are waiting for.
+        """Build a request to claim a job that one of this worker's running jobs is waiting for.
 
-        `positions` lists the awaited jobs that are ready, each with its place in its queue. The request starts scanning
-        at the chosen job's place, so that it finds this job first. Return None if this worker can run none of the jobs.
+        `positions` lists the awaited jobs and their places in their queues. The request is for one of them, and skips
+        any jobs that are ahead of it in its queue. Return None if this worker can run none of the awaited jobs.
         """
         config = self._config
         known = set(tasks)
@@ -120,9 +121,9 @@ class SlotLending:
         )
 
     def handle_claims(self, claims: Sequence[Claim], now: int) -> None:
-        """Record the result of trying to claim a job that a running job is waiting for.
+        """Look for more subtasks at once if the worker has just claimed one.
 
-        If a job was claimed, the worker looks for the next such job without delay.
+        A subtask is a job whose result one of the worker's running jobs is waiting for.
         """
         if claims:
             self._check_at = now

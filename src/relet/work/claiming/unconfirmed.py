@@ -15,7 +15,10 @@ RECHECK_DELAY_US = 200 * MS
 
 
 class UnconfirmedClaims:
-    """Keeps capacity free after a request for jobs got no reply, because the store may have assigned the jobs."""
+    """Reserves room in a worker for jobs that it may own without knowing it.
+
+    This happens when the worker asks the store for jobs and the reply is lost.
+    """
 
     def __init__(self, slots: int) -> None:
         self._slots = slots
@@ -26,22 +29,28 @@ class UnconfirmedClaims:
         self._missing: tuple[bytes, ...] = ()
 
     def reset(self) -> None:
-        """Stop looking for jobs from lost replies. The worker's lease has ended, so it no longer owns any jobs."""
+        """Forget that a reply to a request for jobs was lost, and stop looking for the jobs that it may have contained.
+
+        Call this when the worker's lease has ended, because the worker then owns no jobs.
+        """
         self.count = 0
         self.check_at = None
         self._missing = ()
 
     def reserve(self, claims: int, now: int) -> None:
-        """Keep capacity free for `claims` jobs, because a request for that many got no reply and may have succeeded."""
+        """Reserve worker slots after a request for jobs got no reply.
+
+        The store may have assigned the jobs to this worker anyway. `claims` is the number of jobs requested.
+        """
         self.count = min(self.count + claims, self._slots)
         self._checks_left = 2
         self.check_at = now
 
     def next(self, session_id: bytes, now: int) -> ListClaims | FetchClaims | None:
-        """Return the next store call for recovering from a lost reply to a request for jobs, or None if none is due.
+        """Return the next database request that is needed to recover from a lost reply, or None if none is due.
 
-        The worker first lists the jobs that the store has assigned to it, and then loads the ones that it did not know
-        of.
+        The lost reply may have assigned jobs to this worker. So the worker first asks which jobs it owns
+        (`ListClaims`), and then loads those that are new to it (`FetchClaims`).
         """
         if self.check_at is not None and self.check_at <= now:
             self.check_at = None
@@ -57,13 +66,13 @@ class UnconfirmedClaims:
             self.check_at = now
 
     def compare(self, held: Iterable[ClaimKey], known: Collection[ClaimKey], now: int, *, exact: bool) -> None:
-        """Detect jobs that the store has assigned to this worker without the worker knowing.
+        """Find jobs that the store assigned to this worker in a reply that never arrived.
 
-        `held` is the store's list of this worker's jobs, and `known` is the worker's own list. `exact` means that no
-        request for jobs was in flight while the store made its list.
+        These are the jobs that are in the store's list (`held`) but not in the worker's own list (`known`). With
+        `exact=True`, the worker goes on to fetch them.
 
-        With an exact list, an unknown job proves that a reply was lost, so the job is loaded next. With any other list,
-        the reply may still be on its way, so an exact check is scheduled.
+        Pass `exact=False` if a request for jobs was in progress while `held` was read. Its reply may yet deliver the
+        missing jobs, so the worker only schedules another comparison.
         """
         unknown = {key for key in held if key not in known}
         if not exact:
@@ -76,7 +85,9 @@ class UnconfirmedClaims:
             self.count = self.count if self._checks_left else 0
 
     def confirm(self, claims: int) -> None:
-        """Stop keeping capacity free for `claims` jobs from a lost reply. They were found, and now count as normal
-        jobs.
+        """Record that the worker has found jobs that it claimed without getting a reply. `claims` is their number.
+
+        When the reply to a claim is lost, the worker reserves slots for the jobs that it may have been given. Jobs that
+        have been found occupy normal slots, so their reservations are released.
         """
         self.count = max(0, self.count - claims)

@@ -19,10 +19,7 @@ Line = LogLine | JobUsage
 _SHOW = WriteMode.SHOW
 
 LineKey = tuple[bytes, int, str, int]
-"""The identity of a job's log line or cost entry.
-
-It consists of the job id, how many times the job has been claimed, the kind of entry, and a sequence number.
-"""
+"""Identifies one log line or cost entry of a job, as (job id, run number, kind of entry, sequence number)."""
 
 
 def key_of(line: Line) -> LineKey:
@@ -33,11 +30,12 @@ def key_of(line: Line) -> LineKey:
 class UpdateBuffer:
     """The progress, log lines and costs that jobs have reported and the worker has not yet sent to the store.
 
-    Only the latest progress of each job is kept. Everything is sent with the worker's next transaction.
+    Only the latest progress of each job is kept. The worker's next transaction writes these updates before the job
+    results, because the store normally rejects log lines and costs for a finished job.
 
-    In that transaction, the updates are written before the job results, because the store accepts log lines and costs
-    only for a job that is still claimed. The one exception is a job that this worker has finished inside the task's own
-    `ctx.transaction()`. Entries that were committed in such a transaction are removed from the buffer.
+    A job that uses `ctx.transaction()` is the exception, because it saves its own result, along with some of its
+    updates. The updates that it has saved are removed from this buffer. The worker may send its other updates later,
+    even though the job has finished.
     """
 
     def __init__(self) -> None:
@@ -54,7 +52,7 @@ class UpdateBuffer:
         """
 
     def write(self, update: JobUpdate, now: int) -> None:
-        """Add an update to the buffer."""
+        """Buffer an update from a running job, such as a log line or its progress, until it can be saved."""
         if self.since is None:
             self.since = now
         if isinstance(update, StepRecord):
@@ -71,18 +69,19 @@ class UpdateBuffer:
             self._lines.append(update)
 
     def due(self, now: int, after_us: int) -> bool:
-        """Return whether the buffer should be sent to the store now.
+        """Return whether the buffered job updates, such as log lines, should be written to the store now.
 
-        That is the case once its oldest update has waited for `after_us`. A saved flow step, or a request to pause a
-        queue or a named limit, is sent without waiting.
+        Most updates may wait for `after_us`. Flow steps are written at once, and so are requests to pause a queue or a
+        named limit.
         """
         return self.since is not None and (now - self.since >= after_us or bool(self._pauses or self._records))
 
     def take(self, begun_by: int = FAR_FUTURE) -> JobUpdates:
-        """Remove and return the buffered updates, so that they can be sent to the store.
+        """Remove and return the buffered job updates, so that they can be sent to the store.
 
-        Updates that only announce the start of a flow step may stay in the buffer. Such an update is returned if the
-        step began no later than `begun_by`, or if log lines or costs are being sent anyway.
+        An update that only says "this flow step has started" stays in the buffer if it arrived after the time
+        `begun_by`. The step may finish soon, which makes that update unnecessary. If there are log lines or costs to
+        send, nothing stays in the buffer.
         """
         if self.since is None:
             return NO_UPDATES
@@ -98,9 +97,9 @@ class UpdateBuffer:
         return updates
 
     def forget(self, written: Collection[LineKey]) -> None:
-        """Remove the log lines and costs in `written`, which jobs have already saved in their own `ctx.transaction()`.
+        """Remove from the buffer the log lines and costs that a job has already saved in its own `ctx.transaction()`.
 
-        The buffered progress of those jobs is removed too.
+        `written` identifies the saved entries. The job's buffered progress report is removed too.
         """
         self._lines = deque(line for line in self._lines if key_of(line) not in written)
         for job_id, epoch, _, _ in written:
@@ -109,9 +108,9 @@ class UpdateBuffer:
             self.since = None
 
     def put_back(self, updates: JobUpdates, now: int) -> None:
-        """Put back updates that the store did not acknowledge, ahead of newer ones.
+        """Return job updates, such as log lines, to the front of the buffer after the store failed to confirm them.
 
-        Newer progress replaces older progress.
+        If a job has reported newer progress in the meantime, only the newer progress is kept.
         """
         if not updates:
             return

@@ -29,7 +29,7 @@ class RunLibraries:
         self._sessions = _SESSIONS
 
     def detect(self) -> bool:
-        """Check which libraries are loaded.
+        """Check whether Django and SQLAlchemy have been imported.
 
         Return True on the first call, and when another library has been loaded since the last call.
         """
@@ -62,8 +62,8 @@ def close_thread_connections() -> None:
     close_connections()
 
 
-# The functions below import their Django and SQLAlchemy helpers lazily, when the first job runs.
-# Before the first job, Django or SQLAlchemy may be only partly imported.
+# The functions below import their dependencies lazily.
+# Before the first job runs, the application may still be in the middle of importing Django or SQLAlchemy.
 def step_session_cleanup() -> SessionTracker | nullcontext[None]:
     """Return a sync or async context manager that rolls back SQLAlchemy sessions left open by one attempt of a flow
     step.
@@ -107,8 +107,8 @@ def roll_back_sessions() -> Generator[None]:
 def _hook_with_untracked_sessions() -> Callable[[], Generator[None]]:
     """Return a hook that rolls back the SQLAlchemy transactions that a task leaves open.
 
-    Unlike `roll_back_sessions`, it also rolls back what earlier jobs left open before the worker had detected that
-    SQLAlchemy is in use.
+    Some jobs may have run before the worker noticed that SQLAlchemy is in use. Unlike `roll_back_sessions`, this hook
+    cleans up after those jobs too.
     """
     untracked: list[UntrackedSessions] = []
 

@@ -68,8 +68,9 @@ class ProcessState:
     def begin(self) -> None:
         """Take a snapshot of the process state before a job, so that it can be restored afterwards.
 
-        The previous snapshot is reused if no module has been imported since the last job ended. Otherwise a new one is
-        needed, because changes that the imports made must not be undone.
+        Normally the snapshot from before the previous job is reused. A new one is needed if a module has been imported
+        between the jobs. Restoring the old snapshot would undo whatever the import has set up, such as a signal
+        handler.
         """
         if self._modules != len(sys.modules):
             self._before = [_read_or_none(item.read) for item in self._items]
@@ -140,8 +141,10 @@ def _umask() -> int:
 
 
 def _environment() -> dict[bytes, bytes]:
-    """Return a copy of the environment, from the underlying dictionary if possible, because decoding it is the slowest
-    part of a snapshot.
+    """Return a copy of the environment variables, as bytes.
+
+    This copies the private dictionary behind `os.environb` if possible. Decoding each variable would be the slowest
+    part of saving the process's state.
     """
     return dict(getattr(os.environb, "_data", os.environb))
 

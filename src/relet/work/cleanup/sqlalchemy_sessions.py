@@ -108,10 +108,10 @@ def _on_flush(session: Session, _context: object) -> None:
 
 
 def _has_outer_transaction(session: Session) -> bool:
-    """Return True if the session runs inside an outer transaction, as is common in tests.
+    """Return whether rolling back this session would also roll back a transaction that other code has opened.
 
-    Such a session must not be rolled back, because that would undo the whole outer transaction. After a failed flush,
-    however, the outer transaction is already lost. This function then returns False, so the session is rolled back.
+    An example is a test fixture that wraps the whole test in a transaction. There is no such risk if the session has
+    its own savepoint, or if a failed flush has already ended the outer transaction.
     """
     mode = getattr(session, "join_transaction_mode", "")
     return isinstance(session.bind, Connection) and mode != "create_savepoint" and session.is_active
@@ -138,9 +138,9 @@ async def _roll_back_async(session: Session, *, is_here: bool) -> None:
 
 
 class UntrackedSessions:
-    """Rolls back the SQLAlchemy scoped sessions that jobs may have left open before session tracking began.
+    """Rolls back leftover SQLAlchemy scoped sessions that the worker's normal cleanup does not know about.
 
-    Tracking begins late if SQLAlchemy is first imported by a running job.
+    If a job is the first to import SQLAlchemy, it can open sessions before the worker starts to track them.
     """
 
     def __init__(self) -> None:
@@ -149,9 +149,10 @@ class UntrackedSessions:
         self._thread = _Thread()
 
     def roll_back(self) -> None:
-        """Roll back this thread's scoped sessions.
+        """Roll back this thread's SQLAlchemy scoped sessions, in case earlier jobs left them open.
 
-        Only the first call in a thread does so, because later runs are tracked.
+        This is needed only once per thread, because `SessionTracker` cleans up after all later jobs. Further calls do
+        nothing.
         """
         if self._thread.is_clean:
             return

@@ -98,7 +98,11 @@ class ChildJobServer:
         self._interrupt: Callable[[], None] | None = None
         self._job_thread = get_ident()
         self._signal_was_early = False
-        """True if the current job received SIGTERM before the worker had sent it a stop message (`Halt`)."""
+        """True if SIGTERM arrived before the worker's message that asks the job to stop.
+
+        SIGTERM interrupts a job only if that message has already arrived. So if the signal comes first, this process
+        sends it to itself again when the message arrives.
+        """
         self._graceful_stop_reason: str | None = None
         """The reason for a graceful stop, if the worker has requested one."""
         self._lease_until = 0
@@ -184,8 +188,8 @@ class ChildJobServer:
             return
         if run.stop is None:
             self._signal_was_early = True
-            # Sleep, so that the reader thread gets the GIL and can receive the worker's stop message. If the job is in
-            # native code, the GIL may not be released again later.
+            # The worker's stop message may still be unread, so sleep to give the GIL to the thread that reads it.
+            # This may be that thread's last chance, because native code in the job can hold the GIL indefinitely.
             pause(HALT_WAIT_US)
         if run.stop is None:
             return
@@ -229,17 +233,17 @@ class ChildJobServer:
             committed = ()
         self._run = None
         if outcome.ended is not Ended.SUCCESS and self._url.startswith("sqlite"):
-            # The task may have discarded a SQLite connection with an open transaction, which would block the worker's
-            # writes. Collecting garbage closes that connection.
+            # Collect garbage to close any SQLite connection that the failed task has leaked.
+            # Its open transaction would block the worker's writes.
             gc.collect()
         self._flush_progress()
         flush_output()
         self._send(Done(outcome, answer, committed, self._clean))
 
     def _prepare_process(self, task: AnyTask) -> None:
-        """Detect libraries that need cleanup between jobs and, before the first job, start the `around_worker` hooks.
+        """Prepare this child process for a job, by detecting whether Django or SQLAlchemy will need cleanup after it.
 
-        Errors of the hooks propagate.
+        Before the first job, this also starts the `app.around_worker` hooks. Their errors propagate.
         """
         self._libraries.detect()
         if self._lifespans is None:
@@ -313,16 +317,14 @@ class ChildJobServer:
         return self._clock.now()
 
     def begin_pass(self, run: Run) -> None:  # noqa: ARG002  a child has one run
-        """Notify the worker that a continuous task is about to call its function again.
+        """Tell the worker that a task that runs in an endless loop is about to call its function again.
 
         The worker then starts the timeout for that call.
         """
         self._send(Pass(begins=True))
 
     def end_pass(self, run: Run) -> None:
-        """Count one successful call of a continuous task's function, and tell the worker so that it counts the call
-        too.
-        """
+        """Count one successful iteration of a task that runs in an endless loop, and report it to the worker."""
         if run.pace is not None:
             run.record_pass(run.pace)
         self._send(Pass(begins=False))
@@ -368,8 +370,8 @@ def apply_resource_limits(task: AnyTask) -> None:
 
     spec = task.spec
     if spec.memory_bytes is not None:
-        # Since Linux 4.7, RLIMIT_DATA covers all private writable memory.
-        # RLIMIT_AS would also count every mapped library.
+        # Prefer RLIMIT_DATA for the memory limit, because since Linux 4.7 it covers all private writable memory.
+        # RLIMIT_AS is only the fallback, because it also counts every mapped library as used memory.
         limit_kind = resource.RLIMIT_DATA if sys.platform == "linux" else resource.RLIMIT_AS
         resource.setrlimit(limit_kind, (spec.memory_bytes, spec.memory_bytes))
     if spec.cpu_us is not None:

@@ -1,5 +1,7 @@
-"""The worker's handle on one child process and on the guard process that supervises it (`guard.py`), with a socket to
-each.
+"""Control one child process that runs jobs for the worker.
+
+A second process, the guard (`guard.py`), kills the child if the worker dies. The worker has a socket to each of the
+two.
 """
 
 from __future__ import annotations
@@ -49,9 +51,10 @@ class ChildProcess:
         self, process: subprocess.Popen[bytes] | None, child_socket: socket, guard_socket: socket, bounds: ChildBounds
     ) -> None:
         self.process = process
-        """The guard process, which is this child's parent and cleans up after it.
+        """The guard (`guard.py`), a small process that starts the child process and cleans up after it.
 
-        None if a fork server started the guard process, because the fork server then reaps it.
+        None if the guard was forked by a fork server instead of being started by the worker. In that case the fork
+        server is the guard's parent, and reaps it.
         """
         self.child_socket = child_socket
         self.guard_socket = guard_socket
@@ -59,11 +62,13 @@ class ChildProcess:
         self.run: Run | None = None
         self.idle_since: int | None = None
         self.deadline: int | None = None
-        """The time at which the worker kills this child if it is still starting its job, or still exiting on request.
-        """
+        """The time at which the worker kills this child for taking too long to start its job, or to exit when asked."""
         self.timed_out = False
         self.kill_reason = ""
-        """Why the worker killed this child. Empty if it was not killed, or if the job itself was the cause."""
+        """Why the worker killed this child process, for example because an import took too long.
+
+        It is set only for kills that the job did not cause. A job timeout, for example, leaves it empty.
+        """
         self.killed = False
         self.closed = False
         self.socket_closed = False
@@ -97,7 +102,8 @@ class ChildProcess:
         except BlockingIOError:
             return
         except OSError:
-            # The child has exited or is about to. Its supervising guard process will report the exit.
+            # The child process has exited or is about to.
+            # Ignore the error, because the process that watches the child will report the exit.
             self._unsent.clear()
 
     def receive(self) -> Iterator[bytes]:
@@ -144,7 +150,10 @@ class ChildProcess:
         self._flush()
 
     def close(self) -> None:
-        """Close both sockets and reap the guard process, which first kills the child if that is still running."""
+        """Close the sockets to the child and to the process that supervises it, and wait for the latter to exit.
+
+        The supervising process first kills the child if that is still running.
+        """
         self.closed = True
         self.child_socket.close()
         self.guard_socket.close()
@@ -154,9 +163,10 @@ class ChildProcess:
 
 
 def spawn(bounds: ChildBounds, folder: Path | None, entry: str = "") -> ChildProcess:
-    """Start a new interpreter under a supervising guard process, in `folder` if that still exists.
+    """Start a Python child process, along with a guard process that kills the child if the worker dies.
 
-    The child runs jobs, unless `entry` names another function. Raises OSError if the process cannot be started.
+    The child's working directory is `folder`, if that still exists. By default the child runs jobs. Pass a function's
+    name as `entry` to run that function instead. Raises OSError if the process cannot be started.
     """
 
     def start_guard(fds: tuple[int, int]) -> subprocess.Popen[bytes]:

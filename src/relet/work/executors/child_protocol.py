@@ -43,7 +43,7 @@ class LeaseRenewed(msgspec.Struct, tag="lease"):
 
 
 class Leave(msgspec.Struct, tag="leave"):
-    """Worker to child: stop gracefully, after the run has finished its current work."""
+    """A message that asks a child process's job to finish its current piece of work and then stop."""
 
     reason: str
 
@@ -64,7 +64,10 @@ class Begun(msgspec.Struct, tag="begun"):
 
 
 class Pass(msgspec.Struct, tag="pass"):
-    """Child to worker: a continuous task is about to call its function (`begins`), or that call has succeeded."""
+    """A child process's message to the worker about a task that runs in an endless loop.
+
+    `begins` is True when an iteration starts, and False when the iteration has succeeded.
+    """
 
     begins: bool
 
@@ -115,15 +118,23 @@ class Done(msgspec.Struct, tag="done"):
 
     outcome: Outcome
     answer: SettleAnswer | None
-    """The store's reply if the outcome was already committed in the task's own `ctx.transaction()`, otherwise None."""
+    """Whether the store accepted the job's outcome, if the task saved it through `ctx.transaction()`.
+
+    None if the worker still has to save the outcome.
+    """
     committed: tuple[LineKey, ...]
-    """The log lines and cost entries that were committed in the task's own transaction."""
+    """Identifies the job's log lines and cost entries that are already saved, because `ctx.transaction()` committed
+    them.
+    """
     clean: bool
     """True if the job left no state behind, so that the process can run another job."""
 
 
 class Progressed(msgspec.Struct, tag="progressed"):
-    """Child to worker: a flow has saved a new step, so the worker resets the flow's failure and crash counters."""
+    """Tells the worker that the flow in its child process has saved a new step.
+
+    That counts as progress, so the worker resets the flow's failure and crash counters.
+    """
 
 
 class Concluding(msgspec.Struct, tag="concluding"):
@@ -137,7 +148,7 @@ from_child: msgspec.json.Decoder[FromChild] = msgspec.json.Decoder(FromChild)
 
 
 class Preload(msgspec.Struct):
-    """Worker to fork server: import this task. If `module` is empty, import only Relet."""
+    """A worker's request that the fork server import a task. If `module` is empty, the server imports only Relet."""
 
     module: str
     qualname: str
@@ -150,7 +161,7 @@ class Preloaded(msgspec.Struct):
     """Fork server to worker: the import has finished."""
 
     hazard: str
-    """The reason why the module is not safe to fork, or "" if the server is ready."""
+    """Why the process cannot safely fork after importing the task's module, or "" if it can."""
 
 
 def update_message(note: JobUpdate) -> UpdateMessage:

@@ -27,8 +27,9 @@ If one is imported before forking, every job would get the same random numbers.
 def process_resources() -> dict[str, object]:
     """Return a snapshot of this process's threads, open files and other resources that make forking unsafe.
 
-    Take one snapshot before an import and one after it. If a value differs, its key says what the import did, for
-    example "starts a thread". This works only on Linux.
+    To check whether an import makes forking unsafe, compare a snapshot from before it with one from after it. Each key
+    is a phrase for the report, such as "starts a thread", and applies if its value has changed. This works only on
+    Linux.
     """
     gc.collect()
     objects = gc.get_objects()

@@ -33,9 +33,10 @@ from relet.work.system.task_lookup import MainModule, find_task
 
 
 def serve_forks(fd: int, main_module: str, main_file: str) -> None:
-    """Import the module that the worker names, and fork children until the worker closes the socket.
+    """Run a fork server: import a task's module once, and then fork a child process whenever the worker asks.
 
-    If the imported module is not safe to fork, report the reason and return.
+    Returns when the worker closes the socket `fd`. If the import has made forking unsafe, this tells the worker why and
+    returns at once.
     """
     print_at_once()
     main = MainModule(main_module, main_file)
@@ -85,7 +86,11 @@ def _fork_on_request(worker_socket: socket, main: MainModule, relay: RelayHandle
 
 
 def _try_fork() -> int | None:
-    """Fork, or return None if that fails. The worker then sees the child's sockets close, and postpones the job."""
+    """Call `os.fork()`, and return None if it fails.
+
+    After a failure, the sockets that were meant for the new process are closed. The worker notices that and postpones
+    the job.
+    """
     try:
         return os.fork()
     except OSError:

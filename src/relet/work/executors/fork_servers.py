@@ -27,7 +27,10 @@ from relet.work.system.framing import frame
 
 ENTRY_POINT = "relet.work.executors.fork_server_main:serve_forks"
 IDLE_US = 300 * SECOND
-"""How long a fork server is kept without children. This also ends a server whose import hangs."""
+"""How long to keep an idle fork server, the process that imports a task's module and forks children to run its jobs.
+
+A server whose import hangs is also stopped after this time.
+"""
 
 
 class ForkServer:
@@ -40,7 +43,9 @@ class ForkServer:
         self.process = spawn(ChildBounds(None, None, solo=False), folder, ENTRY_POINT)
         self.process.send_raw(frame(preload))
         self.hazard = ""
-        """The reason why the server's module is not safe to fork, once the server has reported one."""
+        """The reason why this server cannot safely fork after importing the task's module, or "" if it has reported
+        none.
+        """
         self._ready = False
         self._inherited = _inherited_state()
         self._children: list[ChildProcess] = []
@@ -72,7 +77,7 @@ class ForkServer:
         socket.send_fds(self.process.child_socket, [b"F"], fds)
 
     def is_obsolete(self, now: int) -> bool:
-        """Return whether the server has no children, and has either died or been idle for too long."""
+        """Return whether this fork server can be stopped: it has no children, and has died or been idle for too long."""
         if self._children:
             self._used_at = now
             self._children = [child for child in self._children if not child.closed]
@@ -99,7 +104,10 @@ class ForkServers:
         return len(self._servers)
 
     def fork(self, preload: Preload, bounds: ChildBounds) -> ChildProcess | None:
-        """Return a forked child for a task, or None if no server can provide one now. Start the server if needed."""
+        """Fork a child process for a task from a process that has already imported the task's module (a fork server).
+
+        Start that server if needed. Return None if no server can provide a child now.
+        """
         self.maintain()
         if preload.module in self._unsafe_modules or sys.platform != "linux":
             preload = replace(preload, module="")
@@ -126,6 +134,6 @@ class ForkServers:
             yield server.process.guard_socket.fileno()
 
     def close(self) -> None:
-        """End all servers, together with any children that they still have."""
+        """Stop all fork servers, and any job processes that they have forked."""
         while self._servers:
             self._servers.popitem()[1].process.close()

@@ -29,7 +29,7 @@ PR_SET_CHILD_SUBREAPER = 36
 TERM = b"T"
 KILL = b"K"
 RUN_JOBS = "relet.work.executors.child_main:serve_jobs"
-"""The default entry point of a child."""
+"""The function that a child process runs unless the worker names another, as `module:function`."""
 ROUNDS = 20
 POLL_MS = 50
 TRACKER_WAIT_MS = 1000
@@ -48,8 +48,8 @@ def main(child_fd: int, guard_fd: int, run_child: Callable[[int], None]) -> None
     if child == 0:
         os.close(guard_fd)
         os.setsid()
-        # Make the child adopt its orphaned descendants, so that it can detect any process that a job left running. In
-        # that case the child is not reused for another job.
+        # Make the child process adopt orphaned subprocesses, so that it notices if a job leaves one running.
+        # The child process is then not reused for another job.
         prctl(PR_SET_CHILD_SUBREAPER, 1)
         prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
         if os.getppid() == guard:
@@ -57,14 +57,16 @@ def main(child_fd: int, guard_fd: int, run_child: Callable[[int], None]) -> None
         sys.exit()
     os.close(child_fd)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        # Ignore termination signals, because the guard must outlive the worker to kill the child's processes.
-        # The guard process detects the worker's exit when the socket between them closes.
+        # Ignore termination signals, because this process must kill the job's processes if the worker dies.
+        # It notices the worker's death when the worker's socket closes.
         signal.signal(number, signal.SIG_IGN)
     os._exit(supervise(child, guard_fd))
 
 
 def serve(child_fd: int) -> None:
-    """In the child process, adopt the worker's import path and call the entry point that the worker names."""
+    """Run the child process: receive `sys.path`, `sys.argv` and a function name from the worker, and call that
+    function.
+    """
     hello = json.loads(read_frame(child_fd))
     sys.path[:] = hello["path"]
     sys.argv[:] = hello["argv"]
@@ -87,9 +89,9 @@ def read_exactly(fd: int, count: int) -> bytes:
 
 
 def supervise(child: int, guard_fd: int) -> int:
-    """Wait until the child exits, killing it if the worker dies.
+    """Wait for the child process that runs jobs to exit. If the worker dies first, kill the child.
 
-    Then kill its descendants and report its exit status.
+    Then kill any processes that the child has left behind, and send the child's exit status to the worker.
     """
     poller = select.poll()
     poller.register(guard_fd, select.POLLIN)
@@ -133,9 +135,9 @@ def handle_command(child: int, guard_fd: int) -> bool:
 
 
 def kill_group(child: int) -> None:
-    """Kill the child's process group, as a fallback for systems where `/proc` does not list child processes.
+    """Kill the child's process group, but only on systems where `/proc` does not list child processes.
 
-    On other systems this does nothing, because `kill_descendants` finds and kills the processes later.
+    Where `/proc` does list them, `kill_descendants` kills them later.
     """
     if not Path(f"/proc/self/task/{os.getpid()}/children").exists():
         signal_to(-child, signal.SIGKILL)
@@ -174,8 +176,7 @@ def kill_all(spare: Callable[[int], bool] = lambda _: False) -> None:
         for pid in seen:
             signal_to(pid, signal.SIGKILL)
         for pid in seen:
-            # Only a direct child can be reaped. Deeper descendants become children of this process when their parents
-            # die, and are reaped in a later iteration.
+            # `waitpid` fails for a grandchild, which is reaped in a later iteration, once this process has adopted it.
             with suppress(ChildProcessError):
                 os.waitpid(pid, 0)
 

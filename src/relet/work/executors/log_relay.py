@@ -75,7 +75,7 @@ class RelayedRecord(logging.LogRecord):
 
 
 def relay(line: Logged, run: Running | None) -> None:
-    """Log a child's record in the worker, as if the task were running in the worker's process."""
+    """Log a record from a child process, as if the task were running in the worker's process."""
     Context().run(_log, line, run)
 
 

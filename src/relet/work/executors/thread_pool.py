@@ -24,9 +24,10 @@ if TYPE_CHECKING:
     from relet.work.runs.runner import Runner
 
 GROWTH_STEP = 16
-"""The number of threads that the pool starts without delay when jobs are waiting for one.
+"""The most threads that the pool starts at a time.
 
-More are added only if jobs are still waiting at the watchdog thread's next periodic check.
+The pool grows to this size as soon as jobs need threads. After that, it grows only when a periodic check finds jobs
+still waiting for a thread.
 """
 
 
@@ -116,7 +117,7 @@ class ThreadPool:
         return cast("LoopExecutor", self._runner.executors.loop)
 
     def give_up(self, run: Run) -> bool:
-        """Remove the run's thread from the pool, and start a replacement if runs are waiting."""
+        """Abandon the thread of a job that ignored a stop request, and start a new thread if other jobs need one."""
         if isinstance(run.handle, Thread):
             self._threads.discard(run.handle)
             self._busy.pop(run.handle, None)

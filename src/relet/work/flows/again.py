@@ -31,7 +31,8 @@ async def start_again(flow: Recorder, events: EventWaits, args: tuple[Any, ...],
             tuple(events.last_keys.items()),
             tuple(events.mailboxes),
         )
-        # This placeholder step is never stored. It lets `relet flows check` and tests see the `flow.again` call.
+        # Create a dummy step for this `flow.again` call, so that `relet flows check` and tests notice the call.
+        # The step is never stored.
         row = StepRow(flow.run.claim.job_id, journal.round, "again", "", 0, StepKind.NOW, StepState.DONE)
         await flow.before_work([row])
         journal.release_held_updates(new=True)

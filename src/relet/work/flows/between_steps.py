@@ -16,8 +16,9 @@ from relet.work.runs.run import Run
 class BetweenSteps:
     """Keeps a resumed flow from reporting the same logs, progress and costs twice.
 
-    The code between steps runs again each time the flow resumes, so whatever it reports is buffered. The next call such
-    as `flow.step` decides: if that step is new, the reports are sent, and otherwise they are dropped as duplicates.
+    A resumed flow runs its function again from the top. Whatever it reports between two steps is therefore buffered
+    until it reaches the next step. If that step is new, the buffer is sent. If an earlier run had already reached that
+    step, the buffer holds duplicates and is dropped.
     """
 
     def __init__(self, run: Run, journal: Journal, halt_with_error: Callable[[Exception], NoReturn]) -> None:
@@ -30,17 +31,19 @@ class BetweenSteps:
         return getattr(self._run, name)
 
     def note(self, note: JobUpdate) -> None:
-        """Report a log line, progress or a cost of the flow.
+        """Report a flow's log line, progress or cost, without repeating it when the flow resumes.
 
-        The report is buffered if an earlier run of the flow may have made it already. Costs are always buffered, so
-        that they are saved with the next step.
+        A resumed flow skips its finished steps, but runs the code between them again. So it matters where a report is
+        made:
 
-        A report from inside a step is never buffered, because it belongs to that step's attempt. An example is a
-        closure that runs as a step and calls `flow.cost`.
+        - A report from inside a step is sent at once, and belongs to the step's current attempt.
+        - A log line or progress from between steps is held back until it is clear that this code runs for the first
+          time.
+        - A cost from between steps is saved together with the next step.
         """
         journal = self._journal
-        # Detect a report from inside a step by checking that it does not come from the flow's own code. Looking for the
-        # step in `RUNNING` would fail, because a thread that the step starts does not inherit that context variable.
+        # Detect updates from a step by elimination: a step is running, and the caller is not the flow's own function.
+        # A context variable for the step would not work, because threads that the step starts would not inherit it.
         if journal.active_tries and RUNNING.get(None) is not self._run:
             journal.report(note)
         elif isinstance(note, JobUsage):

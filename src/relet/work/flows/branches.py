@@ -52,9 +52,9 @@ _FLOW: ContextVar[LoopWaiter | None] = ContextVar("relet_flow", default=None)
 
 
 def _own_flow() -> LoopWaiter | None:
-    """Return the async flow whose own code is running now, or None.
+    """Return the async flow whose function is currently executing, or None.
 
-    Inside a step the result is None, so that asyncio tasks started by a step are not tracked as part of the flow.
+    Returns None when called from inside a step, because the flow must not track the asyncio tasks that a step starts.
     """
     return None if type(RUNNING.get(None)) is StepTry else _FLOW.get()
 
@@ -64,20 +64,22 @@ def _own_timers() -> LoopTimers | None:
 
 
 def mark_as_helper_task() -> None:
-    """Declare that the current asyncio task only waits for other asyncio tasks of the flow.
+    """Tell Relet to ignore the current asyncio task when it decides whether the flow can be suspended.
 
-    The flow can then be suspended although this task is unfinished. This is meant for the helper tasks that libraries
-    create.
+    Relet suspends a flow only when all of its asyncio tasks are waiting in calls such as `flow.sleep`. A library's
+    helper task that just waits for the flow's other tasks would prevent that, so it should call this function.
     """
     if (flow := _own_flow()) is not None:
         flow.helper_tasks.add(asyncio.current_task())
 
 
 class _FlowTaskFactory:
-    """An asyncio task factory that registers each new task with the flow that started it.
+    """An asyncio task factory that records which flow started each new asyncio task.
 
-    All flows on an event loop share one instance, which wraps the loop's previous factory. The instance also batches
-    the store's confirmations of saved steps, so that many of them need only one wake-up of the loop.
+    Each event loop has one instance, which wraps any factory that the loop already had.
+
+    The instance has a second job. It queues the store's "step saved" replies for all flows on the loop, so that one
+    wake-up of the loop can deliver many of them.
     """
 
     def __init__(self, previous: Callable[..., Branch] | None) -> None:
@@ -119,7 +121,7 @@ class LoopWaiter(Waiter):
     def __init__(self, run: Run, app: App, journal: Journal, *, alone: bool) -> None:
         """Prepare to run an async flow.
 
-        `alone` is True if no other code runs at the same time as the flow, as in test mode. Nothing could then send an
+        Set `alone` if nothing else runs at the same time as the flow, as in a test. No other code could then send an
         event, so a flow that waits for one is suspended instead of waiting in memory.
         """
         super().__init__(run)
@@ -133,10 +135,9 @@ class LoopWaiter(Waiter):
         self._live: set[Branch] = set()
         self._parked: dict[Branch | None, tuple[asyncio.Future[None], Sequence[StepRow]]] = {}
         self._shielded: dict[Branch, bool] = {}
-        """The running step attempts that continue even if the asyncio task that awaits them is cancelled.
+        """The asyncio tasks that run flow steps and are protected from cancellation by `asyncio.shield`.
 
-        Each key is the asyncio task that runs an attempt. Its value is True if the attempt continues even when the
-        whole flow is cancelled.
+        The value is True if the step must finish even when the flow's job is cancelled.
         """
         self._threads: asyncio.Semaphore | None = None
         self.helper_tasks: set[Branch | None] = set()
@@ -145,7 +146,10 @@ class LoopWaiter(Waiter):
         self._poll_at = self._loop.time() + POLL_S
 
     def attach(self, flow: Recorder) -> None:
-        """Connect the `Recorder` that saves the order in which concurrent steps finish. Call this before `drive`."""
+        """Set up the tracking of the order in which the flow's concurrent steps finish.
+
+        Call this before running the flow.
+        """
         self._order = ResultOrder(weakref.proxy(flow))
         self.timers = LoopTimers(self._order.on_timer)
 
@@ -155,8 +159,8 @@ class LoopWaiter(Waiter):
             self.notify()
 
     def notify(self) -> None:
-        # Skip the check while step results are being returned and a later check is already scheduled. Checking whether
-        # the flow can be suspended visits every waiting asyncio task, which is too slow to do for each result.
+        # Checking whether the flow can be suspended is slow, because it visits every waiting asyncio task.
+        # So skip the check while steps are still delivering results, provided that a timer will run it later.
         if self._order.dispatcher is None or not self._timer_is_set:
             self._check_now()
 
@@ -276,9 +280,10 @@ class LoopWaiter(Waiter):
         )
 
     def _branches_waiting_elsewhere(self) -> set[Branch]:
-        """Return the flow's asyncio tasks that are awaiting something other than a call such as `flow.step`.
+        """Return the flow's asyncio tasks that are waiting for something other than Relet, such as an HTTP response.
 
-        A task with unfinished subtasks is normally left out, because it is assumed to be awaiting those subtasks.
+        An asyncio task that has unfinished subtasks is assumed to be waiting for them, and is not returned. The
+        exception is a task in `asyncio.sleep` or `asyncio.to_thread`, which is certainly not waiting for its subtasks.
         """
         inner: set[Branch] = set()
         for task in self._live:
@@ -305,7 +310,7 @@ class LoopWaiter(Waiter):
         now = self._journal.now()
         current_rows = self._journal.rows
         for woken, rows in self._parked.values():
-            current = [current_rows[row.name, row.key] for row in rows]  # An operator may have skipped a sleep.
+            current = [current_rows[row.name, row.key] for row in rows]  # An operator may have ended a sleep early.
             due = any(row.due_at is not None and row.due_at <= now for row in current)
             answered = rows and can_resume(current)
             if (due or answered) and not woken.done():
@@ -339,8 +344,8 @@ class LoopWaiter(Waiter):
     async def _unwind(self) -> None:
         """Cancel all asyncio tasks of the flow, and wait for them to end.
 
-        There is one exception when the flow's job was cancelled. A running step that was declared with `undo=` may
-        finish first, because only a finished step can be undone.
+        If the flow's job was cancelled, running steps with an `undo=` option are allowed to finish. Relet must undo
+        those steps afterwards, and can only undo a step that has finished.
         """
         self.finished = self.unwinding = True
         stop = self._run.stop
@@ -382,10 +387,10 @@ class LoopWaiter(Waiter):
                 order.reaction.is_recorded = True
 
     async def _refuse_cancellation(self) -> None:
-        """Fail the flow's attempt, because a call such as `flow.step` was cancelled by a timer or a similar cause.
+        """Fail the flow's attempt, because `asyncio.timeout` or the like has cancelled a call such as `flow.step`.
 
-        Such a cancellation is not saved. When the flow resumes, it might not happen again, and the flow's code could
-        take a different path.
+        A flow resumes by running its code again. The cancellation is not saved and might not happen the second time, so
+        the code could take a different path.
         """
         self.set_engine_error(
             UsageError(
@@ -398,7 +403,7 @@ class LoopWaiter(Waiter):
 
     async def park(self, rows: Sequence[StepRow]) -> None:
         if self.unwinding:
-            # Yield, so that flow code which catches BaseException in a loop cannot block other jobs.
+            # Let other jobs use the event loop first, in case the flow's code catches BaseException in an endless loop.
             await asyncio.sleep(0)
             raise asyncio.CancelledError
         if (call := CURRENT_CALL.get()) is not None:
@@ -439,8 +444,8 @@ class LoopWaiter(Waiter):
             return step.awaiting.result()
 
         outcome = asyncio.wrap_future(step.call_in_thread(lambda: set_result_awaiter(await_on_loop)))
-        # Hide the current flow while the step's timeout is set. The timeout would otherwise be mistaken for a timer
-        # that the flow's own code has set.
+        # Relet tracks every asyncio timer that is set while `_FLOW` names a flow.
+        # The timeout below is Relet's own and must not be tracked, so clear `_FLOW` for that call.
         token = _FLOW.set(None)
         try:
             await asyncio.wait([outcome], timeout=step.timeout_s)

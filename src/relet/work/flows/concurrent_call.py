@@ -1,8 +1,8 @@
 """Track a call such as `flow.step` that runs concurrently with others, for example under `asyncio.gather`.
 
-Each call does its work in a separate asyncio task, and the flow's code only awaits the result. The flow's code
-therefore cannot observe when steps, writes and cancellations really happen. It must not depend on that timing, because
-the timing is different when the flow resumes.
+A flow reruns its code when it resumes, and must behave the same each time. The timing of steps, writes and
+cancellations differs between runs, so it is hidden from the flow. Each call works in a separate asyncio task, and the
+flow only awaits the result.
 """
 
 from __future__ import annotations
@@ -20,22 +20,29 @@ class Phase(Enum):
     """The stage that a concurrent call, such as a `flow.step` under `asyncio.gather`, has reached."""
 
     STARTING = auto()
-    """The call is looking up its saved state, or completing a wait that ended while the flow was suspended."""
+    """The call has just begun, and is checking whether an earlier run of the flow has already saved its result.
+
+    A wait that ended while the flow was suspended, such as a `flow.sleep` whose time is up, also completes in this
+    phase.
+    """
     QUEUED = auto()
-    """The call is ready to start new work, but the resumed flow must first receive the results of its earlier runs."""
+    """The call, such as `flow.step`, has new work to do, and is waiting for permission to start it.
+
+    A resumed flow must first receive the saved results of its earlier steps.
+    """
     RUNNING_STEP = auto()
     WRITING = auto()
     PARKED = auto()
-    """The call is waiting for an event, a child job or a due time."""
+    """A call such as `flow.wait_for` or `flow.sleep` is waiting for an event, a child job or a point in time."""
     FINISHED = auto()
-    """The call's result is saved, but has not been returned to the flow's code yet."""
+    """The result of a call such as `flow.step` is saved, but has not been returned to the flow's code yet."""
 
 
 _UNINTERRUPTIBLE = (Phase.STARTING, Phase.WRITING)
 
 
 class Scheduler(Protocol):
-    """Decides when concurrent calls may begin their work and return their results."""
+    """Decides when a flow's concurrent calls, such as `flow.step`, may begin their work and return their results."""
 
     def phase_changed(self, call: ConcurrentCall) -> None: ...
 
@@ -46,32 +53,36 @@ class ConcurrentCall:
     """The state of one call, such as `flow.step`, that an async flow makes concurrently with other calls."""
 
     task: asyncio.Task[None]
-    """The asyncio task that does the call's work."""
+    """The asyncio task that runs the flow method, such as `flow.step`, in the background."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.phase = Phase.STARTING
         self.keys: list[StepKey] = []
-        """The (name, key) pairs that identify the waits, sleeps and child jobs of this call."""
-        self.result: Sequence[StepKey] = ()
-        """The keys of the finished steps whose values this call returns."""
-        self.number = 0
-        """This call's place in the order in which the flow receives results, or 0 if it has no place yet.
+        """The events, sleeps and child jobs that this call, such as a `flow.wait_for`, has waited for.
 
-        Concurrent calls return lowest number first. The number is saved, so that a resumed flow sees the same order.
+        Each is saved as a step, and is listed here as (step name, step key).
+        """
+        self.result: Sequence[StepKey] = ()
+        """The (name, key) of each finished step whose result is about to be returned to the flow's code."""
+        self.number = 0
+        """A sequence number that decides when this call returns its result to the flow, or 0 if not assigned yet.
+
+        If the flow awaits several calls such as `flow.step` at once, the lowest number returns first. The number is
+        saved, so that a resumed flow gets its results in the same order.
         """
         self.was_finished = False
-        """True if the call's result was available immediately, with nothing to run or wait for."""
+        """True if the step's result was available immediately, so that the flow had nothing to run or wait for."""
         self.is_new = False
-        """True if no earlier run of the flow has saved this call's step."""
+        """True if this call, such as a `flow.step`, is new, and was not saved by an earlier run of the flow."""
         self.has_begun = False
         self.cancelled = False
         self._scheduler = scheduler
         self._resumed: asyncio.Future[None] | None = None
 
     async def wait_to_begin(self, phase: Phase, *, is_new: bool) -> None:
-        """Wait until this call may start new work, and then set its phase to `phase`.
+        """Wait until this step may start, and then set its state to `phase`.
 
-        A resumed flow must receive the saved results of its earlier runs before any new work starts.
+        A resumed flow must replay the saved results of its earlier steps before it starts a new step.
         """
         self.is_new = is_new
         await self._pause(Phase.QUEUED)
@@ -79,39 +90,45 @@ class ConcurrentCall:
         self.phase = phase
 
     async def wait_for_delivery(self, rows: Sequence[StepRow]) -> None:
-        """Wait until this call may return its result, so that concurrent calls return in the same order in every run.
+        """Wait until it is the turn of this call, such as a `flow.step`, to return its result to the flow's code.
 
-        `rows` are the finished steps that make up the result.
+        Concurrent calls must return in the same order each time the flow resumes. `rows` are the finished steps that
+        make up the result.
         """
         self.result = [(row.name, row.key) for row in rows]
         self.was_finished = self.phase is Phase.STARTING
         await self._pause(Phase.FINISHED)
 
     def take_number(self) -> int:
-        """Assign and return the sequence number that decides when the flow receives this call's result."""
+        """Give this step's result the next sequence number, and return the number (0 if the step was cancelled).
+
+        A flow receives the results of its concurrent steps in the order of these numbers.
+        """
         if self.cancelled:
             return 0
         self.phase = Phase.WRITING
         return self._scheduler.take_number(self)
 
     def enter(self, phase: Phase) -> None:
-        """Set the call's phase, and notify the scheduler. Raises CancelledError if the call has been cancelled."""
+        """Set the phase (such as running or finished) of this `Flow` method call, and notify the flow's scheduler.
+
+        Raises CancelledError if the call has been cancelled.
+        """
         if self.cancelled:
             raise asyncio.CancelledError
         self.phase = phase
         self._scheduler.phase_changed(self)
 
     def resume(self) -> None:
-        """Wake the call, so that it can start its work or return its result."""
+        """Let this waiting `flow.step` (or similar call) continue, either to start its work or to return its result."""
         if self._resumed is not None and not self._resumed.done():
             self._resumed.set_result(None)
 
     def cancel(self) -> None:
-        """Cancel this call of a flow method, such as `flow.step`, but do not interrupt a database write that it has
-        begun.
+        """Cancel this call, such as a `flow.step`. If it is writing to the database, let that write finish first.
 
-        The cleanup after a cancellation can delete the step's row. An interrupted write could still reach the database
-        after that deletion, and would then bring the row back.
+        Relet may delete the row of a cancelled step. If the write were abandoned, it could still reach the database
+        after the deletion, and would then recreate the row.
         """
         self.cancelled = True
         if self.phase not in _UNINTERRUPTIBLE:
@@ -124,7 +141,7 @@ class ConcurrentCall:
 
 
 CURRENT_CALL: ContextVar[ConcurrentCall | None] = ContextVar("relet_flow_call", default=None)
-"""The concurrent flow call, such as a `flow.step`, that is being executed.
+"""The call, such as `flow.step`, that is executing now, if the flow makes several such calls concurrently.
 
-None if the flow has only one asyncio task.
+None if the flow runs in a single asyncio task.
 """

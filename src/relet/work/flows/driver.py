@@ -39,9 +39,9 @@ class FlowDriver:
     """Runs the jobs of one flow task."""
 
     def __init__(self, task: object, *, alone: bool) -> None:
-        """Create the object that runs this flow task.
+        """Create the object that runs the jobs of this flow task.
 
-        `alone` is True in test mode, where nothing else happens while a flow runs.
+        Pass `alone=True` if nothing else runs at the same time as the flow, as in the test harness or a dry run.
         """
         self._task = cast("AnyTask", task)
         self._app = cast("App", self._task.app)
@@ -163,10 +163,10 @@ def _warn_of_abandoned_children(flow: Recorder) -> None:
 
 
 async def _finish_after_error(flow: Recorder, error: Exception) -> None:
-    """Handle an exception raised by the flow's function.
+    """Record which failed steps made the flow's function raise `error`.
 
-    If the flow will not be retried automatically, mark the failed steps that caused the exception. A manual retry of
-    the flow then runs those steps again. Step failures that the flow's code caught are not marked.
+    If an operator later retries the flow, these steps run again. A failed step whose error the flow caught is not
+    recorded, and so does not run again. Nothing is recorded if the flow will be retried automatically.
     """
     flow.journal.release_held_updates(new=True)
     if (
@@ -198,8 +198,9 @@ def _warn_of_later_steps(flow: Recorder, failed: StepRow) -> None:
 def _uncaught_failures(flow: Recorder, error: Exception) -> list[StepRow]:
     """Return the failed steps whose errors the flow's code did not catch.
 
-    These are the steps that caused `error`. Steps that failed afterwards are included too if their error ended another
-    asyncio task of the flow, because `gather` raises only the first error.
+    The list starts with the steps that caused `error`, the exception that ended the flow. Concurrent steps that failed
+    after those are included too. For example, if steps A and B both fail under `asyncio.gather`, the flow sees only A's
+    error, but both steps are returned.
     """
     cause_ids = {id(cause) for cause in causes(error)}
     branch_cause_ids = {id(cause) for ended in flow.waiter.branch_errors() for cause in causes(ended)}
@@ -208,12 +209,11 @@ def _uncaught_failures(flow: Recorder, error: Exception) -> list[StepRow]:
 
 
 def _unseen_failures(flow: Recorder) -> list[StepRow]:
-    """Return the steps whose failure the flow's code could not have seen before the flow itself failed.
+    """Return the failed steps whose errors never reached the flow's code, because another error had ended the flow.
 
-    These are the steps that failed too late for their error to be raised, and the child jobs that are unfinished and
-    may still fail.
+    Steps with an unfinished child job are included, because they may still fail.
     """
-    if flow.run.registered.spec.flow == "undo":  # The job that rolls a flow back reports its own failed steps.
+    if flow.run.registered.spec.flow == "undo":  # An undo job reports its own failed steps.
         return []
     others = flow.journal.unreached.union((row.name, row.key) for _, rows in flow.failures for row in rows)
     rows = (row for key, row in flow.journal.rows.items() if key not in others)

@@ -25,7 +25,8 @@ class LoopTimers:
 
     def __init__(self, on_fire: Callable[[bool], bool]) -> None:
         self.on_fire = on_fire
-        """A callback that is called when one of the flow's timers fires. If it returns False, the timer does nothing.
+        """A callback that runs just before each of the flow's asyncio timers fires. It returns False to suppress the
+        timer.
 
         Its argument is True if the timer is the timeout of `asyncio.wait` or `asyncio.as_completed`.
         """
@@ -37,7 +38,7 @@ class LoopTimers:
 
 
 class _Callback:
-    """Wraps the callback of an event loop timer, to notify the flow's `LoopTimers` before the callback runs."""
+    """Wraps the callback of an asyncio timer set by a flow, so that Relet sees it fire and can suppress it."""
 
     def __init__(self, timers: LoopTimers, callback: Callable[..., object], *, ends_wait: bool) -> None:
         self._timers = timers
@@ -51,9 +52,10 @@ class _Callback:
 
 
 def _is_called_by_a_wait(frame: FrameType | None) -> bool:
-    """Return whether the timer that `frame` is setting is the timeout of `asyncio.wait` or `asyncio.as_completed`.
+    """Return whether the timer that is being set is the timeout of `asyncio.wait` or `asyncio.as_completed`.
 
-    Other timeouts cancel an asyncio task, which the flow can detect. These two do not, so they need special handling.
+    Relet detects other timeouts in a flow by the cancellation that they cause. These two functions cancel nothing when
+    they time out. So this looks at the call stack instead, by checking the caller of `frame`.
     """
     caller = frame and frame.f_back
     if caller is None or caller.f_globals.get("__name__") != asyncio.tasks.__name__:

@@ -44,10 +44,11 @@ _FAILED = StepState.FAILED
 def flow_method(
     method: Callable[Concatenate[FlowMethods, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[FlowMethods, P], CoroutineType[Any, Any, T]]:
-    """Decorate a method such as `flow.step`, so that the flow's code can catch only the saved failure of a step.
+    """Decorate a method such as `flow.step`, so that user code can catch only the errors of failed steps.
 
-    Any other error stops the flow and fails its attempt. Such an error might not recur when the flow resumes, so the
-    flow's code must not react to it.
+    A flow resumes by running its code again, and must take the same path each time. A step's error is safe to
+    catch, because it is saved and raised again on every run. Any other error might not recur, so it stops the flow
+    and fails the current attempt.
     """
 
     async def call(flow: FlowMethods, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -66,7 +67,10 @@ class FlowMethods(Recorder):
     """Implements `flow.step`, `flow.sleep` and the like for one run. `relet.app.flow.Flow` documents each method."""
 
     _steps_with_flow_key: tuple[str, ...] = ()
-    """The labels of the first two steps that have read `flow.idempotency_key` in this run."""
+    """The labels of the steps that have read `flow.idempotency_key` in this run. At most two are kept.
+
+    All steps get the same value from that property, so Relet warns the user when a second step reads it.
+    """
 
     @flow_method
     def step(
@@ -138,8 +142,9 @@ class FlowMethods(Recorder):
         return await self._events.next_message(event, hint, idle, key)
 
     async def again(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NoReturn:
-        # The decorator `@flow_method` may move a call into a new asyncio task, so `again` does not use it. `again` must
-        # stay in the caller's task to detect the flow's other unfinished tasks. It also has no result to return.
+        # This method must not have the decorator `@flow_method`, which may move the call into a new asyncio task.
+        # The caller's asyncio task would then count as other unfinished work, which forbids restarting the flow.
+        # The decorator is not needed here, because this method never returns a result.
         self.waiter.check_caller()
         try:
             assert_never(await start_again(self, self._events, args, kwargs))

@@ -1,4 +1,8 @@
-"""Detect when all asyncio tasks of a flow are blocked, so that the flow can be given its next step result."""
+"""Detect when an async flow is idle, which means that all of its asyncio tasks are blocked in an `await`.
+
+Relet gives a flow the results of its concurrent steps one at a time. After each result, it waits until the flow's code
+has finished reacting to it and is idle again. That keeps the order of events the same whenever the flow resumes.
+"""
 
 from __future__ import annotations
 
@@ -16,20 +20,22 @@ iteration.
 """
 
 MAX_ITERATIONS = 1_000
-"""The number of event loop iterations after which a busy flow is treated as idle.
+"""The longest wait for a flow's asyncio tasks to become idle, in event loop iterations.
 
-Without this limit, a task that polls with `asyncio.sleep(0)` would block the flow forever.
+A flow normally gets its next step result only when it is idle. Without this limit, a flow that polls with
+`asyncio.sleep(0)` would wait forever.
 """
 
 
 class Reaction:
-    """Tracks whether the code of an async flow is running, and what has made it run."""
+    """Tracks whether an async flow is running or blocked, and what last woke it: a step's result or a timer."""
 
     def __init__(self) -> None:
         self.is_recorded = True
-        """True if what last woke the flow's code will happen again, in the same way, when the flow resumes.
+        """True if the flow's code is reacting to something that will recur unchanged when the flow resumes.
 
-        That is true of the flow's start and of a step's result. It is not true of an asyncio timer.
+        The start of the flow and a saved step result qualify. An asyncio timer does not, because Relet does not save
+        it.
         """
         self.is_active = False
         """True if the flow's code has done something since the flow was last idle."""

@@ -31,7 +31,7 @@ LEASE_LOST = Outcome(Ended.RELEASE, error="the worker lost its lease")
 
 
 def outage_outcome(error: BaseException) -> Outcome:
-    """Return the result for a flow that could not reach the store: it is rescheduled to run a second later.
+    """Return the outcome that retries a flow one second later, because the database is unreachable.
 
     The flow's code sees no exception, and the flow resumes from its stored steps.
     """
@@ -52,11 +52,13 @@ class Recorder:
         that caused it.
         """
         self.reached_at_failure: dict[StepKey, int] = {}
-        """For each failed step, the sequence number of the last step that the flow had reached when it got the error.
+        """For each failed step, the highest step number that the flow had reached when it got that step's error.
+
+        Steps with a higher number ran after the failure, for example in a `finally` block.
         """
 
     def may_continue(self) -> bool:
-        """Return False if this run must start no more work and return no more results to the flow's code."""
+        """Return False if this run of the flow must stop. It may then neither start steps nor receive their results."""
         waiter = self.waiter
         if waiter.halted is None and self.run.stop is not None:
             waiter.halted = self.run.outcome_if_stopped()
@@ -81,9 +83,9 @@ class Recorder:
             await self.waiter.halt()
 
     async def get_row(self, kind: StepKind, name: str, key: str) -> tuple[StepRow, bool]:
-        """Return the step row for a call such as `flow.sleep`, and whether it is new.
+        """Find or create the step record for a call such as `flow.sleep`. Return (record, whether it is new).
 
-        Never returns if the run must stop.
+        If the flow has been told to stop, it stops here: this coroutine never returns.
         """
         await self.halt_if_stopped()
         if (call := CURRENT_CALL.get()) is not None:
@@ -91,29 +93,28 @@ class Recorder:
         return self.journal.get_or_create(kind, name, key)
 
     async def before_work(self, rows: Sequence[StepRow]) -> None:
-        """Wait until the flow may start the work of these steps. Call this just before that work begins.
+        """Wait until the flow is allowed to execute the steps in `rows`. Call this just before executing them.
 
-        If the flow's current run must stop instead, this coroutine never returns, so that no more of the flow's code
-        runs.
+        If the flow has to stop, this coroutine never returns, so no more of the flow's code runs.
 
-        `relet flows check` replays a flow without doing any new work. It overrides this method to always stop here.
+        The dry run in `relet flows check` overrides this method to always stop, so that no new step is executed.
         """
         await self.wait_to_begin(rows[0], Phase.WRITING)
 
     async def wait_to_begin(self, row: StepRow, phase: Phase) -> None:
         """Wait until this step may start. Never returns if the flow must stop.
 
-        When a flow with concurrent steps resumes, its asyncio tasks must first receive the results that earlier runs
-        saved.
+        Only concurrent steps have to wait. When a flow resumes, it must replay the saved results of earlier steps
+        before any new work starts.
         """
         if (call := CURRENT_CALL.get()) is not None and self.may_continue():
             await call.wait_to_begin(phase, is_new=row.seq > self.journal.last_loaded_seq)
         await self.halt_if_stopped()
 
     async def wait(self, rows: Sequence[StepRow]) -> list[StepRow]:
-        """Wait for these steps, and return their updated rows.
+        """Make the flow wait for these steps, which are sleeps, events or child jobs. Return their updated rows.
 
-        The wait ends when any awaited event arrives, all child jobs have finished, or a step's due time is reached.
+        The flow continues when one event arrives, all child jobs have finished, or a sleep or timeout ends.
         """
         while True:
             await self.halt_if_stopped()
@@ -125,10 +126,10 @@ class Recorder:
             await self.waiter.park(waiting)
 
     async def deliver(self, rows: Sequence[StepRow]) -> None:
-        """Wait until this call may return its result, so that concurrent steps return in the same order in every run.
+        """Wait for this step's turn to return its result, so that concurrent steps always return in the same order.
 
-        Every method such as `flow.step` must call this inside `with waiter:`. It must be the method's last `await`
-        before the method returns or raises.
+        Methods such as `flow.step` must call this inside their `with waiter:` block. It must be their last `await`,
+        even if they then raise an error.
         """
         if rows and (call := CURRENT_CALL.get()) is not None and self.may_continue():
             await call.wait_for_delivery(rows)
@@ -136,9 +137,9 @@ class Recorder:
             await self.waiter.halt()
 
     def take_result_no(self) -> int:
-        """Assign this call's result its number in the order in which the flow receives concurrent results.
+        """Give the current step's result a sequence number, and return it. Return 0 if the step is not concurrent.
 
-        Return that number, or 0 if the call is not concurrent with others.
+        A flow receives the results of its concurrent steps in the order of these numbers.
         """
         return 0 if (call := CURRENT_CALL.get()) is None else call.take_number()
 
@@ -178,10 +179,12 @@ class Recorder:
         return self.apply_answer(records[0], first)
 
     async def write_fenced(self, row: StepRow, write: Callable[[Store, bytes, StepRecord], Recorded]) -> StepRow:
-        """Call `write` to make a change that succeeds only if this worker still owns the flow. Return the stored step.
+        """Make a database change for a flow step, provided that this worker still owns the flow.
 
-        `write` is called with the store, the worker's session id and a `StepRecord` for `row`. The store uses the last
-        two to check ownership. This method never returns if the flow must stop.
+        The callback `write(store, session_id, record)` makes the change. Its last two arguments identify the worker and
+        the step, so that the store can check ownership.
+
+        Returns the step as it is now stored. Never returns if the flow must stop.
         """
         record = replace(self.journal.record(row, None, WriteMode.FENCE), undo_id=None, needs_current_workers=True)
 
@@ -202,15 +205,15 @@ class Recorder:
     async def mark_fatal(self, rows: Sequence[StepRow]) -> None:
         """Mark these steps as the cause of the flow's failure, so that retrying the flow runs them again.
 
-        The marks get a transaction of their own. The worker's shared transaction writes steps before it locks the step
-        rows of finishing child jobs. Writing the marks there would lock rows in the wrong order.
+        This write gets its own transaction to avoid a deadlock. A shared transaction might also save a child job's
+        result, and the two writes could lock step rows in the wrong order.
         """
         await self.save_separately([self.journal.record(row, None, WriteMode.BLAME) for row in rows])
 
     def apply_answer(self, record: StepRecord, answer: Recorded) -> StepRow:
-        """Apply the store's reply to the write of a step, and return the step's current row.
+        """Handle the store's reply after saving a flow step, and return the step's current row.
 
-        Stop the run if its job was cancelled or this worker has lost its claim on it.
+        The reply may say that the flow was cancelled, or that this worker no longer owns it. The flow is then stopped.
         """
         if not self.journal.apply_answer(record, answer):
             self.halt(LEASE_LOST)
@@ -219,19 +222,23 @@ class Recorder:
         return answer.row or self.journal.rows.get((record.row.name, record.row.key), record.row)
 
     def halt(self, outcome: Outcome) -> None:
-        """Halt the run with this outcome, unless it was halted before."""
+        """Mark the flow's current run as having to stop, with `outcome` as its result. Only the first call counts."""
         self.waiter.halted = self.waiter.halted or outcome
 
     def fail(self, rows: Sequence[StepRow]) -> NoReturn:
-        """Raise the error of one of these failed steps in the flow's code, normally that of the first.
+        """Raise the error of one of these failed steps (`rows`) inside the flow's function.
 
-        If one of the steps failed because of a bug, its error is raised instead. A flow that fails because of a bug
-        must not be rolled back automatically.
+        If a step failed because of a bug, its error is chosen, so that Relet sees the bug and does not undo the flow
+        automatically. Otherwise the first step's error is chosen.
         """
         raise self.hand_over_error(rows)
 
     def hand_over_error(self, rows: Sequence[StepRow]) -> ReletError:
-        """Build the exception for these failed steps, and remember that it was passed to the flow's code."""
+        """Return the exception, such as `StepFailed`, that tells the flow's code that the steps in `rows` have failed.
+
+        The exception and the steps are also added to `self.failures`. If the flow does not catch the exception, Relet
+        can then look up which steps made the flow fail.
+        """
         error = _error_of(max(rows, key=lambda row: row.defect), len(rows) - 1)
         self.failures.append((error, rows))
         self.reached_at_failure[rows[0].name, rows[0].key] = self.journal.reached_seq

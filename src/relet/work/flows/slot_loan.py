@@ -14,17 +14,17 @@ from relet.work.runs.run import Run
 
 
 class SlotLoan:
-    """Tracks which child jobs and batches may use a flow's worker slot while the flow waits for them."""
+    """Lends a waiting flow's worker slot to its child jobs, so that they can run even if all slots are taken."""
 
     def __init__(self, run: Run) -> None:
         self._run = run
         self._borrowers: set[bytes] = set()
 
     def lend_to(self, rows: Iterable[StepRow]) -> None:
-        """Tell the worker which child jobs the flow is waiting for, so that it can run them in the flow's place.
+        """Let the worker run the flow's child jobs while the flow waits for them, even if the worker is full.
 
-        `rows` are the steps of those jobs, and replace the ones from the previous call. Pass no steps when the wait is
-        over.
+        `rows` are the steps that started those jobs. Each call replaces the previous list, so pass an empty one when
+        the wait is over.
         """
         borrowers = {row.batch_id or row.child_id for row in rows if row.child_id is not None}
         for job_id in borrowers - self._borrowers:

@@ -65,8 +65,11 @@ async def run_step(flow: Recorder, work: StepWork, name: str, key: str, undo_fie
 
 
 async def _refresh_open_row(flow: Recorder, row: StepRow, task: str | None, undo_fields: UndoFields | None) -> StepRow:
-    """Return the row of an unfinished step, updated to match how the current code calls the step."""
-    # An older version of the flow ran this step as a child job (`flow.run`), so wait for that job.
+    """Prepare a step that an earlier run of the flow left unfinished, so that it can be tried again.
+
+    The flow's code may have changed since then, so the step takes its task and `undo=` from the current code.
+    """
+    # An earlier version of the user's flow enqueued this step as a separate job, so wait for that job.
     if row.child_id is not None:
         return (await flow.wait([row]))[0]
     return replace(row, kind=_STEP, **(undo_fields() if undo_fields else {"task": task}))
@@ -86,7 +89,8 @@ async def _try_shielded(flow: Recorder, row: StepRow, work: StepWork) -> StepRow
     async def attempt() -> StepRow:
         if not may_begin():
             return row
-        # Save the step's start first, so that a later rollback knows that the step may have had side effects.
+        # Record that the step has started before running it.
+        # If the flow is undone later, this record shows that the step may have had side effects.
         if row.undo is not None:
             await flow.save(row)
             if not may_begin():
@@ -99,9 +103,10 @@ async def _try_shielded(flow: Recorder, row: StepRow, work: StepWork) -> StepRow
 
 
 async def _try(flow: Recorder, row: StepRow, work: StepWork) -> tuple[StepRow, StepRecord | None]:
-    """Run one attempt of a step, and return the step's current row and a request to save the attempt's outcome.
+    """Run one attempt of a flow step.
 
-    The request is None if nothing is left to save.
+    Returns the step's current row, and the outcome that the caller still has to save (None if there is nothing to
+    save).
     """
     journal = flow.journal
     if row.undo is None:
@@ -118,15 +123,13 @@ async def _try(flow: Recorder, row: StepRow, work: StepWork) -> tuple[StepRow, S
     if outcome.ended is _SUCCESS:
         return row, journal.record(replace(row, state=_DONE, value=outcome.result, result_no=flow.take_result_no()))
     if outcome.ended is Ended.RELEASE or (step.stop is None and step.stop_reason() is not None):
-        flow.halt(outcome)  # The flow was stopped and the step itself did not fail, so the step stays unfinished.
+        flow.halt(outcome)  # The step was only interrupted, so leave it unfinished and record no failure.
         return row, None
     return row, _record_of_unsuccessful_try(flow, step, outcome)
 
 
 def _record_of_unsuccessful_try(flow: Recorder, step: StepTry, outcome: Outcome) -> StepRecord:
-    """Return the write request that saves the error of this step attempt and, if the step is retried, the
-    retry time.
-    """
+    """Build the data to save after a failed attempt of a flow step: the error, and the delay before any retry."""
     settle = step.settle(outcome, flow.rng)
     will_retry = settle.to is State.SCHEDULED
     # The step may have had side effects if it timed out, or if it returned but could not be saved.

@@ -50,7 +50,7 @@ class Waiter(ABC):
         Once this is set, no new step starts, and the return value of the flow's function is ignored.
         """
         self.engine_error: Exception | None = None
-        """The error that halted the run, if any. The attempt fails with it, and the flow's code cannot catch it."""
+        """An error with which Relet has stopped the flow, if any. It fails the attempt, and the flow cannot catch it."""
         self.awaited: Sequence[StepRow] | None = None
         """The steps, sleeps, events and child jobs that the suspended flow is waiting for, or None if it was not
         suspended.
@@ -64,12 +64,13 @@ class Waiter(ABC):
         self._active_calls = 0
         """The number of calls such as `flow.step` or `flow.sleep` that are in progress, whether waiting or working."""
         self._stuck = False
-        """True if the flow seems stuck awaiting something other than a call such as `flow.step`.
+        """True if the flow seems stuck in an `await` that Relet does not manage, such as on an `asyncio.Event`.
 
-        That is assumed if it was awaiting something else at the last poll, and has made no such call since.
+        A periodic check sets this flag, and any call such as `flow.step` clears it. If the flow is still stuck at the
+        next check, a warning is logged.
         """
         self._sent: dict[StepKey, Any] = {}
-        """For each step that was sent to be saved, the future or queue that receives the store's reply."""
+        """The flow steps that are being saved, each with the future or queue on which the store's reply will arrive."""
         run.on_recorded = self._answered
         run.on_wake = self._stop_waiting
 
@@ -89,7 +90,10 @@ class Waiter(ABC):
             )
 
     def run_call(self, work: Coroutine[Any, Any, T]) -> Awaitable[T]:
-        """Run the coroutine that implements a call such as `flow.step`."""
+        """Return the awaitable for a call such as `flow.step`, whose code is the coroutine `work`.
+
+        By default, this is `work` itself. Async flows override this method to handle concurrent calls.
+        """
         return work
 
     def notify(self) -> None:  # noqa: B027  a plain flow is suspended as soon as it waits
@@ -112,25 +116,25 @@ class Waiter(ABC):
         return None if run.stop is None else self._stop_waiting()
 
     def _stop_waiting(self) -> None:
-        """If the flow has been asked to stop, wake the code that is waiting for the store to confirm saved steps.
+        """If the flow's job was asked to stop, do not wait for the store to confirm the steps that are being saved.
 
-        No step is lost, because the worker still writes those steps before it writes the flow's result.
+        No step is lost, because the worker still saves the steps before it saves the flow's result.
         """
         for key in tuple(self._sent) if self._run.stop is not None else ():
             self._answered(key, Recorded())
 
     @abstractmethod
     def _answered(self, key: StepKey, answer: Recorded | None) -> None:
-        """Pass the store's reply for a saved step to the code that waits for it. Safe to call from any thread.
+        """Tell the waiting flow how the store answered its request to save a step. Safe to call from any thread.
 
-        `answer` is None if the store rejected the data of the transaction that contained the step.
+        `answer` is None if the whole transaction was rejected because of invalid data.
         """
 
     @property
     def threads(self) -> AbstractAsyncContextManager[None]:
-        """A context manager around each attempt of a synchronous step.
+        """Return the context manager to enter before running a synchronous step function.
 
-        In an async flow it limits the number of threads that such steps use.
+        An async flow runs such functions in threads, and this limits how many run at once.
         """
         return nullcontext()
 
@@ -152,17 +156,18 @@ class Waiter(ABC):
         return []
 
     def halt_with_error(self, error: Exception) -> NoReturn:
-        """Stop the flow and fail its attempt with this error, without letting the flow's code catch the error.
+        """Fail the flow's current attempt with `error`, in a way that the flow's code cannot catch.
 
-        The error is not saved with a step, so it might not recur when the flow resumes. If the flow's code could handle
-        it, the next run might take a different path. The code gets a BaseException instead, from this call and from
-        every later call such as `flow.step`.
+        This method raises a BaseException in place of `error`. So does every later flow method, such as `flow.step`.
+
+        A resumed flow reruns its code, and must take the same path as before. `error` is not saved and might not happen
+        on the rerun, so an `except` block for it could change that path.
         """
         self.set_engine_error(error)
         raise self.unwinds_with from error
 
     def set_engine_error(self, error: Exception) -> None:
-        """Make the attempt fail with this error, unless the run has already been halted or has finished."""
+        """Make the flow's current attempt fail with this error, unless the flow has already stopped or finished."""
         if self.halted is None and not self.finished:
             self.engine_error = self._with_calling_frames(error)
             self.halted = Outcome(Ended.FAILURE)
@@ -187,13 +192,17 @@ class Waiter(ABC):
 
     @abstractmethod
     async def drive(self, body: Callable[[], Any]) -> Any:
-        """Run the flow's function. Its result or error counts only if the flow was not suspended."""
+        """Run the flow's function, and return its result.
+
+        If the flow is suspended midway, for example to sleep, the caller must ignore whatever this returns or raises.
+        """
 
     @abstractmethod
     async def park(self, rows: Sequence[StepRow]) -> None:
-        """Wait until one of these unfinished steps may have finished or reached its due time.
+        """Wait until one of these unfinished steps may be over, as when its event arrives or its time is up.
 
-        Never returns if the flow is suspended in the meantime.
+        The caller must then check the steps again. If the worker suspends the flow in the meantime, this method never
+        returns.
         """
 
     @abstractmethod
@@ -210,9 +219,9 @@ class Waiter(ABC):
 
     @abstractmethod
     async def run_shielded(self, work: Coroutine[Any, Any, T], *, spared: bool) -> T:
-        """Run `work` to completion even if the asyncio task that awaits it is cancelled.
+        """Run the coroutine `work` to completion, even if the asyncio task that awaits it is cancelled.
 
-        If `spared` is true, also finish it when the whole flow is cancelled.
+        With `spared=True`, the coroutine also survives a cancellation of the whole flow.
         """
 
 

@@ -18,21 +18,21 @@ from relet.work.runs.run import Run
 
 
 class PassObserver(Protocol):
-    """An observer that is notified before and after each call of a continuously repeated task."""
+    """An observer that is notified before and after each iteration of a task that runs in an endless loop."""
 
     def begin_pass(self, run: Run) -> None:
-        """Start the timeout for the next call of a continuously repeated task."""
+        """Start the timeout for the next iteration of a task that runs in an endless loop."""
         ...
 
     def end_pass(self, run: Run) -> None:
-        """Record that one call of a continuously repeated task has succeeded."""
+        """Record that a task that runs in an endless loop has completed one iteration successfully."""
         ...
 
 
 def run_passes(run: Run, pace: Pace, observer: PassObserver) -> Outcome:
-    """Call a continuous task's function repeatedly in this thread until the run ends, and return the run's outcome.
+    """Run a `continuous=True` task in this thread: call its function repeatedly until the job ends.
 
-    Errors of the function propagate.
+    Returns the job's outcome. An exception from the function propagates.
     """
     while (stop_outcome := _begin_pass(run, observer)) is None:
         pass_outcome = _end_pass(run, run.registered.fn(*run.args, **run.kwargs), observer)
@@ -43,9 +43,9 @@ def run_passes(run: Run, pace: Pace, observer: PassObserver) -> Outcome:
 
 
 async def run_passes_on_loop(run: Run, pace: Pace, observer: PassObserver) -> Outcome:
-    """Await an async continuous task's function repeatedly until the run ends, and return the run's outcome.
+    """Call an async task with `continuous=True` again and again until its job ends. Return the job's outcome.
 
-    Errors of the function propagate.
+    Errors of the task propagate.
     """
     while (stop_outcome := _begin_pass(run, observer)) is None:
         pass_outcome = _end_pass(
@@ -58,7 +58,7 @@ async def run_passes_on_loop(run: Run, pace: Pace, observer: PassObserver) -> Ou
 
 
 def _begin_pass(run: Run, observer: PassObserver) -> Outcome | None:
-    """Prepare the next call of a continuously repeated task, or return the run's outcome if a stop was requested."""
+    """Prepare the next iteration of a task that runs in a loop. If the job was asked to stop, return its outcome."""
     if (stop_outcome := run.outcome_if_stopped()) is not None:
         return stop_outcome
     observer.begin_pass(run)
@@ -66,7 +66,7 @@ def _begin_pass(run: Run, observer: PassObserver) -> Outcome | None:
 
 
 def _end_pass(run: Run, value: Any, observer: PassObserver) -> Outcome | None:
-    """Decide whether a continuous task goes on after one call of its function has returned `value`.
+    """Decide whether a task that runs in an endless loop goes on after its function has returned `value`.
 
     Return None to call the function again, or the job's outcome to end the loop. The loop ends if the job was asked to
     stop, or if `value` is a `Verdict` such as `Snooze` or `Reject`.

@@ -14,7 +14,7 @@ from relet.store.port.values import JobUpdates
 
 T = TypeVar("T")
 MAX_IDLE = 16
-"""The maximum number of idle connections that are kept open.
+"""The most idle database connections that are kept open for tasks that use `ctx.transaction()`.
 
 It is enough for a worker that runs the default of 10 jobs at once.
 """
@@ -58,7 +58,7 @@ class EffectConnections:
             _close(store)
 
     def close_unused(self) -> None:
-        """Close the connections that no transaction has needed since the last call."""
+        """Close the pooled connections that have stayed idle since this method was last called."""
         with suppress(IndexError):
             for _ in range(self._unused):
                 _close(self._idle.popleft())

@@ -73,9 +73,9 @@ def _failure_fields(settle: Settle) -> dict[str, object]:
 
 
 def _traceback_in(stack: str) -> str:
-    """Return a job's `stack` field if it is a traceback, and otherwise "".
+    """Return a failed job's traceback for logging, or "" if its `stack` field holds none.
 
-    If a job's return value could not be serialized, the field holds that value instead. Return values must not be
-    logged.
+    When a job fails because its return value cannot be serialized, `stack` holds that value instead. It must not end up
+    in the log.
     """
     return "" if stack.startswith(RESULT_PREFIX) else stack

@@ -1,7 +1,6 @@
-"""Notify flows after the worker has written job results and flow steps to the store.
+"""Tell running flows whether the store has saved their steps.
 
-Running flows are told whether their steps were saved. The worker is told whether a suspended flow may now be able to
-resume.
+Saving a step or a job's result may also allow a suspended flow to resume. This module then notifies the worker.
 """
 
 from __future__ import annotations

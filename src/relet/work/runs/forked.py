@@ -19,9 +19,10 @@ from relet.work.runs.run import Run
 from relet.work.system.fork_safety import DieWithParent, at_fork, flush_output
 
 OUTCOME_METHODS = ("returned", "raised", "outcome_if_stopped", "record_pass", "conclude", "settle")
-"""The methods of `Run` that are called after the task's function has finished.
+"""The methods of `Run` that handle a job's outcome after the task's function has finished.
 
-If a task forks, these methods are replaced in the forked process by a function that exits.
+If a task calls `fork()`, only the original process may finish the job. In the forked process, these methods are
+therefore replaced by a function that exits.
 """
 
 
@@ -63,7 +64,10 @@ def disown(run: Run) -> None:
 
 
 def _exit_fork(*args: object) -> NoReturn:
-    """Exit the forked process like a finished program. If `args` contains an exception, exit as if it were uncaught."""
+    """Exit a process that a task has forked, with the status that a Python script would have.
+
+    An exception in `args` is treated as uncaught. Without an exception, the status is 0.
+    """
     status = 0
     match next((arg for arg in args if isinstance(arg, BaseException)), None):
         case None | SystemExit(code=None):

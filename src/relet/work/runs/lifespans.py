@@ -40,7 +40,10 @@ class Lifespans:
         self._started: list[Lifespan] = []
 
     def begin(self) -> None:
-        """Start the hooks in order. If one raises, stop the hooks that were already started and re-raise the error."""
+        """Start the `app.around_worker` hooks in order.
+
+        If one raises, stop the hooks that were already started and re-raise the error.
+        """
         for hook in tuple(self._hooks):
             lifespan = Lifespan(hook, self._loop)
             try:
@@ -51,7 +54,10 @@ class Lifespans:
             self._started.append(lifespan)
 
     def end(self, timeout_s: float | None = None) -> None:
-        """Stop the hooks in reverse order. A hook that takes longer than `timeout_s` is logged and abandoned."""
+        """Stop the `app.around_worker` hooks in reverse order.
+
+        A hook that takes longer than `timeout_s` is logged and abandoned.
+        """
         while self._started:
             lifespan = self._started.pop()
             try:
@@ -72,7 +78,7 @@ class Lifespan:
         self._request_stop: Callable[[], object]
 
     def begin(self) -> None:
-        """Run the hook up to its `yield`. The hook's errors propagate."""
+        """Run the startup part of this `around_worker` hook, up to its `yield`. The hook's errors propagate."""
         if self._hook.is_async:
             self._loop.begin(self._run_on_loop())
         else:
@@ -80,7 +86,10 @@ class Lifespan:
         self._wait(self._begun, None)
 
     def end(self, timeout_s: float | None) -> None:
-        """Run the part of the hook after its `yield`. Raises TimeoutError if that takes longer than `timeout_s`."""
+        """Run the part of an `app.around_worker` hook after its `yield`.
+
+        Raises TimeoutError if that takes longer than `timeout_s`.
+        """
         with suppress(RuntimeError):  # The hook's event loop may be closed already.
             self._request_stop()
         self._wait(self._finished, timeout_s)

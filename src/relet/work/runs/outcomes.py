@@ -18,9 +18,10 @@ UNSERIALISABLE_PREFIX = "result not serialisable"
 Other code recognizes such failures in stored errors by this prefix.
 """
 RESULT_PREFIX = "It returned:\n"
-"""The prefix of a job's stored traceback (`stack`) if that field holds the job's return value instead.
+"""The heading above a job's return value in an error report.
 
-The field is used that way when the return value could not be serialized.
+If a return value would not survive serialization, the job fails. The value is then stored under this heading, in place
+of a traceback (`stack`).
 """
 
 
@@ -41,10 +42,10 @@ def failure(error: BaseException, *, retryable: bool, spares: tuple[str, ...] = 
 
 
 def flow_failure(error: BaseException) -> Outcome:
-    """Return the outcome of a flow that failed because of a failed step or child job.
+    """Build the outcome of a flow whose step or child job has failed.
 
-    It includes the traceback of that step or job, if there is one. The flow is not retried. Its steps are rolled back,
-    unless a bug caused the failure.
+    The outcome carries the traceback of that step or job, if there is one. The flow is not retried. Its finished steps
+    are undone, except when the failure looks like a programming error.
     """
     stacks = (cause.stack for cause in causes(error) if isinstance(cause, (StepFailed, JobFailed)))
     if stack := next(stacks, ""):

@@ -12,7 +12,7 @@ from relet.runtime.events import ignore
 
 
 class Pace:
-    """Counts the calls of a continuous task's function within one job, and sleeps between the calls.
+    """Counts the iterations of a task that a worker calls in an endless loop, and sleeps between them.
 
     Only the thread that runs the task may sleep. Any thread may call `wake` to end the sleep.
     """
@@ -21,7 +21,7 @@ class Pace:
         self.completed = 0
         """The number of calls of the task's function that have succeeded."""
         self.reported = 0
-        """The number of successful calls of the task's function that have been reported to the store."""
+        """For a task that runs in an endless loop, the number of successful iterations reported to the store so far."""
         self._sleep_s = idle_us / SECOND
         self._woken = Event()
         self._wake_loop: Callable[[], object] = ignore
@@ -32,13 +32,11 @@ class Pace:
         self._wake_loop()
 
     def sleep(self) -> None:
-        """Sleep until the next call of the task's function is due, or until `wake` is called."""
+        """Pause between two calls of a task that runs in an endless loop. `wake` ends the pause early."""
         self._woken.wait(self._sleep_s)
 
     async def sleep_on_loop(self) -> None:
-        """Sleep until the next call of the task's function is due or `wake` is called, without blocking the
-        event loop.
-        """
+        """Pause asynchronously between two calls of a task that runs in an endless loop. `wake` ends the pause."""
         loop = asyncio.get_running_loop()
         woken = asyncio.Event()
 

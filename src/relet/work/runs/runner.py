@@ -54,7 +54,7 @@ class SettledElsewhere(NamedTuple):
     written: Collection[LineKey]
     """The log lines and cost entries that were committed in the task's own `ctx.transaction()`."""
     flags: int
-    """The job's `Flag` bits, as they were when the worker claimed the job."""
+    """The job's properties at claim time, such as having a unique key, as a bit mask of `Flag` values."""
     ran: RunTiming
 
 
@@ -72,25 +72,25 @@ class Runner:
         self.runs: dict[ClaimKey, Run] = {}
         self._fork_handlers = ForkHandlers(lambda: tuple(self.runs.values()))
         self.ended: deque[tuple[bytes, Settle] | SettledElsewhere] = deque()
-        """Finished runs, queued for the consumer thread."""
+        """The outcomes of finished jobs, waiting to be handled by `ConsumerThread`."""
         self.notes: deque[JobUpdate] = deque()
-        """Job updates (logs, progress, costs, flow steps), queued for the consumer thread to save."""
+        """Job updates (logs, progress, costs, flow steps) that are waiting to be saved by `ConsumerThread`."""
         self.breaker_results: deque[GuardedOutcome] = deque()
         """The successes and failures of jobs that have a circuit breaker, queued for `ConsumerThread` to count."""
         self.breakers = WorkerBreakers()
-        """The circuit breaker state, which the consumer thread owns."""
+        """This worker's view of the circuit breakers. It belongs to the thread that claims jobs (`ConsumerThread`)."""
         self.stats = WorkerRunStats()
         self.usage_totals = UsageTotals(emit)
         self.timers: dict[ClaimKey, RunTimer] = {}
         self.continuous: dict[ClaimKey, Run] = {}
-        """The jobs of continuous tasks, which call their function in a loop.
+        """The jobs of continuous tasks. Such a job calls the task's function in a loop.
 
-        A job stays here after it has ended, until all its successful calls have been reported to the store.
+        An ended job is removed only after the worker has reported all its successful iterations to the store.
         """
         self.waits: dict[ClaimKey, tuple[bytes, ...]] = {}
-        """For each running job that is waiting for other jobs, the ids of those other jobs.
+        """Maps each running job to the ids of the jobs that it is waiting for.
 
-        The worker may run them in the waiting job's place, even if it is at its concurrency limit.
+        A waiting job is idle, so the worker may exceed its concurrency limit to run the awaited jobs.
         """
         self.abandoned = 0
         """The number of runs that ignored a stop request and were abandoned. Their functions may still be running."""
@@ -100,7 +100,7 @@ class Runner:
         self.on_record: Callable[[], None] = ignore
         self.on_wait: Callable[[], None] = ignore
         self.on_timer_set: Callable[[int], None] = ignore
-        """Called when a job gets a new timer, such as its timeout. The argument is when `sweep` must next be called."""
+        """Called when a timer, such as a timeout, is set for a job. The argument is the time at which it is due."""
         self.lease_deadline: Callable[[], int] = lambda: FAR_FUTURE
         self.open_effects: Callable[[bytes], EffectsTransaction] = _no_effects
         self._clock = clock
@@ -117,15 +117,18 @@ class Runner:
 
     # ── sessions ──────────────────────────────────────────────────────────────────────────────────────────────────
     def open(self, session_id: bytes) -> None:
-        """Record that the worker has a new lease with this session id. Jobs claimed under that id may now start."""
+        """Allow jobs to start, now that the worker has a new lease.
+
+        Only jobs that were claimed with this `session_id` may start.
+        """
         with self._session_lock:
             self.session = session_id
 
     def fence(self, session_id: bytes, reason: str) -> bool:
-        """Stop all jobs that were claimed under this session id, because its lease is lost or about to expire.
+        """Stop the worker's running jobs and start no more, because its lease is lost or about to expire.
 
-        No more jobs start under that id. Return True on the first call for the id. The call may come late, after the
-        worker has got a new lease. Jobs claimed under the new lease are not affected.
+        `session_id` identifies that lease. If the worker has got a new lease in the meantime, jobs claimed under the
+        new one are not affected. Return True on the first call for a lease.
         """
         with self._session_lock:
             first = self.session == session_id
@@ -187,7 +190,10 @@ class Runner:
         return run.admit() or run.decode() or self.begin(run)
 
     def begin(self, run: Run) -> Outcome | None:
-        """Mark the run as started and start its timer. Return an outcome if a stop was already requested."""
+        """Mark the job as started, and start the timer for its timeout or deadline.
+
+        Return None if the job may run. If it was already asked to stop, return the outcome to save instead.
+        """
         if (
             (run.registered.has_time_limit or run.claim.options is not None)
             and run.pace is None
@@ -199,21 +205,21 @@ class Runner:
         return None if run.stop is None else Outcome(run.stop.ended, error=run.stop.reason, started=False)
 
     def begin_pass(self, run: Run) -> None:
-        """Start the timeout for the next call of a continuously repeated task."""
+        """Start the timeout for the next iteration of a task that runs in an endless loop."""
         if run.pace is None:
             return
         self.continuous[run.key] = run
         if run.timeout_us is not None and run.stop is None:
             self._set_timer(RunTimer(self._clock.steady() + run.timeout_us, run, Ended.TIMEOUT, run.pace.completed))
-            # Another thread may have just requested a stop and set the grace period timer. The line above would have
-            # overwritten that timer, so set it again.
+            # Another thread may just have asked the job to stop, and set a timer for its grace period.
+            # Set that timer again, because a job has only one timer and the line above may have replaced it.
             if run.stop is not None:
                 self._set_timer(RunTimer(self._clock.steady() + self._cancel_grace_us, run, None))
 
     def end_pass(self, run: Run) -> None:
-        """Record one successful call of a continuous task's function.
+        """Record one successful iteration of a task that runs in an endless loop.
 
-        The success is also reported to the task's circuit breakers, which may be waiting for one in order to close.
+        The iteration also counts as a success for the task's circuit breakers, so it can close a half-open breaker.
         """
         self._close_accounts(run)
         if run.pace is not None:
@@ -225,9 +231,9 @@ class Runner:
 
     # ── stopping ──────────────────────────────────────────────────────────────────────────────────────────────────
     def stop(self, run: Run, stop: RunStop, grace_us: int) -> None:
-        """Ask a running job to stop, and abandon it if it is still running after `grace_us`.
+        """Ask a running job to stop. If it is still running after `grace_us`, give up waiting for it.
 
-        If the job was already asked to stop, the new request is ignored, unless it is the first to report a lost lease.
+        `stop` gives the reason. Further requests are ignored, except the first one that reports a lost lease.
         """
         if run.stop is not None and (run.stop.lost or not stop.lost):
             return
@@ -240,12 +246,14 @@ class Runner:
             run.notify_lost()
 
     def stop_all(self, stop: RunStop, grace_us: int, flags: int = 0) -> None:
-        """Stop every run. If `flags` is given, stop only the runs whose jobs have one of these flags."""
+        """Stop all running jobs. If `flags`, a bit mask of `Flag` values, is given, stop only the jobs with any of
+        those flags.
+        """
         for run in self.with_flags(flags):
             self.stop(run, stop, grace_us)
 
     def stop_gracefully(self, reason: str) -> None:
-        """Request that all current and future runs end after finishing their current work."""
+        """Ask all of this worker's jobs, including any that start later, to stop once their current work is done."""
         self._graceful_stop_reason = reason
         for run in tuple(self.runs.values()):
             run.stop_gracefully(reason)
@@ -257,10 +265,11 @@ class Runner:
                 self.stop(run, RunStop(Ended.CANCEL, reason), grace_us)
 
     def lose(self, keys: Iterable[ClaimKey]) -> None:
-        """Stop these running jobs, because this worker no longer owns them.
+        """Stop these jobs, because the store no longer lists them as running on this worker.
 
-        A run that is committing its own transaction is left alone, because that commit may be what has ended the job.
-        If the job was really taken away, the store refuses the commit.
+        A job that is committing its `ctx.transaction()` is not stopped. The commit marks the job as finished, which may
+        be the very reason why the store no longer lists it. If the worker really has lost the job, the store refuses
+        the commit.
         """
         for key in keys:
             if (run := self.runs.get(key)) is not None and not run.is_concluding:
@@ -271,11 +280,14 @@ class Runner:
                 )
 
     def with_flags(self, flags: int) -> list[Run]:
-        """Return the runs whose jobs have one of these flags, or all runs if `flags` is 0."""
+        """Return the running jobs that have any of these flags, such as `Flag.FLOW`. With 0, return them all."""
         return [run for run in tuple(self.runs.values()) if not flags or run.claim.flags & flags]
 
     def unreported_passes(self) -> list[Passes]:
-        """For each job of a continuous task, return how many successful calls are not yet reported to the store."""
+        """Return each continuous job's count of successful calls that is not yet saved to the database.
+
+        A continuous job (`continuous=True`) calls its task's function in a loop.
+        """
         unreported: list[Passes] = []
         for key, run in tuple(self.continuous.items()):
             pace = run.pace
@@ -287,7 +299,7 @@ class Runner:
         return unreported
 
     def mark_passes_reported(self, passes: Iterable[Passes]) -> None:
-        """Record that these successful calls of continuously repeated tasks have been counted in the store."""
+        """Remember how many loop iterations of each continuous task have been saved, so that none is counted twice."""
         for entry in passes:
             run = self.continuous.get((entry.job_id, entry.epoch))
             if run is not None and run.pace is not None:
@@ -300,7 +312,10 @@ class Runner:
             self.on_timer_set(timer.at)
 
     def sweep(self, now: int) -> int | None:
-        """Handle the timers that are due. Return the time at which to call again, or None if no timer is left."""
+        """Enforce the job timeouts and grace periods that have run out.
+
+        Return the time at which to call again, or None if no job has a timer.
+        """
         soonest: int | None = None
         for key, timer in tuple(self.timers.items()):
             if key not in self.runs:
@@ -326,9 +341,9 @@ class Runner:
         self.stop(run, RunStop(ended, reason), self._cancel_grace_us)
 
     def _give_up(self, run: Run) -> None:
-        """Kill or abandon a job that did not stop within its grace period.
+        """Kill or abandon a job that was asked to stop and is still running after its grace period.
 
-        The attempt is still recorded as the stop request specified, for example as timed out or cancelled.
+        The attempt's outcome remains the original reason for stopping it, such as a timeout or a cancellation.
         """
         if run.executor.give_up(run):
             self._set_timer(RunTimer(self._clock.steady() + KILL_WAIT_US, run, None))
@@ -362,10 +377,7 @@ class Runner:
             self.end_elsewhere(run, outcome, answer, run.committed)
 
     def end(self, run: Run, outcome: Outcome) -> bool:
-        """Queue the run's outcome for the consumer thread.
-
-        Return False, and ignore the outcome, if the run was already finished.
-        """
+        """Queue a job's outcome to be saved by another thread. If the run had already ended, ignore it and return False."""
         if self.runs.pop(run.key, None) is None:
             return False
         if self.timers:
@@ -384,9 +396,9 @@ class Runner:
             self.usage_totals.close(run.claim)
 
     def _record_for_breakers(self, run: Run, outcome: Outcome) -> None:
-        """Queue the job's success or failure, so that its circuit breakers can count it.
+        """Record the job's success or failure for its circuit breakers to count later.
 
-        Call this before queuing the job's result for saving.
+        Call this before handing over the job's result to be saved.
         """
         passed = outcome.ended is Ended.SUCCESS
         claim = run.claim
@@ -396,8 +408,10 @@ class Runner:
             )
 
     def end_elsewhere(self, run: Run, outcome: Outcome, answer: SettleAnswer, written: Collection[LineKey]) -> None:
-        """Finish a run without writing its outcome, because the task's own `ctx.transaction()` has already committed
-        it.
+        """Finish a run whose outcome is already saved.
+
+        This happens if the task used `ctx.transaction()`, which commits the outcome together with the task's own
+        writes.
         """
         if self.runs.pop(run.key, None) is not None:
             self._close_accounts(run)
@@ -419,7 +433,7 @@ class Runner:
         (self.on_record if isinstance(note, StepRecord) and note.writing is not _SHOW else self.on_note)()
 
     def forget_written(self, lines: Iterable[Line]) -> None:
-        """Remove these log lines and cost entries from their jobs' unsaved entries, after the store's reply."""
+        """Remove these log lines and cost entries from their jobs' buffers, now that the store has handled them."""
         for line in lines:
             if (run := self.runs.get((line.job_id, line.epoch))) is not None:
                 run.forget_written(line)

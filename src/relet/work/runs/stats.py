@@ -35,25 +35,22 @@ from relet.store.port.metrics import PendingStats
 from relet.work import activity_log
 
 CLAIMED = "job.claimed"
+"""The event that a job was claimed. It is too frequent to emit, so it is only counted."""
 DELAYED = "limit.delayed"
-"""The names of two events that are only counted, because they are too frequent to emit.
-
-`CLAIMED` means that a job was claimed, and `DELAYED` that a queue had reached its rate limit.
-"""
+"""The event that a queue has hit its rate limit. It happens very often, so it is counted and not emitted."""
 
 MAX_SINGLE_LOOKUPS = 8
-"""The most durations that are added to a histogram by finding the bucket of each.
+"""The batch size up to which durations are added to a histogram one by one.
 
-For more durations, it is faster to go through the buckets and count the durations in each.
+For a larger batch, it is faster to go through the histogram's buckets and count the durations in each.
 """
 
 
 class WorkerRunStats:
-    """A worker's job statistics by queue and task, and which part of them still has to be written to the store.
+    """Counts a worker's finished jobs by queue and task, and tracks which counts still have to be saved.
 
-    Only `ConsumerThread` counts jobs, and only after the store has saved their results. Sometimes the store updates its
-    statistics itself while it saves the results (`relet.store.metrics.run_stats`). In that case, call `settled` with
-    `written=True`, so that those jobs are not counted twice.
+    Only `ConsumerThread` adds to the counts, by calling `settled()` after it has saved the jobs' results. It passes
+    `written=True` if that transaction has also updated the store's counts, so that those jobs are not counted twice.
     """
 
     def __init__(self) -> None:
@@ -119,7 +116,7 @@ class WorkerRunStats:
 
     # ── saving ────────────────────────────────────────────────────────────────────────────────────────────────────
     def unwritten(self) -> PendingStats:
-        """Return the increments that have not been written to the store yet."""
+        """Return the job statistics and event counts that were collected since the last write to the store."""
         rows: dict[tuple[str, str], Sequence[int]] = {}
         with self._lock:
             for key in self._dirty:
@@ -130,7 +127,7 @@ class WorkerRunStats:
             return PendingStats(rows, self._events - self._events_saved)
 
     def mark_written(self, stats: PendingStats) -> None:
-        """Record that these increments have been written to the store."""
+        """Mark these run statistics as saved in the store, so that they are not written again."""
         with self._lock:
             for key, increments in stats.rows.items():
                 saved = self._saved[key] = [
@@ -165,10 +162,10 @@ class WorkerRunStats:
 
 
 def _add_durations(row: list[int], total: int, first: int, longest: int, times: list[int]) -> None:
-    """Add durations to the sum, maximum and histogram in `row`, the statistics of one queue and task.
+    """Add the durations in `times` to the statistics in `row`, which cover one queue and task.
 
-    `total`, `longest` and `first` are the indexes of the sum, the maximum and the first bucket. `times` must be sorted.
-    Negative values mean that the duration is unknown, and are skipped.
+    The other arguments are indexes into `row`: `total` for the sum, `longest` for the maximum, and `first` for the
+    first histogram bucket. `times` must be sorted. Negative values stand for unknown durations, and are skipped.
     """
     del times[: bisect_right(times, -1)]
     row[total] += sum(times)

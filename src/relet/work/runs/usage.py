@@ -38,9 +38,9 @@ class UsageTotals:
             self.open[entry.job_id, entry.epoch][unit_of(entry.kind, entry.unit)] += amount
 
     def close(self, claim: Claim) -> None:
-        """Log what a finished run has spent, whether or not it succeeded, and the worker's new total.
+        """Log the costs of a finished run, such as tokens or money, and the worker's total costs so far.
 
-        For a continuously repeated task, this also happens after each call of its function.
+        Failed runs are logged too. A task that runs in an endless loop is logged after each iteration.
         """
         with self._lock:
             spent = self.open.pop((claim.job_id, claim.epoch), None)

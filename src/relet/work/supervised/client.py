@@ -22,9 +22,9 @@ from relet.work.system.wakeup import Wake
 
 REPORT_US = SECOND
 FORCE_EXIT_DELAY_US = SECOND
-"""How long after its grace period a process is forced to exit, if its supervisor has died.
+"""The extra time that a process gets to requeue its unfinished jobs after its shutdown grace period.
 
-The process uses this time to requeue its unfinished jobs.
+This applies when the supervisor has died. After this time, the process is forced to exit.
 """
 
 
@@ -50,12 +50,18 @@ class Supervised(Protocol):
 
 
 class SupervisorClient:
-    """A thread that sends the supervisor a report at each change and once a second, and receives its orders."""
+    """A thread that reports this process's status to the supervisor, and receives commands such as "drain".
+
+    A report is sent at each change and once a second.
+    """
 
     def __init__(
         self, sock: socket, supervised: Supervised, force_exit: Callable[[], None] = lambda: os._exit(1)
     ) -> None:
-        """`force_exit` ends the process if it has not shut down in time after the supervisor died."""
+        """Set up a process's connection to its supervisor.
+
+        If the supervisor dies and this process does not shut down in time, `force_exit` is called to end it.
+        """
         self._socket = sock
         self._supervised = supervised
         self._force_exit = force_exit
@@ -110,7 +116,7 @@ class SupervisorClient:
             self._unsent = self._unsent[self._socket.send(self._unsent) :]
 
     def _receive_orders(self) -> bool:
-        """Apply the orders that have arrived. Return False if the supervisor is gone."""
+        """Apply the supervisor's commands that have arrived, such as "drain". Return False if it is gone."""
         try:
             data = self._socket.recv(65536)
         except BlockingIOError:

@@ -32,7 +32,7 @@ class Report(msgspec.Struct, tag="report", frozen=True):
 
     phase: Phase
     session: bytes = b""
-    """The id of the worker's session, or empty if it has none."""
+    """The id under which the worker is registered in the store, or empty if it is not registered."""
     busy: int = 0
     done: int = 0
     failed: int = 0
@@ -48,22 +48,28 @@ class Report(msgspec.Struct, tag="report", frozen=True):
     version: str = ""
     """The version of Relet in the reporting process."""
     weighed: int = 0
-    """The number of the last autoscaling request (`Weigh`) that the worker has answered."""
+    """The id of the last autoscaling request that this worker has answered. The supervisor numbers its requests."""
     wanted: int = 0
     """The number of workers that this worker recommended in reply to the last autoscaling request."""
     lag_seconds: float = 0
     lease_age_seconds: float | None = None
-    """This field and `lag_seconds` are set only by workers, and mean the same as in `WorkerStatus`."""
+    """The seconds since the worker last renewed its lease.
+
+    Only workers set this field and `lag_seconds`. See `WorkerStatus`.
+    """
 
 
 class Drain(msgspec.Struct, tag="drain", frozen=True):
-    """An order to stop claiming and exit when all runs have finished, or after `grace_us`. None means no time limit."""
+    """A message that tells a worker to stop claiming jobs, and to exit when its running jobs have finished.
+
+    The worker waits for them for at most `grace_us`, or indefinitely if that is None.
+    """
 
     grace_us: int | None = None
 
 
 class StopWorker(msgspec.Struct, tag="stop", frozen=True):
-    """An order to requeue the running jobs and exit."""
+    """The supervisor's command to a worker to requeue its running jobs and exit."""
 
 
 class Died(msgspec.Struct, tag="died", frozen=True):
@@ -74,13 +80,13 @@ class Died(msgspec.Struct, tag="died", frozen=True):
 
 
 class Weigh(msgspec.Struct, tag="weigh", frozen=True):
-    """A request from the autoscaler that a worker estimate how many workers like it are needed.
+    """A message in which the autoscaler asks a worker: "How many workers like you are needed?"
 
-    There should be enough that no job waits longer than `within_us`. `workers` is how many there are now.
+    `within_us` is the longest time that a job should wait. `workers` is the current number of workers.
     """
 
     number: int
-    """The sequence number of this request, which the worker returns in `Report.weighed`."""
+    """The sequence number of this autoscaling request. The worker repeats it in its reply (`Report.weighed`)."""
     workers: int
     within_us: int
 

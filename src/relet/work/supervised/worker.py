@@ -1,4 +1,4 @@
-"""Adapt a `Worker` to the supervisor's protocol of reports and orders."""
+"""Let a `Worker` report its status to the supervisor process, and follow the supervisor's commands."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ STATUS_EVENTS = frozenset(
 
 
 class SupervisedWorker:
-    """Reports a worker's status to the supervisor and applies the supervisor's orders.
+    """Reports a worker's status to the supervisor, and carries out the supervisor's commands.
 
-    This object is created before the worker. If an order to shut down arrives before the worker exists, the process
-    exits immediately, because it has no jobs to lose.
+    A shutdown command can arrive before the `Worker` has been created. The process then exits immediately, because it
+    has no jobs to lose.
     """
 
     def __init__(self) -> None:
@@ -35,7 +35,9 @@ class SupervisedWorker:
         self._worker: Worker | None = None
         self._was_ready = False
         self._deaths: list[Died] = []
-        """The notices of dead processes that arrived before the worker existed."""
+        """The supervisor's messages about other workers that have died. They are kept here until this worker is
+        created.
+        """
         self._lock = Lock()
         self._open_store: Callable[[], Store] | None = None
         self._estimate_thread: Thread | None = None
@@ -47,9 +49,9 @@ class SupervisedWorker:
             self.supervisor_client.report_now()
 
     def start(self, worker: Worker, open_store: Callable[[], Store]) -> None:
-        """Start the worker.
+        """Start the worker. Commands from the supervisor wait until it has started.
 
-        Orders that arrive meanwhile wait. `open_store` opens a connection for autoscaling requests.
+        `open_store` opens the database connection with which the worker estimates its load for autoscaling.
         """
         with self._lock:
             self._open_store = open_store
@@ -60,14 +62,14 @@ class SupervisedWorker:
 
     @property
     def orphan_grace_us(self) -> int:
-        """The time that running jobs may continue after the supervisor has died, or 0 before the worker exists."""
+        """How long jobs may keep running after the supervisor has died. It is 0 until the worker has been created."""
         return 0 if self._worker is None else self._worker.settings.orphan_grace_us
 
     def report(self) -> Report:
         """Return the worker's status for the supervisor.
 
-        Once a worker has been ready, losing its lease does not change its phase. The loss is reported in the list of
-        health problems (`ailments`) instead.
+        A worker that loses its lease does not go back from "ready" to "starting". The report lists the lost lease as a
+        health problem.
         """
         if self._worker is None:
             return Report(Phase.STARTING)
@@ -91,7 +93,7 @@ class SupervisedWorker:
         )
 
     def obey(self, order: Order) -> None:
-        """Apply a supervisor's order to the worker."""
+        """Carry out a command from the supervisor, for example to drain or stop the worker."""
         with self._lock:
             worker = self._worker
             if worker is None and isinstance(order, Died):

@@ -65,13 +65,13 @@ class DieWithParent:
 
     def __init__(self) -> None:
         self._pipe: tuple[int, int] | None = None
-        """A pipe that is never written to.
+        """The pipe through which forked children detect that this process has exited.
 
-        Only this process holds its write end, which closes when the process exits.
+        Nothing is written to it. Only this process holds the write end, so the pipe closes when this process exits.
         """
 
     def prepare(self) -> None:
-        """Create the pipe. Call this before forking a child that should die with this process."""
+        """Create the pipe through which children notice that this process has exited. Call this before forking them."""
         if self._pipe is None and sys.platform == "linux":
             self._pipe = os.pipe()
 
@@ -93,8 +93,9 @@ def _die_when_closed(reading: int) -> None:
         fcntl.fcntl(fd, fcntl.F_SETOWN, os.getpid())
         fcntl.fcntl(fd, F_SETSIG, signal.SIGKILL)
         fcntl.fcntl(fd, fcntl.F_SETFL, os.O_ASYNC | os.O_NONBLOCK)
-        # If the parent exited before the signal was set up, the read returns end-of-file, so exit now. If the parent is
-        # alive, the read raises BlockingIOError, which is ignored.
+        # The parent may have died before the kill signal was set up, so check the pipe once.
+        # An empty read means that the parent is dead.
+        # If the parent is alive, the read raises BlockingIOError, which is ignored.
         if not os.read(fd, 1):
             os._exit(1)
 
@@ -106,9 +107,10 @@ class ParentOnlySignal:
         self._number = number
         self._handler = handler
         self._masks: dict[int, set[signal.Signals | int]] = {}
-        """The saved signal mask of each thread that is forking.
+        """The signal mask to restore after a fork, for each thread that is forking right now.
 
-        The handled signal is blocked during the fork, until the child has restored the default handler.
+        The signal is blocked during a fork, so that the child process cannot receive it before removing the parent's
+        handler.
         """
         signal.signal(number, handler)
         at_fork(before=self._block, after=self._unblock, in_child=self._reset_in_child)

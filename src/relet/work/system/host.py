@@ -28,13 +28,16 @@ class StallDetector:
         self._at = clock.steady()
         self._used = cpu_us()
         self.gil_was_held = False
-        """True if the last `beat` came after a long stall in which the process kept using the CPU.
+        """True if this thread has just stalled for a long time while the process kept using the CPU.
 
         That means that another thread was holding the GIL.
         """
 
     def beat(self) -> int:
-        """Record that the thread is running, and return the current monotonic time."""
+        """Check whether another thread has hogged the GIL since the last call, and save the answer in `gil_was_held`.
+
+        Returns the current monotonic time.
+        """
         now = self._clock.steady()
         used = cpu_us()
         gap_us = now - self._at

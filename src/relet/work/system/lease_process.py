@@ -27,7 +27,10 @@ from relet.work.system.fork_safety import at_fork, redirect_to_null
 
 NEVER = FAR_PAST
 EXIT_TIMEOUT_S = 1
-"""The seconds that the helper gets to exit before it is killed. It may be stuck in a call to the store."""
+"""How many seconds to wait for the lease renewal process to exit before killing it.
+
+That process renews the lease while the worker is stalled, and may be stuck in a database call.
+"""
 _WORKER_OFFSET = 0
 _HELPER_OFFSET = 8
 _SESSION_OFFSET = 16
@@ -43,12 +46,15 @@ class SharedPage:
 
     @property
     def worker_renewed_at(self) -> int:
-        """The time at which the worker itself sent its last renewal, by the host's monotonic clock."""
+        """When the worker, not its helper process, last sent a lease renewal. Uses the host's monotonic clock."""
         return self._times[_WORKER_OFFSET // 8]
 
     @property
     def helper_renewed_at(self) -> int:
-        """The time at which the helper process sent its last accepted renewal."""
+        """When the helper process last sent a successful lease renewal.
+
+        The helper renews the lease while the worker cannot, because native code holds the GIL.
+        """
         return self._times[_HELPER_OFFSET // 8]
 
     @helper_renewed_at.setter
@@ -72,16 +78,25 @@ class LeaseProcessConfig(NamedTuple):
     lease_us: int
     heartbeat_us: int
     hold_us: int
-    """How long the helper process keeps a stalled worker's lease alive, after the worker's own last renewal."""
+    """The longest time for which the helper process keeps the lease of a stalled worker alive.
+
+    It is measured from the worker's own last renewal.
+    """
 
     def due_at(self, worker_renewed_at: int, helper_renewed_at: int) -> int | None:
-        """Return the time at which the helper should renew, or None if the worker has been stalled for too long."""
+        """Return when the helper process should next renew the lease on behalf of a stalled worker.
+
+        Return None if the worker has been stalled for too long, so that its lease is left to expire.
+        """
         due = max(worker_renewed_at, helper_renewed_at) + self.heartbeat_us * 3 // 2
         return due if due <= worker_renewed_at + self.hold_us else None
 
 
 class LeaseProcess:
-    """The worker's handle to its lease helper process. The heartbeat thread uses it."""
+    """Manages the helper process that renews the worker's lease while native code blocks the worker's threads.
+
+    The heartbeat thread uses this object.
+    """
 
     def __init__(self, config: LeaseProcessConfig) -> None:
         self._config = config
@@ -93,26 +108,31 @@ class LeaseProcess:
         at_fork(in_child=self._in_forked_child)
 
     def _in_forked_child(self) -> None:
-        """Drop the helper's input pipe in a forked child, which would otherwise keep the helper alive after the worker
-        exits.
+        """In a fork of the worker, let go of the pipe to the helper process that renews the worker's lease.
+
+        The helper exits when that pipe closes, so a copy in the fork would keep it alive after the worker has exited.
         """
         if self._process is not None and self._process.stdin is not None:
             redirect_to_null([self._process.stdin.fileno()])
 
     def helper_renewed_at(self) -> int:
-        """Return the time at which the helper sent its last accepted renewal."""
+        """Return when the helper process sent its last successful renewal of the worker's lease."""
         return self._page.helper_renewed_at
 
     def begin(self) -> None:
-        """Start the helper process if necessary, and block until it is ready. Call this before the worker takes a
-        lease.
+        """Start the lease renewal process if necessary, and block until it is ready.
+
+        Call this before the worker takes a lease.
         """
         process = self._start() if self._process is None else self._process
         if process.stdout is not None:
             process.stdout.read()
 
     def renewed(self, session_id: bytes, at: int) -> None:
-        """Record the worker's own renewal, and restart the helper if it has exited."""
+        """Tell the helper process that the worker has just renewed its lease. Restart the helper if it has exited.
+
+        The helper is a backup, which takes over the renewals while the worker is stalled.
+        """
         self._page.record_worker_renewal(session_id, at)
         if self._process is None or self._process.poll() is not None:
             self._start()
@@ -124,7 +144,7 @@ class LeaseProcess:
             [sys.executable, "-P", "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE, pass_fds=[fd]
         )
         assert process.stdin is not None
-        with suppress(OSError):  # The helper has already exited. The next renewal starts a new one.
+        with suppress(OSError):  # If the helper process has already exited, the next lease renewal restarts it.
             process.stdin.write(json.dumps([fd, *self._config]).encode() + b"\n")
             process.stdin.flush()
         return process

@@ -48,7 +48,10 @@ class WebhookWorker:
         self._disabled = not (settings.webhook_slots and all(find_spec(name) is not None for name in REQUIRED_MODULES))
 
     def start(self) -> None:
-        """Start the sender if webhooks are enabled and their libraries are installed. Repeated calls do nothing."""
+        """Start the worker that sends webhooks, if webhooks are enabled and their dependencies are installed.
+
+        Repeated calls do nothing.
+        """
         with self._lock:
             if self._worker is None and not self._disabled:
                 worker = self._create_worker()
@@ -70,14 +73,17 @@ class WebhookWorker:
         return () if self._worker is None else self._worker.burst_parts()
 
     def drain(self, grace: float) -> None:
-        """Stop taking deliveries and shut down within `grace` seconds. A second call can shorten the grace period."""
+        """Take no more webhooks to send, and shut down within `grace` seconds.
+
+        A second call can shorten the grace period.
+        """
         with self._lock:
             self._disabled = True
         if self._worker is not None:
             self._worker.drain(grace)
 
     def wait(self, timeout: float) -> None:
-        """Wait up to `timeout` seconds for the sender to shut down, then close its app."""
+        """Wait up to `timeout` seconds for the webhook worker to shut down, then close its app."""
         if self._worker is not None:
             self._worker.wait(timeout)
         self._close_app()

@@ -43,11 +43,12 @@ class ClockWatch:
     def compare(self, skews_us: Mapping[int, int], offset: int) -> None:
         """Decide whether this node's clock is correct, by comparing it with the clocks of the other nodes.
 
-        `skews_us` tells how far each responding node's clock is ahead. `offset` is this node's wall clock minus its
-        monotonic clock, read before those measurements.
+        The clock becomes trusted as soon as one other node agrees with it. Once trusted, it is rejected only if both
+        other nodes agree on a different time. A single node that boots with a wrong clock therefore cannot make this
+        node stop.
 
-        The clock becomes trusted if one other node agrees with it. It loses that trust only if both other nodes agree
-        on a different time. A machine that boots with a wrong clock therefore cannot stop the only other running node.
+        - `skews_us`: how far the clock of each responding node is ahead of this one.
+        - `offset`: this node's wall clock minus its monotonic clock, read before the nodes were asked.
         """
         skews = list(skews_us.values())
         is_outvoted = len(skews) == 2 and abs(skews[0] - skews[1]) <= MAX_CLOCK_ERROR_US
@@ -62,7 +63,11 @@ class ClockWatch:
 
 
 class ClockCheck:
-    """Compares this node's clock with the other nodes' every `COMPARE_US`, and on every call while it is not trusted."""
+    """Checks regularly that this node's clock agrees with the clocks of the other nodes.
+
+    Until another node has confirmed the time, the check runs on every call of `step()`. After that, it runs once every
+    `COMPARE_US` microseconds.
+    """
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -81,7 +86,7 @@ class ClockCheck:
         self._watch.compare({other: status.skew_us for other, status in statuses.items()}, offset)
         self._compared_at = node.clock.steady()
         self._publish()
-        # No other task queries all nodes regularly, so this one also notes that they are well.
+        # Only this check contacts every node regularly, so it also records when the whole cluster was last healthy.
         if len(statuses) == len(node.others) and not any(map(node_problem, (node.status, *statuses.values()))):
             node.state.set_cluster_healthy(requested_at)
 

@@ -1,4 +1,7 @@
-"""Record the versions and members of the node's etcd, and clear its space alarm when there is room again."""
+"""Maintain a cluster node's etcd server.
+
+This records etcd's versions and member list. If etcd runs out of space, it frees space and clears etcd's alarm.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +60,7 @@ class EtcdMaintenance:
                 self._inspect_at = node.clock.steady() + INSPECT_US
 
     def _read_members(self) -> None:
-        """Read the members' addresses from the peer port, which responds even without a majority."""
+        """Read the addresses of etcd's members from etcd's peer port, which responds even without a quorum."""
         with closing(Channel(self._address.peer, self._node.tls)) as channel:
             peers = msgspec.json.decode(channel.get("/members", REQUEST_TIMEOUT_US), type=list[_Peer] | None) or ()
         urls = {number: peer.urls[0] for peer in peers for number in NODES if peer.name == member_name(number)}
@@ -78,22 +81,27 @@ class EtcdMaintenance:
         """
         node = self._node
         statuses = fetch_statuses(node.cluster.reread(), node.tls, node.others) | {node.number: node.status}
-        # The nodes' progress reports in etcd are out of date, because etcd accepts no writes while it is full.
+        # Nodes normally report their replication progress through etcd, but etcd is out of space. Ask them directly.
         progress = {
             number: NodeReport(status.synced or 0, status.synced_revision) for number, status in statuses.items()
         }
         if revision := trim_point(progress, node.status.log_bytes):
-            with suppress(ErrorResponse):  # The log has been trimmed this far already.
+            # etcd replies with an error if its history has already been compacted up to this revision.
+            with suppress(ErrorResponse):
                 self._etcd.call("kv/compaction", {"revision": revision, "physical": True}, SHRINK_TIMEOUT_US)
         max_bytes = self._etcd.quota_bytes() * MAX_QUOTA_SHARE
-        # Shrink the file without estimating the gain first. etcd reports freed pages as used until its next write.
+        # Decide by the file's size whether to defragment it.
+        # etcd's own count of used space is unreliable here, because it includes freed pages until the next write.
         if node.status.etcd_file_bytes > max_bytes and node.clock.steady() >= self._shrink_at:
             self._shrink_file()
         if all(status.etcd_file_bytes <= max_bytes for status in statuses.values()):
             self._clear_space_alarms()
 
     def _shrink_file(self) -> None:
-        """Defragment etcd's file. etcd is blocked meanwhile, so at most a tenth of all time is spent on this."""
+        """Defragment etcd's file, and set the earliest time for doing so again.
+
+        Defragmenting blocks etcd, so the calls are spaced out to take at most 10% of the time.
+        """
         clock = self._node.clock
         began_at = clock.steady()
         with suppress(NoAnswer):

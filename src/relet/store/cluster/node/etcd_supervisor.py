@@ -1,4 +1,7 @@
-"""Join the cluster and keep the node's etcd running, but start it only when that cannot harm the other members."""
+"""Join the cluster and keep the node's etcd running.
+
+etcd is not started if it could harm the other members, for example because its version is incompatible with theirs.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,7 @@ def _run_etcd(node: NodeContext, process: EtcdProcess, stop: Event) -> EtcdExit:
     stable_at: int | None = node.clock.steady() + STABLE_US
     while process.is_running and not stop.wait(0.1):
         if stable_at is not None and node.clock.steady() > stable_at:
-            # etcd has kept running, so clear the error of its last exit, even if it has not reached a majority yet.
+            # etcd has stayed up since its restart, so clear its last error, even if the cluster has no quorum yet.
             node.set_etcd_obstacle()
             stable_at = None
     return process.stop()
@@ -71,9 +74,10 @@ def _report_exit(node: NodeContext, ended: EtcdExit, *, is_repeated: bool) -> No
 
 
 def _checked_program(node: NodeContext) -> EtcdProgram:
-    """Return the etcd program, or raise CannotStart if its version does not fit this node's data or another member.
+    """Find the etcd executable, and check that its version is safe to start.
 
-    This is checked before every start, because a package manager may replace the program while the node is running.
+    Raises CannotStart if the version is incompatible with this node's data or with another node's etcd. The check runs
+    before every start, because a package manager may replace the executable at any time.
     """
     try:
         program = find_etcd()
@@ -98,7 +102,7 @@ def _check_version(program: EtcdProgram, member: MemberVersions, subject: str) -
 
 
 def _join(node: NodeContext, program: EtcdProgram) -> dict[str, str]:
-    """Become a member, and return the peer URLs of all members including this node. Raises CannotStart."""
+    """Add this node to the etcd cluster, and return the peer URLs of all members. Raises CannotStart."""
     cluster = node.cluster.reread()
     urls = " nor ".join(cluster.addresses[other].client.url for other in node.others)
     refusal = CannotStart(Obstacle.JOINING, f"is waiting to join: it reaches neither {urls}")
@@ -106,7 +110,7 @@ def _join(node: NodeContext, program: EtcdProgram) -> dict[str, str]:
         address = cluster.addresses[other]
         try:
             with closing(Etcd(address, node.tls)) as etcd:
-                # Confirm that the other node's etcd is running, because the checks before joining need it.
+                # Check that the other node's etcd responds, because the port and version checks below depend on it.
                 etcd.call("cluster/member/list")
                 check_ports(node.cluster.addresses[node.number], address, node.tls)
                 _check_version(program, fetch_versions(address, node.tls), f"node {other}")

@@ -1,4 +1,7 @@
-"""Apply log entries from other nodes to the local replica, and replace the replica if it can no longer be updated."""
+"""Keep this node's copy of the database (its replica) up to date, by applying the other nodes' writes.
+
+A copy that can no longer be updated is replaced.
+"""
 
 from __future__ import annotations
 
@@ -35,12 +38,12 @@ Silence may hide missed changes, because etcd 3.4 can drop them after it compact
 UNREADABLE = (apsw.CantOpenError, apsw.CorruptError, apsw.NotADBError, apsw.SQLError)
 """The SQLite errors which mean that a file is missing or is not a valid replica."""
 DOWNLOAD_RETRY_US = 5 * SECOND
-"""The delay after a failed download of a replica, which may have been a large transfer."""
+"""The delay before retrying a failed download of another node's database, which may be large."""
 _FILE_SUFFIXES = ("-wal", "-shm", "")
 
 
 class Follower:
-    """Watches the log and applies its entries to the local replica. Each machine has exactly one follower."""
+    """Applies the writes in the cluster's replication log to this node's database. Each machine runs exactly one."""
 
     def __init__(self, node: NodeContext, writer_queue: WriterQueue) -> None:
         self._node = node
@@ -52,7 +55,7 @@ class Follower:
         self._watch_timeout_us = WATCH_TIMEOUT_US
 
     def step(self) -> None:
-        """Apply new log entries to the replica until etcd's stream of changes ends.
+        """Apply the cluster's new writes to this node's database, until etcd's stream of changes ends.
 
         Raises NoAnswer if etcd does not reply.
         """
@@ -111,15 +114,16 @@ class Follower:
                     ):
                         return
         except Trimmed:
-            # The entries that were requested have been deleted from the log. That is an error only if the local
-            # database is still at the same position. If it has advanced, the entry that it needs next may still exist.
+            # etcd has deleted some of the log entries that this node asked for.
+            # If the database has advanced since the request, it may no longer need them, so do not fail.
             if replica.position() == position:
                 raise
 
     def _apply_backlog(self, replica: Replica) -> Position:
-        """Apply missed log entries to the local database, page by page, until the rest are few enough to stream.
+        """Let this node's database catch up with the replicated log, by reading the missed entries in small pages.
 
-        Returns how far the database has then applied the log.
+        This stops when only a few entries remain, which the caller then receives through an etcd watch. Returns how far
+        the database has applied the log.
         """
         while True:
             heads = self._etcd.transact(get_metadata(LOG_KEY)).pairs()
@@ -131,9 +135,10 @@ class Follower:
                 self._node.update_status(applied=pair.version)
 
     def _apply_events(self, replica: Replica, events: Sequence[KeyEvent]) -> bool:
-        """Process changes that etcd has streamed: apply new log entries, and note which writers are waiting.
+        """Apply the updates that etcd has sent: new entries of the replicated log, and changes in who is waiting to
+        write.
 
-        Returns False if the stream has skipped a log entry.
+        Returns False if a log entry is missing from the updates.
         """
         for event in events:
             if event.kv.key != LOG_KEY:
@@ -147,10 +152,9 @@ class Follower:
         return True
 
     def _apply(self, replica: Replica, pair: KeyValue) -> None:
-        """Apply one log entry to this node's database, and retry while the database is locked.
+        """Apply one entry of the cluster's replicated log to this node's database. Retry while the database is locked.
 
-        If a process on this machine wrote the entry, that process may still hold the lock. It then commits the changes
-        itself, and nothing is left to apply.
+        If a process on this node wrote the entry, that process may commit the changes first. The entry is then skipped.
         """
         if replica.position().number >= pair.version:
             return
@@ -177,15 +181,16 @@ class Follower:
         node.set_obstacle(Obstacle.DISK_FULL, "")
 
     def _start_hashing(self, number: int, *, with_counters: bool) -> None:
-        """Start hashing this node's database in a background thread, so that it can be compared with the other nodes.
+        """Start hashing this node's database in the background, to check that all nodes hold the same data.
 
-        Every node must hash the same state, namely that at log entry `number`. The snapshot is therefore taken just
-        before that entry is applied, when no writer can have committed a later change.
+        The hashes are comparable only if all nodes take their snapshot at the same point. Call this just before
+        applying entry `number` of the replicated log, when the database has all earlier writes and no later ones.
         """
         node = self._node
         snapshot = Replica(connect(self._node.folder.replica))
         snapshot.driver.execute("begin")
-        snapshot.position()  # The first read fixes the transaction's snapshot.
+        # Read something now, because SQLite takes a transaction's snapshot at its first read and not at BEGIN.
+        snapshot.position()
         node.update_status(compared=number, digest="")
 
         def hash_all() -> None:
@@ -200,14 +205,15 @@ class Follower:
 
 
 def replace_replica(node: NodeContext, etcd: Etcd, reason: str, *, keep: bool) -> None:
-    """Try once to replace the local replica with one downloaded from another node.
+    """Try once to replace this node's copy of the database with one downloaded from another node.
 
     With `keep`, the old content is saved as `damaged.db`. Raises NoAnswer.
     """
     node.set_obstacle(Obstacle.COPY, f"is downloading a new replica: {reason}")
     with node.report_lock:
         node.update_status(applied=None, synced=None, synced_revision=0, opened_at_entry=-1, compared=0, digest="")
-        # Delete this node's progress report, so that other nodes do not trim log entries that it will need.
+        # The downloaded database may be older than this one, and then needs log entries that this one has applied.
+        # Delete this node's progress report, which tells the other nodes that it no longer needs those entries.
         etcd.transact(delete(report_key(node.number)))
     cluster = node.cluster.reread()
     part = node.folder.path / "fetched.part"

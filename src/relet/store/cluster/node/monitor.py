@@ -1,6 +1,7 @@
-"""Monitor whether the node reaches a majority, and remove dead or stuck writers from the queue of writers.
+"""Check that this node can reach a majority of the cluster, and keep dead or stuck writers from blocking others.
 
-The monitor never waits for the replica's lock, so a stuck writer cannot block it.
+Processes wait in a queue for their turn to write to the cluster. The monitor removes a process from that queue if it
+has died or is stuck. The monitor itself never waits for the local database's lock, which a stuck process may hold.
 """
 
 from __future__ import annotations
@@ -28,17 +29,17 @@ ELECTION_GRACE_US = 5 * SECOND
 After that time, writes are refused at once.
 """
 MAX_UNLOCKED_CHECKS = 4
-"""How many checks it takes to conclude that the local process whose turn it is to write has died.
+"""After this many checks find the database unlocked, the process whose turn it is to write is presumed dead.
 
-A live process locks the database as soon as its turn comes. If this many checks find the database unlocked, the turn
-passes to the next writer.
+Processes take turns to write to the cluster, and a live one locks the database as soon as its turn comes. A dead one is
+removed from the queue, so that the next process gets its turn.
 """
 
 
 class Monitor:
-    """Checks that the node reaches a majority, and that no stuck writer blocks the others.
+    """Checks about twice a second that this node can reach a majority of the cluster's nodes.
 
-    `step` runs about twice a second.
+    It also keeps a stuck process from blocking the writes of the others. Each call of `step` is one check.
     """
 
     def __init__(self, node: NodeContext, writer_queue: WriterQueue) -> None:
@@ -46,7 +47,7 @@ class Monitor:
         self._writer_queue = writer_queue
         self._etcd = node.etcd()
         self._no_reply_since: tuple[int, datetime] | None = None
-        """The monotonic and wall-clock times at which the log stopped replying, or None while it replies."""
+        """When etcd stopped replying, as (monotonic time, wall-clock time), or None while it replies."""
         self._role = ""
         self._found_unlocked = deque[int](maxlen=MAX_UNLOCKED_CHECKS)
 
@@ -55,7 +56,7 @@ class Monitor:
         requested_at = self._node.clock.steady()
         holder = self._writer_queue.holder()
         try:
-            # Read etcd's status before the log, because etcd refuses to read the log once it has detected corruption.
+            # Read etcd's status before the replicated log, because etcd refuses reads once it has detected corruption.
             status = self._etcd.call("maintenance/status")
             self._report_etcd_errors(status)
             head = read_head(self._etcd)
@@ -74,7 +75,7 @@ class Monitor:
 
     def _report_etcd_errors(self, status: Reply) -> None:
         has_space_alarm = any("NOSPACE" in error for error in status.errors)
-        # Ignore "no leader" here. If it lasts longer than an election, it is reported separately as a missing majority.
+        # Ignore etcd's "no leader" error, which is normal during an election. A lasting one is reported as lost quorum.
         errors = sorted(error.strip() for error in status.errors if "NOSPACE" not in error and "no leader" not in error)
         full = ""
         if has_space_alarm:
@@ -111,10 +112,10 @@ class Monitor:
         self._role = role
 
     def _remove_stale_tickets(self, holder: FrontNode) -> None:
-        """Take the right to write away from a node that is blocking the other waiting nodes.
+        """Keep a stuck node from blocking the writes of the whole cluster.
 
-        `holder` is the first node in the queue of writers. It is removed from the queue if it has used up its time, if
-        it is unreachable, or if its writing process has died.
+        Only one node writes at a time, while the others wait in a queue. `holder` is the node at the front. It is
+        removed from the queue if it has taken too long, if it is unreachable, or if its writing process has died.
         """
         is_wanted = self._is_turn_in_use if holder.node == self._node.number else self._is_node_reachable
         if not holder.held_us or (holder.held_us <= holder.allowed_us and is_wanted(holder)):
@@ -124,10 +125,10 @@ class Monitor:
             self._etcd.transact(delete(ticket.key), when=[same_ticket])
 
     def _is_turn_in_use(self, holder: FrontNode) -> bool:
-        """Return whether the local process whose turn it is to write still seems to be alive.
+        """Guess whether the local process whose turn it is to write is still alive.
 
-        A live process locks the database as soon as its turn comes. It counts as dead once several checks have found
-        the database unlocked.
+        The processes of a cluster take turns to write. A live process locks the database as soon as its turn begins. If
+        several calls find the database unlocked, the process is presumed dead.
         """
         join_revision = holder.tickets[0].create_revision
         with suppress(apsw.Error), closing(ApswDriver(f"{self._node.folder.replica.as_uri()}?mode=rw")) as driver:

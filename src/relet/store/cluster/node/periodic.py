@@ -29,7 +29,7 @@ COMPARE_US = HOUR
 
 
 class PeriodicTasks:
-    """Runs a node's periodic tasks once every `ROUND_US`. A round that fails is skipped, not repeated."""
+    """Runs a cluster node's housekeeping every `ROUND_US`. After a failure, it waits for the next regular run."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -38,13 +38,12 @@ class PeriodicTasks:
         self._quarantine = Quarantine("lapse leases", node.clock, node.emit)
         self._leases = LeaseWatch(self._db, node.clock.boot(), self._quarantine)
         self._last_reports: dict[int, NodeReport] = {}
-        """The last progress report of each node.
+        """The last report seen from each node, which says which formats of the replicated log the node can read.
 
-        A node withdraws its report while it downloads a new database. This copy still tells which log format the node
-        can read.
+        The reports are remembered here because a node deletes its report from etcd while it downloads a new database.
         """
         self._checked_at: int | None = None
-        """When the workers' leases were last checked, or None if the previous call of `step` did not check them."""
+        """When this node last checked for expired worker leases. None if the latest check was skipped or failed."""
         self._reported_at = 0
         self._trimmed_revision = 0
         self._last_comparison = (0, node.clock.steady())
@@ -58,8 +57,8 @@ class PeriodicTasks:
         if node.status.applied is None:
             return
         if not node.status.obstacle:
-            # Limit how much time counts towards the expiry of workers' leases. A long gap since the last check means
-            # that the cluster was down or frozen, so the workers had no chance to renew.
+            # Count the time since the last check against each worker's lease, but at most two check intervals.
+            # A longer gap means that the cluster was down or frozen, so workers could not renew their leases.
             with self._quarantine.run():
                 self._leases.check(0 if checked_at is None else min(node.clock.steady() - checked_at, 2 * ROUND_US))
             self._checked_at = node.clock.steady()
@@ -73,8 +72,8 @@ class PeriodicTasks:
     def _publish_report(self) -> dict[int, NodeReport]:
         """Flush this node's database to disk, and tell the other nodes which log entry it has reached.
 
-        The flush must come first, because log entries are deleted once the nodes have reported them. Returns the
-        reports of all nodes.
+        The flush must come first, because the cluster may delete an entry once the nodes report that they have it.
+        Returns the reports of all nodes.
         """
         node = self._node
         with node.report_lock:
@@ -94,16 +93,16 @@ class PeriodicTasks:
             return reports
 
     def _append_first_entry(self) -> None:
-        """Append the log's first entry, which is empty and opens the cluster for writes.
+        """Write the first, empty entry of a new cluster's replicated log. The cluster refuses writes until it exists.
 
-        This is called once two nodes have reported a replica. The initial database is therefore on two disks, and etcd
+        This is called once two nodes have a copy of the database. The initial data is therefore on two disks, and etcd
         has two members, before any write is accepted.
         """
         entry = Entry(self._node.number, b"", self._db.position().layout)
         self._etcd.transact(put(LOG_KEY, entry.encode()), when=[has_version(LOG_KEY, 0)])
 
     def _trim_log(self, reports: Mapping[int, NodeReport]) -> None:
-        """Trim log entries that are no longer needed. Any node could do this, and only the leader does."""
+        """Delete replicated log entries that are no longer needed. Only the leader does this, though any node could."""
         status = self._node.status
         revision = trim_point(reports, status.log_bytes)
         if status.is_leader and revision > self._trimmed_revision:
@@ -113,7 +112,8 @@ class PeriodicTasks:
     def _request_comparison_if_due(self) -> None:
         """Start the hourly check that the databases of all nodes are identical, if it is due.
 
-        The nodes' timers are a minute apart. The first node's request resets the other timers, so only one check runs.
+        To avoid duplicate checks, node N waits an extra N minutes. When any node starts a check, all nodes restart
+        their wait.
         """
         node = self._node
         now = self._node.clock.steady()

@@ -1,7 +1,7 @@
 """Check that a node's ports work before the node joins the cluster.
 
-A new member counts towards the majority as soon as it joins. Suppose that it is the second member, and its etcd then
-cannot listen or be reached. The first member has lost the majority, and cannot even remove the new member again.
+A new node counts towards the quorum as soon as it joins. If an unreachable node joined a one-node cluster, the cluster
+would lose its quorum. It could then not even remove that node again.
 """
 
 from __future__ import annotations
@@ -30,7 +30,8 @@ def check_ports(own: NodeAddress, member: NodeAddress, context: SSLContext) -> N
                 raise CannotStart(Obstacle.PORTS, f"cannot listen on port {address.port}: {reason}") from None
         if ports := unreachable_ports(member):
             raise CannotStart(Obstacle.PORTS, f"cannot reach port {ports[0]} of {member.host}")
-        with suppress(NoAnswer):  # A member with an older version of Relet does not offer this check.
+        # Ask the other node to test this node's ports. Skip the test if its version of Relet is too old for it.
+        with suppress(NoAnswer):
             if ports := request_port_check(member, context, own):
                 raise CannotStart(Obstacle.PORTS, f"cannot be reached on port {ports[0]} from {member.host}")
 

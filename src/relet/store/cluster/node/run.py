@@ -64,7 +64,7 @@ def run_node(cluster: Cluster, version: str, emit: Emitter, stop: Event) -> None
 def _run_loop(step: Callable[[], None], pause_us: int, stop: Event, errors: list[Exception]) -> None:
     try:
         while not stop.is_set():
-            # Errors of the step are not logged here, because the node's other threads report their causes.
+            # Retry after etcd and database errors without logging them. The node's other threads report their causes.
             with suppress(NoAnswer, StoreError, Damaged, apsw.Error):
                 step()
             stop.wait(pause_us / SECOND)

@@ -32,10 +32,10 @@ class NodeContext:
         self.tls = tls_context(folder)
         self.status = NodeStatus(obstacle=STARTING, next_step=next_step(Obstacle.STARTING, cluster, self.number))
         self.report_lock = Lock()
-        """A lock that keeps the node from reporting the progress of a database that it has just replaced.
+        """Keeps two threads from updating this node's progress report in etcd at the same time.
 
-        One thread holds it while it flushes the database and publishes the progress report. Another holds it while it
-        withdraws the report in order to download a new database.
+        One thread regularly reports how up to date the node's database is. Another deletes that report before it
+        replaces the database. Without the lock, the first thread could publish the old report again.
         """
         self.outvoted = Event()
         """Set when this node's copy of the database must be replaced, because the other two nodes agree on different
@@ -61,20 +61,24 @@ class NodeContext:
             self.status = replace(self.status, **fields)
 
     def set_obstacle(self, kind: Obstacle, text: str) -> None:
-        """Set one reason to refuse writes, or clear it if `text` is empty.
+        """Record a problem that makes this node refuse writes. An empty `text` clears the problem of this `kind`.
 
         Messages show `text` after the node's name, as in "node 2 sees no majority".
         """
         self.set_obstacles({kind: text})
 
     def set_etcd_obstacle(self, kind: Obstacle = Obstacle.JOINING, text: str = "") -> None:
-        """Replace the reason why this node's etcd is not taking part in the cluster. Without arguments, clear it."""
+        """Record why this node's etcd cannot take part in the cluster, replacing any earlier reason.
+
+        Call this without arguments once the problem is gone.
+        """
         self.set_obstacles({other: "" for other in Obstacle if other.prevents_etcd_start} | {kind: text})
 
     def set_obstacles(self, texts: Mapping[Obstacle, str]) -> None:
-        """Set or clear several reasons for which this node refuses writes.
+        """Update the problems, such as a full disk, that make this node refuse writes. An empty text clears a problem.
 
-        The change is atomic, so that no write slips through when one reason replaces another.
+        All updates apply at once. Otherwise the node could accept a write between clearing one problem and setting
+        another.
         """
         with self._lock:
             self._obstacles.update(texts)

@@ -15,7 +15,7 @@ from relet.store.cluster.etcd_log import node_of
 
 
 class FrontNode(NamedTuple):
-    """The node whose turn it is to write to the cluster, at a time when another node is waiting behind it."""
+    """The cluster node that is allowed to write now, while other nodes wait for it to finish."""
 
     node: int
     held_us: int
@@ -24,9 +24,9 @@ class FrontNode(NamedTuple):
 
 
 class WriterQueue:
-    """A local mirror of the queue of waiting writers, each of which has a key (a "ticket") in etcd.
+    """This node's copy of the list of processes that are waiting to write to the cluster. Thread-safe.
 
-    Safe to use from any thread.
+    The real list is in etcd. Each waiting process has one key there, called its ticket.
     """
 
     def __init__(self, node: int, clock: Clock) -> None:
@@ -36,18 +36,22 @@ class WriterQueue:
         self._tickets: dict[bytes, KeyValue] = {}
         self._revision = 0
         self._front = (0, 0)
-        """The writer at the front of the queue: the etcd revision at which it joined, and when it reached the front."""
+        """Identifies the first process in the write queue, in order to measure how long it keeps the others waiting.
+
+        The pair is (the process's ticket number, the time at which this node first saw it at the front).
+        """
 
     def reset(self, tickets: Iterable[KeyValue], revision: int) -> None:
-        """Replace the local copy of the writer queue with `tickets`, the etcd keys of all writers waiting at
-        `revision`.
+        """Reload the list of processes that are waiting to write to the cluster.
+
+        `tickets` has one etcd key for each process. `revision` is the etcd revision at which the keys were read.
         """
         with self._lock:
             self._tickets = {ticket.key: ticket for ticket in tickets}
             self._revision = revision
 
     def apply_event(self, event: KeyEvent) -> None:
-        """Apply an etcd event in which a writer joined or left the queue."""
+        """Update the local list of processes that wait to write to the cluster, after etcd reports a change to it."""
         with self._lock:
             if event.kv.mod_revision <= self._revision:
                 return
@@ -57,10 +61,14 @@ class WriterQueue:
                 self._tickets[event.kv.key] = event.kv
 
     def barrier(self, seen: int) -> int:
-        """Return the etcd revision that tells waiting writers on this machine whether their turn has come.
+        """Return a ticket number such that this node's processes with lower numbers may write now.
 
-        A writer may proceed if it joined the queue at a lower revision, because no other node is ahead of it then.
-        `seen` is the last revision whose changes this node has applied.
+        Each process that wants to write to the cluster takes a numbered ticket (an etcd revision). It must wait for the
+        lower numbers of other nodes. For example, if this node holds 5, 6 and 8, and another node holds 7, the result
+        is 7: tickets 5 and 6 may write, and 8 must wait.
+
+        `seen` is the last etcd revision that this node has received. The result is at most `seen + 1`, because another
+        node may hold a later ticket that is not known here yet.
         """
         with self._lock:
             other_nodes = [
@@ -69,9 +77,10 @@ class WriterQueue:
         return min([seen + 1, *other_nodes])
 
     def holder(self) -> FrontNode | None:
-        """Return the node at the front of the queue, or None if no other node is waiting.
+        """Return the node whose turn it is to write to the cluster, if it is keeping another node waiting. Else None.
 
-        Call this regularly, because a node's time at the front is measured from the first call that sees it there.
+        The result includes how long the turn has lasted, counted from the first call that saw it. Call this method
+        regularly, so that the time is accurate.
         """
         with self._lock:
             tickets = sorted(self._tickets.values(), key=lambda ticket: ticket.create_revision)

@@ -64,8 +64,8 @@ def _run(arguments: Sequence[str]) -> int:
         app.rehearse()
         with _environment(RELET_APP=_APP, RELET_URL=app.url):
             return main(arguments)
-    # Pass sys.path to child processes through PYTHONPATH. manage.py may have extended it, and the processes that `relet
-    # up` starts do not run manage.py.
+    # Pass sys.path to child processes through PYTHONPATH, because manage.py may have extended it.
+    # The processes that `relet up` starts do not run manage.py themselves.
     added = [folder for folder in sys.path if folder and not folder.startswith(_LIBRARY_DIRS)]
     with _environment(RELET_APP=_APP, PYTHONPATH=os.pathsep.join(added)):
         return main(arguments)
