@@ -43,7 +43,7 @@ def test_job_enqueued_again_inside_a_transaction_is_discarded_on_rollback(app: A
     assert [job.id for job in app.jobs.list()] == [old.id]
 
 
-def test_job_that_is_rerun_in_inline_mode_can_enqueue_a_subtask_and_wait_for_its_result() -> None:
+def test_job_that_is_rerun_inline_can_wait_for_another_job() -> None:
     app = App("sqlite:///:memory:")
     child = app.task(name="child")(lambda: 7)
     parent = app.task(name="parent")(lambda: child.enqueue().result(0))
@@ -53,7 +53,7 @@ def test_job_that_is_rerun_in_inline_mode_can_enqueue_a_subtask_and_wait_for_its
 
 
 @pytest.mark.slow
-def test_job_enqueued_again_on_the_callers_sqlite_connection_appears_only_after_the_commit(tmp_path: Path) -> None:
+def test_job_copy_is_invisible_until_the_sqlite_transaction_commits(tmp_path: Path) -> None:
     with App(f"sqlite+stdlib:///{tmp_path}/app.db") as app, closing(sqlite3.connect(tmp_path / "app.db")) as connection:
         old = app.task(name="t")(lambda: None).enqueue()
 

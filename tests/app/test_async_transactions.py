@@ -37,9 +37,7 @@ def test_concurrent_async_transactions_do_not_deadlock(app: App, ship: Task[[int
     assert len(app.jobs.list()) == 2 * MANY
 
 
-def test_coroutine_cancelled_while_waiting_to_begin_a_transaction_does_not_block_later_enqueues(
-    app: App, ship: Task[[int], None]
-) -> None:
+def test_enqueue_still_works_after_a_waiting_async_transaction_is_cancelled(app: App, ship: Task[[int], None]) -> None:
     transactions = [
         app.transaction(),
         app.transaction(),
@@ -84,7 +82,7 @@ def test_transaction_cancelled_during_an_enqueue_writes_nothing_and_later_enqueu
 
 @pytest.mark.quick_sample(2)
 @pytest.mark.parametrize("plain", [False, True])
-def test_concurrent_async_tasks_that_await_inside_a_transaction_all_succeed_without_a_retry(
+def test_concurrent_async_jobs_can_await_inside_their_transactions(
     app: App, ship: Task[[int], None], plain: bool
 ) -> None:
     @app.task(name="pay", retry=1, queue="pay")
@@ -121,7 +119,7 @@ def test_async_function_decorated_with_transaction_rolls_back_its_jobs_when_it_r
     assert [job.args["number"] for job in app.jobs.list()] == [1]
 
 
-def test_unique_key_conflict_does_not_roll_back_concurrent_enqueues_on_the_same_sqlalchemy_session(
+def test_unique_key_conflict_does_not_roll_back_other_enqueues_in_the_session(
     shared_url: str,
 ) -> None:
     engine = create_async_engine(
@@ -146,7 +144,7 @@ def test_unique_key_conflict_does_not_roll_back_concurrent_enqueues_on_the_same_
 
 
 @pytest.mark.slow
-def test_unique_key_conflict_does_not_roll_back_enqueues_of_other_threads_on_the_same_connection(
+def test_unique_key_conflict_does_not_roll_back_jobs_enqueued_by_other_threads(
     kept_pg_url: str,
 ) -> None:
     with App(kept_pg_url) as app:

@@ -69,7 +69,7 @@ def test_breaker_does_not_count_ignored_errors_snoozes_or_keyboard_interrupts_as
         pass
 
 
-def test_breaker_counts_a_retry_later_exception_as_a_failure(app: App):
+def test_breaker_counts_an_explicit_retry_request_as_a_failure(app: App):
     for _ in range(2):
         with suppress(RetryLater), app.breaker("stripe", RULE):
             raise RetryLater(1)
@@ -243,7 +243,7 @@ def test_giving_an_existing_queue_a_circuit_breaker_keeps_its_limits_and_tenant_
     assert app.weights_of_code["lead"]
 
 
-def test_test_harness_postpones_a_job_whose_call_is_blocked_by_an_open_circuit_breaker(app: App):
+def test_open_circuit_breaker_postpones_jobs_in_the_test_harness(app: App):
     down = [True]
 
     @app.task(name="call", retry=1)  # type: ignore[arg-type]  # a number of attempts

@@ -46,7 +46,7 @@ def test_number_of_workers_needed_is_calculated_for_each_queue(store: Store) -> 
     assert list(snapshot.hints()) == [snapshot.hint("ai"), snapshot.hint("mail")]
 
 
-def test_autoscaling_asks_for_fewer_workers_when_workers_outside_the_group_serve_the_same_queue(store: Store) -> None:
+def test_autoscaling_accounts_for_other_workers_that_serve_the_same_queue(store: Store) -> None:
     """The workers outside the group may run on other hosts."""
     for number, queues in enumerate([("mail",), ("mail", "*"), (), ("ai",)]):
         store.open_session(SessionInfo(bytes([number]) * 16, f"w-{number}", "here", 1, queues, ()), 3600 * SECOND)
@@ -90,11 +90,11 @@ def test_autoscaling_adds_a_worker_when_a_job_has_waited_long_even_if_jobs_are_s
     assert Load(ready=1, running=10, run_us=MS, oldest_us=31 * SECOND).processes(slots=10, current=1) == 2
 
 
-def test_autoscaling_asks_for_no_more_workers_than_it_takes_to_run_all_jobs_at_once() -> None:
+def test_autoscaling_does_not_request_more_workers_than_the_jobs_can_use() -> None:
     assert Load(ready=15, running=5, run_us=600 * SECOND, oldest_us=600 * SECOND).processes(slots=10, current=1) == 2
 
 
-def test_autoscaling_with_a_target_time_of_zero_asks_for_enough_workers_to_run_all_jobs_at_once() -> None:
+def test_autoscaling_requests_capacity_for_all_jobs_when_no_waiting_time_is_allowed() -> None:
     assert Load(ready=25, running=5, run_us=MS, oldest_us=0).processes(slots=10, current=1, within_us=0) == 3
 
 

@@ -146,7 +146,7 @@ def test_invalid_dependencies_are_rejected():
             number.options(after=job).enqueue(2)
 
 
-def test_successful_batch_reports_its_progress_and_runs_each_matching_callback_once():
+def test_successful_batch_runs_its_success_and_completion_callbacks_once():
     with relet_test(app) as t:
         callbacks = {name: hear.call(name) for name in ("on_complete", "on_success", "on_failure")}
         with app.batch("numbers", **callbacks) as batch:
@@ -262,7 +262,7 @@ def test_parent_job_lists_its_child_and_the_child_lists_its_parent():
         )
 
 
-def test_batch_success_callback_can_be_set_to_wait_until_a_dead_job_is_retried_successfully():
+def test_batch_callback_can_wait_for_a_failed_job_to_be_retried():
     with relet_test(app) as t:
         with app.batch(on_success=number.options(on_dep_failure="hold").call(7)) as batch:
             batch.add(fails_once.call())
@@ -282,7 +282,7 @@ def fails_once(ctx: Context) -> None:
         raise ValueError("first run")
 
 
-def test_batch_is_refused_if_the_dependency_failure_option_of_a_callback_contradicts_its_purpose():
+def test_batch_rejects_a_callback_with_contradictory_options():
     held, running = number.options(on_dep_failure="hold").call(1), number.options(on_dep_failure="run").call(1)
     with relet_test(app):
         for batch in (app.batch(on_complete=held), app.batch(on_failure=held), app.batch(on_success=running)):

@@ -149,7 +149,7 @@ def test_atomic_block_does_not_roll_back_a_job_that_is_stored_in_a_different_dat
         assert work_off(elsewhere) == 2
 
 
-def test_enqueue_to_another_database_warns_inside_an_atomic_block_but_not_from_on_commit(
+def test_enqueue_warns_when_it_cannot_join_the_open_django_transaction(
     app: App, tmp_path: Path, recwarn: pytest.WarningsRecorder
 ) -> None:
     with App(f"sqlite:///{tmp_path}/elsewhere.db") as elsewhere:
@@ -343,7 +343,7 @@ def without_autocommit() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kept", [0, 1])
-def test_enqueue_before_any_query_is_part_of_the_django_transaction_when_autocommit_is_off(
+def test_enqueue_can_start_a_django_transaction_when_autocommit_is_off(
     app: App, add: Task[[int], int], kept: int
 ) -> None:
     without_autocommit()
@@ -353,9 +353,7 @@ def test_enqueue_before_any_query_is_part_of_the_django_transaction_when_autocom
     assert (work_off(app), orders()) == (kept, kept)
 
 
-def test_enqueue_through_a_separate_relet_connection_commits_even_if_django_autocommit_is_off(
-    app: App, add: Task[[int], int]
-) -> None:
+def test_enqueue_on_a_separate_connection_does_not_wait_for_django_to_commit(app: App, add: Task[[int], int]) -> None:
     without_autocommit()
     with closing(app.open_store()) as store, app.shared.through(store):
         app.enqueue_by_name("add", {"n": 1})
@@ -452,9 +450,7 @@ def test_sync_view_can_block_on_async_enqueue_without_deadlock(app: App, add: Ta
     assert work_off(app) == 6
 
 
-def test_async_enqueue_during_a_slow_orm_query_is_still_rolled_back_with_the_atomic_block(
-    app: App, add: Task[[int], int]
-) -> None:
+def test_async_enqueue_joins_the_atomic_block_even_during_a_slow_query(app: App, add: Task[[int], int]) -> None:
     def slow_query() -> None:
         with default_connection.cursor() as cursor:
             cursor.execute(
@@ -492,7 +488,7 @@ def test_enqueue_joins_the_atomic_block_even_if_django_spells_the_database_addre
             assert len(app.jobs.list()) == jobs_left
 
 
-def test_async_enqueue_uses_the_django_orm_thread_only_when_a_transaction_may_be_open(
+def test_async_enqueue_outside_a_django_transaction_does_not_switch_threads(
     app: App, add: Task[[int], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def enqueue_and_roll_back() -> None:

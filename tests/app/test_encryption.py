@@ -100,7 +100,8 @@ def use_everything(app: App) -> None:
 
 @pytest.mark.slow
 @both_engines
-def test_database_dump_contains_no_plaintext_and_no_trace_of_the_old_key_after_key_rotation(app: App, tmp_path: Path):
+def test_database_contains_no_plaintext_before_or_after_key_rotation(app: App, tmp_path: Path):
+    """After the rotation, no value uses the old key."""
     use_everything(app)
     assert [row for row in dump(app.url) if PLAINTEXT in row or OLD in row] == []
     (old,) = app.keys.list()
@@ -117,7 +118,8 @@ def test_database_dump_contains_no_plaintext_and_no_trace_of_the_old_key_after_k
 
 @pytest.mark.slow
 @one_engine
-def test_operator_role_sees_decrypted_values_and_is_audited_while_viewer_role_sees_placeholders(app: App):
+def test_operators_see_decrypted_values_but_viewers_see_placeholders(app: App):
+    """Each read by an operator is audited."""
     job = app.tasks["fail"].enqueue(PLAINTEXT)
     with app.worker():
         until(app.dead.list, 60)
@@ -135,7 +137,7 @@ def test_operator_role_sees_decrypted_values_and_is_audited_while_viewer_role_se
 
 
 @one_engine
-def test_repeated_refreshes_of_a_page_with_decrypted_values_add_one_audit_entry_per_minute(url: str):
+def test_auto_refresh_of_decrypted_data_is_audited_once_per_minute(url: str):
     clock, settings = ManualClock(), Settings.load({"url": url, "keys": OLD})
     with App(settings=settings, clock=clock) as app, closing(app.open().open_store()) as store:
         job, decrypting = app.enqueue_by_name("greet", {"name": PLAINTEXT}), DecryptionGuard(app)
@@ -147,9 +149,8 @@ def test_repeated_refreshes_of_a_page_with_decrypted_values_add_one_audit_entry_
 
 
 @both_engines
-def test_hashed_argument_in_a_unique_key_is_never_stored_in_plain_text_and_survives_key_rotation(
-    url: str, tmp_path: Path
-):
+def test_unique_key_can_use_the_hash_of_an_argument_to_keep_it_secret(url: str, tmp_path: Path):
+    """The hash stays the same when the encryption key is rotated."""
     ran: list[int] = []
 
     def mailer(**settings: str) -> App:
@@ -234,9 +235,7 @@ def test_invalid_keys_are_rejected_without_appearing_in_error(keys: str):
 
 
 @both_engines
-def test_encrypted_arguments_stay_hidden_from_viewers_and_database_dumps_after_bulk_actions(
-    app: App, url: str, monkeypatch: pytest.MonkeyPatch
-):
+def test_bulk_actions_do_not_leak_encrypted_arguments(app: App, url: str, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(bulk_actions, "FOREGROUND_TIME_US", 0)
     app.tasks["greet"].enqueue(PLAINTEXT)
     with client(app, "operator") as web:  # A bulk action's background steps decrypt with this request's rights.
@@ -269,7 +268,7 @@ def test_encrypted_arguments_stay_hidden_from_viewers_and_database_dumps_after_b
 
 
 @one_engine
-def test_viewer_still_cannot_read_encrypted_arguments_after_a_remote_worker_has_polled_for_jobs(app: App):
+def test_remote_worker_connecting_does_not_reveal_encrypted_arguments_to_viewers(app: App):
     @app.task(name="draw", executor="remote")
     def draw(name: str) -> None: ...
 
@@ -282,7 +281,7 @@ def test_viewer_still_cannot_read_encrypted_arguments_after_a_remote_worker_has_
 
 @pytest.mark.slow
 @both_engines
-def test_task_with_searchable_encrypted_arguments_can_run_as_a_workflow_step(app: App):
+def test_task_with_searchable_encrypted_arguments_can_run_as_a_flow_step(app: App):
     @app.task(name="welcome", retry=1)
     def welcome(flow: Flow, name: str) -> str:
         return flow.step(app.tasks["greet"].call(name))

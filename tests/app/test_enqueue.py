@@ -72,7 +72,7 @@ def test_duplicate_unique_key_returns_existing_job(app: App) -> None:
     assert charge.options(unique=False).enqueue(7) != first
 
 
-def test_duplicate_unique_key_in_raise_mode_raises_an_error_that_identifies_the_existing_job(app: App) -> None:
+def test_unique_key_conflict_error_identifies_the_existing_job(app: App) -> None:
     _, charge = declare(app)
     first = charge.enqueue(7)
     with pytest.raises(UniqueConflict) as caught:

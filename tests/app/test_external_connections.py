@@ -41,7 +41,7 @@ WRITES: dict[str, Callable[[Any, object], Any]] = {
 
 
 @pytest.mark.parametrize("method", WRITES)
-def test_chain_group_or_event_is_stored_only_if_the_callers_transaction_commits(tmp_path: Path, method: str) -> None:
+def test_chains_groups_and_events_are_stored_only_if_the_transaction_commits(tmp_path: Path, method: str) -> None:
     count_rows = "select (select count(*) from relet_job) + (select count(*) from relet_event)"
     put_database(file := tmp_path / "shop.db")
     with app_with_task(f"sqlite:///{file}") as (_, ship), closing(sqlite3.connect(file)) as db:

@@ -79,7 +79,7 @@ def test_tenant_weights_defined_in_code_are_saved_when_a_worker_starts(app: App,
     assert not queue.unshare("silver")
 
 
-def test_explanation_of_why_a_job_is_waiting_mentions_that_its_tenant_shares_the_queue(app: App, mail: Mail) -> None:
+def test_diagnosis_of_a_waiting_job_says_that_tenants_share_its_queue(app: App, mail: Mail) -> None:
     enqueue(app, mail, big=20, small=2)
     app.queues["default"].share("small", 2)
     last = app.jobs.list(limit=1)[0]

@@ -10,7 +10,7 @@ from relet.errors import ReletError
 from relet.store.connections import shared_connection
 
 
-def test_enqueues_from_many_threads_that_are_committed_together_each_get_their_own_job_or_error(
+def test_each_thread_gets_its_own_result_when_enqueues_share_a_commit(
     app: App, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shared_connection, "DEADLOCK_CHECK_AFTER_S", 90)  # A missed wakeup must hang the thread.

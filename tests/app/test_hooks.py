@@ -229,7 +229,7 @@ def test_error_raised_by_a_hook_after_the_task_ran_is_logged_and_does_not_change
     assert result.error == "OSError: no route" if fails else result.value == 7
 
 
-def test_hook_can_set_the_retry_delay_by_raising_a_retry_later_exception(app: App, t: Harness) -> None:
+def test_hook_can_set_the_retry_delay_of_a_failed_job(app: App, t: Harness) -> None:
     class TooMany(Exception): ...
 
     @app.around_run

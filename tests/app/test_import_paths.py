@@ -39,7 +39,7 @@ def test_unknown_package_attribute_raises_attribute_error(package: str) -> None:
         _ = import_module(f"relet.{package}").nothing
 
 
-def test_importing_one_submodule_of_the_app_package_does_not_import_the_app_class_or_the_store() -> None:
+def test_importing_a_submodule_does_not_load_the_whole_app_package() -> None:
     program = (
         "import relet.app.limit, sys; print('relet.app.app' in sys.modules, 'relet.store.port.store' in sys.modules)"
     )

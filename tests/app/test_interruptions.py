@@ -67,7 +67,7 @@ def by_log(note: Task[[str], None]) -> None:
 
 
 @pytest.mark.parametrize("interrupt", [by_signal, by_log, EnqueueOnDelete], ids=["signal", "log", "del"])
-def test_signal_handlers_log_handlers_and_finalizers_can_enqueue_while_the_connection_is_in_use(
+def test_signal_handlers_and_similar_callbacks_can_enqueue_during_a_database_call(
     app: App, note: Task[[str], None], interrupt: Callable[[Task[[str], None]], object]
 ) -> None:
     with app.shared.use() as store:  # Hold the shared connection, as any app method does.
@@ -97,7 +97,7 @@ def test_job_is_saved_when_a_signal_handler_enqueues_it_in_the_middle_of_another
     assert notes(app) == ["first", "from a handler", "second"]
 
 
-def test_both_jobs_are_saved_when_a_log_handler_enqueues_during_the_enqueue_of_a_signal_handler(
+def test_nested_enqueues_from_a_signal_handler_and_a_log_handler_are_both_saved(
     app: App, note: Task[[str], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with app.transaction(), app.shared.use() as store:
@@ -106,9 +106,7 @@ def test_both_jobs_are_saved_when_a_log_handler_enqueues_during_the_enqueue_of_a
     assert notes(app) == ["from a handler", "from a log"]
 
 
-def test_job_state_can_be_read_while_the_same_thread_is_already_using_the_database_connection(
-    app: App, note: Task[[str], None]
-) -> None:
+def test_reading_job_state_works_while_this_thread_holds_the_connection(app: App, note: Task[[str], None]) -> None:
     job = note.enqueue("first")
     with app.shared.use():
         assert job.state == "ready"
@@ -195,9 +193,7 @@ def test_process_forked_while_other_threads_are_enqueuing_can_enqueue_its_own_jo
 
 @pytest.mark.slow
 @pytest.mark.parametrize("function", ["clock", "ids", "jobs", "rehearse", "_enqueue_with_retries"])
-def test_process_forked_while_another_thread_makes_the_apps_first_enqueue_can_still_enqueue(
-    shared_url: str, function: str
-) -> None:
+def test_child_process_can_enqueue_when_forked_during_the_first_enqueue(shared_url: str, function: str) -> None:
     app = App(shared_url)
     paused, forked = threading.Event(), threading.Event()
 
@@ -258,7 +254,7 @@ def test_forked_process_does_not_enqueue_into_the_open_transaction_of_its_parent
         assert notes(app) == ["child"]
 
 
-def test_sync_context_manager_cannot_hold_a_transaction_open_if_a_thread_pool_enters_it(
+def test_transaction_block_cannot_be_split_across_thread_pool_calls(
     app: App,
 ) -> None:
     @contextmanager

@@ -57,7 +57,7 @@ def test_harness_enables_mocks_unless_settings_disable_them(tmp_path: Path) -> N
         assert app.tasks["write"]("a page") == "real a page"
 
 
-def test_mock_tasks_are_refused_with_a_remote_database_unless_the_mock_setting_is_always(tmp_path: Path) -> None:
+def test_mock_mode_refuses_a_remote_database_unless_explicitly_forced(tmp_path: Path) -> None:
     def load(url: str, mock: str) -> Settings:
         return Settings.load({"url": url}, env={"RELET_MOCK": mock}, cwd=tmp_path)
 

@@ -51,7 +51,7 @@ def test_enqueue_option_overrides_the_task_default_and_the_last_value_set_wins(a
 
 
 @pytest.mark.parametrize(("option", "field"), [("unique", "unique"), ("order", "order"), ("fair_by", "fair")])
-def test_unique_ordering_or_tenant_key_of_a_task_can_be_replaced_or_turned_off_at_enqueue_time(app, option, field):
+def test_enqueue_can_override_or_disable_the_unique_key_order_key_and_tenant(app, option, field):
     def key(*calls: Any) -> str | None:
         return getattr(job_with(app, {option: "task:{n}"}, *({option: call} for call in calls)).options, field)
 
@@ -61,7 +61,7 @@ def test_unique_ordering_or_tenant_key_of_a_task_can_be_replaced_or_turned_off_a
 
 
 @pytest.mark.parametrize(("task", "call"), [("hold", "continue"), ("continue", "hold")])
-def test_enqueue_can_override_whether_a_dead_job_blocks_later_jobs_with_its_ordering_key(app, task, call):
+def test_order_on_dead_option_can_be_overridden_at_enqueue_time(app, task, call):
     options = {"order": "{n}", "order_on_dead": task}
     assert job_with(app, options).options.order_continues is (task == "continue")
     assert job_with(app, options, {"order_on_dead": call}).options.order_continues is (call == "continue")
@@ -79,13 +79,11 @@ def test_enqueue_can_override_whether_a_dead_job_blocks_later_jobs_with_its_orde
         ({"max_wait": "30s"}, [{"on_conflict": "existing"}], 0),
     ],
 )
-def test_overriding_the_debounce_delay_resets_the_maximum_wait_that_was_set_for_the_old_delay(
-    app, task, calls, seconds
-):
+def test_overriding_the_debounce_delay_also_resets_its_maximum_wait(app, task, calls, seconds):
     assert job_with(app, DEBOUNCED | task, *calls).max_wait_us == seconds * SECOND
 
 
-def test_debounce_option_turns_on_the_rerun_option_unless_that_is_explicitly_disabled(app):
+def test_debounce_turns_on_the_rerun_option_by_default(app):
     assert job_with(app, DEBOUNCED).rerun
     assert not job_with(app, DEBOUNCED | {"rerun": False}).rerun
     assert not job_with(app, DEBOUNCED, {"rerun": False}).rerun
@@ -108,7 +106,7 @@ def test_setting_options_twice_keeps_the_later_values_but_merges_the_tags(app):
 
 
 @pytest.mark.parametrize("limit", ["expires", "deadline"])
-def test_expiry_or_deadline_must_be_longer_than_the_delay_whichever_is_set_first(app, limit):
+def test_expiry_or_deadline_of_a_job_must_be_longer_than_its_delay(app, limit):
     job_with(app, {}, {"delay": "10s"}, {limit: "11s"})
     for calls in ([{"delay": "10s"}, {limit: "10s"}], [{limit: "10s"}, {"delay": "10s"}]):
         with pytest.raises(UsageError, match="longer than the option delay"):
@@ -116,7 +114,8 @@ def test_expiry_or_deadline_must_be_longer_than_the_delay_whichever_is_set_first
 
 
 @pytest.mark.parametrize("conflict", [{"debounce": "1s"}, {"rerun": True}, {"on_conflict": "replace"}])
-def test_ordering_key_cannot_be_combined_with_the_debounce_rerun_or_replace_options(app, conflict):
+def test_order_key_cannot_be_combined_with_debounce_rerun_or_replace(app, conflict):
+    """These options modify the existing job when a duplicate is enqueued."""
     for task, call in (({"order": "{n}"}, conflict), (conflict, {"order": "{n}"})):
         with pytest.raises(UsageError, match="order cannot be combined"):
             job_with(app, {"unique": "{n}", **task}, call)

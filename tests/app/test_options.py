@@ -64,9 +64,11 @@ def test_connection_errors_get_more_attempts_than_other_errors(
     assert (t.clock.now() - began > 4 * 60_000_000) is (runs == 10)
 
 
-def test_why_output_omits_the_attempt_limit_once_connection_errors_are_retried_beyond_it(
+def test_explanation_never_shows_an_attempt_number_above_the_maximum(
     t: Harness,
 ) -> None:
+    """Connection errors get more attempts than the task's limit."""
+
     @t.app.task()
     def call() -> None:
         raise ConnectionRefusedError("restarting")
@@ -222,7 +224,7 @@ def test_task_can_pass_an_exception_as_the_reason_for_snoozing_its_job(t: Harnes
     assert (job.state, job.attempts[0].error) == (State.SCHEDULED, "busy")
 
 
-def test_raising_a_snooze_subclass_that_skips_the_base_constructor_fails_the_job(t: Harness) -> None:
+def test_incorrectly_initialized_snooze_subclass_fails_the_job(t: Harness) -> None:
     class Busy(Snooze):
         def __init__(self) -> None: ...
 
@@ -235,7 +237,7 @@ def test_raising_a_snooze_subclass_that_skips_the_base_constructor_fails_the_job
     assert "'Busy' object has no attribute" in t.app.dead.get(job.id).error
 
 
-def test_snoozing_does_not_use_up_an_attempt_but_raising_retry_later_does(t: Harness) -> None:
+def test_explicit_retry_uses_up_an_attempt_but_snoozing_does_not(t: Harness) -> None:
     seen = list[tuple[int, int]]()
     began = t.clock.now()
 
@@ -301,9 +303,7 @@ def test_setting_more_options_on_a_task_keeps_the_options_that_were_set_before(t
 
 
 @pytest.mark.parametrize("given", [{"memory": "1GB"}, {"cpu": "1m"}, {"max_crashes": 0}])
-def test_memory_cpu_or_crash_limit_that_cannot_be_enforced_is_rejected_when_the_task_is_declared(
-    t: Harness, given: dict[str, Any]
-) -> None:
+def test_declaring_a_task_with_an_unenforceable_resource_limit_fails(t: Harness, given: dict[str, Any]) -> None:
     with pytest.raises(DefinitionError):
         t.app.task(name="bad", **given)(lambda: None)
 
@@ -324,7 +324,7 @@ def test_setting_one_enqueue_option_leaves_all_other_job_options_unchanged() -> 
     assert asdict(after.job_options) == asdict(before) | {"max_attempts": 7}
 
 
-def test_filling_arguments_into_the_unique_key_template_leaves_unrelated_job_options_unchanged(t: Harness) -> None:
+def test_computing_the_unique_key_leaves_unrelated_job_options_unchanged(t: Harness) -> None:
     @t.app.task(unique="order:{order_id}")
     def charge(order_id: int) -> None: ...
 

@@ -60,9 +60,8 @@ def test_explanation_of_why_an_ordered_job_is_waiting_names_the_dead_job_ahead_o
 
 
 @pytest.mark.parametrize(("interface", "act"), [("python", "retry"), ("command", "skip"), ("request", "release")])
-def test_retrying_skipping_or_releasing_a_dead_job_unblocks_later_jobs_with_its_ordering_key(
-    app: App, ran: list[int], interface: str, act: str
-):
+def test_operator_can_unblock_the_jobs_queued_behind_a_dead_job(app: App, ran: list[int], interface: str, act: str):
+    """The operator retries, skips or releases the dead job."""
     if interface == "python":
         app.lines[KEY].retry()
     elif interface == "command":
@@ -92,7 +91,7 @@ def test_cli_shows_the_ordered_jobs_that_are_stuck_behind_a_dead_job(
     assert [job["args"]["n"] for job in json.loads(capsys.readouterr().out)["jobs"]] == [1, 2]
 
 
-def test_ordering_key_of_a_task_can_be_overridden_or_turned_off_at_enqueue_time(app: App, ran: list[int]):
+def test_order_key_of_a_task_can_be_overridden_or_turned_off_at_enqueue_time(app: App, ran: list[int]):
     app.tasks["change"].options(order=False).enqueue("a/<b>", 7)
     app.enqueue_by_name("change", {"doc": "a/<b>", "n": 8}, order="other")
     drain(app)
@@ -111,7 +110,7 @@ def test_invalid_order_key_is_rejected(app: App):
 
 
 @pytest.mark.parametrize("has_code", [True, False])
-def test_ordered_jobs_that_are_enqueued_again_keep_their_ordering_key_and_original_order(app: App, has_code: bool):
+def test_ordered_jobs_keep_their_order_when_enqueued_again(app: App, has_code: bool):
     @app.task(name="change", order="doc:{doc}")
     def change(doc: str, n: int) -> None: ...
 

@@ -11,7 +11,7 @@ from relet.runtime.clock import HOUR
 from tests.support.waiting import until
 
 
-def test_asking_for_the_result_of_a_manually_triggered_or_retried_job_runs_it_in_inline_mode() -> None:
+def test_inline_mode_also_runs_jobs_that_are_triggered_or_retried_manually() -> None:
     app = App("sqlite:///:memory:")
 
     @app.task
@@ -29,7 +29,7 @@ def test_asking_for_the_result_of_a_manually_triggered_or_retried_job_runs_it_in
 
 
 @pytest.mark.slow
-def test_waiting_for_a_result_raises_inside_the_transaction_that_triggered_or_retried_the_job(app: App) -> None:
+def test_waiting_for_a_job_inside_the_transaction_that_queued_it_raises_an_error(app: App) -> None:
     @app.task
     def hopeless() -> None:
         raise Reject("no")
@@ -46,7 +46,7 @@ def test_waiting_for_a_result_raises_inside_the_transaction_that_triggered_or_re
                 job.result(1)
 
 
-def test_callers_waiting_for_a_result_are_woken_by_a_shared_watcher_instead_of_each_polling(
+def test_callers_waiting_for_results_are_woken_without_polling_individually(
     app: App, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("relet.app.handles.REREAD_INTERVAL_US", HOUR)

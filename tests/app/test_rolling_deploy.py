@@ -59,7 +59,7 @@ def explanation(app: App, job: Job[Any]) -> str:
 
 
 @pytest.mark.parametrize("old", [old_send, old_async_send, old_flow])
-def test_job_with_an_argument_field_unknown_to_the_worker_waits_for_a_worker_with_newer_code(
+def test_old_worker_postpones_a_job_whose_argument_has_an_unknown_field(
     harness: Harness, old: Callable[..., Any]
 ) -> None:
     app = harness.app
@@ -74,7 +74,7 @@ def test_job_with_an_argument_field_unknown_to_the_worker_waits_for_a_worker_wit
     assert job.info().result == "dry_run=True account=0"
 
 
-def test_job_with_an_unknown_argument_is_dead_lettered_if_no_newer_worker_appears_within_an_hour(
+def test_job_with_an_unknown_argument_is_dead_lettered_after_an_hour(
     harness: Harness,
 ) -> None:
     def with_account(mail: OldMail, account: int) -> None: ...
@@ -130,7 +130,7 @@ def planning_flow(cls: Any, *, is_async: bool) -> Callable[..., Any]:
 
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("newer_worker_comes", [True, False])
-def test_workflow_waits_for_a_newer_worker_if_a_saved_step_result_has_an_unknown_field(
+def test_flow_waits_for_a_newer_worker_if_a_saved_step_result_has_an_unknown_field(
     harness: Harness, is_async: bool, newer_worker_comes: bool
 ) -> None:
     app = harness.app
@@ -152,7 +152,7 @@ process_send = OLD_APP.task(name="send", executor="process")(old_send)
 
 
 @pytest.mark.slow
-def test_job_in_a_child_process_also_waits_for_a_newer_worker_if_an_argument_field_is_unknown(tmp_path: Path) -> None:
+def test_old_process_worker_requeues_a_job_whose_argument_has_a_new_field(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path / 'jobs.db'}"
     with App(url) as old, App(url) as new:
         old.task(name="send", executor="process")(old_send)

@@ -109,7 +109,8 @@ class Patch(pydantic.BaseModel):
     email: str | None = None
 
 
-def test_job_enqueued_again_keeps_its_time_zones_and_the_set_fields_of_its_pydantic_models() -> None:
+def test_job_enqueued_again_keeps_the_exact_values_of_its_arguments() -> None:
+    """This includes time zones, and which fields of a pydantic model were set."""
     with App() as app, relet_test(app) as harness:
 
         @app.task
@@ -126,7 +127,7 @@ def test_job_enqueued_again_keeps_its_time_zones_and_the_set_fields_of_its_pydan
 
 
 @pytest.mark.parametrize("audited", [False, True])
-def test_workflow_waiting_for_a_string_event_skips_an_event_that_carries_bytes(audited: bool) -> None:
+def test_flow_waiting_for_a_string_event_skips_an_event_that_carries_bytes(audited: bool) -> None:
     with App() as app, relet_test(app) as harness:
 
         @app.task

@@ -63,9 +63,10 @@ def test_enqueue_is_refused_in_a_transaction_on_a_different_database(app: App, n
         assert connection.execute("select count(*) from relet.job").fetchone() == (0,)
 
 
-def test_connection_with_a_different_url_to_the_same_database_is_accepted_after_one_identity_check(
+def test_connection_to_the_same_database_through_another_url_is_accepted(
     app: App, kept_pg_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """The identity of the database is checked only once."""
     ship = ship_task(app)
     statements: list[object] = []
     execute = psycopg.Cursor[Any].execute
@@ -84,7 +85,7 @@ def test_connection_with_a_different_url_to_the_same_database_is_accepted_after_
 
 
 @pytest.mark.parametrize("engine_name", ["sqlite", "postgres"])
-def test_sqlalchemy_session_with_several_engines_enqueues_through_the_one_for_the_job_database(
+def test_enqueue_picks_the_right_engine_from_a_multi_database_sqlalchemy_session(
     engine_name: str, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
     if engine_name == "sqlite":

@@ -243,7 +243,7 @@ def test_rejected_enqueue_writes_nothing_and_keeps_transaction_usable(
     ("on_conflict", "rerun"),
     [("existing", False), ("existing", True), ("replace", False), ("replace", True), ("debounce", True)],
 )
-def test_uncommitted_enqueue_does_not_stop_a_worker_from_finishing_a_job_with_the_same_unique_key(
+def test_unique_job_can_finish_while_an_open_transaction_enqueues_a_duplicate(
     app: App, add: Task[[int], int], url: str, on_conflict: str, rerun: bool
 ) -> None:
     given = {"debounce": "10s"} if on_conflict == "debounce" else {"on_conflict": on_conflict, "rerun": rerun}
@@ -258,7 +258,7 @@ def test_uncommitted_enqueue_does_not_stop_a_worker_from_finishing_a_job_with_th
 
 
 @pytest.mark.slow
-def test_enqueue_in_a_transaction_can_reuse_the_unique_key_of_a_job_that_expired_or_is_being_cancelled(
+def test_unique_key_is_reusable_once_its_job_expires_or_is_being_cancelled(
     app: App, add: Task[[int], int], url: str
 ) -> None:
     asked = add.enqueue(2)
@@ -278,9 +278,7 @@ def test_enqueue_in_a_transaction_can_reuse_the_unique_key_of_a_job_that_expired
 
 
 @pytest.mark.slow
-def test_every_way_of_enqueuing_works_after_the_app_is_bound_to_the_callers_connection(
-    app: App, add: Task[[int], int], url: str
-) -> None:
+def test_all_kinds_of_enqueue_work_on_the_callers_connection(app: App, add: Task[[int], int], url: str) -> None:
     with psycopg.connect(url) as conn, app.bind(conn):
         first = add.enqueue(1)
         assert add.enqueue(1) == first

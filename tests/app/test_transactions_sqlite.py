@@ -153,9 +153,10 @@ def test_uncommitted_job_is_invisible_to_other_connections(app: App, add: Task[[
     assert job.info().args == {"n": 1}
 
 
-def test_jobs_enqueued_in_bulk_or_on_a_bound_connection_commit_and_roll_back_with_the_callers_transaction(
+def test_bulk_enqueue_commits_and_rolls_back_with_the_callers_transaction(
     app: App, add: Task[[int], int], path: Path
 ) -> None:
+    """So does an enqueue inside `app.bind()`."""
     with closing(sqlite3.connect(path)) as conn:
         with app.bind(conn):
             add.enqueue(1)
@@ -210,7 +211,7 @@ def test_apsw_connection_is_rejected_because_two_sqlite_libraries_must_not_share
         add.options(tx=conn).enqueue(1)
 
 
-def test_enqueue_on_the_callers_connection_is_rejected_when_jobs_are_stored_in_memory() -> None:
+def test_in_memory_store_refuses_to_enqueue_through_an_external_connection() -> None:
     in_memory = App("sqlite:///:memory:")
 
     @in_memory.task
@@ -228,7 +229,7 @@ def test_passing_an_unsupported_object_as_the_transaction_is_rejected(
         add.options(tx=tx).enqueue(1)
 
 
-def test_enqueue_is_refused_if_relets_tables_are_missing_and_the_caller_has_uncommitted_writes(tmp_path: Path) -> None:
+def test_enqueue_in_an_open_transaction_is_refused_if_relet_tables_are_missing(tmp_path: Path) -> None:
     fresh = App(f"sqlite+stdlib:///{tmp_path}/fresh.db")
 
     @fresh.task(name="noop")
@@ -280,9 +281,7 @@ def test_async_enqueue_works_on_a_sync_connection(app: App, add: Task[[int], int
 
 @pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["sqlite", "sqlite+stdlib"])
-def test_job_enqueued_in_the_transaction_of_a_running_task_exists_only_if_that_task_succeeds(
-    tmp_path: Path, scheme: str
-) -> None:
+def test_failing_task_rolls_back_the_job_enqueued_in_its_transaction(tmp_path: Path, scheme: str) -> None:
     own = App(f"{scheme}:///{tmp_path}/run.db")
 
     @own.task(name="child")

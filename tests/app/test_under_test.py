@@ -265,9 +265,7 @@ def test_script_that_runs_its_own_tests_uses_the_real_database_before_and_after_
 
 
 @pytest.mark.slow
-def test_script_uses_the_real_database_after_its_tests_even_if_they_used_the_app_first(
-    tmp_path: Path, shared_url: str
-) -> None:
+def test_script_enqueues_into_the_real_database_after_running_its_tests(tmp_path: Path, shared_url: str) -> None:
     (tmp_path / "shop.py").write_text(SHOP.replace("sqlite:///shop.db", shared_url))
     (tmp_path / "program.py").write_text(READS_FIRST)
     run(tmp_path, "program.py")
@@ -276,7 +274,7 @@ def test_script_uses_the_real_database_after_its_tests_even_if_they_used_the_app
 
 
 @pytest.mark.slow
-def test_a_users_test_suite_cannot_add_or_cancel_jobs_in_the_real_postgres_database(
+def test_application_tests_cannot_change_jobs_in_the_real_postgres_database(
     tmp_path: Path, migrated_pg_url: str
 ) -> None:
     (tmp_path / "shop.py").write_text(SHOP.replace("sqlite:///shop.db", migrated_pg_url))
@@ -311,7 +309,7 @@ def test_in_another_folder(monkeypatch):
     ["", "DATABASE='{}'\nRELET_URL=${{DATABASE}}\n", "no variable\nRELET_URL={}\n"],
     ids=["shell", "filled in", "untidy"],
 )
-def test_real_database_stays_untouched_when_a_users_test_changes_the_directory_or_environment(
+def test_app_under_pytest_avoids_the_real_database_after_a_directory_or_environment_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, env_file: str
 ) -> None:
     url = f"sqlite:///{tmp_path}/named.db"
@@ -328,7 +326,7 @@ def test_real_database_stays_untouched_when_a_users_test_changes_the_directory_o
 
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ["sqlite", "postgres"])
-def test_jobs_in_django_tests_commit_and_roll_back_with_rows(
+def test_jobs_enqueued_in_django_tests_commit_and_roll_back_with_model_changes(
     tmp_path: Path, request: pytest.FixtureRequest, engine: str
 ) -> None:
     settings, server = SETTINGS, request.getfixturevalue("pg_url") if engine == "postgres" else ""
@@ -360,7 +358,7 @@ def test_jobs_in_django_tests_commit_and_roll_back_with_rows(
         ("blog", None, False),
     ],
 )
-def test_django_test_database_is_recognized_as_the_test_copy_of_the_apps_database(
+def test_django_test_database_is_recognized_as_a_stand_in_for_the_real_one(
     name: str, test: str | None, matches: bool
 ) -> None:
     location = StoreLocation("postgresql://ann@db.example/shop")
@@ -371,9 +369,7 @@ def test_django_test_database_is_recognized_as_the_test_copy_of_the_apps_databas
 
 
 @pytest.mark.slow
-def test_database_url_set_inside_a_test_is_used_instead_of_being_replaced_by_a_test_database(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_app_uses_the_database_url_that_a_test_sets_explicitly(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with App(f"sqlite:///{tmp_path}/given.db") as app:
         assert app.jobs.list() == []
     monkeypatch.setenv("RELET_URL", f"sqlite:///{tmp_path}/named.db")

@@ -19,9 +19,7 @@ def saving(app: App, **options: Any) -> Task[[int, str], None]:
 
 
 @pytest.mark.parametrize("options", [{"rerun": True}, {"debounce": "10s"}])
-def test_enqueuing_an_old_job_again_does_not_overwrite_the_arguments_of_a_newer_job_with_its_unique_key(
-    app: App, options: dict[str, Any]
-) -> None:
+def test_rerunning_an_old_job_does_not_overwrite_its_newer_duplicate(app: App, options: dict[str, Any]) -> None:
     save = saving(app, **options)
     old = save.enqueue(7, "old")
     old.cancel()
@@ -35,9 +33,7 @@ def test_enqueuing_an_old_job_again_does_not_overwrite_the_arguments_of_a_newer_
 
 
 @pytest.mark.parametrize("options", [{"rerun": True}, {"on_conflict": "replace"}])
-def test_only_the_newest_is_queued_when_cancelled_jobs_with_the_same_unique_key_are_enqueued_again(
-    app: App, options: dict[str, Any]
-) -> None:
+def test_rerunning_cancelled_duplicates_enqueues_only_the_newest(app: App, options: dict[str, Any]) -> None:
     save = saving(app, **options)
     for text in ("first", "last"):
         save.enqueue(7, text).cancel()
@@ -47,7 +43,8 @@ def test_only_the_newest_is_queued_when_cancelled_jobs_with_the_same_unique_key_
     assert [job.args["text"] for job in app.jobs.list(state="ready")] == ["last"]
 
 
-def test_bulk_rerun_picks_the_newest_job_with_a_unique_key_even_if_only_an_older_one_succeeded(app: App) -> None:
+def test_bulk_rerun_uses_the_latest_arguments_of_a_unique_job(app: App) -> None:
+    """The older job with the key succeeded, and the newer one was cancelled."""
     save = saving(app, rerun=True)
     save.enqueue(7, "first")
     work_off(app)
@@ -72,9 +69,7 @@ def test_unique_key_is_recomputed_when_a_dead_job_is_retried_with_new_arguments(
     assert save.enqueue(8, "later").created
 
 
-def test_unique_key_is_recomputed_on_retry_even_if_the_old_arguments_no_longer_fit_the_task_signature(
-    app: App, url: str
-) -> None:
+def test_retry_recomputes_the_unique_key_even_after_the_task_signature_changed(app: App, url: str) -> None:
     with App(url) as before:
 
         @before.task(name="save", unique="save:{number}")
@@ -90,7 +85,7 @@ def test_unique_key_is_recomputed_on_retry_even_if_the_old_arguments_no_longer_f
     assert save.enqueue(8, "the same work").id == dead.id
 
 
-def test_retrying_a_dead_job_with_new_arguments_fails_if_another_job_has_the_resulting_unique_key(app: App) -> None:
+def test_retry_fails_if_the_new_arguments_cause_a_unique_key_conflict(app: App) -> None:
     save = saving(app)
     dead = save.enqueue(7, "bad")
     work_off(app)
@@ -101,7 +96,7 @@ def test_retrying_a_dead_job_with_new_arguments_fails_if_another_job_has_the_res
     assert (dead.state, dead.info().args["number"]) == (State.DEAD, 7)
 
 
-def test_unique_key_given_at_enqueue_time_is_kept_when_a_dead_job_is_retried_with_new_arguments(app: App) -> None:
+def test_retrying_a_job_with_new_arguments_keeps_its_explicit_unique_key(app: App) -> None:
     save = saving(app).options(unique="mine")
     dead = save.enqueue(7, "bad")
     work_off(app)
@@ -124,7 +119,7 @@ def test_bulk_rerun_enqueues_only_the_newest_job_for_each_unique_key(app: App) -
 
 
 @pytest.mark.parametrize("undoable", [False, True])
-def test_bulk_rerun_copies_the_jobs_of_different_tasks_that_have_the_same_unique_key(app: App, undoable: bool) -> None:
+def test_bulk_rerun_does_not_treat_jobs_of_different_tasks_as_duplicates(app: App, undoable: bool) -> None:
     @app.task(name="index", unique="save:{number}")
     def index(number: int) -> None: ...
 
@@ -136,7 +131,7 @@ def test_bulk_rerun_copies_the_jobs_of_different_tasks_that_have_the_same_unique
     assert sorted(job.task for job in app.jobs.list(state="ready")) == ["index", "save"]
 
 
-def test_bulk_rerun_does_not_overwrite_the_arguments_of_a_newer_queued_job_with_the_same_unique_key(app: App) -> None:
+def test_bulk_rerun_does_not_overwrite_the_arguments_of_a_newer_job(app: App) -> None:
     save = saving(app, rerun=True)
     save.enqueue(7, "old").cancel()
     app.bulk.start("again", task="save")
@@ -147,7 +142,7 @@ def test_bulk_rerun_does_not_overwrite_the_arguments_of_a_newer_queued_job_with_
     assert new.info().args["text"] == "new"
 
 
-def test_undoing_a_bulk_cancel_restores_a_job_that_was_waiting_for_its_unique_key_to_become_free(app: App) -> None:
+def test_cancelled_rerun_of_a_unique_job_can_be_restored(app: App) -> None:
     actions = []
 
     @app.task(name="save", unique="save", rerun=True)

@@ -28,7 +28,7 @@ def t() -> Iterator[Harness]:
         ("text", ""),
     ],
 )
-def test_warning_is_logged_once_if_serialization_changes_the_result_of_a_task_with_no_return_hint(
+def test_task_without_a_return_type_warns_once_if_json_changes_its_result(
     t: Harness, caplog: pytest.LogCaptureFixture, value: Any, change: str
 ) -> None:
     @t.app.task(name="report")

@@ -97,7 +97,7 @@ def in_async_session(shop: Shop, jobs: int) -> None:
 
 @pytest.mark.parametrize("jobs", [1, pytest.param(20, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("enqueue", [Shop.enqueue, in_app_transaction, in_django, in_session, in_async_session])
-def test_enqueue_sends_its_notify_after_the_commit_when_other_producers_are_active(
+def test_workers_are_notified_after_the_commit_when_several_producers_are_active(
     shop: Shop, enqueue: Callable[[Shop, int], None], jobs: int
 ) -> None:
     with shop.other_producer():
@@ -112,7 +112,7 @@ def test_enqueue_sends_its_notify_after_the_commit_when_other_producers_are_acti
         assert shop.sleeper.is_woken()
 
 
-def test_worker_sends_its_notify_after_the_commit_when_other_producers_are_active(shop: Shop) -> None:
+def test_requeued_job_wakes_an_idle_worker_while_another_producer_is_enqueuing(shop: Shop) -> None:
     shop.enqueue(2)
     assert shop.sleeper.is_woken()
     with closing(open_postgres(shop.proxy.url)) as store, shop.other_producer():
@@ -126,7 +126,7 @@ def test_worker_sends_its_notify_after_the_commit_when_other_producers_are_activ
         assert shop.sleeper.is_woken()
 
 
-def test_enqueue_with_no_other_producer_active_wakes_the_worker_without_an_extra_round_trip(shop: Shop) -> None:
+def test_single_producer_enqueues_and_wakes_a_worker_in_one_round_trip(shop: Shop) -> None:
     assert traffic_of(shop.proxy, shop.task.enqueue) == (1, 1)
     assert shop.sleeper.is_woken()
 
@@ -134,7 +134,7 @@ def test_enqueue_with_no_other_producer_active_wakes_the_worker_without_an_extra
     assert shop.sleeper.is_woken()
 
 
-def test_notify_is_sent_with_the_commit_when_relet_cannot_hook_into_the_callers_commit(shop: Shop) -> None:
+def test_worker_is_woken_even_when_the_callers_transaction_has_no_commit_hook(shop: Shop) -> None:
     engine = create_engine(driver_url(shop.url, "psycopg"), poolclass=NullPool)
     with shop.other_producer():
         with psycopg.connect(shop.url) as connection:
@@ -151,7 +151,7 @@ def test_notify_is_sent_with_the_commit_when_relet_cannot_hook_into_the_callers_
         assert shop.sleeper.is_woken()
 
 
-def test_producer_stops_sending_notify_separately_one_second_after_the_last_concurrent_enqueue(shop: Shop) -> None:
+def test_enqueue_takes_an_extra_round_trip_only_while_other_producers_are_active(shop: Shop) -> None:
     with psycopg.connect(shop.url, autocommit=True) as admin:
         ((start,),) = admin.execute("select relet.now_us()")
 

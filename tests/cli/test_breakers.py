@@ -52,7 +52,7 @@ def test_operator_can_open_close_and_reset_breaker(cli: Cli, shop: SampleStore) 
     assert [(row["state"], row["trips"], row["last_error"]) for row in reset] == [("closed", 0, "")]
 
 
-def test_breaker_opened_by_hand_for_a_duration_gets_a_time_for_its_next_trial_call(cli: Cli, shop: SampleStore) -> None:
+def test_breaker_can_be_opened_by_hand_for_a_limited_time(cli: Cli, shop: SampleStore) -> None:
     declare(shop)
     (row,) = cli("breakers", "open", "stripe", "--for", "30m", "--json").json["breakers"]
     assert row["probe_at"] is not None

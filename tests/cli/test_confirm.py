@@ -153,7 +153,7 @@ def test_command_on_a_single_job_id_runs_without_asking_for_confirmation(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("what", "word"), [("cancel", "cancel"), ("purge", "purge"), ("bulk", "cancel")])
-def test_answering_y_is_not_enough_when_the_number_of_affected_jobs_exceeds_the_threshold(
+def test_changing_many_jobs_must_be_confirmed_by_typing_the_action_name(
     typed: RunWithAnswer, shared_url: str, monkeypatch: pytest.MonkeyPatch, what: str, word: str
 ) -> None:
     monkeypatch.setattr("relet.cli.output.TYPED_CONFIRMATION_THRESHOLD", 2)

@@ -255,7 +255,7 @@ def test_doctor_reports_disabled_webhooks_and_webhooks_that_no_worker_delivers(s
     assert [finding.found for finding in findings_of("workers", doctor_input(shop))] == ["1 worker with 4 slots"]
 
 
-def test_doctor_reports_rows_that_have_waited_too_long_in_the_sql_inbox_table(shop: SampleStore) -> None:
+def test_doctor_reports_jobs_inserted_by_sql_that_no_worker_has_picked_up(shop: SampleStore) -> None:
     shop.open_session("w")
     transaction = shop.store.begin()
     transaction.connection.execute("insert into relet_inbox (task) values ('mial')")

@@ -127,7 +127,7 @@ def test_printing_the_help_does_not_import_the_database_app_or_worker_modules() 
     assert done.stderr.strip() == "[]"
 
 
-def test_worker_help_is_short_and_points_to_the_help_all_flag(cli: Cli) -> None:
+def test_worker_help_is_short_and_says_how_to_see_all_options(cli: Cli) -> None:
     short = cli("worker", "--help").out
     assert len(short.partition("\nexplained by")[0].splitlines()) <= 40
     assert "--help-all" in short

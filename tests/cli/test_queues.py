@@ -130,7 +130,7 @@ def test_invalid_concurrency_or_rate_limit_is_rejected(cli: Cli) -> None:
     assert cli("queues", "ls").rows == []
 
 
-def test_weight_that_sets_a_tenants_share_of_a_queue_can_be_set_listed_and_removed(cli: Cli, shop: SampleStore) -> None:
+def test_tenant_weights_of_a_queue_can_be_set_listed_and_removed(cli: Cli, shop: SampleStore) -> None:
     assert "no tenants" in cli("queues", "shares", "email").err
     shop.add(3, queue="email", options=Options(fair="acme"))
     shop.add(1, queue="email")

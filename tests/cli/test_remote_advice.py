@@ -19,9 +19,7 @@ ADVICE = "a remote worker for resize"
 
 
 @pytest.mark.usefixtures("fresh_modules")
-def test_why_and_status_suggest_starting_a_remote_worker_when_the_waiting_task_is_marked_remote(
-    cli: Cli, tmp_path: Path
-):
+def test_cli_suggests_starting_a_remote_worker_for_a_remote_task(cli: Cli, tmp_path: Path):
     (tmp_path / "tasks.py").write_text(TASKS)
     job = cli("enqueue", "resize").out.strip()
     assert ADVICE in cli("why", job).out

@@ -98,7 +98,7 @@ def test_operator_can_pause_or_disable_a_scheduled_task_and_give_a_reason(cli: C
 
 @pytest.mark.usefixtures("shop", "fresh_modules")
 @pytest.mark.parametrize("command", ["why", "routines show", "routines trigger", "routines pause"])
-def test_commands_explain_that_a_scheduled_task_is_not_registered_until_a_worker_starts(cli: Cli, command: str) -> None:
+def test_cli_explains_that_periodic_tasks_are_registered_when_a_worker_starts(cli: Cli, command: str) -> None:
     Path("reports.py").write_text("from relet import App\napp = App()\n@app.routine(every='1d')\ndef nightly(): ...\n")
     declared = cli(*command.split(), "nightly", "-A", "reports")
     assert declared.status == 3

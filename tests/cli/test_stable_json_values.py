@@ -18,7 +18,7 @@ from tests.cli.conftest import Cli, SampleStore
     ],
     ids=lambda one: " ".join(one[:2]) if isinstance(one, tuple) else one,
 )
-def test_json_output_names_the_action_taken_on_a_job_with_a_stable_value(
+def test_json_output_uses_stable_names_for_job_actions(
     cli: Cli, shop: SampleStore, command: tuple[str, ...], did: str
 ) -> None:
     job = shop.die() if command[0] == "dead" else shop.succeed() if command[1] == "rm" else shop.add()[0]

@@ -21,7 +21,7 @@ def test_commands_accept_the_last_digits_of_a_job_id(cli: Cli, shop: SampleStore
 
 
 @pytest.mark.parametrize("command", [("jobs", "snooze"), ("bulk", "start", "snooze")])
-def test_script_that_snoozes_to_a_past_time_makes_the_job_due(
+def test_non_interactive_snooze_to_a_past_time_makes_the_job_ready(
     cli: Cli, shop: SampleStore, monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...]
 ) -> None:
     job = text(shop.add()[0])
@@ -32,9 +32,10 @@ def test_script_that_snoozes_to_a_past_time_makes_the_job_due(
     assert cli("jobs", "ls").rows[0][1] == "ready"
 
 
-def test_snooze_at_a_terminal_prints_the_new_run_time_and_refuses_a_time_in_the_past(
+def test_interactive_snooze_refuses_a_time_in_the_past(
     cli: Cli, shop: SampleStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """For a future time, it prints when the job will run."""
     monkeypatch.setattr("sys.stdin", Terminal())
     job = text(shop.add()[0])
     assert "(in 2h)" in cli("jobs", "snooze", job, "--due", "in 2 hours").err

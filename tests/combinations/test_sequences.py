@@ -28,7 +28,7 @@ def test_sequence_generator_covers_every_task_and_enqueue_option():
     assert TaskOptions.__annotations__.keys() - OPTIONS.keys() == {*DECLARED_BY_TASKS, *LEFT_OUT}
 
 
-def test_sequence_generator_can_produce_every_kind_of_step_and_bulk_action():
+def test_random_test_scenarios_can_include_every_kind_of_action():
     assert {*ALWAYS, *SOMETIMES} == set(STEPS)
     assert set(get_args(BulkKindName)) == BULK_VERBS.keys()
 
@@ -48,7 +48,7 @@ def test_random_operation_sequences_break_no_invariant_on_postgres(postgres_stag
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(100, 100 + 20 * SCALE, 10))
-def test_random_operation_sequences_break_no_invariant_with_additional_seeds(stage: Stage, first: int):
+def test_invariants_hold_for_a_larger_sample_of_random_operation_sequences(stage: Stage, first: int):
     for seed in range(first, first + 10):
         stage.run(seed)
 

@@ -107,9 +107,8 @@ def test_documented_example_works_when_jobs_are_kept_in_a_separate_database(proj
     assert read_schema_state(f"sqlite:///{project.path}/jobs.db").usable
 
 
-def test_worker_started_by_manage_py_runs_django_tasks_and_reruns_the_job_of_a_killed_worker(
-    project: Project, store: App
-) -> None:
+def test_worker_started_by_manage_py_runs_django_tasks(project: Project, store: App) -> None:
+    """It also reruns the job of a killed worker."""
     stalled = store.job(
         project.shell("from shop.tasks import *; Order.objects.create(); print(stall_once.enqueue().id)")
     )
@@ -146,9 +145,10 @@ def test_jobs_succeed_after_database_connections_are_terminated(project: Project
 
 
 @pytest.mark.parametrize(("project", "server"), [("sqlite", "wsgi"), ("postgres", "asgi")], indirect=["project"])
-def test_job_enqueued_by_a_view_exists_only_if_the_request_succeeds_and_can_be_cancelled_in_the_dashboard(
+def test_django_server_can_enqueue_from_a_view_and_cancel_from_the_dashboard(
     project: Project, store: App, server: str
 ) -> None:
+    """A request that fails enqueues nothing."""
     project.shell("User.objects.create_superuser('ann', password='open sesame')")
     with project.serving(*SERVERS[server]) as browser:
         assert browser.get("/order?fail").status_code == 500
@@ -259,7 +259,7 @@ print([routine.rule.tz for routine in app.schedules_of_code.values()], app.sched
 
 
 @pytest.mark.parametrize("project", ["sqlite"], indirect=True)
-def test_django_warns_about_a_cron_schedule_without_a_time_zone_until_the_project_sets_one(project: Project) -> None:
+def test_django_warns_about_a_cron_schedule_that_has_no_time_zone(project: Project) -> None:
     project.add("shop/tasks.py", ROUTINES)
     project.add("mysite/settings.py", 'TIME_ZONE = "America/New_York"')
     output = project.shell(PRINT_ZONES)

@@ -157,7 +157,7 @@ def test_agent_switches_to_the_fallback_model_when_the_main_model_fails(app: App
 
 @pytest.mark.slow
 @one_engine
-def test_workflow_waits_for_a_tool_call_to_be_approved_and_then_continues_the_agent(app: App, t: Harness):
+def test_flow_waits_for_a_tool_call_to_be_approved_and_then_continues_the_agent(app: App, t: Harness):
     agent = refund_agent(seen := Counter[str](), approval=True, output_type=[str, DeferredToolRequests])
 
     @app.task(name="ask")
@@ -177,7 +177,7 @@ def test_workflow_waits_for_a_tool_call_to_be_approved_and_then_continues_the_ag
 
 @pytest.mark.slow
 @one_engine
-def test_concurrent_agent_runs_in_one_workflow_keep_their_own_results_if_each_has_a_run_id(app: App, t: Harness):
+def test_concurrent_agent_runs_in_one_flow_keep_their_own_results_if_each_has_a_run_id(app: App, t: Harness):
     agent = refund_agent(seen := Counter[str]())
 
     @app.task(name="ask")
@@ -197,7 +197,7 @@ def test_concurrent_agent_runs_in_one_workflow_keep_their_own_results_if_each_ha
 
 @pytest.mark.slow
 @one_engine
-def test_agent_works_in_an_ordinary_async_task_but_is_rejected_in_a_synchronous_workflow(app: App, t: Harness):
+def test_agent_works_in_an_ordinary_async_task_but_is_rejected_in_a_synchronous_flow(app: App, t: Harness):
     agent = refund_agent(Counter())
 
     @app.task(name="task")
@@ -215,7 +215,7 @@ def test_agent_works_in_an_ordinary_async_task_but_is_rejected_in_a_synchronous_
 
 
 @pytest.mark.slow
-def test_streamed_agent_run_does_not_call_its_tool_again_when_the_workflow_resumes(shared_url: str):
+def test_streamed_agent_run_does_not_call_its_tool_again_when_the_flow_resumes(shared_url: str):
     agent = Agent(TestModel(), name="streams", capabilities=[ReletDurability()])
     calls: list[int] = []
 
@@ -277,7 +277,7 @@ def errors_in_two_runs(app: App, t: Harness, model) -> list[Exception]:
     ],
     ids=["category", "http", "connection", "timeout"],
 )
-def test_llm_provider_error_keeps_its_class_and_attributes_when_the_workflow_is_replayed(
+def test_llm_provider_error_keeps_its_class_and_attributes_when_the_flow_is_replayed(
     app: App, t: Harness, error: Exception
 ):
     attributes = dict(vars(error))
@@ -287,7 +287,7 @@ def test_llm_provider_error_keeps_its_class_and_attributes_when_the_workflow_is_
 
 
 @one_engine
-def test_errors_of_all_fallback_models_are_saved_without_cookies_or_oversized_bodies(app: App, t: Harness):
+def test_http_errors_of_fallback_models_are_saved_without_cookies(app: App, t: Harness):
     huge = ModelHTTPError(500, "a", "é" * 100_000, headers={"Set-Cookie": "id=1", "X-Request-Id": "7"})
     model = FallbackModel(failing_model(huge), failing_model(ModelHTTPError(503, "b")))
     for caught in errors_in_two_runs(app, t, model):
@@ -316,7 +316,7 @@ def test_rate_limited_llm_request_is_not_retried_before_its_retry_after_time(app
 
 @one_engine
 @pytest.mark.parametrize("changes", [False, True])
-def test_job_log_warns_if_an_agent_tool_modifies_the_deps_object(app: App, t: Harness, changes: bool):
+def test_job_log_warns_if_an_agent_tool_mutates_the_agents_dependencies(app: App, t: Harness, changes: bool):
     agent = Agent(TestModel(), name="shop", deps_type=list[str], capabilities=[ReletDurability()])
 
     @agent.tool

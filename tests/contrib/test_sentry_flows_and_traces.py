@@ -76,7 +76,7 @@ def exception_of(event: Any) -> tuple[str, str]:
 
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize(("when", "count"), [("dead", 1), ("failed", 2)])
-def test_failed_workflow_sends_the_original_exception_of_its_step_to_sentry(
+def test_failed_flow_sends_the_original_exception_of_its_step_to_sentry(
     app: App, sentry: Received, is_async: bool, when: Any, count: int
 ) -> None:
     instrument(app, when=when)
@@ -93,7 +93,7 @@ def test_failed_workflow_sends_the_original_exception_of_its_step_to_sentry(
     assert sentry.events[-1]["exception"]["values"][-1]["mechanism"]["handled"] is (when == "failed")
 
 
-def test_step_error_that_the_workflow_catches_is_not_reported_to_sentry(app: App, sentry: Received) -> None:
+def test_step_error_that_the_flow_catches_is_not_reported_to_sentry(app: App, sentry: Received) -> None:
     @app.task
     def order(flow: Flow) -> None:
         with suppress(StepFailed):
@@ -103,9 +103,7 @@ def test_step_error_that_the_workflow_catches_is_not_reported_to_sentry(app: App
     assert sentry.events == []
 
 
-def test_step_that_failed_before_the_workflow_resumed_is_sent_to_sentry_with_its_saved_traceback(
-    app: App, sentry: Received
-) -> None:
+def test_sentry_gets_the_traceback_of_a_failed_step_after_the_flow_resumes(app: App, sentry: Received) -> None:
     @app.task
     def order(flow: Flow) -> None:
         try:

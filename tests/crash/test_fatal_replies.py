@@ -33,7 +33,7 @@ OPERATIONS = [
 @pytest.mark.parametrize("pooler", ["0", "1"])
 @pytest.mark.parametrize("kind", [b"C", b"Z", b"D"])
 @pytest.mark.parametrize("name", OPERATIONS)
-def test_caller_is_never_told_a_wrong_outcome_when_postgres_ends_the_connection_with_a_fatal_error(
+def test_caller_is_told_correctly_what_was_written_after_a_fatal_postgres_error(
     proxied: ProxiedStore, name: str, kind: bytes, pooler: str
 ) -> None:
     proxied.url += f"&pooler={pooler}"
@@ -78,7 +78,7 @@ class Notice(NamedTuple):
         (Notice("SyncRepWaitForLSN", "canceling the wait for synchronous replication"), pytest.raises(Unconfirmed)),
     ],
 )
-def test_commit_is_reported_as_unconfirmed_only_if_the_wait_for_the_standby_server_was_cancelled(
+def test_commit_raises_an_error_if_postgres_stops_waiting_for_replicas(
     migrated_pg_url: str, notice: Notice, expectation: Any
 ) -> None:
     db = PostgresDbConnection(Address.parse(migrated_pg_url))

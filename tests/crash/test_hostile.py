@@ -271,9 +271,7 @@ def test_job_with_corrupt_stored_options_does_not_block_other_jobs(harness: Harn
 
 @pytest.mark.slow
 @pytest.mark.parametrize("needs", ["{", '{"a": 1}'], ids=range(2))
-def test_job_whose_required_worker_capabilities_are_corrupt_does_not_block_other_jobs(
-    harness: Harness, needs: str
-) -> None:
+def test_job_with_corrupt_worker_requirements_does_not_block_other_jobs(harness: Harness, needs: str) -> None:
     """Either the database rejects the value, or the worker skips the job."""
     job = tasks.add.options(requires={"gpu": "a100"}).enqueue(1, 2)
     with suppress(apsw.ConstraintError, apsw.SQLError, psycopg.errors.IntegrityError, psycopg.errors.DataError):

@@ -40,9 +40,7 @@ app.worker(queues=["default"]).run()
 
 
 @pytest.mark.slow
-def test_each_row_inserted_into_the_inbox_table_becomes_exactly_one_job_even_if_workers_are_killed(
-    shared_url: str, tmp_path: Path
-):
+def test_jobs_inserted_by_sql_are_enqueued_exactly_once_despite_worker_crashes(shared_url: str, tmp_path: Path):
     with App(shared_url) as app:
         app.open_store().close()
     is_sqlite = shared_url.startswith("sqlite")

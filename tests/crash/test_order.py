@@ -11,7 +11,7 @@ LINES, EACH = 4, 30
 
 
 @pytest.mark.slow
-def test_jobs_with_the_same_ordering_key_run_in_order_even_when_workers_are_killed(harness: Harness) -> None:
+def test_jobs_with_the_same_order_key_run_in_order_even_when_workers_are_killed(harness: Harness) -> None:
     calls = [tasks.work.options(order=f"k{n % LINES}").call(harness.marks_path, 0.05) for n in range(LINES * EACH)]
     jobs = tasks.app.enqueue_many(calls)
     workers = {one.pid: one for one in (harness.process(slots="3"), harness.process(slots="3"))}

@@ -94,9 +94,7 @@ def test_job_runs_again_after_a_worker_crash_only_if_its_success_was_not_yet_sav
 
 @pytest.mark.slow
 @pytest.mark.parametrize("when", ["inside", "after"])
-def test_worker_crash_while_saving_a_failure_counts_one_attempt_and_keeps_the_retry_delay(
-    harness: Harness, when: str
-) -> None:
+def test_failed_attempt_counts_once_even_if_the_worker_crashes_while_saving_it(harness: Harness, when: str) -> None:
     job = tasks.fail.enqueue(harness.marks_path)
     run_worker_until_crash(harness, f"turn:{when}:retry")
     done = settled_inside(harness, when)
@@ -160,7 +158,7 @@ def test_database_writes_of_a_task_are_committed_exactly_once_despite_a_worker_c
     assert harness.rows("select job, epoch from effect") == [(str(job.id), row.epoch)]
 
 
-def test_job_logs_and_usage_survive_a_worker_crash_right_after_the_tasks_transaction_commits(harness: Harness) -> None:
+def test_job_logs_and_costs_survive_a_crash_right_after_the_task_commits(harness: Harness) -> None:
     harness.rows("create table effect (job text, epoch integer)")
     job = tasks.pay.enqueue(harness.marks_path)
     run_worker_until_crash(harness, "effects:after")
@@ -174,9 +172,7 @@ def test_job_logs_and_usage_survive_a_worker_crash_right_after_the_tasks_transac
 @pytest.mark.parametrize(
     ("method", "when"), [("reclaim", "inside"), ("reclaim_expired", "inside"), ("reclaim_expired", "after")]
 )
-def test_jobs_of_a_dead_worker_still_run_when_the_worker_recovering_them_also_dies(
-    harness: Harness, method: str, when: str
-) -> None:
+def test_jobs_survive_a_second_crash_during_crash_recovery(harness: Harness, method: str, when: str) -> None:
     jobs = [tasks.rest.enqueue(harness.marks_path, 0.2) for _ in range(5)]
     # If the other workers use a different lock directory, only the lease expiry reveals the dead worker.
     elsewhere = {} if method == "reclaim" else {"lock_dir": str(harness.folder / "elsewhere")}
@@ -221,7 +217,7 @@ def test_running_job_is_requeued_exactly_once_when_its_worker_crashes_at_the_end
 
 
 @pytest.mark.slow
-def test_killing_a_worker_during_graceful_shutdown_does_not_count_as_a_failed_attempt_of_its_job(
+def test_job_uses_no_attempt_if_its_worker_is_killed_during_shutdown(
     harness: Harness,
 ) -> None:
     job = tasks.rest.enqueue(harness.marks_path, 3)

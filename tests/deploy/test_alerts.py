@@ -42,7 +42,7 @@ def aggregated_by(expression: str, place: int) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("expression", list(expressions()))
-def test_alert_rules_never_sum_metrics_that_several_web_servers_report_for_the_same_database(expression: str) -> None:
+def test_alert_rules_do_not_double_count_metrics_from_several_web_servers(expression: str) -> None:
     asked = list(re.finditer(r"\brelet_\w+", expression))
     assert asked
     assert {aggregated_by(expression, one.start()) for one in asked} <= {"max", "min", "absent"}
@@ -72,7 +72,7 @@ GONE = 'relet_reclaims_total{instance="%s"}'
 
 
 @pytest.mark.system
-def test_worker_death_alert_does_not_fire_for_deaths_counted_twice_or_a_counter_that_drops(
+def test_alert_does_not_overcount_dead_workers(
     tmp_path: Path,
 ) -> None:
     two = {GONE % "a": "500x5 502x20", GONE % "b": "500x5 502x20"}

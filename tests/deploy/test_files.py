@@ -87,7 +87,7 @@ def test_every_relet_command_in_the_deployment_files_is_accepted_by_the_cli_pars
     assert flaw(command) is None, flaw(command)
 
 
-def test_scan_for_relet_commands_finds_them_in_the_dockerfile_compose_files_and_kubernetes_manifests() -> None:
+def test_relet_commands_are_found_in_the_docker_and_kubernetes_files() -> None:
     looked_at = {place for place, _ in commands()}
     assert looked_at >= {"Dockerfile", "Kubernetes relet-worker", "compose.postgresql.yaml worker"}
     assert len(list(commands())) >= 12

@@ -29,7 +29,7 @@ def test_every_page_that_mentions_a_reverse_proxy_recommends_turning_authenticat
 
 
 @pytest.mark.parametrize("path", DEPLOY_FILES, ids=name_of)
-def test_deployment_files_that_run_the_web_server_or_use_a_proxy_turn_authentication_on(path: Path) -> None:
+def test_sample_deployment_files_enable_authentication_for_the_web_server(path: Path) -> None:
     text = path.read_text("utf-8")
     assert [command for command in WEB_COMMAND.findall(text) if not AUTH_ON.search(command)] == []
     if PROXY.search(text) or "FORWARDED_ALLOW_IPS" in text:

@@ -61,7 +61,7 @@ def test_every_option_in_the_api_reference_has_a_description() -> None:
     assert not [row for row in rows if re.search(r"\| +\|", row)]
 
 
-def test_api_reference_links_to_the_options_of_methods_that_take_untyped_keyword_arguments() -> None:
+def test_api_reference_links_to_an_option_list_wherever_kwargs_are_untyped() -> None:
     sections = API.read_text("utf-8").split("\n### ")
     untyped = [section for section in sections if re.search(r"\*(given|wanted|options): Any", section)]
     assert untyped

@@ -81,9 +81,8 @@ def test_sales_lead_is_processed_exactly_once_when_the_worker_crashes_at_any_sta
     assert verify([QUALIFIED_LEAD], inbox).problems == []
 
 
-def test_sales_lead_posted_to_the_signed_webhook_gets_a_website_whose_visits_are_tracked(
-    t: Harness, inbox: Mailbox
-) -> None:
+def test_example_app_builds_a_website_for_a_sales_lead_received_by_webhook(t: Harness, inbox: Mailbox) -> None:
+    """The request must be signed, and visits to the site are tracked."""
     client = TestClient(service(open_to_all=True), base_url="http://127.0.0.1")
     body = msgspec.json.encode([QUALIFIED_LEAD])
     signature = hmac.new(tasks.SECRET.encode(), body, sha256).hexdigest()

@@ -139,7 +139,7 @@ def test_error_for_an_invalid_chart_request_names_the_field_that_is_wrong(body: 
     assert at in faults_of(body)
 
 
-def test_chart_spec_may_use_data_fields_that_its_own_transforms_create() -> None:
+def test_chart_validation_accepts_computed_fields() -> None:
     made = [{"calculate": "datum.price * 2", "as": "twice"}, {"fold": ["price", "year"]}]
     assert validate(spec(transform=made, encoding={"x": {"field": "twice"}, "y": {"field": "value"}})) == []
     assert validate(spec(transform=[{"pivot": "name", "value": "price"}], encoding={"x": {"field": "a"}})) == []
@@ -284,9 +284,8 @@ def test_repeated_requests_draw_chart_once(t: Harness, web: TestClient) -> None:
     assert web.get(f"/charts/{third}").status_code == 200
 
 
-def test_duplicate_chart_request_with_a_callback_url_gets_a_second_job_that_waits_for_the_first(
-    t: Harness, web: TestClient
-) -> None:
+def test_chart_request_with_a_callback_url_is_not_deduplicated(t: Harness, web: TestClient) -> None:
+    """That job waits for the first one."""
     first = web.post("/render", json=BAR).json()["id"]
     notifying = web.post("/render", json={**BAR, "notify": "https://receiver.invalid/drawn"}).json()["id"]
     assert notifying != first
@@ -297,7 +296,7 @@ def test_duplicate_chart_request_with_a_callback_url_gets_a_second_job_that_wait
     assert (refused.status_code, refused.json()["errors"][0]["at"]) == (422, "/notify")
 
 
-def test_renderer_error_returns_422_without_dead_letter(t: Harness, web: TestClient) -> None:
+def test_invalid_chart_returns_422_and_does_not_create_a_dead_letter(t: Harness, web: TestClient) -> None:
     location = web.post("/render", json={"spec": spec(transform=[{"filter": "datum.year >"}])}).headers["location"]
     t.run_until_idle()
     refused = web.get(location)

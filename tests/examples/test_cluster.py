@@ -1,4 +1,4 @@
-"""Test the example that runs an order workflow on a three-node cluster."""
+"""Test the example that runs an order flow on a three-node cluster."""
 
 import subprocess
 import sys
@@ -30,7 +30,7 @@ def test_every_database_replica_records_each_order_processing_step_exactly_once(
     assert rows == [["60", "60", "60", "0", "0"]] * 3
 
 
-def test_verification_script_detects_order_steps_that_are_missing_or_ran_twice(tmp_path: Path):
+def test_verification_script_detects_missing_and_repeated_flow_steps(tmp_path: Path):
     with closing(App(f"sqlite:///{tmp_path}/shop.db")) as app:
         create_tables(app)
         with app.transaction() as db:

@@ -8,7 +8,7 @@ from relet.testing import relet_test
 pytestmark = pytest.mark.slow
 
 
-def test_chat_example_answers_each_message_once_even_when_its_workflow_restarts(monkeypatch):
+def test_chat_example_answers_each_message_once_even_when_its_flow_restarts(monkeypatch):
     monkeypatch.setattr(chat, "MESSAGES_PER_ROUND", 2)
     with relet_test(chat.app) as t:
         job = chat.session.enqueue("7", [])

@@ -25,7 +25,7 @@ def own_gateway(tmp_path, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("step", ["reserve", "pay"])
 @pytest.mark.parametrize(("country", "outcome"), [("DE", ("succeeded", 0, 4900)), ("AQ", ("dead", 1, 0))])
-def test_order_is_either_charged_once_or_rolled_back_when_the_worker_crashes(step, country, outcome):
+def test_order_is_either_charged_once_or_undone_when_the_worker_crashes(step, country, outcome):
     with relet_test(order.app) as t:
         order.set_stock("lamp", 1)
         job = order.fulfil.enqueue(order.Order(1, "lamp", 4900, country))
@@ -57,7 +57,7 @@ def test_unanswered_expense_approval_escalates_to_the_director_and_finally_times
 
 
 @pytest.mark.parametrize("count", [0, 12])
-def test_summarize_workflow_includes_every_document_in_its_summary(tmp_path, count):
+def test_summarize_flow_includes_every_document_in_its_summary(tmp_path, count):
     write_documents(tmp_path, count)
     with relet_test(documents.app) as t:
         job = documents.summarize.enqueue(str(tmp_path))
@@ -72,7 +72,7 @@ def test_example_agent_gives_the_same_answer_after_a_crash_at_any_step():
         t.crash_everywhere(agent.answer, QUESTION)
 
 
-def test_agent_sends_one_api_request_per_conversation_turn_and_fails_if_the_api_key_is_wrong(monkeypatch):
+def test_agent_sends_one_api_request_per_conversation_turn(monkeypatch):
     requests = []
 
     class Messages(BaseHTTPRequestHandler):
@@ -105,7 +105,7 @@ def test_agent_sends_one_api_request_per_conversation_turn_and_fails_if_the_api_
 @pytest.mark.parametrize(
     ("example", "shared_url"), [*zip(DEMOS, ["postgres", "sqlite"] * 2, strict=True)], indirect=["shared_url"]
 )
-def test_each_example_workflow_runs_successfully_on_a_real_worker(example, shared_url):
+def test_each_example_flow_runs_successfully_on_a_real_worker(example, shared_url):
     command = [sys.executable, "-m", "examples.flows", example, "--url", shared_url]
     ran = warm.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
     assert (ran.returncode, ran.stdout.endswith("As expected.\n")) == (0, True), ran.stdout + ran.stderr

@@ -38,7 +38,7 @@ def test_overlap_check_reports_runs_that_overlap_in_time_but_not_back_to_back_ru
     assert overlapping_runs([cleanup], [run(2.4, 2.6)])
 
 
-def test_demo_check_detects_a_run_that_started_without_a_new_success_of_its_upstream_task() -> None:
+def test_demo_check_detects_a_task_that_ran_before_its_dependency_succeeded() -> None:
     first, second = firing(10, 11), firing(20, 21)
     assert premature_firings([second, first], [firing(5, 6), firing(12, 15)]) == []
     assert premature_firings([second, first], [firing(5, 6)]) == [second]

@@ -72,12 +72,12 @@ def test_time_is_unchanged_after_being_formatted_and_parsed(parse) -> None:
             assert parse(time_text(at), NOW, name="time") == at
 
 
-def test_retry_after_value_from_a_task_parses_to_a_delay_or_a_time_that_round_trips() -> None:
+def test_retry_after_value_is_unchanged_by_formatting_and_parsing_it_again() -> None:
     for delay_us, at in fuzz(partial(span_or_at, name="delay"), ("120", *HTTP_DATES)):
         assert span_or_at(f"{delay_us}us" if at is None else time_text(at), name="delay") == (delay_us, at)
 
 
-def test_retry_after_header_from_a_webhook_receiver_is_either_ignored_or_clamped() -> None:
+def test_any_retry_after_header_gives_a_bounded_delay_or_is_ignored() -> None:
     def parse(header: str) -> int | None:
         return PostResult(0, 429, retry_after=header).retry_after_us(NOW)
 

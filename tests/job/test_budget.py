@@ -142,7 +142,7 @@ def test_budget_warns_exactly_at_its_warning_level_and_is_exceeded_exactly_at_it
         ({"tenant": "acme", "per": "tenant"}, "whose key is the tenant"),
     ],
 )
-def test_budget_set_to_reject_new_jobs_is_refused_unless_it_names_a_queue(given: dict[str, str], advice: str):
+def test_spending_budget_must_name_a_queue_in_order_to_reject_new_jobs(given: dict[str, str], advice: str):
     with pytest.raises(
         UsageError, match=f"on_exceeded='reject' makes whole queues refuse new jobs.*{re.escape(advice)}"
     ):

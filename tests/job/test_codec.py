@@ -246,7 +246,7 @@ def test_positional_and_keyword_arguments_reach_the_same_parameters_as_in_a_dire
     assert signature.bind(*got[0], **got[1]) == signature.bind(*args, **kwargs)
 
 
-def test_omitted_argument_gets_its_default_when_a_later_argument_must_be_passed_by_position() -> None:
+def test_gaps_in_positional_arguments_are_filled_with_their_defaults() -> None:
     assert Codec.for_function(variadic).decode_args('{"a":1,"rest":[7]}') == ((1, 2, 7), {})
     assert Codec.for_function(plain).decode_args('{"a":1,"c":2.5}') == ((1,), {"c": 2.5})
 

@@ -16,7 +16,7 @@ AMOUNTS = st.decimals(0, 10**15, allow_nan=False, allow_infinity=False, places=1
 
 @pytest.mark.slow
 @given(AMOUNTS)
-def test_cost_with_twelve_decimal_places_loses_no_precision_when_converted_for_summing(amount: Decimal):
+def test_cost_totals_keep_twelve_decimal_places_exactly(amount: Decimal):
     total = total_of(amount_of("cost", amount))
 
     assert total is not None
@@ -32,7 +32,7 @@ def test_invalid_amount_is_refused_and_not_summed(amount: object):
     assert total_of(str(amount)) is None
 
 
-def test_single_cost_keeps_thirty_decimal_places_but_totals_use_only_twelve():
+def test_costs_are_stored_exactly_but_summed_with_twelve_decimal_places():
     text = amount_of("cost", "0.123456789012345678901234567890")
 
     assert text == "0.123456789012345678901234567890"
@@ -53,7 +53,7 @@ def test_model_name_is_empty_when_the_usage_details_contain_no_valid_one(details
     assert model_of(details) == ""
 
 
-def test_cost_is_attributed_to_the_tenant_of_the_job_or_else_to_its_tenant_tag():
+def test_cost_goes_to_the_tenant_of_a_job_or_else_to_its_tenant_tag():
     assert tenant_of(Options(fair="acme", tags={"tenant": "other"})) == "acme"
     assert tenant_of(Options(tags={"tenant": "other"})) == "other"
     assert tenant_of(Options()) == ""

@@ -108,7 +108,7 @@ def test_formatted_duration_parses_back_within_five_percent(us: int) -> None:
 
 
 @given(st.integers(0, MAX_US), st.integers(0, MAX_US))
-def test_shorter_duration_is_never_displayed_as_longer_than_a_longer_one(one: int, other: int) -> None:
+def test_formatting_durations_preserves_their_order(one: int, other: int) -> None:
     shorter, longer = sorted((one, other))
     assert to_us(format_us(shorter), name="x") <= to_us(format_us(longer), name="x")
 

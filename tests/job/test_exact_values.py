@@ -95,7 +95,8 @@ def test_datetime_argument_keeps_its_named_time_zone(hint: Any, value: Any) -> N
     assert set(map(repr, arrivals(hint, value))) == {repr(value)}
 
 
-def test_time_zone_name_is_stored_as_trailing_whitespace_that_leaves_the_json_unchanged() -> None:
+def test_datetime_with_a_named_time_zone_is_still_stored_as_plain_iso_json() -> None:
+    """The name of the zone is encoded in trailing whitespace."""
     text = taking(datetime).encode_args((MORNING,), {})
     assert text.rstrip(" \t") == '{"value":"2030-03-30T09:00:00+01:00"}'
     assert json.loads(text) == {"value": "2030-03-30T09:00:00+01:00"}
@@ -103,7 +104,8 @@ def test_time_zone_name_is_stored_as_trailing_whitespace_that_leaves_the_json_un
 
 
 @pytest.mark.parametrize("whitespace", ["", "\t", " \t", "\t" * 17, " " * 16 + "\t", "\n"])
-def test_trailing_whitespace_that_encodes_no_metadata_is_ignored_when_decoding_arguments(whitespace: str) -> None:
+def test_trailing_whitespace_after_json_arguments_is_ignored(whitespace: str) -> None:
+    """This whitespace encodes no metadata."""
     assert taking(int).decode_args('{"value":7}' + whitespace) == ((7,), {})
 
 
@@ -236,7 +238,7 @@ class Page(pydantic.BaseModel, Generic[T]):
     items: list[T]
 
 
-def test_exactly_representable_integer_and_unparametrized_generic_model_are_accepted_as_results() -> None:
+def test_values_that_convert_to_the_hinted_type_without_loss_are_accepted() -> None:
     assert arrivals(float, 2**60) == [2.0**60] * 6
     assert taking(Page[int]).encode_result(Page(items=[1])) == '{"items":[1]}'
 
@@ -257,7 +259,7 @@ class Note:
         (Address, {"city": b"Oslo"}),
     ],
 )
-def test_bytes_are_refused_instead_of_arriving_as_base64_text_when_the_hint_expects_text(hint: Any, value: Any) -> None:
+def test_bytes_are_rejected_where_the_type_hint_expects_a_string(hint: Any, value: Any) -> None:
     codec = taking(hint)
     with pytest.raises(PayloadError, match="Base64"):
         codec.decode_result(encode_event("answer", value, max_bytes=1_000))
@@ -306,7 +308,7 @@ def test_parameter_without_a_type_hint_accepts_the_values_that_json_dumps_accept
     assert codec.decode_result(codec.encode_result(value)) == expected
 
 
-def test_whole_float_in_json_is_accepted_for_an_int_parameter() -> None:
+def test_int_parameter_accepts_a_float_without_a_fractional_part() -> None:
     def task(count: int | None, rows: list[Approved], paid: Paid, other: Any, either: int | float) -> None: ...  # noqa: PYI041  the union is the test
 
     codec = Codec.for_function(task)

@@ -29,13 +29,11 @@ def test_error_rate_above_five_percent_is_unhealthy(succeeded: int, errors: int,
 @pytest.mark.parametrize(
     ("succeeded", "errors", "healthy"), [(0, 1, True), (1, 1, True), (0, 5, True), (14, 5, True), (13, 6, False)]
 )
-def test_queue_or_worker_with_few_runs_becomes_unhealthy_only_after_more_than_five_errors(
-    succeeded: int, errors: int, healthy: bool
-):
+def test_low_traffic_is_still_considered_healthy_with_up_to_five_errors(succeeded: int, errors: int, healthy: bool):
     assert evaluate_health(RULES, HEALTHY, HealthTally(succeeded, errors)).healthy is healthy
 
 
-def test_unhealthy_queue_or_worker_becomes_healthy_again_when_it_runs_no_jobs():
+def test_unhealthy_status_clears_when_there_are_no_recent_runs():
     assert evaluate_health(RULES, ILL, HealthTally()) == HEALTHY
     assert not evaluate_health(RULES, ILL, HealthTally(0, 1)).healthy, "what runs still fails"
 
@@ -63,15 +61,13 @@ def test_queue_or_worker_is_unhealthy_after_more_than_five_errors_and_no_success
         (0, 2, False),
     ],
 )
-def test_unhealthy_queue_or_worker_recovers_when_errors_become_rare_or_no_jobs_run(
-    succeeded: int, errors: int, healthy: bool
-):
+def test_health_status_recovers_once_errors_become_rare_or_stop(succeeded: int, errors: int, healthy: bool):
     found = evaluate_health(RULES, ILL, HealthTally(succeeded, errors))
     assert found.healthy is healthy
     assert bool(found.because) is not healthy
 
 
-def test_error_rate_of_four_percent_leaves_the_health_status_unchanged():
+def test_borderline_error_rate_leaves_the_health_status_unchanged():
     """Four errors in a hundred are too few to become unhealthy, and too many to recover."""
     tally = HealthTally(96, 4)
     assert evaluate_health(RULES, HEALTHY, tally).healthy

@@ -205,7 +205,7 @@ def test_invalid_arguments_are_refused_when_a_task_is_enqueued_by_name(arguments
 
 @pytest.mark.slow
 @given(st.recursive(FINE | BAD, lambda inner: st.lists(inner, max_size=3), max_leaves=4))
-def test_encoding_refuses_exactly_the_payloads_that_the_full_validation_finds_invalid(value: Any) -> None:
+def test_encoder_and_validator_agree_on_which_payloads_are_invalid(value: Any) -> None:
     try:
         text_of(value)
     except PayloadError:

@@ -21,7 +21,7 @@ def held(*suspicions: int, claimed_at: int = 0) -> list[HeldJob]:
     return [HeldJob(bytes([n]), 0, count, claimed_at) for n, count in enumerate(suspicions)]
 
 
-def test_job_that_ran_alone_when_its_worker_crashed_is_blamed_but_not_delayed() -> None:
+def test_sole_suspect_of_a_worker_crash_is_retried_without_delay() -> None:
     assert assign_blame(held(LAST), 5) == Judgement([], {})
     assert assign_blame(held(LAST, 0, STAGGER_SUSPICIONS - 2), 5) == Judgement([], {})
 
@@ -30,18 +30,18 @@ def test_jobs_are_not_delayed_after_only_a_few_worker_crashes() -> None:
     assert assign_blame(held(*[STAGGER_SUSPICIONS - 2] * 10), 5) == Judgement([], {})
 
 
-def test_jobs_that_were_in_several_worker_crashes_together_are_restarted_at_different_times() -> None:
+def test_jobs_suspected_of_crashing_workers_are_restarted_at_different_times() -> None:
     spared, later = assign_blame(held(STAGGER_SUSPICIONS - 1, STAGGER_SUSPICIONS - 1, STAGGER_SUSPICIONS - 1), 5)
     assert spared == []
     assert later == {b"\x01": MIN_GAP_US, b"\x00": 2 * MIN_GAP_US}
 
 
-def test_newest_of_several_jobs_suspected_of_a_worker_crash_is_rerun_without_delay() -> None:
+def test_newest_job_is_retried_first_after_repeated_worker_crashes() -> None:
     old, young = held(STAGGER_SUSPICIONS, claimed_at=1), [HeldJob(b"young", 0, STAGGER_SUSPICIONS - 1, 9)]
     assert assign_blame(old + young, 10).later.keys() == {b"\x00"}
 
 
-def test_delay_between_jobs_suspected_of_a_worker_crash_grows_with_crash_count_and_run_time() -> None:
+def test_retries_of_jobs_are_spaced_further_apart_after_repeated_worker_crashes() -> None:
     hour = 3_600_000_000
     waits = [
         assign_blame(held(count, count), now).later[b"\x00"]
@@ -55,12 +55,12 @@ def test_delay_between_jobs_suspected_of_a_worker_crash_grows_with_crash_count_a
     assert waits == [MIN_GAP_US, 2 * MIN_GAP_US, 4 * MIN_GAP_US, 2 * MAX_GAP_US]
 
 
-def test_job_involved_in_the_most_worker_crashes_is_blamed_and_the_other_jobs_are_not() -> None:
+def test_only_the_job_involved_in_the_most_worker_crashes_is_blamed() -> None:
     assert assign_blame(held(LAST, LAST - 1, STAGGER_SUSPICIONS - 1), 5) == Judgement([b"\x01", b"\x02"], {})
 
 
 @given(st.lists(st.integers(0, LAST), max_size=6))
-def test_job_is_marked_as_poison_only_if_it_was_in_more_worker_crashes_than_every_other_job(
+def test_only_the_job_with_the_most_worker_crashes_is_marked_as_poison(
     suspicions: list[int],
 ) -> None:
     jobs = held(*suspicions)

@@ -124,9 +124,7 @@ def test_counting_the_due_times_of_a_cron_expression_agrees_with_listing_them_on
     ("0 */2 * * *", False, False),
     ("0 2 * * *", False, False),
 ])  # fmt: skip
-def test_cron_fires_twice_in_a_repeated_dst_hour_only_if_it_is_hourly_or_has_a_wildcard_minute(
-    text: str, hourly: bool, repeats: bool
-) -> None:
+def test_cron_parser_detects_which_schedules_repeat_when_clocks_go_back(text: str, hourly: bool, repeats: bool) -> None:
     cron = parse(text)
     assert (cron.hourly, cron.repeats) == (hourly, repeats)
 

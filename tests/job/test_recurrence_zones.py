@@ -236,7 +236,7 @@ def test_hourly_and_15_minute_schedules_keep_their_spacing_across_daylight_savin
 
 
 @pytest.mark.parametrize("zone", [zone for zone in ZONES if changes(zone)])
-def test_daily_run_moves_to_the_end_of_a_skipped_dst_hour_and_fires_only_once_in_a_repeated_hour(zone: str) -> None:
+def test_daily_schedule_fires_exactly_once_when_daylight_saving_time_starts_or_ends(zone: str) -> None:
     for change, shift in changes(zone):
         before = offset_at(zone_of(zone), change - 1)
         inside = change + before + shift // 2  # In an overlap the shift is negative, so this lies before the change.

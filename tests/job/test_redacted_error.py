@@ -114,7 +114,7 @@ def test_secret_in_a_source_line_of_a_traceback_is_redacted():
     assert "written-in-the-source" not in all_texts(caught.value)
 
 
-def test_unclosed_bracket_after_a_secret_name_does_not_redact_the_rest_of_the_traceback():
+def test_unclosed_bracket_does_not_make_redaction_hide_the_rest_of_a_traceback():
     stack = 'Traceback (most recent call last):\n  File "a.py", line 1, in f\n    secrets = {\n'
     rest = '  File "a.py", line 7, in g\n    rates[currency]\nKeyError: 7\n'
     assert redact_traceback(stack + rest).endswith(rest)
@@ -141,7 +141,7 @@ PIECES = [
 @pytest.mark.slow
 @settings(derandomize=True, max_examples=200)
 @given(st.text(st.characters(exclude_categories=["Cs"])), st.lists(st.sampled_from(PIECES)).map("".join))
-def test_printable_exception_can_be_rebuilt_from_any_stored_error_message_and_traceback(description, stack):
+def test_any_stored_error_can_be_formatted_as_a_traceback(description, stack):
     assert traceback.format_exception(RedactedError(description, stack).exception())
 
 

@@ -57,7 +57,7 @@ def test_comma_separated_capabilities_from_the_command_line_are_parsed(text: str
 
 @pytest.mark.slow
 @given(NEEDS)
-def test_capabilities_given_on_the_command_line_equal_the_same_ones_given_as_a_dictionary(
+def test_worker_capabilities_can_be_given_as_a_string_or_a_dictionary(
     needs: dict[str, Any],
 ) -> None:
     assert parse(",".join(tokens(needs))) == tokens(needs)

@@ -175,7 +175,8 @@ def test_circuit_breaker_counts_only_the_errors_that_it_is_configured_to_count(
     assert breaker.counts(error) is counted
 
 
-def test_exception_group_priority_is_reject_then_cancel_then_retry_later_then_snooze() -> None:
+def test_most_severe_exception_in_a_group_decides_the_job_outcome() -> None:
+    """From most to least severe: Reject, Cancel, RetryLater, Snooze."""
     soon, late, once, stop, never = Snooze(1), Snooze(60), RetryLater(5), Cancel("no"), Reject("bad")
     for heard, others in (
         (soon, [ValueError()]),

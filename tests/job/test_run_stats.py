@@ -42,9 +42,7 @@ def times(*took_us: int) -> DurationHistogram:
         (Ended.RELEASE, State.READY, RunResult.RELEASED),
     ],
 )
-def test_run_is_classified_for_statistics_by_how_it_ended_and_the_resulting_job_state(
-    ended: Ended, to: State, came: RunResult
-) -> None:
+def test_each_run_outcome_maps_to_its_statistics_category(ended: Ended, to: State, came: RunResult) -> None:
     assert classify_run(ended, to) is came
 
 
@@ -119,7 +117,7 @@ def test_failed_and_dead_lettered_runs_count_as_errors_but_postponed_runs_do_not
     assert (figure.processed, figure.errors, figure.failure_rate) == (8, 2, 0.25)
 
 
-def test_combining_run_statistics_adds_the_counts_and_keeps_the_maximum_of_the_longest_times() -> None:
+def test_merging_statistics_adds_the_counts_and_keeps_the_longest_durations() -> None:
     rows = [[n] * len(COLUMNS) for n in (1, 2)]
     assert RunCounters.sum(rows).counts == (3,) * (len(COLUMNS) - 2) + (2, 2), "but for the longest times"
     assert RunCounters.sum([]) == RunCounters()

@@ -81,7 +81,7 @@ events.EventLogger(SystemClock())("job.dead", task="pay", job="1")
 """
 
 
-def test_exiting_process_waits_until_a_slow_logging_filter_has_handled_the_last_record():
+def test_slow_logging_filter_finishes_before_the_process_exits():
     output = subprocess.check_output([sys.executable, "-c", SLOW_HANDLER], text=True, timeout=60)
 
     assert output == "handled job.dead\n"

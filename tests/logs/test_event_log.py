@@ -59,7 +59,8 @@ def test_human_readable_log_line_contains_the_level_the_message_and_the_event_fi
 
 
 @pytest.mark.parametrize("form", ["pretty", "json"])
-def test_event_field_named_epoch_is_renamed_to_claim_in_the_log_output(logger: logging.Logger, form: str) -> None:
+def test_log_uses_the_public_field_name_for_the_run_number(logger: logging.Logger, form: str) -> None:
+    """The field counts the runs of a job, and `claim` is its public name."""
     (line,) = written(logger, form, ("job.fenced", {"job": "0192", "epoch": 2}))
     assert "epoch" not in line
     assert "claim=2" in line or json.loads(line)["claim"] == 2
@@ -120,7 +121,7 @@ def test_event_below_log_level_is_not_logged(logger: logging.Logger) -> None:
     assert written(logger, "pretty", ("lease.renewed", {}), level="info") == []
 
 
-def test_scheduled_run_skipped_because_the_previous_run_is_unfinished_is_logged_at_info_level(
+def test_skipped_scheduled_run_is_logged_at_info_level(
     logger: logging.Logger,
 ) -> None:
     fields = {"schedule": "tick", "count": 3, "reason": "the previous run had not finished"}

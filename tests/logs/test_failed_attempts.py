@@ -107,7 +107,7 @@ def test_log_record_of_a_job_that_failed_in_a_child_process_includes_the_traceba
     assert "frames: ['pay', 'rate_of']" in Folder(tmp_path, RELET_URL=shared_url).python("shop.py")
 
 
-def test_failed_workflow_step_is_logged_even_when_the_workflow_catches_the_error(app, caplog):
+def test_failed_flow_step_is_logged_even_when_the_flow_catches_the_error(app, caplog):
     step = app.task(name="pay", retry=Retry(2, backoff=lambda failed: 0.01))(fails)
 
     @app.task(name="order")

@@ -50,7 +50,7 @@ def test_repeated_database_errors_during_an_outage_are_recorded_as_one_period_of
     assert process.unrecorded() == [Downtime(10 * SECOND, SECOND, REFUSED)]
 
 
-def test_lock_timeout_followed_by_another_wait_for_a_lock_is_recorded_as_one_period_of_downtime(
+def test_consecutive_waits_for_a_database_lock_count_as_one_outage(
     process: Process,
 ) -> None:
     process.live(30 * SECOND)
@@ -60,7 +60,7 @@ def test_lock_timeout_followed_by_another_wait_for_a_lock_is_recorded_as_one_per
     assert process.unrecorded((now - 18 * SECOND, now)) == [Downtime(50 * SECOND, 0, REFUSED)]
 
 
-def test_short_waits_and_unrelated_errors_are_not_downtime(process: Process) -> None:
+def test_brief_database_errors_are_not_recorded_as_downtime(process: Process) -> None:
     process.refused(StoreUnavailable("a moment"))
     process.connectivity.record_failure(ValueError(), -MINUTE)
     process.live(MINUTE)
@@ -68,14 +68,14 @@ def test_short_waits_and_unrelated_errors_are_not_downtime(process: Process) -> 
     assert process.unrecorded() == []
 
 
-def test_downtime_stays_pending_until_it_is_marked_as_written_to_the_database(process: Process) -> None:
+def test_downtime_is_kept_in_memory_until_it_has_been_saved(process: Process) -> None:
     process.refused(Contended("the database is locked"), 10 * SECOND)
     assert process.unrecorded() == process.unrecorded(), "the store did not hear it"
     process.tracker.mark_recorded()
     assert process.unrecorded() == []
 
 
-def test_downtime_during_a_database_call_is_blamed_on_suspension_if_the_process_was_suspended(process: Process) -> None:
+def test_suspended_process_is_not_mistaken_for_a_database_outage(process: Process) -> None:
     process.live(MINUTE)
     began = process.clock.steady()
     process.clock.advance(10 * MINUTE)
@@ -99,14 +99,14 @@ def test_time_during_which_a_cpu_bound_job_holds_the_gil_is_not_counted_as_downt
 
 
 @pytest.mark.parametrize("every_s", [1, 3, 6])
-def test_outage_stays_one_period_when_downtime_is_read_during_it(process: Process, every_s: int) -> None:
+def test_ongoing_outage_counts_as_one_however_often_it_is_checked(process: Process, every_s: int) -> None:
     for _ in range(18 // every_s):
         process.live(every_s * SECOND, lambda: process.refused(StoreUnavailable("it restarts")))
         process.unrecorded()
     assert process.unrecorded() == [Downtime(17 * SECOND, 0, REFUSED)]
 
 
-def test_outage_that_continues_after_it_was_written_is_reported_again_with_its_original_start(process: Process) -> None:
+def test_ongoing_outage_keeps_its_start_time_after_being_saved(process: Process) -> None:
     process.refused(Contended("the database is locked"), 10 * SECOND)
     process.unrecorded()
     process.tracker.mark_recorded()

@@ -31,9 +31,8 @@ WITHOUT_ITEMS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("task_class", "scenario"), SCENARIOS, ids=[function.__name__ for _, function in SCENARIOS])
-def test_maintenance_skips_a_failing_item_reports_it_once_and_processes_it_after_it_is_repaired(
-    rig: Rig, task_class: type, scenario: Scenario
-):
+def test_maintenance_skips_a_failing_item_until_it_is_repaired(rig: Rig, task_class: type, scenario: Scenario):
+    """The item is reported once."""
     task, items, left = scenario(rig)
     assert type(task) is task_class
 
@@ -59,7 +58,7 @@ def test_maintenance_skips_a_failing_item_reports_it_once_and_processes_it_after
     assert (count_left(), rig.failed_items(), rig.named("chore.failed")) == (0, items, [])
 
 
-def test_every_maintenance_task_that_processes_items_has_a_test_scenario_with_a_failing_item():
+def test_failure_scenarios_cover_every_maintenance_task_that_needs_one():
     names = [module.name for module in pkgutil.walk_packages(relet.maintain.__path__, "relet.maintain.")]
     modules = [
         importlib.import_module(name) for name in (*names, "relet.work.maintenance", "relet.web.remote.maintenance")

@@ -63,7 +63,8 @@ def test_maintenance_task_runs_once_at_startup_and_then_only_when_it_has_work_to
         store.close()
 
 
-def test_worker_that_is_notified_of_new_jobs_polls_once_soon_after_going_idle_and_then_rarely():
+def test_idle_worker_polls_rarely_when_notifications_are_available():
+    """It polls once soon after it becomes idle."""
     timer = PollTimer(2 * SECOND, Random(0))
     timer.has_notifier = True
 
@@ -75,7 +76,8 @@ def test_worker_that_is_notified_of_new_jobs_polls_once_soon_after_going_idle_an
     assert timer.due_at() == MS
 
 
-def test_surplus_idle_worker_polls_for_maintenance_rarely_unless_work_is_due_or_a_peer_leaves():
+def test_idle_worker_polls_less_often_when_enough_other_workers_are_polling():
+    """It speeds up when work is due or a peer leaves."""
     clock = ManualClock()
     store = open_store("sqlite:///:memory:", clock)
     worker = Worker(store)
@@ -97,7 +99,7 @@ def test_surplus_idle_worker_polls_for_maintenance_rarely_unless_work_is_due_or_
     store.close()
 
 
-def test_surplus_idle_worker_leaves_deleting_old_jobs_to_its_peers():
+def test_idle_worker_leaves_cleanup_to_other_workers_if_enough_are_running():
     clock = ManualClock()
     store = open_store("sqlite:///:memory:", clock)
     worker = Worker(store)

@@ -35,7 +35,7 @@ def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("small_batches")
 @pytest.mark.parametrize("waiting_for", ["time", "parent"])
-def test_jobs_become_ready_even_when_maintenance_fails_on_many_jobs_ahead_of_them(rig: Rig, waiting_for: str):
+def test_many_broken_jobs_do_not_keep_later_jobs_from_becoming_ready(rig: Rig, waiting_for: str):
     parent = put_new(rig.store)
     worker = Worker(rig.store)
     worker.end(worker.take())
@@ -60,7 +60,7 @@ def test_jobs_become_ready_even_when_maintenance_fails_on_many_jobs_ahead_of_the
 
 
 @pytest.mark.slow
-def test_bulk_cancel_skips_jobs_that_cause_database_errors_and_finishes_once_they_are_repaired(rig: Rig):
+def test_bulk_cancel_skips_broken_jobs_until_they_are_repaired(rig: Rig):
     put(rig.store, *news(STEP_SIZE + 1, task="bad"), *news(3))
     begin_bulk_cancel(rig, "default")
     rig.refuse("delete", "ready", "task", "bad")
@@ -75,7 +75,7 @@ def test_bulk_cancel_skips_jobs_that_cause_database_errors_and_finishes_once_the
     assert (rig.count("ready"), rig.count("bulk_action where state = 'done'")) == (0, 1)
 
 
-def test_bulk_cancel_finishes_even_when_an_unrelated_waiting_job_causes_a_database_error(rig: Rig):
+def test_bulk_cancel_finishes_despite_a_database_error_on_an_unrelated_job(rig: Rig):
     child = new(after=(After(put_new(rig.store)),))
     rig.enqueue_untied(child, new(queue="a"))
     rig.refuse("update", "waiting", "job_id", child.id)
@@ -87,7 +87,7 @@ def test_bulk_cancel_finishes_even_when_an_unrelated_waiting_job_causes_a_databa
     assert rig.count("bulk_action where state = 'done'") == 1
 
 
-def test_database_error_caused_by_one_job_is_raised_to_callers_outside_background_maintenance(rig: Rig):
+def test_direct_store_call_raises_instead_of_skipping_a_broken_job(rig: Rig):
     due_job(rig)
 
     with pytest.raises(StoreError, match=REFUSAL):
@@ -120,7 +120,7 @@ class Failing:
 
 
 @pytest.mark.parametrize("rig", ["sqlite"], indirect=True)
-def test_failing_maintenance_task_keeps_backing_off_while_other_maintenance_tasks_succeed(rig: Rig):
+def test_backoff_of_a_failing_maintenance_task_is_not_reset_by_other_tasks(rig: Rig):
     failing = Failing()
     healthy = tasks.ResolveDependencies()
     runner = rig.runner(failing, healthy)
@@ -133,7 +133,7 @@ def test_failing_maintenance_task_keeps_backing_off_while_other_maintenance_task
     assert 'raise KeyError("defect")' in rig.named("chore.failed")[0]["stack"]
 
 
-def test_cluster_still_expires_the_leases_of_other_workers_when_expiring_one_lease_fails():
+def test_cluster_keeps_expiring_worker_leases_after_an_error_on_one_lease():
     bed = ClusterBed()
     rig = Rig(bed)
     sessions = [Worker(rig.store, name).id for name in "abc"]
@@ -182,7 +182,7 @@ class Backlog:
         return taken
 
 
-def test_maintenance_batch_without_failing_items_is_processed_in_one_attempt():
+def test_maintenance_processes_all_items_together_when_none_fails():
     backlog = Backlog([1, 2, 3], {})
     backlog.run()
     assert (backlog.attempts, backlog.quarantine.more_work) == ([[1, 2, 3]], False)
@@ -194,7 +194,7 @@ def test_maintenance_processes_the_rest_of_a_batch_in_order_when_some_items_fail
     assert (backlog.done, backlog.reported) == ([0, 1, 3, 4, 6, 7], ["row 2", "row 5"])
 
 
-def test_failing_maintenance_item_is_retried_with_capped_backoff_and_reported_once_an_hour():
+def test_maintenance_retries_a_failing_row_with_exponential_backoff():
     backlog = Backlog([1], {1: KeyError()})
     tried_at: list[int] = []
     for second in range(HOUR // SECOND + 120):
@@ -208,7 +208,7 @@ def test_failing_maintenance_item_is_retried_with_capped_backoff_and_reported_on
     assert backlog.reported == ["row 1", "row 1"]
 
 
-def test_failing_maintenance_item_with_many_rows_does_not_block_the_next_item():
+def test_maintenance_gets_past_a_long_series_of_rows_that_cause_errors():
     backlog = Backlog([1] * MANY + [2], {1: KeyError()})
     backlog.run()
     for _ in repeat_while(lambda: backlog.quarantine.more_work):
@@ -216,7 +216,7 @@ def test_failing_maintenance_item_with_many_rows_does_not_block_the_next_item():
     assert backlog.done == [2]
 
 
-def test_slow_search_for_the_bad_items_in_a_failed_batch_continues_in_the_next_maintenance_run():
+def test_search_for_corrupt_rows_resumes_later_if_it_runs_out_of_time():
     backlog = Backlog(list(range(BATCH)), {row: KeyError() for row in range(3)}, attempt_us=SEARCH_US)
     backlog.run()
     assert (backlog.reported, backlog.quarantine.more_work) == (["row 0"], True)
@@ -226,7 +226,7 @@ def test_slow_search_for_the_bad_items_in_a_failed_batch_continues_in_the_next_m
 
 
 @pytest.mark.parametrize("kind", [StoreUnavailable, Contended, OutcomeUnknown, StoreFull, SchemaMismatch])
-def test_maintenance_does_not_blame_an_item_for_a_database_outage(kind: type[StoreError]):
+def test_maintenance_does_not_mistake_a_database_outage_for_a_broken_row(kind: type[StoreError]):
     backlog = Backlog([1, 2, 3, 4], {2: KeyError(), 3: kind("away")})
 
     with pytest.raises(kind):
@@ -249,7 +249,7 @@ def test_maintenance_falls_back_to_one_item_at_a_time_when_a_batch_statement_fai
     assert events == [("maintenance.batch_failed", "KeyError: 'only as a whole'")] * 2
 
 
-def test_batch_failure_is_reported_even_when_each_of_its_items_succeeds_on_its_own():
+def test_maintenance_reports_a_failed_batch_even_if_retrying_each_item_succeeds():
     events = []
     rows = [1, 2]
 
@@ -263,7 +263,7 @@ def test_batch_failure_is_reported_even_when_each_of_its_items_succeeds_on_its_o
     assert (rows, events) == ([], ["maintenance.batch_failed"])
 
 
-def test_ordered_job_can_be_enqueued_although_a_row_for_a_different_ordering_key_is_corrupt(rig: Rig):
+def test_corrupt_row_of_one_order_key_does_not_block_other_keys(rig: Rig):
     rig.enqueue_untied(new(options=Options(order="b")))
     rig.damage("order_arrival", "keys", "size = 1")
 
@@ -278,7 +278,7 @@ class AlwaysItemByItem(Isolation):
         return item_by_item()
 
 
-def test_making_due_jobs_ready_one_by_one_writes_the_same_rows_as_doing_it_in_one_batch(rig: Rig):
+def test_delayed_jobs_become_ready_the_same_way_individually_and_in_bulk(rig: Rig):
     rig.store.declare_limits({"api": QueueRule(2)}, "code")
     columns = "queue, rank, needs, flags, epoch, attempt, crashes, suspicions, releases"
     written = []
@@ -302,7 +302,7 @@ def test_making_due_jobs_ready_one_by_one_writes_the_same_rows_as_doing_it_in_on
     assert [len(rows) for rows in written[0][1]] == [4, 1]
 
 
-def test_maintenance_reaches_the_newest_item_without_first_trying_all_older_failing_items():
+def test_rows_that_cause_errors_do_not_block_the_maintenance_of_newer_rows():
     failing = 10 * BATCH
     backlog = Backlog(list(range(failing + 1)), {row: KeyError() for row in range(failing) if row != 5}, SEARCH_US)
     for _ in range(11):

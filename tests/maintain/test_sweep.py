@@ -18,7 +18,7 @@ class Unreliable:
             raise StoreUnavailable("The database is down.")
 
 
-def test_sweep_stops_reporting_a_failure_once_the_failed_task_succeeds(rig: Rig) -> None:
+def test_maintenance_stops_reporting_a_failure_once_the_failed_task_succeeds(rig: Rig) -> None:
     task = Unreliable()
     runner = rig.runner(task)
     runner.start()

@@ -117,9 +117,8 @@ def test_jobs_run_unchanged_after_interrupted_moves_between_sqlite_postgres_and_
     assert office.runs["sell"] == list(range(len(producer.accepted_by)))
 
 
-def test_cluster_init_from_a_database_closes_that_database_and_can_be_repeated_after_a_kill(
-    cli: Cli, new_store: NewStore
-):
+def test_interrupted_conversion_of_a_database_to_a_cluster_can_be_retried(cli: Cli, new_store: NewStore):
+    """Afterwards the source database refuses new jobs."""
     source = with_jobs(new_store("sqlite"))
     assert warm.run([sys.executable, "-c", KILLED_INIT, *free_addresses()]).returncode == -signal.SIGKILL
     assert cli("cluster", "init", "--from", "store0.db", *free_addresses()).status == Exit.OK
@@ -130,9 +129,8 @@ def test_cluster_init_from_a_database_closes_that_database_and_can_be_repeated_a
     assert "out of date" in cli("cluster", "init", "--yes", "--from", "store0.db", *free_addresses()).err
 
 
-def test_cluster_init_never_modifies_a_backup_and_reopens_the_source_database_after_an_error(
-    cli: Cli, new_store: NewStore
-):
+def test_failed_conversion_to_a_cluster_leaves_the_source_database_usable(cli: Cli, new_store: NewStore):
+    """A backup that is used as the source is not modified."""
     source = with_jobs(new_store("sqlite"))
     backup = Path(cli("backup", "backups", "--url", source, "--json").json["file"])
     content = backup.read_bytes()

@@ -41,15 +41,13 @@ def test_every_copied_table_has_a_key_and_matching_columns_in_sqlite_and_postgre
             assert sqlite.key[0] == OWNER_COLUMNS.get(table, sqlite.key[0])
 
 
-def test_move_knows_every_sequence_and_counter_in_the_schema(new_store: NewStore, migrated_pg_url: str):
+def test_moving_a_database_covers_every_sequence_and_counter_in_the_schema(new_store: NewStore, migrated_pg_url: str):
     sequences = run_sql(migrated_pg_url, "select sequencename from pg_sequences where schemaname = 'relet'")
     assert {name for (name,) in sequences} == {*DERIVED_SEQUENCES, *(f"{name}_seq" for name in COUNTERS)}
     assert {name for (name,) in run_sql(new_store("sqlite"), "select name from relet.counter")} == set(COUNTERS)
 
 
-def test_every_insert_trigger_is_either_disabled_during_a_move_or_known_to_be_harmless(
-    new_store: NewStore, migrated_pg_url: str
-):
+def test_move_disables_every_insert_trigger_that_is_not_known_to_be_harmless(new_store: NewStore, migrated_pg_url: str):
     harmless = {"ready_ring", "limit_changed", "tell", "tell_new", "order_arrived"}
     triggers = run_sql(migrated_pg_url, "select tgname from pg_trigger where tgtype & 4 <> 0")
     assert {name for (name,) in triggers} - harmless == set(SUSPENDED_TRIGGERS.values())

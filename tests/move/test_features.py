@@ -28,7 +28,7 @@ def add_finished_job(url: str, job_id: bytes, args: str = "{}") -> None:
     run_sql(url, finished, id=job_id)
 
 
-def test_sample_workload_gives_the_expected_runs_when_the_database_is_not_moved(office: Office, new_store: NewStore):
+def test_sample_workload_runs_correctly_without_a_database_move(office: Office, new_store: NewStore):
     url = new_store("sqlite")
     office.begin(url)
     office.finish(url)
@@ -50,7 +50,7 @@ def test_unfinished_jobs_can_run_in_the_new_database_before_finished_jobs_are_co
     assert dump(target)["outbox"] == [], "the history must not cause webhook events"
 
 
-def test_ready_jobs_with_the_same_queue_position_keep_their_order_when_moved_to_sqlite(new_store: NewStore):
+def test_moving_from_postgres_to_sqlite_keeps_the_order_of_ready_jobs(new_store: NewStore):
     source, target = new_store("postgres"), new_store("sqlite")
     with closing(App(source)) as app:
         ids = [enqueue(app).id.bytes for _ in range(4)]
@@ -62,7 +62,7 @@ def test_ready_jobs_with_the_same_queue_position_keep_their_order_when_moved_to_
     )
 
 
-def test_inbox_rows_with_binary_data_or_invalid_text_can_be_moved_to_postgres(new_store: NewStore):
+def test_move_to_postgres_converts_binary_job_arguments_to_text(new_store: NewStore):
     source, target = new_store("sqlite"), new_store("postgres")
     for args in (b'{"a": 1}', b'"\xff\0"', 7):
         run_sql(source, "insert into relet.inbox (task, args) values ('mail', :args)", args=args)
@@ -72,9 +72,7 @@ def test_inbox_rows_with_binary_data_or_invalid_text_can_be_moved_to_postgres(ne
     assert stored == ['{"a": 1}', r'"\xff\x00"', "7", "new"]
 
 
-def test_recently_finished_jobs_get_daily_partitions_when_moved_into_a_custom_postgres_schema(
-    new_store: NewStore, pg_url: str
-):
+def test_move_to_a_custom_postgres_schema_partitions_recent_jobs_by_day(new_store: NewStore, pg_url: str):
     source = new_store("sqlite")
     target = f"{pg_url}{'&' if '?' in pg_url else '?'}schema=shop"
     recent, ancient = (((SystemClock().now() - days * DAY) // MS).to_bytes(6) + bytes(10) for days in (5, 400))
@@ -85,7 +83,8 @@ def test_recently_finished_jobs_get_daily_partitions_when_moved_into_a_custom_po
     assert run_sql(target, "select id from relet.job_other") == [(ancient,)]
 
 
-def test_finished_jobs_are_copied_in_size_limited_pages_and_the_copy_resumes_after_the_last_page(new_store: NewStore):
+def test_interrupted_copy_of_finished_jobs_resumes_at_the_next_page(new_store: NewStore):
+    """Pages are limited by their size in bytes."""
     source, target = new_store("sqlite"), new_store("sqlite")
     for number in range(1, 6):
         add_finished_job(source, number.to_bytes(16), "x" * (PAGE_BYTES * 2 // 5))
@@ -119,7 +118,7 @@ def test_job_of_a_dead_worker_can_be_requeued_in_the_new_database_after_a_move(n
         assert app.job(job_id).state == "ready"
 
 
-def test_cleanup_in_the_new_database_keeps_the_steps_of_a_partly_copied_workflow(new_store: NewStore):
+def test_cleanup_does_not_delete_flow_steps_from_a_partly_copied_database(new_store: NewStore):
     source, target = new_store("sqlite"), new_store("sqlite")
     with closing(App(source)) as app:
 
@@ -138,7 +137,8 @@ def test_cleanup_in_the_new_database_keeps_the_steps_of_a_partly_copied_workflow
     assert dump(target)["step"] == dump(source)["step"] != []
 
 
-def test_finished_child_jobs_of_a_running_workflow_are_copied_before_the_new_database_opens(new_store: NewStore):
+def test_database_move_copies_finished_child_jobs_together_with_their_running_flow(new_store: NewStore):
+    """They are copied before the new database opens for use."""
     source, target = new_store("sqlite"), new_store("sqlite")
     with closing(App(source)) as app:
 
@@ -156,7 +156,7 @@ def test_finished_child_jobs_of_a_running_workflow_are_copied_before_the_new_dat
     assert dump(target) == dump(source)
 
 
-def test_dead_child_of_a_cancelled_workflow_cannot_be_retried_even_midway_through_a_move(new_store: NewStore):
+def test_new_database_still_refuses_to_retry_a_child_job_of_a_cancelled_flow(new_store: NewStore):
     source, target = new_store("sqlite"), new_store("sqlite")
     with closing(App(source)) as app:
 
@@ -181,7 +181,7 @@ def test_dead_child_of_a_cancelled_workflow_cannot_be_retried_even_midway_throug
         app.dead.retry(child.id)
 
 
-def test_move_copies_a_finished_job_that_is_larger_than_the_page_size(new_store: NewStore):
+def test_moving_the_database_copies_a_very_large_finished_job(new_store: NewStore):
     source, target = new_store("sqlite"), new_store("sqlite")
     for number, size in enumerate((1, PAGE_BYTES + 1, 1), 1):
         add_finished_job(source, number.to_bytes(16), "x" * size)
@@ -193,9 +193,7 @@ def test_move_copies_a_finished_job_that_is_larger_than_the_page_size(new_store:
 
 
 @pytest.mark.parametrize("wait_for_history", [False, True])
-def test_id_of_a_finished_job_prevents_a_second_job_only_once_the_history_has_arrived(
-    new_store: NewStore, wait_for_history: bool
-):
+def test_new_database_knows_old_job_ids_only_after_the_history_is_copied(new_store: NewStore, wait_for_history: bool):
     source, target = new_store("sqlite"), new_store("sqlite")
     job_id = UUID("7b0d9c52-3f0e-4b6a-9d51-0c2a8e4f6a17")
     with closing(App(source)) as app:
@@ -205,7 +203,7 @@ def test_id_of_a_finished_job_prevents_a_second_job_only_once_the_history_has_ar
         assert app.enqueue_by_name("mail", {}, job_id=job_id).state == ("cancelled" if wait_for_history else "ready")
 
 
-def test_history_does_not_overwrite_a_newer_job_with_the_same_id(new_store: NewStore):
+def test_database_move_does_not_overwrite_a_newer_job_in_the_target(new_store: NewStore):
     source, target = new_store("sqlite"), new_store("sqlite")
     for number in (1, 2):
         add_finished_job(source, number.to_bytes(16), "old")

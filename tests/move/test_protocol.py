@@ -79,9 +79,7 @@ def test_move_can_be_rolled_back_at_any_stage_before_the_switch_to_the_new_datab
     assert dump(target) == before
 
 
-def test_move_can_be_rolled_back_without_its_target_and_a_later_move_copies_fresh_data(
-    source: str, target: str, tmp_path: Path
-):
+def test_database_move_can_be_rolled_back_while_the_target_is_unreachable(source: str, target: str, tmp_path: Path):
     move_until("verified", source, target)
     assert roll_back(source, f"postgresql:///gone?host={tmp_path}")
     before = dump(with_jobs(source))
@@ -89,7 +87,7 @@ def test_move_can_be_rolled_back_without_its_target_and_a_later_move_copies_fres
     assert dump(target) == before
 
 
-def test_move_set_to_copy_finished_jobs_first_can_be_rolled_back_while_it_copies_them(source: str, target: str):
+def test_database_move_can_be_rolled_back_while_copying_finished_jobs(source: str, target: str):
     move_until("history", source, target, wait_for_history=True)
     assert not is_open(target)
     roll_back(source, target)
@@ -99,7 +97,7 @@ def test_move_set_to_copy_finished_jobs_first_can_be_rolled_back_while_it_copies
 
 @pytest.mark.parametrize("stage", ["copying", "verified"])
 @pytest.mark.parametrize("other", [move, roll_back])
-def test_move_stops_if_a_second_command_finishes_it_or_rolls_it_back(
+def test_database_move_stops_if_another_move_command_takes_over(
     source: str, target: str, stage: str, other: Callable[..., object]
 ):
     before = dump(source)

@@ -47,7 +47,7 @@ def advance(app: App, steps: int = 100) -> None:
                 return
 
 
-def test_job_listing_bulk_preview_and_dry_run_find_the_same_number_of_jobs_for_each_filter(app: App):
+def test_bulk_preview_and_dry_run_agree_with_the_filtered_job_list(app: App):
     charges(app, "acme", 2, "declined")
     charges(app, "Ünï", 1, "timed out")
     app.enqueue_by_name("charge", {"customer": "x", "fails": "no", "password": "hunter2"}, fair_by="gold")
@@ -75,7 +75,7 @@ def test_job_listing_bulk_preview_and_dry_run_find_the_same_number_of_jobs_for_e
         assert (listed, counted, app.jobs.retry_all(dry_run=True, **query)) == (count,) * 3, query
 
 
-def test_pending_filter_lists_ready_delayed_and_waiting_jobs_newest_first_across_pages(app: App):
+def test_pending_filter_matches_ready_delayed_and_waiting_jobs(app: App):
     charges(app, "acme")
     work_off(app)
     made = [
@@ -89,7 +89,7 @@ def test_pending_filter_lists_ready_delayed_and_waiting_jobs_newest_first_across
     assert app.bulk.preview("cancel", customer="acme", pending=True).matched == len(made)
 
 
-def test_failed_since_filter_matches_on_the_time_of_the_failure_even_after_the_job_was_retried(tmp_path: Path):
+def test_failed_since_filter_still_finds_a_failed_job_after_it_is_requeued(tmp_path: Path):
     clock = ManualClock(SystemClock().now())
     with make_shop(f"sqlite:///{tmp_path / 'jobs.db'}", clock) as app:
         for customer in ("early", "late"):
@@ -157,7 +157,7 @@ def test_undoing_a_bulk_action_restores_only_the_jobs_that_the_action_changed(ap
 
 
 @pytest.mark.usefixtures("by_steps")
-def test_workers_continue_a_bulk_action_in_the_background_until_it_is_stopped(app: App):
+def test_stopping_a_bulk_cancel_leaves_the_remaining_jobs_unchanged(app: App):
     charges(app, "acme", 5)
     counted = app.bulk.preview("cancel", customer="acme")
     assert (counted.matched, len(counted.examples)) == (5, 3)
@@ -218,7 +218,7 @@ def test_bulk_action_with_an_empty_or_invalid_filter_is_refused(app: App):
     assert app.bulk.list() == []
 
 
-def test_filters_on_wait_time_and_run_time_match_a_job_if_any_of_its_attempts_qualifies(tmp_path: Path):
+def test_filtering_jobs_by_duration_considers_every_attempt(tmp_path: Path):
     clock = ManualClock(SystemClock().now())
     with make_shop(f"sqlite:///{tmp_path}/jobs.db", clock) as app:
 

@@ -127,7 +127,7 @@ def test_bulk_rerun_skips_the_jobs_of_a_closed_queue_and_reruns_the_others(app: 
     assert len(app.jobs.list(state="ready")) == 8
 
 
-def test_large_undo_data_of_a_bulk_delete_is_saved_in_several_transactions(
+def test_bulk_delete_of_large_jobs_uses_several_transactions(
     app: App, statements: list[str], monkeypatch: pytest.MonkeyPatch
 ):
     prepare(app, "succeeded", 6)
@@ -141,7 +141,7 @@ def test_large_undo_data_of_a_bulk_delete_is_saved_in_several_transactions(
     assert app.jobs.list() == before
 
 
-def test_undoing_a_bulk_resolve_does_not_reopen_a_later_failure_that_was_resolved_separately(app: App):
+def test_undoing_a_bulk_action_skips_a_dead_letter_that_has_failed_again(app: App):
     prepare(app, "dead", 2)
     action = app.bulk.start("resolve", queue="default")
     job_id = app.jobs.list()[0].id

@@ -77,7 +77,7 @@ def three_for(app: App, verb: str) -> dict[str, Any]:
 
 @pytest.mark.quick_sample(3)
 @pytest.mark.parametrize("verb", VERBS)
-def test_stalled_worker_changes_no_jobs_if_its_bulk_action_was_undone_meanwhile(
+def test_stalled_worker_cannot_continue_a_bulk_action_that_has_been_undone(
     app: App, verb: Any, monkeypatch: pytest.MonkeyPatch
 ):
     given, before = three_for(app, verb), snapshot(app)
@@ -155,7 +155,7 @@ def test_bulk_delete_skips_jobs_that_are_too_large_to_back_up_for_undo(app: App,
     assert states(app, "acme") == ["cancelled"] * 3 + ["ready"] * 3
 
 
-def test_running_job_cancelled_by_two_bulk_actions_is_restored_only_once_when_both_are_undone(app: App):
+def test_job_cancelled_by_two_bulk_actions_is_restored_only_once(app: App):
     charges(app, "acme")
     with closing(ManualWorker(app.open_store, app.ids.session(), app.tasks, app.clock, DAY, ())) as hand:
         claim = hand.claim(["charge"])
@@ -167,7 +167,7 @@ def test_running_job_cancelled_by_two_bulk_actions_is_restored_only_once_when_bo
     assert states(app, "acme") == ["cancelled", "ready"]
 
 
-def test_workflow_cancelled_by_a_bulk_action_runs_its_compensation_steps(app: App, refunds: list[str]):
+def test_flow_cancelled_by_a_bulk_action_runs_its_undo_actions(app: App, refunds: list[str]):
     assert app.bulk.preview("cancel", task="order.undo").matched == 1
     action = app.bulk.start("cancel", queue="default")
     work_off(app)
@@ -175,7 +175,7 @@ def test_workflow_cancelled_by_a_bulk_action_runs_its_compensation_steps(app: Ap
 
 
 @pytest.mark.usefixtures("refunds")
-def test_undoing_a_bulk_postpone_lets_a_workflow_continue_if_its_awaited_event_arrived_meanwhile(app: App):
+def test_undoing_a_bulk_snooze_wakes_a_flow_whose_event_has_arrived(app: App):
     app.bulk.undo(app.bulk.start("snooze", due="1h", task="order").id)
     work_off(app)
     assert states(app, "acme") == ["scheduled"]
@@ -186,7 +186,7 @@ def test_undoing_a_bulk_postpone_lets_a_workflow_continue_if_its_awaited_event_a
     assert states(app, "acme") == ["succeeded"]
 
 
-def test_undo_is_refused_without_the_encryption_key_and_succeeds_when_retried_with_the_key(
+def test_undoing_a_bulk_cancel_of_encrypted_jobs_requires_the_encryption_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     url = f"sqlite:///{tmp_path}/jobs.db"
@@ -201,9 +201,7 @@ def test_undo_is_refused_without_the_encryption_key_and_succeeds_when_retried_wi
             assert states(app, "acme") == ["cancelled", "ready"]
 
 
-def test_jobs_with_the_same_ordering_key_keep_their_order_after_bulk_cancel_undo_and_rerun(
-    app: App, monkeypatch: pytest.MonkeyPatch
-):
+def test_ordered_jobs_keep_their_order_when_a_bulk_cancel_is_undone(app: App, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(bulk_steps, "STEP_SIZE", 2)
     seen: list[int] = []
 
@@ -221,7 +219,7 @@ def test_jobs_with_the_same_ordering_key_keep_their_order_after_bulk_cancel_undo
     assert seen == [*range(5)] * 2
 
 
-def test_job_backup_that_lacks_columns_added_in_a_later_version_can_be_restored(app: App):
+def test_job_backup_from_an_older_schema_can_be_restored(app: App):
     charges(app, "acme")
     work_off(app)
     (job,) = app.jobs.list()

@@ -28,7 +28,7 @@ def test_job_can_expire_while_its_customer_is_paused_or_throttled(app: App, t: H
     assert (job.state, job.info().error) == ("cancelled", "it was not started before it expired")
 
 
-def test_expired_job_of_a_paused_customer_is_replaced_by_a_new_job_with_its_unique_key(app: App, t: Harness):
+def test_expired_job_of_a_paused_customer_frees_its_unique_key(app: App, t: Harness):
     @app.task(name="send", expires="1m", unique="send")
     def send(customer: str) -> None: ...
 
@@ -41,7 +41,7 @@ def test_expired_job_of_a_paused_customer_is_replaced_by_a_new_job_with_its_uniq
     assert old.state == "cancelled"
 
 
-def test_job_that_started_once_its_customer_was_resumed_is_still_retried_after_its_expiry_time(app: App, t: Harness):
+def test_job_that_started_in_time_is_still_retried_after_its_expiry_time(app: App, t: Harness):
     runs: list[str] = []
 
     @app.task(name="send", expires="1m", retry=Retry(2, backoff="fixed", first="1h"))
@@ -57,7 +57,7 @@ def test_job_that_started_once_its_customer_was_resumed_is_still_retried_after_i
 
 
 @pytest.mark.parametrize("paused", ["queue", "customer"])
-def test_test_harness_runs_a_job_as_soon_as_the_pause_of_its_queue_or_customer_ends(app: App, t: Harness, paused: str):
+def test_harness_runs_a_paused_job_as_soon_as_the_pause_ends(app: App, t: Harness, paused: str):
     times: list[int] = []
 
     @app.task(name="send")
@@ -72,7 +72,7 @@ def test_test_harness_runs_a_job_as_soon_as_the_pause_of_its_queue_or_customer_e
     assert times == [began + HOUR]
 
 
-def test_test_harness_does_not_advance_the_clock_for_a_customer_who_is_paused_indefinitely(app: App, t: Harness):
+def test_fake_clock_is_not_advanced_for_jobs_of_a_paused_customer(app: App, t: Harness):
     @app.task(name="send")
     def send(customer: str) -> None: ...
 

@@ -21,9 +21,7 @@ def app() -> App:
     return App("sqlite:///:memory:")
 
 
-def test_retry_scheduled_while_the_clock_was_wrongly_ahead_still_runs_after_its_normal_delay(
-    app: App, t: Harness, bed: Bed
-):
+def test_retry_keeps_its_normal_delay_when_the_clock_is_set_back(app: App, t: Harness, bed: Bed):
     @app.task(name="send", retry=Retry(2, backoff="fixed", first="10m"))
     def send() -> None:
         raise OSError("down")
@@ -53,7 +51,7 @@ def at(day_and_time: str) -> int:
     ],
     ids=["same rules", "earlier", "earlier and overdue", "later", "later, before the moved time has passed"],
 )
-def test_change_of_time_zone_rules_moves_the_next_scheduled_run_without_repeating_the_last_one(
+def test_next_scheduled_run_is_recalculated_when_time_zone_rules_change(
     hour: int, now: str, settled: str, next_at: str
 ):
     # The stored progress is that of 09:00 UTC. Another hour in the rule has the effect of another offset of the zone.
@@ -65,9 +63,9 @@ def test_change_of_time_zone_rules_moves_the_next_scheduled_run_without_repeatin
     assert progress == ScheduleProgress(at(settled), at(next_at))
 
 
-def test_failure_grouping_reads_only_recent_dead_letters_but_includes_those_committed_late(
-    app: App, t: Harness, bed: Bed
-):
+def test_failure_grouping_does_not_miss_a_dead_letter_from_a_slow_transaction(app: App, t: Harness, bed: Bed):
+    """After its first run, the tracker reads only recent dead letters."""
+
     @app.task(name="send")
     def send(error: str) -> None:
         raise Reject(error)
@@ -89,7 +87,7 @@ def test_failure_grouping_reads_only_recent_dead_letters_but_includes_those_comm
     assert causes_after("new", 0) == 3
 
 
-def test_correcting_next_run_times_covers_all_schedules_across_several_pages(app: App, bed: Bed):
+def test_store_corrects_schedules_that_have_a_wrong_next_run_time(app: App, bed: Bed):
     for name in "abc":
 
         def nothing() -> None: ...

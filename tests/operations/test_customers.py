@@ -33,7 +33,7 @@ def app(shared_url: str) -> Iterator[App]:
         yield app
 
 
-def test_job_counts_and_costs_can_be_grouped_by_customer_or_by_an_argument_that_is_not_a_secret(app: App):
+def test_job_counts_can_be_grouped_by_customer_or_by_a_task_argument(app: App):
     charges(app, "acme", 2, "declined")
     work_off(app)
     charges(app, "globex", 3)
@@ -72,7 +72,7 @@ def test_worker_runs_only_one_job_of_a_customer_who_is_throttled_to_one_job_per_
         until(lambda: states(app, "globex") == ["succeeded", "scheduled", "scheduled"])
 
 
-def test_customer_throttle_releases_jobs_at_a_steady_rate_and_releases_the_rest_when_it_expires(tmp_path: Path):
+def test_customer_throttle_lets_jobs_through_at_a_steady_rate_until_it_expires(tmp_path: Path):
     clock = ManualClock()
     with make_shop(f"sqlite:///{tmp_path}/jobs.db", clock) as app:
         charges(app, "globex", 20)
@@ -94,7 +94,7 @@ def test_pausing_a_customer_by_an_invalid_field_name_is_refused_and_changes_noth
     assert (app.customers.holds(), app.bulk.list()) == ([], [])
 
 
-def test_undoing_a_cancel_makes_the_job_ready_if_its_customer_has_been_resumed_meanwhile(app: App):
+def test_restored_job_is_not_held_back_by_a_customer_pause_that_has_ended(app: App):
     charges(app, "globex")
     app.customers.hold("globex")
     action = app.bulk.start("cancel", customer="globex")
@@ -103,7 +103,7 @@ def test_undoing_a_cancel_makes_the_job_ready_if_its_customer_has_been_resumed_m
     assert states(app, "globex") == ["cancelled", "ready"]
 
 
-def test_webhook_fires_once_for_a_new_kind_of_failure_and_once_when_it_returns_after_being_resolved(app: App):
+def test_webhook_fires_once_for_each_new_or_regressed_kind_of_failure(app: App):
     app.webhooks.add("https://hooks.example.com/in", ["cause.new", "cause.returned"], name="ops")
     app.webhooks.add("https://hooks.example.com/in", ["cause.new"], name="others", queues=["other"])
 
@@ -126,19 +126,19 @@ def test_webhook_fires_once_for_a_new_kind_of_failure_and_once_when_it_returns_a
     assert (back.first_seen_at, back.returned_at, back.note) == (first.first_at, back.first_at, "ask the bank")
 
 
-def test_job_with_unreadable_arguments_does_not_prevent_finding_the_customers_of_other_jobs():
+def test_customer_lookup_tolerates_a_job_with_corrupt_arguments():
     args = ['{"shop":{"id":7},"org":"a"}', "{", '{"shop":3,"client_id":1.5}', "[]"]
     assert field_values("args.shop.id", args, [None] * 4) == ["7", "", "", ""]
     assert field_values("customer", args, [None, '{"fair":"gold"}', None, None]) == ["a", "gold", "1.5", ""]
 
 
-def test_customer_is_the_first_usable_argument_of_each_job():
+def test_customer_of_a_job_is_inferred_from_arguments_such_as_customer_or_org():
     args = ['{"org":"b","customer":"a"}', '{"customer":"","org":"b"}', '{"customer":{},"account_id":0}', "{}"]
     assert field_values("customer", args, [None] * 4) == ["a", "b", "0", ""]
 
 
 @pytest.mark.parametrize("state", ["scheduled", "waiting"])
-def test_flood_of_jobs_that_are_not_ready_does_not_hide_other_customers(
+def test_customer_with_many_waiting_jobs_does_not_hide_others_from_the_customer_list(
     app: App, monkeypatch: pytest.MonkeyPatch, state: str
 ):
     monkeypatch.setattr(customers, "MAX_COUNTED", 2)

@@ -103,7 +103,7 @@ def frames(response):
     return [(cursor, kind, json.loads(data)) for cursor, kind, data in found]
 
 
-def test_python_api_cli_and_web_show_which_event_a_workflow_waits_for_without_revealing_secrets(app, site, cli):
+def test_python_api_cli_and_web_show_which_event_a_flow_waits_for_without_revealing_secrets(app, site, cli):
     job, other = started(app), started(app, event="paid:7")
     assert [(step.label, step.state) for step in app.flows.show(job.id).steps] == [
         ("pay", "succeeded"),
@@ -122,7 +122,7 @@ def test_python_api_cli_and_web_show_which_event_a_workflow_waits_for_without_re
 
 
 @pytest.mark.slow
-def test_event_for_a_workflow_can_be_emitted_from_the_python_api_cli_http_api_and_dashboard(app, site, cli):
+def test_event_for_a_flow_can_be_emitted_from_the_python_api_cli_http_api_and_dashboard(app, site, cli):
     jobs = [started(app, event=name) for name in ("python", "command", "a/b ü", "form")]
     assert [app.flows.emit("python", Decision(said), by="ann") for said in (True, False)] == [1, 0]
     assert "delivered to 1" in cli("flows", "emit", "command", '{"approved": true}')
@@ -141,7 +141,7 @@ def test_event_for_a_workflow_can_be_emitted_from_the_python_api_cli_http_api_an
     assert len(app.audit(act="flows.emit")) == 5
 
 
-def test_a_flow_keeps_waiting_after_an_event_with_an_invalid_value_and_shows_the_rejection(app, site, cli):
+def test_flow_rejects_an_invalid_event_value_and_keeps_waiting(app, site, cli):
     job = started(app)
     for value in ("yes", "null", "NaN"):
         cli("flows", "emit", "ok:7", value, status=2)
@@ -152,7 +152,7 @@ def test_a_flow_keeps_waiting_after_an_event_with_an_invalid_value_and_shows_the
     assert "The last event was rejected" in site.get(f"{PAGES}/jobs/{job.id}").text
 
 
-def test_failed_workflow_can_be_undone_once_from_the_python_api_cli_or_http_api(app, site, cli):
+def test_failed_flow_can_be_undone_once_from_the_python_api_cli_or_http_api(app, site, cli):
     jobs = [started(app, bug=True) for _ in range(3)]
     assert "Not undone: pay" in app.why(jobs[0].id)[-1]
     assert "3 dead flows neither finished nor undone" in cli("doctor", status=None)
@@ -170,7 +170,7 @@ def test_failed_workflow_can_be_undone_once_from_the_python_api_cli_or_http_api(
         app.dead.undo(started(app).id)
 
 
-def test_workflow_wait_can_be_skipped_from_the_python_api_cli_http_api_and_dashboard(app, site, cli, capsys):
+def test_operator_can_wake_a_waiting_flow_via_python_cli_http_and_dashboard(app, site, cli, capsys):
     jobs = [started(app) for _ in range(4)]
     assert main(["jobs", "snooze", str(jobs[0].id), "--due", "now", "--url", app.url]) == 0
     assert f"relet flows skip {jobs[0].id} ok:7" in capsys.readouterr().err
@@ -188,7 +188,7 @@ def hidden_fields(page: str, operation: str) -> dict[str, str]:
     return dict(re.findall(r'<input type="hidden" name="(\w+)" value="([^"]*)"', form))
 
 
-def test_dead_workflow_can_be_retried_from_a_given_step_via_python_cli_http_and_dashboard(app, site, cli):
+def test_dead_flow_can_be_retried_from_a_given_step_via_python_cli_http_and_dashboard(app, site, cli):
     links = ["old"]
 
     @app.task(name="export", retry=1)
@@ -215,7 +215,7 @@ def test_dead_workflow_can_be_retried_from_a_given_step_via_python_cli_http_and_
     assert [job.state for job in jobs] == ["succeeded"] * 4
 
 
-def test_a_failed_step_is_shown_as_retrying_and_then_as_stopped_when_the_flow_is_cancelled(app):
+def test_cancelling_a_flow_changes_its_step_from_retrying_to_stopped(app):
     job = started(app, "flaky")
     (step,) = app.flows.show(job.id).steps
     assert (step.state, step.failed_tries, "ZeroDivisionError" in step.error) == ("retrying", 1, True)
@@ -252,7 +252,7 @@ def test_the_event_stream_of_a_flow_reports_each_state_change_of_a_step_once(app
         assert asyncio.run(follow()) == [("pay", "succeeded"), ("ok:7", "waiting"), ("ok:7", "succeeded")]
 
 
-def test_job_event_stream_can_resume_after_any_event_and_returns_204_once_it_has_ended(app, site):
+def test_job_event_stream_can_resume_after_any_event(app, site):
     job = started(app)
     app.emit("ok:7", Decision(True))
     finished(app, job)
@@ -278,7 +278,8 @@ def test_the_flows_check_command_fails_when_new_code_renames_a_step_of_an_unfini
     assert app.flows.show(job.id) == before
 
 
-def test_doctor_reports_a_workflow_that_waits_for_itself_and_one_that_needs_an_unknown_task(app, cli):
+def test_doctor_reports_stuck_flows(app, cli):
+    """One waits for itself, and one needs a task that no worker knows."""
     # Relet refuses such a wait now, but an earlier release may have stored one.
     prefix = "relet." if app.url.startswith("postgres") else "relet_"
     holder = app.tasks["pay"].options(unique="taken", delay="1d").enqueue()

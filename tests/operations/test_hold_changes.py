@@ -34,9 +34,10 @@ def may_start(store: Store) -> list[bool]:
 
 
 @pytest.mark.parametrize("rate", [None, "1/d"], ids=["pause", "slower throttle"])
-def test_pausing_or_further_throttling_a_customer_blocks_a_job_that_the_old_throttle_had_released(
+def test_tightening_a_throttle_also_stops_jobs_that_it_had_let_through(
     app: App, t: Harness, store: Store, rate: str | None
 ):
+    """Pausing the customer has the same effect."""
     charges(app, "acme")
     app.customers.hold("acme", rate="1/h")
     assert store.wake_held(100) == 1
@@ -45,9 +46,8 @@ def test_pausing_or_further_throttling_a_customer_blocks_a_job_that_the_old_thro
     assert may_start(store) == [False]
 
 
-def test_customer_throttle_blocks_a_new_job_but_not_a_job_that_it_has_already_released(
-    app: App, t: Harness, store: Store
-):
+def test_throttle_does_not_block_the_same_job_twice(app: App, t: Harness, store: Store):
+    """The first job was let through and may start. A second job of that customer must wait."""
     charges(app, "acme")
     app.customers.hold("acme", rate="1/h")
     assert store.wake_held(100) == 1
@@ -58,7 +58,7 @@ def test_customer_throttle_blocks_a_new_job_but_not_a_job_that_it_has_already_re
     assert may_start(store) == [True, False, True]
 
 
-def test_job_released_by_a_customer_throttle_is_still_blocked_by_a_separate_pause(app: App, store: Store):
+def test_pause_takes_precedence_over_a_customer_rate_limit(app: App, store: Store):
     charges(app, "acme")
     app.customers.hold("acme", rate="1/h")
     assert store.wake_held(100) == 1
@@ -66,7 +66,7 @@ def test_job_released_by_a_customer_throttle_is_still_blocked_by_a_separate_paus
     assert may_start(store) == [False]
 
 
-def test_job_that_matches_two_throttles_runs_once_both_have_let_it_through(app: App, t: Harness):
+def test_job_still_runs_when_two_customer_throttles_apply_to_it(app: App, t: Harness):
     app.customers.hold("acme", rate="1/h")
     app.customers.hold("0", field="args.n", rate="1/h")
     charges(app, "acme")
@@ -74,9 +74,7 @@ def test_job_that_matches_two_throttles_runs_once_both_have_let_it_through(app: 
     assert states(app, "acme") == ["succeeded"]
 
 
-def test_pausing_a_throttled_customer_discards_the_rate_and_end_time_of_the_throttle(
-    app: App, t: Harness, store: Store
-):
+def test_pausing_a_throttled_customer_replaces_the_throttle_completely(app: App, t: Harness, store: Store):
     charges(app, "acme", 2)
     app.customers.hold("acme", rate="1/s", until="1h")
     app.customers.hold("acme")
@@ -106,7 +104,7 @@ def test_a_customer_throttle_with_two_rates_lets_jobs_through_at_the_slower_rate
     assert woken == [1, 0, 1]
 
 
-def test_two_racing_workers_start_only_one_job_when_a_customer_throttle_allows_one(app: App, bed: Bed, store: Store):
+def test_two_racing_workers_do_not_exceed_the_rate_limit_of_a_customer(app: App, bed: Bed, store: Store):
     charges(app, "acme", 2)
     app.customers.hold("acme", rate="1/h")
     other = bed.open()
@@ -142,7 +140,7 @@ def test_resuming_one_customer_leaves_the_jobs_of_another_paused_customer_blocke
     assert (states(app, "acme"), states(app, "globex")) == (["ready"], ["scheduled"])
 
 
-def test_pausing_a_customer_does_not_change_the_state_of_a_job_that_waits_for_its_parent(app: App):
+def test_job_keeps_waiting_for_its_parent_when_its_customer_is_paused(app: App):
     parent = app.enqueue_by_name("charge", {"customer": "globex"})
     app.enqueue_by_name("charge", {"customer": "acme"}, after=[parent.id])
     app.customers.hold("acme")
@@ -175,7 +173,7 @@ def test_cleanup_deletes_a_customer_pause_one_day_after_it_ended(
 
 
 @pytest.mark.parametrize(("retention_us", "kept_us"), [(HOUR, DAY), (3 * DAY, 3 * DAY)])
-def test_cleanup_keeps_a_finished_bulk_action_for_the_retention_period_but_at_least_one_day(
+def test_cleanup_keeps_a_finished_bulk_action_for_at_least_one_day(
     app: App, t: Harness, store: Store, retention_us: int, kept_us: int
 ):
     app.bulk.start("cancel", customer="acme")
@@ -185,7 +183,7 @@ def test_cleanup_keeps_a_finished_bulk_action_for_the_retention_period_but_at_le
         assert len(app.bulk.list()) == remaining
 
 
-def test_jobs_of_a_paused_customer_do_not_hold_up_other_jobs_waiting_for_a_shared_rate_limit(app: App, t: Harness):
+def test_paused_customer_does_not_block_other_customers_on_a_shared_rate_limit(app: App, t: Harness):
     @app.task(limits=[Limit("api", rate="1/h")])
     def call_api(customer: str) -> None: ...
 

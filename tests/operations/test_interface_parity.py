@@ -366,7 +366,8 @@ def test_every_operation_that_changes_data_has_a_test_case_in_this_file() -> Non
     }
 
 
-def test_python_cli_and_http_enqueue_the_same_job_but_only_cli_and_http_write_an_audit_entry(shared_url: str) -> None:
+def test_python_cli_and_http_enqueue_identical_jobs(shared_url: str) -> None:
+    """Only the CLI and HTTP write an audit entry."""
     with App(shared_url) as app:
         for interface in INTERFACES:
             use(interface, app, ENQUEUE, "ID")

@@ -43,9 +43,7 @@ def args_of(app: App, job_id: UUID) -> dict[str, Any]:
     return found.args
 
 
-def test_new_arguments_given_as_strings_on_retry_are_converted_to_the_parameter_types_of_the_task(
-    app: App, site: TestClient
-) -> None:
+def test_retry_converts_new_string_arguments_to_their_declared_types(app: App, site: TestClient) -> None:
     (one,) = bury(app, {"to": "ann"})
     said = {"words": {"to": "0047", "weight": "2"}}
     assert site.post(f"/api/v1/dead/{one}/retry", json=said).is_success

@@ -45,9 +45,7 @@ def test_resumed_customer_can_be_paused_again(app: App):
 
 
 @pytest.mark.parametrize("on_dead", ["hold", "continue"])
-def test_rerun_of_an_ordered_job_keeps_its_setting_for_whether_a_failure_blocks_later_jobs(
-    app: App, on_dead: Literal["hold", "continue"]
-):
+def test_copy_of_an_ordered_job_keeps_its_order_on_dead_option(app: App, on_dead: Literal["hold", "continue"]):
     job = app.enqueue_by_name("charge", {"customer": "ann"}, order="ann", order_on_dead=on_dead)
     job.cancel()
     copy = app.jobs.again(job.id)

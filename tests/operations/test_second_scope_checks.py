@@ -36,7 +36,7 @@ def app() -> App:
 
 
 @pytest.mark.parametrize("case", BULK_SCOPES)
-def test_starting_or_undoing_a_bulk_action_also_needs_permission_for_the_operation_it_applies(app: App, case: str):
+def test_bulk_action_also_requires_permission_for_the_underlying_job_operation(app: App, case: str):
     params, scope = BULK_SCOPES[case]
     other_scopes = ["bulk.*", *{other for _, other in BULK_SCOPES.values()} - {scope}]
 

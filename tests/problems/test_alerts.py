@@ -43,7 +43,7 @@ def test_problem_that_ends_within_half_a_minute_sends_no_alert():
 
 
 @pytest.mark.parametrize("period", [3, 10, 25])
-def test_problem_that_comes_and_goes_all_day_sends_only_two_alerts_and_two_recoveries(period: int):
+def test_flapping_problem_sends_only_two_alerts_in_a_day(period: int):
     state = AlertState()
     for minute in range(25 * 60):
         is_present = minute // period % 2 == 0 and minute < 24 * 60
@@ -63,7 +63,7 @@ def test_alerts_over_the_hourly_limit_are_delayed_unless_they_are_critical():
     assert [alert.key for alert in state.unsent] == [*(alert.key for alert in flood[-5:]), FLOOD_KEY]
 
 
-def test_warning_that_becomes_critical_is_reported_as_critical_once_on_every_channel(shop: Shop, chat: Receiver):
+def test_escalation_from_warning_to_critical_alerts_each_channel_once(shop: Shop, chat: Receiver):
     with Receiver() as urgent, Receiver(status(202)) as pagerduty:
         shop.app.alerts.add("slack", urgent.url, name="urgent", severity="critical")
         shop.app.alerts.add("pagerduty", ROUTING_KEY, events_url=pagerduty.url)
@@ -82,23 +82,21 @@ def test_warning_that_becomes_critical_is_reported_as_critical_once_on_every_cha
     assert len({event["dedup_key"] for event in events}) == 1
 
 
-def test_severity_that_keeps_changing_is_reported_as_critical_once():
+def test_flapping_severity_sends_only_one_critical_alert():
     state = AlertState()
     for minute in range(60):
         state.observe([problem("a", "critical" if minute // 3 % 2 else "warning")], (), "warning", minute * MINUTE)
     assert [alert.severity for alert in state.unsent] == ["warning", "critical"]
 
 
-def test_warning_that_is_critical_for_less_than_half_a_minute_gets_no_second_alert():
+def test_brief_rise_in_severity_does_not_send_a_second_alert():
     state = AlertState()
     for seconds in range(0, 600, 15):
         state.observe([problem("a", "critical" if seconds % 60 == 45 else "warning")], (), "warning", seconds * SECOND)
     assert [alert.severity for alert in state.unsent] == ["warning"]
 
 
-def test_channel_for_critical_problems_is_alerted_again_after_the_problem_was_only_a_warning(
-    shop: Shop, chat: Receiver
-):
+def test_critical_only_channel_is_alerted_each_time_a_problem_becomes_critical(shop: Shop, chat: Receiver):
     shop.app.alerts.add("slack", chat.url, severity="critical")
     shop.stop_worker()
     cancel = shop.add()
@@ -111,7 +109,7 @@ def test_channel_for_critical_problems_is_alerted_again_after_the_problem_was_on
     assert "still listed, with the lower severity warning" in chat_entries(chat)[1]
 
 
-def test_problem_grouped_under_a_bigger_problem_is_not_announced_as_resolved(shop: Shop, chat: Receiver):
+def test_problem_hidden_by_a_bigger_one_is_not_reported_as_resolved(shop: Shop, chat: Receiver):
     incidents.gpu_is_missing(shop)
     incidents.worker_is_killed(shop)
     shop.check_alerts(2)
@@ -146,7 +144,7 @@ def test_alert_is_resent_only_after_the_retry_after_delay_of_the_chat_service(sh
     assert len(chat.received) == 2
 
 
-def test_another_process_takes_over_an_alert_channel_when_its_sender_stalls(shop: Shop, chat: Receiver):
+def test_another_process_sends_the_alerts_when_the_first_process_stalls(shop: Shop, chat: Receiver):
     incidents.breaker_opens(shop)
     shop.check_alerts(1)
     shop.advance(MINUTE)
@@ -170,7 +168,7 @@ def test_alerts_are_still_sent_after_the_clock_is_set_back(shop: Shop, chat: Rec
     assert labels(chat) == ["Warning"]
 
 
-def test_worker_has_pending_alert_work_only_when_a_channel_is_due_for_a_check(shop: Shop, chat: Receiver):
+def test_store_asks_workers_to_check_for_alerts_only_when_a_check_is_due(shop: Shop, chat: Receiver):
     assert PendingWork.ALERTS in shop.store.pending_work(0, 0)
     shop.check_alerts(1)
     assert PendingWork.ALERTS not in shop.store.pending_work(0, 0)
@@ -187,7 +185,7 @@ def test_alert_redacts_passwords_and_defuses_chat_mentions_in_the_error_text(sho
     assert "hunter2" not in entry
 
 
-def test_with_encryption_on_alerts_omit_job_errors_and_channel_urls_are_stored_encrypted(bed: Bed):
+def test_encryption_keeps_job_errors_out_of_alerts_and_protects_channel_urls(bed: Bed):
     with closing(Shop(bed, keys="A" * 43)) as shop, Receiver() as chat, closing(shop.app.open_store()) as with_key:
         without_key, shop.store = shop.store, with_key
         shop.app.alerts.add("slack", chat.url)
@@ -204,7 +202,7 @@ def test_with_encryption_on_alerts_omit_job_errors_and_channel_urls_are_stored_e
     assert chat.url not in stored
 
 
-def test_problem_caused_by_an_outage_gets_its_own_alert_only_if_it_outlasts_the_outage(shop: Shop, chat: Receiver):
+def test_backlog_left_by_an_outage_triggers_an_alert_only_if_it_persists(shop: Shop, chat: Receiver):
     incidents.worker_is_killed(shop)
     incidents.breaker_opens(shop, "task:work")
     shop.add()
@@ -225,9 +223,8 @@ def test_problem_caused_by_an_outage_gets_its_own_alert_only_if_it_outlasts_the_
 @pytest.mark.parametrize(
     ("severity", "expected_us"), [("critical", 3 * MINUTE), ("warning", AFTERMATH_US + 2 * MINUTE)]
 )
-def test_problem_that_outlasts_its_cause_is_alerted_after_a_delay_unless_it_is_critical(
-    severity: Severity, expected_us: int
-):
+def test_problem_gets_its_own_alert_if_it_outlasts_its_root_cause(severity: Severity, expected_us: int):
+    """The alert is delayed unless the problem is critical."""
     state = AlertState()
     for now in (0, MINUTE):
         state.observe([problem("cause")], {"effect"}, "warning", now)
@@ -241,7 +238,7 @@ def test_problem_that_outlasts_its_cause_is_alerted_after_a_delay_unless_it_is_c
     assert "effect" in [alert.key for alert in state.unsent]
 
 
-def test_alert_for_a_failed_undo_stays_open_when_many_newer_dead_letters_arrive(
+def test_alert_about_a_failed_undo_stays_open_when_more_jobs_fail(
     shop: Shop, chat: Receiver, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr("relet.maintain.alert_round.COUNT_CAP", 3)

@@ -38,7 +38,7 @@ def test_one_command_adds_a_chat_channel_and_sends_a_test_alert(cli: Cli, monkey
     assert cli("alerts", "ls", "--json").json == {"channels": []}
 
 
-def test_failed_test_alert_shows_the_reply_but_never_the_secret(cli: Cli):
+def test_alert_delivery_error_shows_the_server_reply_with_the_secret_hidden(cli: Cli):
     with Receiver(status(404, text=f"no_service at /hook/{SECRET}")) as chat:
         added = cli("alerts", "add", "slack", f"{chat.url}/{SECRET}")
     assert added.status == 4
@@ -47,7 +47,7 @@ def test_failed_test_alert_shows_the_reply_but_never_the_secret(cli: Cli):
     assert all("slack" in output and SECRET not in output for output in (added.err, *outputs))
 
 
-def test_pagerduty_test_alert_has_the_required_fields_and_is_resolved(cli: Cli):
+def test_adding_a_pagerduty_channel_sends_and_resolves_a_test_alert(cli: Cli):
     with Receiver(status(202)) as pagerduty:
         assert cli("alerts", "add", "pagerduty", ROUTING_KEY, "--events-url", pagerduty.url).status == 0
     trigger, resolve = bodies(pagerduty)

@@ -52,7 +52,7 @@ def test_dashboard_status_doctor_and_metrics_list_the_same_problems_with_the_mos
 
 
 @pytest.mark.slow
-def test_each_of_ten_problems_sends_one_alert_and_one_recovery_to_each_channel(shop: Shop):
+def test_every_alert_channel_is_notified_once_when_each_problem_begins_and_ends(shop: Shop):
     with Receiver() as chat, Receiver(status(202)) as pagerduty, mail_server() as mail:
         shop.app.alerts.add("slack", chat.url, dashboard=DASHBOARD)
         shop.app.alerts.add("pagerduty", ROUTING_KEY, events_url=pagerduty.url, dashboard=DASHBOARD)

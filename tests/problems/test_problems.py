@@ -79,7 +79,7 @@ def test_each_kind_of_problem_is_listed_until_it_is_repaired(shop: Shop, inciden
 
 
 @pytest.mark.parametrize("engine", ["file"])
-def test_store_that_never_had_a_worker_has_lacked_one_since_its_creation(bed: Bed):
+def test_outage_starts_at_database_creation_if_no_worker_has_ever_run(bed: Bed):
     store = bed.open()
     put_new(store, delay_us=DAY)
     created_at = store.now() - HOUR
@@ -91,7 +91,8 @@ def test_store_that_never_had_a_worker_has_lacked_one_since_its_creation(bed: Be
 
 
 @pytest.mark.parametrize("engine", ["file"])
-def test_only_one_process_checks_the_hosts_and_a_failure_keeps_the_last_healthy_time(bed: Bed):
+def test_failed_health_check_does_not_update_the_last_healthy_time(bed: Bed):
+    """Only one process gets to run each check."""
     store = bed.open()
     assert [store.claim_node_check(MINUTE) for _ in range(2)] == [True, False]
     checked_at = []
@@ -105,7 +106,7 @@ def test_only_one_process_checks_the_hosts_and_a_failure_keeps_the_last_healthy_
 
 
 @pytest.mark.slow
-def test_postgres_host_that_is_down_is_dated_by_the_recorded_check(migrated_pg_url: str):
+def test_unreachable_postgres_host_is_reported_with_the_time_it_was_found_down(migrated_pg_url: str):
     with PostgresProxy(migrated_pg_url) as down:
         down.refuse()
         url = multi_host_url(migrated_pg_url, down.url)
@@ -119,7 +120,7 @@ def test_postgres_host_that_is_down_is_dated_by_the_recorded_check(migrated_pg_u
     assert node_health_tasks(lambda: store, migrated_pg_url) == []
 
 
-def test_problems_with_one_cause_are_listed_as_one_with_the_worst_severity(shop: Shop):
+def test_related_problems_are_grouped_and_given_their_highest_severity(shop: Shop):
     shop.stop_worker()
     assert [problem.severity for problem in shop.problems()] == ["warning"]
     shop.add(queue="mail")
@@ -132,7 +133,7 @@ def test_problems_with_one_cause_are_listed_as_one_with_the_worst_severity(shop:
     assert (problem.key, problem.severity, len(problem.effects)) == ("no_worker", "critical", 4)
 
 
-def test_backlog_caused_by_an_open_breaker_is_listed_as_an_effect_of_that_breaker(shop: Shop):
+def test_open_circuit_breaker_and_its_backlog_are_reported_as_one_problem(shop: Shop):
     incidents.breaker_opens(shop, "task:work")
     shop.add()
     shop.advance(8 * MINUTE)
@@ -154,7 +155,7 @@ def test_many_problems_of_one_kind_are_summarized_so_that_other_kinds_stay_visib
     assert line.kind == Kind.LINES_BLOCKED
 
 
-def test_problem_names_only_the_capability_that_no_worker_has(shop: Shop):
+def test_problem_report_names_only_the_requirement_that_no_worker_meets(shop: Shop):
     offers = (f"{NEED}8d315d8a", CURRENT_FLOWS)
     shop.start_worker("with-key", offers=offers)
     shop.add(needs=offers)
@@ -171,7 +172,7 @@ def test_problem_list_does_not_reveal_the_name_of_a_paused_customer(shop: Shop):
     assert "globex" not in repr(shop.problems())
 
 
-def test_doctor_lists_only_the_users_tasks_when_it_reports_missing_timeouts(shop: Shop):
+def test_doctor_ignores_internal_tasks_when_it_checks_for_missing_timeouts(shop: Shop):
     (finding,) = check_timeouts(shop.app.tasks)
     assert finding.found == "4 tasks have no timeout: order, post, refund, work"
 

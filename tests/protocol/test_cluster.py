@@ -23,7 +23,7 @@ WITHOUT = {
 
 
 @pytest.mark.slow
-def test_no_sequence_of_faults_breaks_an_invariant_of_the_cluster_model():
+def test_simulated_cluster_keeps_its_invariants_under_random_faults():
     histories = {seed: history(Rules(), seed) for seed in SEEDS}
 
     assert {seed: broken for seed, (broken, _) in histories.items() if broken} == {}

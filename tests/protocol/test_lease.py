@@ -30,16 +30,16 @@ def test_no_reachable_state_of_the_lease_model_breaks_an_invariant():
 
 
 @pytest.mark.parametrize("fence", ["job, session", "job that runs", "job", "nothing"])
-def test_the_model_finds_a_violation_when_the_check_against_outdated_results_is_weakened(fence: str):
+def test_model_checker_finds_a_bug_if_job_ownership_is_not_fully_checked(fence: str):
     assert explore(Rules(fence=fence)).fault  # type: ignore[arg-type]  # the parameters are its literals
 
 
-def test_the_model_revokes_a_valid_lease_if_expiry_is_not_checked_again_before_taking_jobs_back():
+def test_model_checker_shows_that_a_lease_must_be_rechecked_before_requeuing_jobs():
     assert "good lease" in explore(Rules(second_look=False)).fault
 
 
 @pytest.mark.slow
-def test_the_model_leaves_a_job_stuck_if_a_worker_may_claim_jobs_after_its_lease_ended():
+def test_model_checker_shows_that_claiming_without_a_lease_can_leave_a_job_stuck():
     stuck = explore(Rules(live_claims=False)).stuck
 
     assert stuck is not None
@@ -94,5 +94,5 @@ def test_the_spin_model_checker_finds_a_violation_when_a_safety_check_is_removed
 
 
 @pytest.mark.system
-def test_the_spin_model_checker_finds_a_stuck_job_if_a_worker_may_claim_after_its_lease_ended(spin: Spin):
+def test_model_checker_shows_that_claiming_without_a_lease_leaves_a_job_stuck(spin: Spin):
     assert spin.errors("FAULTS=2", "BLIND_CLAIMS", liveness=True) == 1

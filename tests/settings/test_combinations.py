@@ -43,9 +43,10 @@ def test_a_settings_file_in_a_parent_directory_is_ignored_when_a_nearer_one_exis
     assert (settings.slots, settings.source("tier")) == (3, "default")
 
 
-def test_supervisor_config_and_project_root_come_from_pyproject_toml_even_if_relet_toml_is_nearer(
+def test_supervisor_prefers_pyproject_toml_to_a_nearer_relet_toml(
     tmp_path: Path,
 ) -> None:
+    """The same file determines the project root."""
     (inner := tmp_path / "inner").mkdir()
     (tmp_path / "pyproject.toml").write_text("[tool.relet.up]\ninstances = 2\n")
     (inner / "relet.toml").write_text("[up]\ninstances = 3\n")

@@ -67,7 +67,7 @@ def test_invalid_syntax_is_rejected_with_line_number(tmp_path: Path, text: str, 
         read_env_file(tmp_path / ".env")
 
 
-def test_hash_right_after_the_equals_sign_belongs_to_the_value(tmp_path: Path) -> None:
+def test_env_file_value_can_start_with_a_hash_sign(tmp_path: Path) -> None:
     (tmp_path / ".env").write_text("PASSWORD=#x9k # of the database\n2FA=#")
     assert read_env_file(tmp_path / ".env") == {"PASSWORD": "#x9k", "2FA": "#"}
 

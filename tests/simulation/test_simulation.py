@@ -37,7 +37,7 @@ def test_simulations_with_many_random_seeds_break_no_invariant(chunk: int):
 
 
 @pytest.mark.slow
-def test_delaying_job_results_until_the_next_claim_breaks_no_invariant(monkeypatch: pytest.MonkeyPatch):
+def test_simulation_passes_when_workers_save_job_results_in_delayed_batches(monkeypatch: pytest.MonkeyPatch):
     usual_log = simulate(1).log
     # Simulated workers get no notifications, so their outcomes would otherwise never linger.
     monkeypatch.setattr(SettleTimer, "expects_job", True)
@@ -50,7 +50,7 @@ def test_delaying_job_results_until_the_next_claim_breaks_no_invariant(monkeypat
 
 
 @pytest.mark.skipif("RELET_TEST_SEED" not in os.environ, reason="no seed is given by RELET_TEST_SEED")
-def test_one_seed_from_the_environment_breaks_no_simulation_invariant():
+def test_simulation_passes_with_the_seed_from_the_environment():
     result = simulate(int(os.environ["RELET_TEST_SEED"]))
 
     print("\n".join(result.log))
@@ -58,9 +58,8 @@ def test_one_seed_from_the_environment_breaks_no_simulation_invariant():
 
 
 @pytest.mark.parametrize(("set_back_us", "counted"), [(400 * MS, 2), (1400 * MS, 1)])
-def test_simulated_rate_limit_check_ignores_a_job_start_only_after_the_clock_goes_back_a_full_window(
-    set_back_us: int, counted: int
-):
+def test_simulation_checks_rate_limits_correctly_when_the_clock_jumps_back(set_back_us: int, counted: int):
+    """It forgets a start only if the clock goes back by a whole window."""
     world = World(0)
     first = Start(at=BEGINNING, true=0)
     world.now = 100 * MS
@@ -86,7 +85,7 @@ def test_simulated_scenarios_include_queue_limits():
 
 
 @pytest.mark.slow
-def test_simulated_scenarios_include_circuit_breaker_trial_runs_and_postponed_jobs():
+def test_simulated_scenarios_exercise_circuit_breakers():
     logs = ["\n".join(simulate(seed).log) for seed in range(19, 44, 5)]
 
     assert sum("as a probe" in log for log in logs) > 1

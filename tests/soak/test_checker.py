@@ -69,7 +69,7 @@ def test_the_checker_finds_a_violation_deliberately_added_to_a_job_history(name:
     assert any(words in violation for violation in violations), violations
 
 
-def test_a_job_that_is_dead_lettered_after_eight_worker_crashes_is_not_a_violation() -> None:
+def test_checker_allows_a_job_to_fail_permanently_after_eight_worker_crashes() -> None:
     end = GOOD._replace(state="dead", reason="poison", epoch=8)
     deaths = [(epoch, "lost") for epoch in range(1, 9)]
     verdict = check_history(history(end, attempts={"a": deaths}))

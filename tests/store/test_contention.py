@@ -49,7 +49,7 @@ def test_lock_conflict_that_never_clears_raises_an_error_after_the_last_retry():
     assert method.calls == len(RETRY_DELAYS_US) + 1
 
 
-def test_store_call_is_not_retried_if_it_has_already_waited_a_long_time_for_a_lock():
+def test_store_call_is_not_retried_after_a_long_lock_wait():
     method = ContendedMethod(1, SLOW_ATTEMPT_US + 1)
 
     with pytest.raises(Contended):

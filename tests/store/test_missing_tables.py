@@ -174,14 +174,14 @@ def test_store_is_created_beside_application_tables_with_similar_names(database:
     assert database.count_jobs() == 0
 
 
-def test_table_removed_by_a_newer_relet_is_reported_as_a_newer_schema(database: SharedDatabase) -> None:
+def test_missing_table_error_advises_upgrading_relet_if_the_schema_is_newer(database: SharedDatabase) -> None:
     database.drop("token")
     database.execute(f"insert into {database.prefix}schema_version values (999, 999, 0)")
     with pytest.raises(SchemaMismatch, match="Install the newer Relet"):
         database.enqueue()
 
 
-def test_migration_that_commits_during_the_check_for_missing_tables_causes_no_false_alarm() -> None:
+def test_tables_are_not_reported_missing_during_a_concurrent_migration() -> None:
     old_tables_new_version = Inventory(2, 1, table_names("postgres", 1), True)
     complete = Inventory(2, 1, table_names("postgres", 2), True)
     assert checked_version("postgres", "postgresql:///shop", iter([old_tables_new_version, complete]).__next__) == (

@@ -59,7 +59,7 @@ def test_stop_without_running_supervisor_reports_error(tmp_path: Path, capsys: p
     assert capsys.readouterr().err.startswith(f"relet: No supervisor runs in {tmp_path}.")
 
 
-def test_oldest_client_with_an_incomplete_request_is_disconnected_when_too_many_are_connected(
+def test_server_drops_the_oldest_stalled_client_when_too_many_are_connected(
     server: ControlServer,
 ) -> None:
     halves = [server.ask(b'{"type":') for _ in range(MAX_PENDING_CLIENTS + 1)]

@@ -52,7 +52,8 @@ def test_supervisor_exits_with_an_error_when_mocking_is_enabled_outside_dev_mode
         assert "relet up --dev" in up.said
 
 
-def test_real_environment_overrides_the_local_dotenv_file_which_overrides_the_plain_dotenv_file(tmp_path: Path) -> None:
+def test_real_environment_overrides_dotenv_files(tmp_path: Path) -> None:
+    """Among the files, `.env.local` overrides `.env`."""
     environ = {"CITY": "Rome", "PATH": "/bin"}
     files = DevEnvironment(tmp_path, environ, colour=False)
     (tmp_path / ".env").write_text("CITY=Ulm\nRIVER=Danube\nLAKE=none\n")

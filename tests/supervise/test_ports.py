@@ -15,7 +15,7 @@ def is_listening(port: int) -> bool:
     return True
 
 
-def test_port_is_closed_when_its_program_has_failed_for_good_but_stays_open_while_it_awaits_a_restart(
+def test_port_of_a_crashed_program_stays_open_only_if_it_will_be_restarted(
     tmp_path: Path,
 ) -> None:
     errored_port = free_port()

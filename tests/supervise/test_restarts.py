@@ -51,7 +51,7 @@ def test_supervisor_gives_up_on_a_crash_loop_even_if_the_program_ran_well_at_fir
     assert isinstance(verdicts[-1], GaveUp)
 
 
-def test_program_that_exits_successfully_after_its_minimum_uptime_is_restarted_without_limit() -> None:
+def test_successful_exits_after_min_uptime_do_not_count_toward_max_restarts() -> None:
     _, verdicts = simulate_runs(Restarts(max_restarts=3, min_uptime_us=SECOND), [(2 * SECOND, 0)] * 50)
     assert len(verdicts) == 50
     assert all(isinstance(each, RestartAt) for each in verdicts)
@@ -91,7 +91,7 @@ def test_program_that_reports_a_configuration_error_at_startup_is_not_restarted(
     )
 
 
-def test_program_with_a_configuration_error_is_restarted_if_it_had_run_before() -> None:
+def test_program_that_once_worked_is_restarted_despite_a_configuration_error() -> None:
     """After a crash, the next start may find code that is still being deployed."""
     _, verdicts = simulate_runs(Restarts(max_restarts=3), [(12 * SECOND, -9)] + [(0, 78)] * 10)
     assert [type(each) for each in verdicts] == [RestartAt, RestartAt, RestartAt, GaveUp]

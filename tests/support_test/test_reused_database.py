@@ -70,7 +70,7 @@ def test_connection_that_is_broken_or_left_in_a_transaction_is_not_reused(own: R
 
 
 @pytest.mark.slow
-def test_reused_connection_does_not_run_statements_prepared_for_another_schema(own: ReusedDatabase) -> None:
+def test_prepared_statements_do_not_leak_between_schemas_on_a_reused_connection(own: ReusedDatabase) -> None:
     with own.lent() as url, own.connections.serving(url):
         for place in (url, f"{url}?schema=two"):
             migrate_postgres(place)

@@ -30,7 +30,7 @@ def test_plain(n): ...
 
 
 @pytest.mark.slow
-def test_quick_test_run_selects_every_nth_case_of_a_sampled_test_and_skips_slow_cases(tmp_path):
+def test_quick_test_run_selects_only_a_sample_of_the_parametrized_cases(tmp_path):
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "test_example.py").write_text(TESTS)
     collect = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "--collect-only", "-q", "-m", "not slow"]

@@ -43,7 +43,7 @@ def test_script_gives_the_same_output_in_a_preloaded_python_process_as_in_a_norm
 
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere every start is cold")
 @pytest.mark.parametrize(("env", "imported"), [({}, "True"), ({"TZ": "Asia/Kathmandu"}, "False")])
-def test_preloaded_python_process_is_not_used_when_startup_environment_variables_differ(env, imported):
+def test_changing_python_startup_variables_forces_a_fresh_interpreter(env, imported):
     warm.parent()
     command = [sys.executable, "-c", "import sys; print('relet' in sys.modules)"]
 

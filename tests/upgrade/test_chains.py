@@ -38,7 +38,7 @@ print(*(job.id for job in [*jobs, in_thread.options(after=[jobs[0]]).enqueue()])
 """
 
 
-def test_workers_of_an_older_release_do_not_claim_chained_jobs_that_take_a_previous_result(
+def test_outdated_worker_skips_jobs_that_need_the_previous_result_in_a_chain(
     deployment: MixedDeployment, tmp_path: Path
 ) -> None:
     old = sources_of("2ea93a75", tmp_path) or pytest.skip("this clone has no history down to that release")

@@ -31,7 +31,7 @@ def chat(flow: Flow, seen: list[str]) -> list[str]:
 """
 
 
-def test_workflows_receive_events_while_old_and_new_releases_run_side_by_side(
+def test_flows_receive_events_while_old_and_new_releases_run_side_by_side(
     deployment: MixedDeployment, tmp_path: Path
 ) -> None:
     old = sources_of("2ea93a75", tmp_path) or pytest.skip("this clone has no history down to that release")

@@ -31,9 +31,10 @@ def ping() -> None: ...
 """
 
 
-def test_old_worker_honours_a_skipped_wait_but_leaves_a_workflow_retried_from_a_step_to_new_workers(
+def test_operator_actions_on_a_flow_are_safe_while_an_old_worker_is_running(
     deployment: MixedDeployment, tmp_path: Path
 ):
+    """The old worker honours a skipped wait, and leaves a flow retried from a step to new workers."""
     old = sources_of("2ea93a75", tmp_path) or pytest.skip("this clone has no history down to that release")
     new = Path(__file__).parents[2] / "src"
     (tmp_path / "shop.py").write_text(FLOWS)

@@ -81,7 +81,7 @@ def test_database_from_an_earlier_release_keeps_its_data_and_its_pending_jobs_st
 @pytest.mark.parametrize(
     "kept", [file for file in STORES if file.name >= "0018"], indirect=True, ids=lambda file: file.name
 )
-def test_workflow_started_by_an_earlier_release_resumes_without_repeating_its_completed_step(
+def test_flow_started_by_an_earlier_release_resumes_without_repeating_its_completed_step(
     kept: tuple[App, dict[str, str], str],
 ) -> None:
     app, _, _ = kept

@@ -119,7 +119,7 @@ def test_user_can_sign_in_behind_documented_nginx_config(app: App, nginx: str, t
 @pytest.mark.parametrize(
     ("auth", "http_version", "status"), [("auto", "1.0", 401), ("on", "1.1", 401), ("off", "1.0", 200)]
 )
-def test_nginx_without_forwarding_headers_requires_sign_in_unless_auth_is_off(
+def test_requests_through_nginx_need_sign_in_even_without_forwarding_headers(
     app: App, nginx: str, tmp_path: Path, auth: str, http_version: str, status: int
 ):
     with (

@@ -38,9 +38,7 @@ def test_costs_are_grouped_and_filtered_by_query_parameters(open_site: TestClien
     assert open_site.get(f"{API}/costs?by=colour").status_code == 400
 
 
-def test_spending_budget_can_be_set_reported_as_exceeded_lifted_and_deleted_through_the_api(
-    open_site: TestClient, spent: None, app: App
-):
+def test_spending_budget_can_be_managed_through_the_http_api(open_site: TestClient, spent: None, app: App):
     made = open_site.put(f"{API}/budgets/models", json={"amount": "1 USD/day", "queue": "models"}).json()
     assert (made["state"], made["amount"], made["closes"]) == ("open", "1", ["models"])
     app.tasks["ask"].enqueue("how?")

@@ -97,7 +97,7 @@ def test_remote_worker_with_a_permitted_token_receives_job_arguments_in_plain_te
     assert take_job(site, bearer(app, role, *scopes)) == SECRET
 
 
-def test_signed_in_browser_cannot_register_as_a_remote_worker_when_no_role_may_decrypt(serve: Serve):
+def test_admin_cannot_act_as_a_remote_worker_without_permission_to_decrypt(serve: Serve):
     app, site = serve("nobody")
     page = site.post("/sign-in", data={"token": app.tokens.add("ann", role="admin").token})
     csrf = re.findall(r'name="csrf" value="([^"]+)"', page.text)[0]
@@ -105,7 +105,7 @@ def test_signed_in_browser_cannot_register_as_a_remote_worker_when_no_role_may_d
     assert (answer.status_code, "decrypt_role=nobody" in answer.text) == (403, True)
 
 
-def test_worker_refused_for_having_no_token_is_shown_a_command_that_creates_a_working_token(
+def test_missing_token_error_suggests_a_command_that_creates_a_working_token(
     serve: Serve, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ):
     app, site = serve("nobody", open_to_all=True)
@@ -122,7 +122,7 @@ def test_worker_refused_for_having_no_token_is_shown_a_command_that_creates_a_wo
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("decrypt_role", "allowed"), [("nobody", False), ("admin", True)])
-def test_admin_can_create_worker_tokens_and_webhooks_only_if_admins_may_decrypt_job_data(
+def test_admin_needs_decrypt_permission_to_create_worker_tokens_or_webhooks(
     serve: Serve, decrypt_role: str, allowed: bool
 ):
     app, site = serve(decrypt_role)

@@ -135,7 +135,7 @@ def test_remote_worker_claims_nothing_after_its_token_is_revoked(app: App, store
     assert job.state == "ready"
 
 
-def test_every_request_of_a_remote_worker_needs_a_token_that_covers_all_of_its_queues(store: Store, site: TestClient):
+def test_remote_worker_needs_a_token_that_covers_all_of_its_queues(store: Store, site: TestClient):
     full = headers_of(make_token(store, "full", Role.OPERATOR, "root", scopes=["turns.*"]))
     scopes = ["turns.open", "turns.take", "turns.close", "turns.queue.images"]
     partial = headers_of(make_token(store, "partial", Role.OPERATOR, "root", scopes=scopes))

@@ -90,10 +90,8 @@ def test_forged_modified_or_stale_event_creates_no_job(hooked: App, site: TestCl
     assert hooked.jobs.list() == []
 
 
-def test_webhook_forged_by_moving_part_of_the_signed_body_into_the_headers_is_rejected(hooked: App, site: TestClient):
-    """The signature covers "id.time.body", so it would still match if text up to a dot moved from the body to the
-    headers.
-    """
+def test_webhook_signature_cannot_be_reused_for_a_different_message(hooked: App, site: TestClient):
+    """The signature covers "id.time.body", so moving the start of the body into the headers must not pass."""
     time = int(signed()["webhook-timestamp"])
     headers = signed(body=f"{time}.5".encode())
     assert site.post("/hooks/clay", content=f"{time}.5", headers=headers).status_code == 202
@@ -112,7 +110,8 @@ def test_github_event_is_deduplicated_by_body_regardless_of_delivery_id(hooked: 
     assert site.post("/hooks/github", content=BODY, headers={"x-hub-signature-256": hmac_hex()}).status_code == 401
 
 
-def test_plain_hmac_signature_may_be_hex_or_base64_and_the_task_gets_the_body_unchanged(hooked: App, site: TestClient):
+def test_hmac_signature_may_be_hex_or_base64(hooked: App, site: TestClient):
+    """The task gets the body unchanged."""
     digest = bytes.fromhex(hmac_hex())
     made = [
         site.post("/hooks/partner", content=BODY, headers={"x-partner-signature": said}).json()
@@ -190,7 +189,7 @@ def test_svix_headers_are_accepted_as_standard_webhook_headers(hooked: App, site
     )
 
 
-def test_github_form_payload_is_parsed_and_can_be_deduplicated_by_delivery_id(app: App):
+def test_github_webhooks_can_be_deduplicated_by_delivery_id(app: App):
     @app.inbound("github", secret=PLAIN, style="github", known_by="delivery")
     def pushed(event: Received) -> str:
         return event.json()["ref"]
@@ -235,7 +234,7 @@ def test_inbound_webhook_with_weak_secret_or_invalid_definition_is_rejected(app:
         app.inbound("x", secret=PLAIN)(two)
 
 
-def test_webhook_secret_without_the_whsec_prefix_works_both_as_base64_and_as_plain_text(app: App):
+def test_unprefixed_webhook_secret_may_be_base64_or_plain_text(app: App):
     bare = SECRET.removeprefix("whsec_")
 
     @app.inbound("bare", secret=bare)

@@ -21,7 +21,7 @@ def pool(shared_url: str) -> Iterator[RequestPool]:
         pool.close()
 
 
-def test_timed_out_request_still_finishes_if_it_had_started_but_never_runs_if_it_was_still_queued(pool: RequestPool):
+def test_timed_out_request_is_dropped_only_if_it_has_not_started(pool: RequestPool):
     begun, go_on, done = Event(), Event(), list[str]()
 
     def slow(_store: Store) -> None:

@@ -29,7 +29,7 @@ def test_response_is_cached_until_ttl_expires_or_cache_is_cleared():
     assert cache.get("a", answered(5)).result() == 5
 
 
-def test_response_still_being_computed_is_shared_between_callers_until_the_cache_is_cleared():
+def test_concurrent_callers_share_a_response_that_is_still_being_computed():
     clock, making = ManualClock(0), Future[str]()
     cache = ResponseCache(clock)
     assert cache.get("a", lambda: making) is making

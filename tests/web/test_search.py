@@ -100,9 +100,7 @@ def test_dead_letters_with_similar_errors_are_grouped_and_can_be_listed_by_group
         assert open_site.get("/api/v1/dead", params=asked).json()["total"] == total, which
 
 
-def test_deleting_a_group_of_similar_failures_also_applies_the_queue_error_and_time_filters(
-    open_site: TestClient, app: App
-):
+def test_deleting_dead_letters_by_cause_respects_the_other_filters(open_site: TestClient, app: App):
     for queue in ("email", "bulk"):
         app.enqueue_by_name("mail.send", {"to": "bad"}, queue=queue)
     work_off(app)
@@ -113,9 +111,7 @@ def test_deleting_a_group_of_similar_failures_also_applies_the_queue_error_and_t
     assert [dead.queue for dead in app.dead.list()] == ["email"]
 
 
-def test_muting_a_group_of_similar_failures_resolves_its_dead_letters_and_lists_it_as_muted(
-    open_site: TestClient, app: App
-):
+def test_muting_a_known_error_resolves_its_dead_letters(open_site: TestClient, app: App):
     app.enqueue_by_name("mail.send", {"to": "bad"})
     work_off(app)
     causes = [open_site.get("/api/v1/dead/causes").json()["causes"][0]["key"]]

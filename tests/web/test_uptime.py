@@ -7,9 +7,7 @@ from relet.job.health import Rules
 from tests.support.waiting import until
 
 
-def test_uptime_report_flags_a_queue_that_has_no_worker_and_shows_how_much_downtime_is_still_allowed(
-    app: App, open_site: TestClient
-) -> None:
+def test_uptime_report_flags_a_queue_that_has_no_worker(app: App, open_site: TestClient) -> None:
     assert open_site.get("/api/v1/uptime").json() == {"objective": 99.9, "queues": [], "together": None}
     app.task(name="one", queue="mail")(print).enqueue()
     with app.shared.use() as store:

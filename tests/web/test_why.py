@@ -11,9 +11,7 @@ from relet.job.limits import QueueRule
 API = "/api/v1"
 
 
-def test_explanation_of_why_a_job_is_waiting_redacts_secrets_in_the_reason_for_the_queue_pause(
-    app: App, open_site: TestClient
-):
+def test_job_explanation_redacts_secrets_in_the_queue_pause_reason(app: App, open_site: TestClient):
     app.queues["mail"].pause("login with password=hunter2 fails")
     job = app.task(name="one", queue="mail")(print).enqueue()
     said = open_site.get(f"{API}/jobs/{job.id}/why").json()["why"]
@@ -36,7 +34,7 @@ def test_why_endpoint_explains_that_a_schedule_does_not_run_because_it_is_paused
     assert open_site.get(f"{API}/routines/nightly/why").status_code == 404
 
 
-def test_api_can_remove_the_weight_of_a_tenant_and_a_queue_limit_that_an_operator_set(app: App, open_site: TestClient):
+def test_api_can_remove_tenant_weights_and_queue_limits(app: App, open_site: TestClient):
     app.task(name="one", queue="mail")(print).enqueue()
     shared = open_site.post(f"{API}/queues/mail/share", json={"tenant": "acme", "weight": 3}).json()
     assert [(one["tenant"], one["weight"]) for one in shared["shares"]] == [("acme", 3)]

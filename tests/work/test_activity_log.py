@@ -120,9 +120,7 @@ def test_worker_logs_the_start_and_the_success_of_each_job(shared_url, caplog):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stays_idle", [True, False], ids=["idle", "stopped"])
-def test_summary_of_the_last_jobs_is_logged_when_a_busy_worker_goes_idle_or_stops(
-    shared_url, caplog, monkeypatch, stays_idle
-):
+def test_worker_logs_a_job_summary_when_it_goes_idle_or_stops(shared_url, caplog, monkeypatch, stays_idle):
     caplog.set_level(logging.INFO, "relet")
     monkeypatch.setattr("relet.work.activity_log.INTERVAL_US", 200_000 if stays_idle else 10**9)
     app = App(shared_url)

@@ -46,7 +46,7 @@ def test_class_based_worker_processes_its_jobs(sandbox: Sandbox, app: App) -> No
     assert not worker.status().is_running
 
 
-def test_two_workers_of_a_class_share_its_jobs(sandbox: Sandbox, app: App) -> None:
+def test_two_instances_of_one_worker_class_can_run_side_by_side(sandbox: Sandbox, app: App) -> None:
     options: dict[str, Any] = {"lock_dir": str(sandbox.folder / "locks"), "max_concurrent_jobs": 2}
     with Orders(app, **options) as one, Orders(app, **options):
         jobs = [one.enqueue(order=n) for n in range(10)]
@@ -125,9 +125,7 @@ def test_job_can_have_both_an_option_and_a_data_field_with_the_same_name(sandbox
         calls.enqueue(order=7)
 
 
-def test_enqueue_argument_named_like_a_job_option_gives_a_warning_and_is_treated_as_job_data(
-    sandbox: Sandbox, app: App
-) -> None:
+def test_enqueue_warns_when_a_job_option_is_passed_as_job_data(sandbox: Sandbox, app: App) -> None:
     worker = Orders(app, lock_dir=str(sandbox.folder / "locks"))
     with pytest.warns(ReletWarning, match=r"\.options\(unique=…\)\.enqueue") as said:
         job = worker.enqueue(order_id=7, unique="order:7")
@@ -138,7 +136,7 @@ def test_enqueue_argument_named_like_a_job_option_gives_a_warning_and_is_treated
 @pytest.mark.parametrize(
     ("lease", "percent", "heartbeat"), [("5m", 50, 150), ("5m", 40, 120), ("60s", 50, 20), ("60s", 10, 6)]
 )
-def test_heartbeat_interval_is_derived_from_the_lease_extension_threshold_percentage(
+def test_heartbeat_interval_is_computed_from_a_percentage_of_the_lease(
     app: App, lease: str, percent: int, heartbeat: int
 ) -> None:
     worker = Orders(app, lease=lease, extension_threshold_percent=percent)

@@ -45,9 +45,7 @@ def app(shared_url: str, tmp_path: Path) -> Iterator[App]:
 
 
 @pytest.mark.slow
-def test_dict_order_and_decimal_digits_are_preserved_in_enqueued_scheduled_and_edited_jobs(
-    app: App, shared_url: str
-) -> None:
+def test_job_arguments_keep_their_dict_order_and_exact_decimal_digits(app: App, shared_url: str) -> None:
     table, columns = app.tasks["table"], {"zz": Decimal("1.10"), "a": Decimal("1E+3")}
     by_python, by_command = table.enqueue({}), table.enqueue({})
     for job in (by_python, by_command):
@@ -68,7 +66,7 @@ def test_job_fails_without_retry_if_serializing_its_result_would_drop_a_field(ap
     assert len(job.attempts) == 1
 
 
-def test_error_listed_in_give_up_on_prevents_retries_even_when_raised_inside_a_task_group(app: App) -> None:
+def test_non_retryable_error_is_recognized_inside_an_exception_group(app: App) -> None:
     job = app.tasks["pay"].enqueue()
     with pytest.raises(JobFailed, match="Declined"):
         job.result("45s")

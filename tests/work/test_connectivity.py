@@ -50,7 +50,7 @@ def test_recovery_is_reported_once_with_outage_duration(monitor: Monitor) -> Non
     assert monitor.emitted[1][1] == {"after": "2.0s"}
 
 
-def test_no_recovery_event_is_emitted_for_a_connection_failure_that_was_never_reported(monitor: Monitor) -> None:
+def test_two_quick_connection_failures_are_reported_as_one_outage_and_one_recovery(monitor: Monitor) -> None:
     monitor.connectivity.record_failure(StoreUnavailable("one connection"))
     monitor.connectivity.record_success(monitor.connectivity.failure_count)
     monitor.connectivity.record_failure(StoreUnavailable("another one, a moment later"))

@@ -55,7 +55,7 @@ def worker(migrated_pg_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
             yield started
 
 
-def test_heartbeat_keeps_working_on_a_full_server_after_a_maintenance_task_fails(worker: Worker) -> None:
+def test_heartbeat_needs_no_new_connection_after_a_maintenance_task_fails(worker: Worker) -> None:
     copy_context().run(worker._maintenance.run_once, BlockableTask(is_blocked=True))
 
     thread = worker._heartbeat_thread
@@ -90,7 +90,7 @@ class WaitingTask:
         return 10 * MS
 
 
-def test_heartbeat_interrupts_maintenance_when_it_cannot_open_its_own_connection(
+def test_heartbeat_borrows_a_connection_when_the_database_refuses_new_ones(
     own_pg: PostgresServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("relet.work.heartbeat_thread.KEEP_OWN_CONNECTION_US", 0)

@@ -54,7 +54,7 @@ def test_watchdog_stops_all_jobs_exactly_at_the_lease_deadline() -> None:
     watchdog._wake.close()
 
 
-def test_lease_deadline_is_counted_from_when_the_renewal_was_sent_not_from_when_it_was_confirmed() -> None:
+def test_renewed_lease_is_timed_from_when_the_heartbeat_was_sent() -> None:
     heartbeat = make_heartbeat()
     heartbeat.handle_reply(live(), HeartbeatStep.RENEW, 30 * SECOND, 44 * SECOND, ())
     assert heartbeat.deadline == 30 * SECOND + 81 * SECOND
@@ -107,7 +107,7 @@ def test_worker_stops_its_jobs_immediately_when_the_store_reports_that_its_lease
     assert heartbeat.next(SECOND).step is HeartbeatStep.FENCE
 
 
-def test_running_job_is_treated_as_lost_when_the_heartbeat_reply_no_longer_lists_it() -> None:
+def test_worker_learns_from_the_heartbeat_reply_that_it_has_lost_a_job() -> None:
     heartbeat = make_heartbeat()
     result = heartbeat.handle_reply(live(OTHER), HeartbeatStep.RENEW, SECOND, SECOND, [KEY, OTHER])
     assert result.lost == [KEY]

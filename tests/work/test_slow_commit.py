@@ -28,7 +28,7 @@ def pg_sandbox(new_migrated_pg_url: str, tmp_path: Path) -> Iterator[Sandbox]:
 
 
 @pytest.mark.parametrize("task", [tasks.commit_slowly, tasks.commit_slowly_apart], ids=["thread", "process"])
-def test_job_that_commits_its_own_success_is_not_reported_as_lost(pg_sandbox: Sandbox, task) -> None:
+def test_worker_does_not_report_a_lost_lease_while_a_job_is_committing(pg_sandbox: Sandbox, task) -> None:
     with psycopg.connect(pg_sandbox.url, autocommit=True) as db:
         db.execute(TABLE_WHOSE_COMMIT_WAITS_FOR_A_LOCK)
         db.execute("select pg_advisory_lock(1)")

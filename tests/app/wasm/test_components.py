@@ -122,7 +122,7 @@ def test_wasm_component_receives_arguments_and_produces_a_result_and_log_lines(a
     ],
     ids=["error", "exit", "trap", "fuel", "output", "memory", "pollables"],
 )
-def test_wasm_component_reports_failures_and_exceeded_limits_like_a_plain_wasm_module(
+def test_wasm_component_raises_an_error_when_it_fails_or_exceeds_a_limit(
     app, tmp_path, monkeypatch, body, error, message
 ):
     monkeypatch.setattr("relet.app.wasm.component.MAX_POLLABLES", 50)
@@ -144,7 +144,7 @@ def test_running_wasm_component_is_stopped_by_a_timeout_or_a_cancel(app, tmp_pat
         until(lambda: "relet-wasm" not in [thread.name for thread in threading.enumerate()])
 
 
-def test_wasm_component_cannot_be_used_as_a_workflow(app, t, tmp_path):
+def test_wasm_component_cannot_be_used_as_a_flow(app, t, tmp_path):
     def durable(flow: Flow) -> None: ...
 
     job = app.wasm(component(tmp_path, ""), retry=1)(durable).enqueue()

@@ -63,7 +63,7 @@ def declare(app: App, folder, body: str):
     return durable, ledger
 
 
-def test_wasm_workflow_can_run_steps_sleep_and_wait_for_events_on_a_real_worker(shared_url, tmp_path):
+def test_wasm_flow_can_run_steps_sleep_and_wait_for_events_on_a_real_worker(shared_url, tmp_path):
     with App(shared_url) as app:
         durable, ledger = declare(app, tmp_path, ALL_METHODS)
         with app.worker():
@@ -72,12 +72,12 @@ def test_wasm_workflow_can_run_steps_sleep_and_wait_for_events_on_a_real_worker(
 
 
 @pytest.mark.slow
-def test_wasm_workflow_has_the_same_outcome_after_a_crash_between_any_two_steps(app, t, tmp_path):
+def test_wasm_flow_has_the_same_outcome_after_a_crash_between_any_two_steps(app, t, tmp_path):
     durable, _ = declare(app, tmp_path, ALL_METHODS)
     t.crash_everywhere(durable)
 
 
-def test_waiting_workflow_continues_without_repeating_steps_after_its_wasm_module_is_updated(app, t, tmp_path):
+def test_waiting_flow_continues_without_repeating_steps_after_its_wasm_module_is_updated(app, t, tmp_path):
     durable, ledger = declare(app, tmp_path, as_json_array(PAY, flow_request("wait_for", event="go")))
     job = durable.enqueue()
     t.run_until_idle()
@@ -100,9 +100,7 @@ def test_waiting_workflow_continues_without_repeating_steps_after_its_wasm_modul
     ],
     ids=range(6),
 )
-def test_completed_steps_are_undone_when_a_wasm_workflow_gives_up_but_not_when_its_module_has_a_bug(
-    app, t, tmp_path, then, error, left
-):
+def test_failed_wasm_flow_is_undone_unless_a_bug_caused_the_failure(app, t, tmp_path, then, error, left):
     durable, ledger = declare(app, tmp_path, PAY + then)
     job = durable.enqueue()
     t.run_until_idle(skip_ahead=True)
@@ -111,7 +109,7 @@ def test_completed_steps_are_undone_when_a_wasm_workflow_gives_up_but_not_when_i
     assert sum(ledger.values()) == left
 
 
-def test_child_job_is_undone_when_a_wasm_workflow_gives_up(app, t, tmp_path):
+def test_child_job_is_undone_when_a_wasm_flow_gives_up(app, t, tmp_path):
     pay = flow_request("run", task="charge", args={"cents": 5}, undo="refund")
     durable, ledger = declare(app, tmp_path, pay + status(65))
     durable.enqueue()
@@ -119,13 +117,13 @@ def test_child_job_is_undone_when_a_wasm_workflow_gives_up(app, t, tmp_path):
     assert [*ledger.values()] == [5, -5]
 
 
-def test_wasm_workflow_can_catch_the_failure_of_one_of_its_steps(app, t, tmp_path):
+def test_wasm_flow_can_catch_the_failure_of_one_of_its_steps(app, t, tmp_path):
     job = declare(app, tmp_path, flow_request("step", task="double", args={"n": -1}, catch=True))[0].enqueue()
     t.run_until_idle()
     assert job.result(0)["kind"] == "StepFailed"
 
 
-def test_every_attempt_of_a_wasm_workflow_sees_the_same_time_and_random_bytes(app, t, tmp_path):
+def test_every_attempt_of_a_wasm_flow_sees_the_same_time_and_random_bytes(app, t, tmp_path):
     as_letters = """(i64.store (i32.const {0}) (i64.or (i64.const 0x4040404040404040)
       (i64.and (i64.const 0x0f0f0f0f0f0f0f0f) (i64.load (i32.const {0})))))"""
     read = "(drop (call $random (i32.const 64) (i32.const 8))) (drop (call $clock (i32.const 0) (i64.const 0) (i32.const 72)))"
@@ -139,7 +137,7 @@ def test_every_attempt_of_a_wasm_workflow_sees_the_same_time_and_random_bytes(ap
     assert found.steps[0].result["secret"] not in str(to_output(found))
 
 
-def test_wasm_workflow_declared_without_a_flow_parameter_raises_an_error_that_asks_for_one(app, tmp_path):
+def test_wasm_flow_must_declare_a_flow_parameter(app, tmp_path):
     def plain() -> None: ...
 
     task = app.wasm(module(tmp_path, "", IMPORTS))(plain)
@@ -149,7 +147,7 @@ def test_wasm_workflow_declared_without_a_flow_parameter_raises_an_error_that_as
         app.wasm("m.wasm", name="other", tasks=[task])(plain)
 
 
-def test_wasm_task_run_as_a_workflow_step_is_stopped_by_its_own_timeout(app, tmp_path):
+def test_wasm_task_run_as_a_flow_step_is_stopped_by_its_own_timeout(app, tmp_path):
     @app.wasm(module(tmp_path, SPIN), timeout="50ms", retry=1)
     def spin() -> None: ...
 

@@ -65,7 +65,7 @@ def test_prime_counting_example_written_in_c_runs_as_a_wasm_task_within_its_memo
         primes(100_000_000)
 
 
-def test_booking_workflow_example_written_in_go_charges_once_and_refunds_an_unapproved_booking(app, t, tmp_path):
+def test_booking_flow_example_written_in_go_charges_once_and_refunds_an_unapproved_booking(app, t, tmp_path):
     ledger = []
 
     @app.task

@@ -23,7 +23,7 @@ def write(fd: int, address: int, length: int) -> str:
     return f"(call $write (i32.const {fd}) (i32.const {address}) (i32.const {length}))"
 
 
-def test_huge_stderr_output_without_a_newline_does_not_pile_up_in_the_workers_memory(app, tmp_path):
+def test_huge_stderr_line_does_not_pile_up_in_memory(app, tmp_path):
     task = app.wasm(module(tmp_path, FILL + write(2, 1024, 60_000) * 200))(anything)
     task()  # The first call imports wasmtime and compiles the module.
     tracemalloc.start()
@@ -56,7 +56,8 @@ def test_stdout_may_reach_the_payload_limit_but_not_exceed_it(tmp_path):
             string_of(2049)
 
 
-def test_module_can_output_the_last_byte_of_its_memory_but_not_a_byte_beyond_it(app, tmp_path):
+def test_wasm_write_with_an_out_of_bounds_buffer_is_rejected(app, tmp_path):
+    """The last byte of the memory is still allowed."""
     store_digit = f"(i32.store8 (i32.const {PAGE - 1}) (i32.const 55))"
     assert app.wasm(module(tmp_path, store_digit + write(1, PAGE - 1, 1)))(anything)() == 7
     with pytest.raises(Reject, match="outside of its memory"):
@@ -71,7 +72,7 @@ def test_reading_or_writing_an_unsupported_file_descriptor_returns_ebadf(app, tm
 
 
 @pytest.mark.parametrize("count", [0, 1025])
-def test_wasi_poll_call_with_zero_or_too_many_events_to_wait_for_returns_einval(app, tmp_path, count):
+def test_wasi_poll_rejects_zero_or_too_many_events(app, tmp_path, count):
     call = f"(call $poll (i32.const 128) (i32.const 256) (i32.const {count}) (i32.const 8))"
     with pytest.raises(ModuleFailed, match=r"status 28$"):
         app.wasm(module(tmp_path, status(call)))(anything)()

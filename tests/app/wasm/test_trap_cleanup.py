@@ -26,7 +26,7 @@ for n in range(12):
 """
 
 
-def test_python_does_not_crash_when_it_garbage_collects_the_error_from_a_bad_wasm_memory_access(tmp_path):
+def test_garbage_collecting_a_wasm_memory_error_does_not_crash_python(tmp_path):
     path = module(tmp_path, "(call $write (i32.const 1) (i32.const -5) (i32.const 4))")
     (tmp_path / "program.py").write_text(PROGRAM)
     done = warm.run([sys.executable, tmp_path / "program.py", path], capture_output=True, text=True, timeout=60)

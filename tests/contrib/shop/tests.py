@@ -63,7 +63,8 @@ class Backend(TestCase):
             assert result.enqueued_at <= timezone.now()
         assert [jobs_of_test().play("59m"), jobs_of_test().play("1m")] == [0, 2]
 
-    def test_naive_times_are_in_the_time_zone_of_the_project_even_if_a_request_activates_another(self):
+    def test_naive_times_use_the_project_time_zone(self):
+        """A time zone that the current request has activated makes no difference."""
         with self.settings(USE_TZ=False, TIME_ZONE="Asia/Tokyo"), timezone.override("America/Lima"):
             due = timezone.now() + timedelta(hours=1)
             job_id = tasks.echo.using(run_after=due).enqueue().id
@@ -118,7 +119,7 @@ class Backend(TestCase):
         app.cancel(result.id)
         assert (ended(result).status, result.errors[0].exception_class) == ("FAILED", JobCancelled)
 
-    def test_task_still_succeeds_without_errors_after_its_worker_crashes(self):
+    def test_worker_crash_is_not_listed_among_the_errors_of_a_task(self):
         result = tasks.echo.enqueue()
         jobs_of_test().crash(tasks.echo, "claim")
         assert (ended(result).status, result.errors) == ("SUCCESSFUL", [])
@@ -138,7 +139,7 @@ class Backend(TestCase):
         job = echo.options(delay="1h").enqueue(2)
         assert ended(tasks.echo.get_result(job.id)).return_value == [[2], {}]
 
-    def test_policy_decorator_is_rejected_if_placed_above_the_task_decorator_or_given_a_queue(self):
+    def test_incorrect_use_of_the_policy_decorator_raises_a_definition_error(self):
         with pytest.raises(DefinitionError, match="below @task"):
             policy(retry=2)(tasks.echo)
         with pytest.raises(DefinitionError, match="queue_name"):

@@ -42,10 +42,10 @@ class Options(TestCase):
     def test_policy_decorator_on_a_task_overrides_the_options_of_its_backend(self):
         assert finished(tasks.fail_with_one_attempt.enqueue()).attempts == 1
 
-    def test_task_inherits_the_backend_options_that_its_policy_decorator_does_not_set(self):
+    def test_django_task_inherits_unset_options_from_its_backend(self):
         assert finished(tasks.fail_with_timeout.enqueue()).attempts == 3
 
-    def test_backend_settings_reject_a_queue_option_a_priority_option_and_unknown_options(self):
+    def test_django_backend_rejects_unsupported_options(self):
         for name, error in (("queue", DefinitionError), ("priority", DefinitionError), ("retries", TypeError)):
             with pytest.raises(error, match=name):
                 Backend("other", {"OPTIONS": {name: 1}})
@@ -53,7 +53,7 @@ class Options(TestCase):
     def test_running_task_sees_its_declared_priority_queue_and_backend(self):
         assert finished(tasks.describe.enqueue()).return_value == [7, "reports", "default", [], {}]
 
-    def test_django_using_method_overrides_the_priority_queue_and_backend_of_a_task(self):
+    def test_django_task_can_be_enqueued_with_a_different_priority_queue_and_backend(self):
         result = finished(tasks.describe.using(priority=-3, queue_name="other", backend="retrying").enqueue())
         assert result.return_value == [-3, "other", "retrying", [], {}]
         assert tasks.describe.get_result(result.id).backend == "retrying"
@@ -78,13 +78,14 @@ class Results(TestCase):
         result = finished(tasks.fail_once.enqueue())
         assert result.last_attempted_at - result.started_at > timedelta(minutes=10)
 
-    def test_task_started_signal_for_a_retry_still_carries_the_start_time_of_the_first_attempt(self):
+    def test_retry_keeps_the_original_start_time_in_the_task_started_signal(self):
         started = self.results_sent_by(signals.task_started)
         finished(tasks.fail_once.enqueue())
         first, second = started
         assert second.started_at == first.started_at < second.last_attempted_at
 
-    def test_task_finished_signal_is_sent_when_a_job_is_cancelled_or_rejected_but_not_when_it_is_postponed(self):
+    def test_task_finished_signal_is_sent_for_cancelled_and_rejected_jobs(self):
+        """It is not sent for a snoozed job."""
         sent = self.results_sent_by(signals.task_finished)
         for outcome in ("cancel", "reject", "snooze"):
             tasks.end_with.enqueue(outcome)
@@ -173,7 +174,7 @@ class Configuration(SimpleTestCase):
         settings, alias = self.load({"database": "archive"}, RELET_URL="sqlite:////srv/env.db")
         assert (settings.url, alias) == (configuration.url("archive"), "archive")
 
-    def test_django_setting_overrides_only_the_environment_variable_for_the_same_option(self):
+    def test_django_settings_are_merged_with_environment_variables_and_take_precedence(self):
         settings, _ = self.load({"SLOTS": 3}, RELET_SLOTS="9", RELET_TIER="2")
         assert (settings.slots, settings.tier) == (3, 2)
 

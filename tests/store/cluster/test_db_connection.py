@@ -63,16 +63,14 @@ def run(db: SimulatedNode, sql: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("first", ["overtaken", "request lost", "answer lost", "request late"])
 @pytest.mark.parametrize("second", ["", "overtaken", "answer lost", "request late"])
-def test_a_write_is_applied_exactly_once_even_if_appending_to_the_replication_log_fails_at_first(
-    bed: ClusterBed, first: str, second: str
-):
+def test_write_is_applied_exactly_once_despite_replication_failures(bed: ClusterBed, first: str, second: str):
     one, other = bed.db(), bed.db()
     bed.log.faults = [first, second]
     assert [count_up(one), count_up(other), count_up(one)] == [1, 2, 3]
 
 
 @pytest.mark.parametrize(("failure", "expected"), [(NoAnswer, OutcomeUnknown), (NotSent, StoreUnavailable)])
-def test_failed_write_raises_outcome_unknown_only_if_it_may_have_reached_the_replication_log(
+def test_failed_write_reports_an_unknown_outcome_only_if_it_may_have_been_replicated(
     bed: ClusterBed, failure: type[Exception], expected: type[Exception]
 ):
     db = bed.db()
@@ -87,7 +85,7 @@ def test_failed_write_raises_outcome_unknown_only_if_it_may_have_reached_the_rep
     assert db.copy.raw.execute("select n from t").get == 0
 
 
-def test_a_write_whose_log_entry_cannot_be_confirmed_raises_outcome_unknown_and_is_not_repeated(bed: ClusterBed):
+def test_unconfirmed_write_reports_an_unknown_outcome_and_is_not_repeated(bed: ClusterBed):
     db = bed.db()
     bed.log.faults = ["answer lost"]
     bed.log.entry_after = lambda revision: LoggedEntry(revision + 2, revision + 2, b"a later entry")
@@ -122,7 +120,7 @@ def test_status_reports_a_problem_when_the_node_cannot_reach_a_majority(bed: Clu
     ]
 
 
-def test_a_lagging_replica_catches_up_before_it_reports_a_missing_job_or_a_closed_queue(bed: ClusterBed):
+def test_lagging_replica_sees_recent_changes_made_on_another_node(bed: ClusterBed):
     store, behind = bed.open(), ClusterStore(db := bed.db(), "")
     db.reads_lag = True
     assert behind.insights.job(put_new(store)) is not None
@@ -264,14 +262,14 @@ def test_table_created_by_another_program_blocks_writes_until_dropped(bed: Clust
     assert count_up(db) == 1
 
 
-def test_inbox_row_inserted_by_a_sql_trigger_is_replicated(bed: ClusterBed):
+def test_enqueue_by_a_sql_trigger_is_replicated(bed: ClusterBed):
     bed.rows("create trigger g after update on t begin insert into relet.inbox (task) values ('ship'); end")
     bed.rows("update t set n = 5")
     assert [group[:3] for group in bed.open().insights.inbox(10)] == [("ship", "", 1)]
 
 
 @pytest.mark.parametrize("is_upgraded", [False, True])
-def test_outside_program_cannot_insert_into_the_inbox_table_of_a_cluster_replica(
+def test_other_programs_cannot_enqueue_by_sql_insert_on_a_cluster_node(
     bed: ClusterBed, is_upgraded: bool, tmp_path: Path
 ):
     db = bed.db()
@@ -292,7 +290,7 @@ def test_outside_program_cannot_insert_into_the_inbox_table_of_a_cluster_replica
 
 
 @pytest.mark.slow
-def test_transaction_over_8_mb_is_rejected_until_all_nodes_support_split_log_entries(bed: ClusterBed):
+def test_transaction_over_8_mb_is_rejected_until_all_nodes_are_upgraded(bed: ClusterBed):
     db = bed.db()
     db.node_state = NodeState(barrier=2, format=REPLAY_FORMAT)
     with pytest.raises(Unstorable, match=r"until all three.*smaller transactions"), db.long_transaction() as tx:
@@ -306,9 +304,10 @@ def test_replication_log_entry_over_64_mb_is_rejected():
 
 
 @pytest.mark.parametrize(("took_us", "error"), [(SECOND, Contended), (11 * SECOND, Unstorable)])
-def test_a_transaction_that_loses_a_race_with_another_node_can_be_retried_unless_it_ran_too_long(
+def test_slow_transaction_is_not_retried_after_a_conflict_with_another_node(
     bed: ClusterBed, took_us: int, error: type[Exception]
 ):
+    """A short transaction gets a retryable error for the same conflict."""
     db = bed.db()
     db._real = real = ManualClock()
     bed.log.faults = ["overtaken"]
@@ -329,7 +328,7 @@ def test_migration_step_is_replicated_as_sql_and_runs_once(bed: ClusterBed):
     assert bed.rows("select * from t") == [(1, 3, None), (2, None, None)]
 
 
-def test_a_worker_lease_expires_only_after_a_node_has_seen_no_renewal_for_a_full_lease_period(bed: ClusterBed):
+def test_cluster_node_waits_a_full_lease_period_before_declaring_a_worker_dead(bed: ClusterBed):
     worker, watch = Worker(store := bed.open()), LeaseWatch(bed.db(), "boot")
     bed.clock.advance(HOUR)
     watch.check(HOUR)
@@ -359,7 +358,7 @@ def test_after_a_reboot_a_node_immediately_expires_the_leases_of_its_previous_wo
 
 
 @pytest.mark.slow
-def test_no_store_method_has_two_write_transactions():
+def test_each_store_method_opens_at_most_one_write_transaction():
     """A retry of the second transaction would also repeat the first. Put each transaction in its own method."""
     files = [file for file in Path(relet.store.__file__).parent.rglob("*.py") if file.parent.name != "postgres"]
     texts = [text for file in files if "db.write()" in (text := file.read_text())]

@@ -203,9 +203,8 @@ def test_replica_that_differs_from_the_other_two_is_saved_as_damaged_and_replace
     assert rows(nodes.folder(3).path / "damaged.db", stray) == [1]
 
 
-def test_a_node_downloads_a_new_replica_when_the_log_entries_it_missed_were_deleted(
-    nodes: LocalCluster, traffic: Traffic
-):
+def test_node_can_rejoin_after_falling_far_behind(nodes: LocalCluster, traffic: Traffic):
+    """The log entries that the node missed have been deleted, so it needs a new copy of the database."""
     nodes.kill(3)
     traffic.wait_for_writes(1, 2)
     with etcd_of(nodes, 1) as etcd:
@@ -269,7 +268,7 @@ def test_a_process_that_died_while_queued_to_write_does_not_block_writes_on_othe
     traffic.wait_for_writes(1, 3)
 
 
-def test_transaction_split_over_several_log_entries_reaches_all_nodes_and_survives_a_restart(nodes: LocalCluster):
+def test_very_large_transaction_is_replicated_to_all_nodes(nodes: LocalCluster):
     def write() -> bool:
         with closing(open_store(nodes.url(1))) as store:
             own = store.begin()
@@ -293,7 +292,7 @@ def test_transaction_split_over_several_log_entries_reaches_all_nodes_and_surviv
     assert rows(nodes.folder(2).replica, "select length(data) from large") == [9_500_000]
 
 
-def test_writer_that_lost_the_reply_to_a_split_log_entry_finds_that_the_entry_was_written(nodes: LocalCluster):
+def test_large_write_is_recognized_as_committed_after_its_reply_is_lost(nodes: LocalCluster):
     nodes.kill(3)  # This keeps the log from being trimmed.
     with local_connection(nodes.cluster) as db:
 
@@ -312,7 +311,7 @@ def test_writer_that_lost_the_reply_to_a_split_log_entry_finds_that_the_entry_wa
     assert are_equal(nodes)
 
 
-def test_a_large_write_is_followed_by_empty_requests_that_make_etcd_free_its_memory(nodes: LocalCluster):
+def test_store_prompts_etcd_to_free_memory_after_a_large_write(nodes: LocalCluster):
     def requests() -> int:
         channel = Channel(nodes.cluster.addresses[1].client, client_tls_context(nodes.cluster))
         with closing(channel), channel.post("/v3/maintenance/status", b"{}", 30 * SECOND) as response:
@@ -373,7 +372,7 @@ os._exit(0)
 """
 
 
-def test_a_process_can_fork_and_enqueue_while_another_thread_waits_for_the_replication_log(nodes: LocalCluster):
+def test_process_can_fork_and_enqueue_while_another_thread_queries_the_cluster(nodes: LocalCluster):
     subprocess.run([sys.executable, "-c", FORKS, nodes.url(2)], check=True, timeout=100)
     assert rows(nodes.folder(2).replica, "select count(*) from relet_ready where queue = 'forked'") == [12]
 

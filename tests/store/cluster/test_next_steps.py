@@ -73,7 +73,7 @@ def edit_cluster_file(nodes: LocalCluster, /, **settings: Any) -> None:
     nodes.reload()
 
 
-def test_an_etcd_that_skips_a_minor_version_is_not_started(nodes: LocalCluster, tmp_path: Path):
+def test_node_refuses_an_etcd_upgrade_that_skips_a_minor_version(nodes: LocalCluster, tmp_path: Path):
     eventually(nodes.folder(3).etcd_versions.exists)
     nodes.kill(3)
     nodes.start(3, wrapped_etcd(tmp_path / "etcd", version="3.99.0"))
@@ -137,7 +137,7 @@ def test_a_node_with_an_outdated_relet_catches_up_after_an_upgrade(nodes: LocalC
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /dev/full")
-def test_an_etcd_with_a_full_disk_continues_once_there_is_space(nodes: LocalCluster):
+def test_node_recovers_from_a_full_disk_once_space_is_freed(nodes: LocalCluster):
     nodes.kill(3)
     database = nodes.folder(3).etcd / "data/member/snap/db"
     kept = database.rename(nodes.folder(3).path / "kept")
@@ -151,7 +151,7 @@ def test_an_etcd_with_a_full_disk_continues_once_there_is_space(nodes: LocalClus
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="limits of another process can be set only on Linux")
-def test_a_failed_download_of_a_replica_succeeds_once_there_is_room(nodes: LocalCluster):
+def test_node_retries_downloading_the_database_once_it_has_enough_disk_space(nodes: LocalCluster):
     job_id = replicated_job(nodes)
     pid = nodes.running[2].process.pid
     before = resource.prlimit(pid, resource.RLIMIT_FSIZE)
@@ -163,7 +163,7 @@ def test_a_failed_download_of_a_replica_succeeds_once_there_is_room(nodes: Local
     assert_recovers(nodes, job_id)
 
 
-def test_a_node_that_cannot_compare_its_clock_continues_once_it_reaches_another_node(nodes: LocalCluster):
+def test_starting_node_waits_until_it_can_check_its_clock_against_a_peer(nodes: LocalCluster):
     job_id = enqueue(nodes, 1)
     nodes.kill(1)
     # Their etcd processes go on, so node 1 has a majority. It is as if a firewall blocked only their first ports.
@@ -178,7 +178,7 @@ def test_a_node_that_cannot_compare_its_clock_continues_once_it_reaches_another_
     assert_recovers(nodes, job_id)
 
 
-def test_a_wrong_address_can_be_corrected_and_a_moved_node_can_be_replaced(nodes: LocalCluster):
+def test_cluster_recovers_from_a_wrong_or_changed_node_address(nodes: LocalCluster):
     job_id = enqueue(nodes, 3)
     original = nodes.cluster.config.nodes
     moved = (*original[:2], free_addresses()[2])
@@ -200,7 +200,7 @@ def test_a_wrong_address_can_be_corrected_and_a_moved_node_can_be_replaced(nodes
     assert_recovers(nodes, job_id)
 
 
-def test_logs_of_all_nodes_are_shown_on_a_machine_that_has_only_the_cluster_file(nodes: LocalCluster, tmp_path: Path):
+def test_cluster_logs_can_be_read_from_a_machine_outside_the_cluster(nodes: LocalCluster, tmp_path: Path):
     elsewhere = Cluster(tmp_path / "cluster.toml", nodes.cluster.config)
     elsewhere.write()
     nodes.kill(3)
@@ -218,9 +218,7 @@ def test_logs_of_all_nodes_are_shown_on_a_machine_that_has_only_the_cluster_file
     assert shown["missing_nodes"] == [3]
 
 
-def test_node_joins_only_once_its_ports_are_free_and_its_etcd_version_is_compatible(
-    unstarted: LocalCluster, tmp_path: Path
-):
+def test_joining_node_reports_each_setup_problem_until_it_is_fixed(unstarted: LocalCluster, tmp_path: Path):
     nodes, addresses = unstarted, unstarted.cluster.addresses
     with socket.socket() as other_program:
         other_program.bind(addresses[2].peer)
@@ -238,9 +236,8 @@ def test_node_joins_only_once_its_ports_are_free_and_its_etcd_version_is_compati
     assert_recovers(nodes, job_id)
 
 
-def test_etcd_out_of_space_alarm_is_reported_and_clears_once_the_missing_node_catches_up(
-    nodes: LocalCluster, tmp_path: Path
-):
+def test_cluster_recovers_after_etcd_runs_out_of_space(nodes: LocalCluster, tmp_path: Path):
+    """The log fills up while the third node is down. Starting that node lets the cluster write again."""
     random = Random(1)
     nodes.close()
     small_quota = wrapped_etcd(tmp_path / "etcd", flags="--quota-backend-bytes=2000000")
@@ -325,7 +322,7 @@ def test_a_cluster_whose_three_replicas_differ_can_be_restored_from_one(nodes: L
     assert are_equal(nodes)
 
 
-def test_one_restore_recovers_from_two_lost_disks_and_from_an_expiring_or_expired_key(nodes: LocalCluster):
+def test_restore_instructions_recover_a_cluster_that_lost_two_disks(nodes: LocalCluster):
     """A restore takes long. All three next steps give the same instructions, so the test follows them once."""
     job_id = replicated_job(nodes)
     edit_cluster_file(nodes, expires=datetime.now(UTC).date() + timedelta(30))

@@ -78,7 +78,7 @@ ONLY_WAITING = {Advice.CATCHING_UP, Advice.ELECTION}
 """The kinds of advice that only ask the operator to wait. They last a moment, so no test can rely on seeing them."""
 
 
-def test_every_kind_of_advice_is_followed_by_a_test_on_a_real_cluster():
+def test_every_fix_that_the_health_report_suggests_is_tested_on_a_real_cluster():
     tests = Path(__file__).parents[2]
     followed = {
         ast.unparse(call.args[1])
@@ -91,7 +91,7 @@ def test_every_kind_of_advice_is_followed_by_a_test_on_a_real_cluster():
     assert kinds - followed == set(), "Provoke each in test_next_steps.py, call advice(), and follow the step."
 
 
-def test_all_advice_has_a_kind():
+def test_all_cluster_health_advice_is_defined_in_enums():
     """A sentence that is yielded directly would escape the test above."""
     for node in ast.walk(ast.parse(Path(advice.__file__).read_bytes())):
         if isinstance(node, ast.Yield):
@@ -99,14 +99,14 @@ def test_all_advice_has_a_kind():
             assert "Advice." in step or "next_step" in step, f"Add a member to Advice for: {step}"
 
 
-def test_an_expired_key_is_the_only_advice_when_no_node_responds():
+def test_health_report_explains_that_nodes_are_unreachable_because_their_credentials_expired():
     (step,) = health(days_left=0).advice
 
     assert "expired on 2040-01-01" in step
     assert "Start node 1" in health(days_left=1).advice[0]
 
 
-def test_a_cluster_that_cannot_lose_a_node_always_has_advice():
+def test_health_report_suggests_a_fix_whenever_the_cluster_has_no_redundancy():
     states = (LEADS, FOLLOWS, ALONE, replace(FOLLOWS, synced=None), replace(FOLLOWS, obstacle="runs an older version"))
     for count in range(4):
         for found in product(states, repeat=count):
@@ -114,7 +114,7 @@ def test_a_cluster_that_cannot_lose_a_node_always_has_advice():
             assert bool(report.advice) == (report.may_fail == 0), found
 
 
-def test_health_report_does_not_suggest_replacing_a_node_when_that_command_would_be_refused():
+def test_health_report_does_not_suggest_replacing_a_node_without_a_quorum():
     assert "cluster replace" not in str(health(ALONE, ALONE).advice)
 
 

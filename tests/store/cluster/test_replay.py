@@ -45,17 +45,17 @@ def write(db: SimulatedNode, *statements: str) -> None:
                 tx.driver.execute(sql)
 
 
-def test_finishing_and_claiming_jobs_is_replicated_as_sql_statements_instead_of_changed_rows(bed: ClusterBed):
+def test_finishing_and_claiming_jobs_uses_statement_based_replication(bed: ClusterBed):
     assert turn(bed, bed.db()) == (2, 4 * 16)
 
 
-def test_finishing_and_claiming_jobs_is_replicated_as_rows_while_a_node_uses_the_old_log_format(bed: ClusterBed):
+def test_cluster_uses_row_based_replication_while_an_older_node_needs_it(bed: ClusterBed):
     db = bed.db()
     db.node_state = NodeState(barrier=2, format=1)
     assert turn(bed, db) == (1, 0)
 
 
-def test_finishing_a_job_is_replicated_as_changed_rows_if_it_fires_a_database_trigger(bed: ClusterBed):
+def test_write_that_fires_a_trigger_is_replicated_as_rows_instead_of_sql(bed: ClusterBed):
     bed.rows("create trigger dice after insert on relet_finished begin insert into t (n) values (random()); end")
     assert turn(bed, bed.db()) == (1, 0)
     assert bed.rows("select count(*) from t") == [(17,)]
@@ -71,14 +71,14 @@ def test_finishing_a_job_is_replicated_as_changed_rows_if_it_fires_a_database_tr
         ((DOUBLE, "create trigger more after update on t begin insert into t (n) values (9); end"), 2),
     ],
 )
-def test_a_transaction_replicated_partly_as_sql_and_partly_as_rows_gives_the_correct_result(
+def test_transaction_can_be_replicated_as_a_mix_of_statements_and_rows(
     bed: ClusterBed, statements: tuple[str, ...], result: int
 ):
     write(bed.db(), *statements)
     assert bed.rows("select n from t") == [(result,)]
 
 
-def test_a_replica_reports_damage_if_a_replayed_statement_changes_more_rows_than_the_original(bed: ClusterBed):
+def test_replica_reports_damage_if_a_replicated_write_changes_too_many_rows(bed: ClusterBed):
     other = bed.db()
     other.copy.driver.execute("insert into t values (2, 1)")
     write(bed.db(), DOUBLE)

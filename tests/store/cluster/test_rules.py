@@ -21,7 +21,8 @@ def test_a_log_entry_is_kept_until_at_least_two_nodes_have_synced_it(
 @pytest.mark.parametrize(
     ("found", "outvoted"), [("1a 1a 1a", []), ("1a 1b 1a", [2]), ("1a 1b 1c", []), ("1a 1b", []), ("1a 2b 1a", [])]
 )
-def test_replica_counts_as_corrupt_only_if_the_other_two_agree_on_a_different_checksum(found: str, outvoted: list[int]):
+def test_replica_counts_as_corrupt_only_if_both_other_replicas_contradict_it(found: str, outvoted: list[int]):
+    """The other two must agree on one checksum for the same position in the log."""
     reports = {
         node: NodeReport(9, 9, compared=int(at), digest=digest) for node, (at, digest) in enumerate(found.split(), 1)
     }
@@ -45,9 +46,10 @@ def compare(watch: ClockWatch, *ahead: int) -> None:
         ((60, 600), False, True),
     ],
 )
-def test_one_peer_can_confirm_the_clock_of_a_node_but_it_takes_two_to_reject_it(
+def test_node_keeps_trusting_its_clock_unless_both_other_nodes_disagree(
     ahead: tuple[int, ...], at_start: bool, once_confirmed: bool
 ):
+    """One peer that agrees is enough to verify the clock."""
     watch = ClockWatch(ManualClock())
     compare(watch, *ahead)
     assert watch.is_trusted == at_start
@@ -103,7 +105,7 @@ def test_processes_waiting_to_write_are_served_in_order_of_arrival():
     assert queue.barrier(7) == 8
 
 
-def test_the_current_writer_has_a_time_limit_only_while_another_node_is_waiting_to_write():
+def test_write_lock_is_timed_only_while_another_node_waits_for_it():
     queue = WriterQueue(1, clock := ManualClock())
     queue.apply_event(KeyEvent(ticket(2, 5)))
     assert queue.holder() is None

@@ -86,7 +86,7 @@ def test_a_login_session_ends_when_it_expires_or_the_user_signs_out(bed: Bed, st
     assert store.find_visit("v2") is None
 
 
-def test_audit_entry_is_created_without_an_outcome_and_completed_after_the_action(store: Store):
+def test_audit_entry_gets_its_outcome_after_the_action_has_finished(store: Store):
     first, second = IDS.jobs(2)
     store.begin_audit(first, "ann", "operator", "api", "queues.pause", "email", '{"queue":"email"}', "flood")
     store.begin_audit(second, "bob", "admin", "page", "queues.resume", "email", "{}", "")
@@ -112,9 +112,7 @@ def test_repeated_idempotency_key_returns_the_stored_request_and_response(store:
     assert other.begin_once("bob", "k", "request", theirs).job_id == theirs
 
 
-def test_an_idempotency_key_in_use_blocks_a_duplicate_request_until_it_is_released_or_times_out(
-    bed: Bed, store: Store, other: Store
-):
+def test_idempotency_key_blocks_duplicates_while_a_request_is_in_progress(bed: Bed, store: Store, other: Store):
     mine, theirs = IDS.jobs(2)
 
     def ours(asking: Store) -> bool:
@@ -132,7 +130,7 @@ def test_an_idempotency_key_in_use_blocks_a_duplicate_request_until_it_is_releas
     assert not ours(other)
 
 
-def test_all_connections_agree_on_the_shared_secret_that_was_stored_first(store: Store, other: Store):
+def test_shared_secret_keeps_the_first_value_that_was_stored(store: Store, other: Store):
     assert store.common_secret("csrf", "mine") == "mine"
     assert other.common_secret("csrf", "theirs") == "mine"
     assert other.common_secret("else", "theirs") == "theirs"
@@ -153,7 +151,7 @@ def test_cleanup_deletes_expired_links_logins_audit_entries_and_idempotency_keys
     assert [row.id for row in store.tokens()] == ["t1"]
 
 
-def test_a_login_ends_when_its_token_expires_but_not_when_its_sign_in_link_expires(bed: Bed, store: Store):
+def test_browser_session_expires_with_its_token_but_outlives_its_login_link(bed: Bed, store: Store):
     add(store, expires_at=store.now() + HOUR)
     add(store, "l1", "link", expires_at=store.now() + MINUTE)
     store.open_visit("by token", "t1", "csrf", DAY)

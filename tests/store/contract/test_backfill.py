@@ -80,7 +80,7 @@ def test_a_backfill_that_reaches_its_job_limit_returns_the_time_from_which_to_co
 
 
 @pytest.mark.slow
-def test_one_backfill_call_examines_only_a_limited_number_of_scheduled_times(store: Store, bed: Bed):
+def test_large_backfill_is_split_across_several_calls(store: Store, bed: Bed):
     declare(store, schedule(every=1, overlap="allow"))
     store.pause_schedule("report", "ann", "")
     bed.advance(4 * HOUR)
@@ -107,7 +107,7 @@ def test_the_scheduler_does_not_repeat_a_run_that_was_already_backfilled(store: 
     assert fired(fire(store)) == ["report"]
 
 
-def test_a_scheduled_run_that_is_waiting_for_another_schedule_can_be_backfilled(store: Store, bed: Bed):
+def test_backfill_takes_over_a_run_that_was_still_waiting_for_another_schedule(store: Store, bed: Bed):
     declare(store, schedule("fetch", queue="f", mode=Mode.TRIGGERED), schedule(depends_on=("fetch",)))
     bed.advance(1)
     assert fire(store).fired == ()
@@ -180,9 +180,7 @@ def test_regular_runs_of_a_schedule_wait_until_its_backfilled_jobs_have_finished
 
 
 @pytest.mark.parametrize("how", ["paused", "disabled"])
-def test_run_that_waits_for_another_schedule_is_dropped_if_its_own_schedule_is_paused_or_disabled(
-    store: Store, bed: Bed, how: str
-):
+def test_pausing_or_disabling_a_schedule_discards_its_pending_run(store: Store, bed: Bed, how: str):
     declare(store, schedule("fetch", queue="f", mode=Mode.TRIGGERED), schedule(every="1h", depends_on=("fetch",)))
     bed.advance(1)
     assert fire(store).fired == ()

@@ -65,7 +65,7 @@ def test_consecutive_failures_reported_by_different_workers_add_up_to_open_the_b
     assert (row.status.because, row.status.error, row.changed_by) == ("3 failures in a row", "E: broken", "relet")
 
 
-def test_reporting_successes_or_redefining_an_unchanged_breaker_writes_nothing(store: Store):
+def test_circuit_breaker_is_not_saved_again_if_nothing_has_changed(store: Store):
     declare(store, TASK)
     first = breaker_row(store)
     assert report(store, 5) == first
@@ -144,9 +144,8 @@ def test_a_successful_trial_job_closes_the_breaker_and_a_failed_one_reopens_it(s
     assert len(worker.claim()) == 1
 
 
-def test_a_breaker_set_to_two_trial_jobs_allows_only_two_and_closes_when_both_succeed(
-    store: Store, other: Store, bed: Bed
-):
+def test_half_open_breaker_can_require_two_successful_jobs_to_close(store: Store, other: Store, bed: Bed):
+    """It allows no third job in the meantime."""
     put(store, *news(5))
     declare(store, TASK, rule=BreakerRule(3, cool_us=COOL, probes=2))
     report(store, -3)
@@ -160,9 +159,7 @@ def test_a_breaker_set_to_two_trial_jobs_allows_only_two_and_closes_when_both_su
 
 
 @pytest.mark.parametrize("gone", ["killed", "left", "snoozed"])
-def test_a_half_open_breaker_allows_a_new_trial_job_when_the_first_is_abandoned(
-    store: Store, other: Store, bed: Bed, gone: str
-):
+def test_half_open_breaker_replaces_a_trial_job_that_never_finished(store: Store, other: Store, bed: Bed, gone: str):
     put(store, *news(2))
     declare(store, TASK)
     report(store, -3)
@@ -195,7 +192,7 @@ def test_a_half_open_breaker_ignores_the_results_of_jobs_that_started_before_it_
     assert report(store, 1) == report_probe(store, old, passed=True) == report_probe(store, old, passed=False) == before
 
 
-def test_one_job_serves_as_the_trial_run_for_both_its_task_breaker_and_its_queue_breaker(store: Store, bed: Bed):
+def test_two_half_open_circuit_breakers_can_share_one_trial_job(store: Store, bed: Bed):
     put(store, *news(3), new("u"))
     declare(store, TASK, QUEUE)
     for name in (TASK, QUEUE):
@@ -216,7 +213,7 @@ def test_closed_circuit_breaker_gives_workers_no_trial_jobs(store: Store):
     assert probe(Worker(store)) == ()
 
 
-def test_a_worker_that_has_shut_down_gets_no_trial_job_from_a_half_open_breaker(store: Store, bed: Bed):
+def test_circuit_breaker_does_not_give_a_trial_job_to_a_stopped_worker(store: Store, bed: Bed):
     put(store, *news(2))
     declare(store, TASK)
     report(store, -3)
@@ -357,7 +354,7 @@ def test_closing_breaker_wakes_jobs_postponed_by_that_breaker(
     assert (claim.job_id, claim.counters.attempt) == (mine, 0)
 
 
-def test_closing_a_breaker_does_not_delay_a_postponed_job_that_was_about_to_run_anyway(store: Store):
+def test_closing_a_circuit_breaker_does_not_delay_a_job_that_is_almost_due(store: Store):
     declare(store, CALL)
     store.open_breaker(CALL, "ann", "")
     put_new(store)
@@ -384,7 +381,8 @@ def test_jobs_postponed_by_a_breaker_are_woken_a_few_at_a_time_after_it_closes(
     assert [(store.promote(3), woken()) for _ in range(3)] == [([], 5), ([], 7), ([], 7)]
 
 
-def test_a_job_that_a_worker_postpones_just_after_the_breaker_closed_is_still_woken(store: Store, bed: Bed):
+def test_job_is_not_delayed_for_long_by_a_breaker_that_has_just_closed(store: Store, bed: Bed):
+    """The breaker closes before the worker saves the postponement. The job is then due in a second."""
     declare(store, CALL)
     store.open_breaker(CALL, "ann", "")
     store.close_breaker(CALL, "ann")
@@ -393,7 +391,8 @@ def test_a_job_that_a_worker_postpones_just_after_the_breaker_closed_is_still_wo
     assert due(store, late) == SECOND
 
 
-def test_a_job_postponed_after_a_breaker_closed_and_opened_again_stays_postponed(store: Store):
+def test_reopened_breaker_keeps_newly_postponed_jobs_waiting(store: Store):
+    """A job that was postponed before the breaker briefly closed is still woken."""
     declare(store, CALL)
     store.open_breaker(CALL, "ann", "")
     (first,) = postponed_jobs(store)
@@ -404,7 +403,8 @@ def test_a_job_postponed_after_a_breaker_closed_and_opened_again_stays_postponed
     assert (due(store, first), due(store, second)) == (SECOND, LATER)
 
 
-def test_closing_a_breaker_does_not_wake_a_postponed_job_that_a_debounce_has_since_rescheduled(store: Store):
+def test_closing_a_circuit_breaker_does_not_shorten_the_debounce_delay_of_a_job(store: Store):
+    """The breaker postponed the job before it was debounced."""
     declare(store, CALL)
     store.open_breaker(CALL, "ann", "")
     put(store, new(unique="k"))
@@ -418,7 +418,8 @@ def test_closing_a_breaker_does_not_wake_a_postponed_job_that_a_debounce_has_sin
     assert due(store, claim.job_id) == 2 * LATER
 
 
-def test_only_an_open_breaker_adds_a_query_to_polling_and_none_adds_one_to_claiming(store: Store, other: Store):
+def test_closed_circuit_breakers_add_no_database_queries(store: Store, other: Store):
+    """An open breaker adds one query to polling, and none to claiming."""
     put(store, *news(9))
     worker, seen_by = Worker(store), Stepper(store)
 

@@ -58,7 +58,7 @@ def test_exhausted_daily_budget_pauses_its_queue_until_midnight_utc(store: Store
     assert len(worker.claim()) == 1
 
 
-def test_costs_from_two_workers_add_up_exactly_and_exceeding_the_budget_sends_one_alert(store: Store, other: Store):
+def test_two_workers_exceeding_a_shared_budget_trigger_only_one_alert(store: Store, other: Store):
     budget(store, "1 USD/day")
     put(store, *news(4))
     workers = [Worker(store), Worker(other)]
@@ -85,7 +85,7 @@ def test_repeated_cost_report_is_charged_once(store: Store):
     assert used(store) == {"": 5}
 
 
-def test_a_cost_saved_in_the_database_transaction_of_a_task_counts_against_the_budget(store: Store, other: Store):
+def test_cost_committed_with_the_job_result_counts_against_the_budget(store: Store, other: Store):
     budget(store, "1 USD/day")
     put(store, *news(2))
     worker = Worker(store)
@@ -203,7 +203,8 @@ def test_waiving_an_exhausted_budget_lets_its_queue_run_for_the_rest_of_the_peri
     assert worker.claim(1) == ()
 
 
-def test_raising_a_budget_resumes_its_queue_and_lowering_it_pauses_the_queue_at_the_next_cost(store: Store):
+def test_changing_a_budget_resumes_or_pauses_its_queue(store: Store):
+    """A lower budget takes effect when the next cost is reported."""
     budget(store, "1 USD/day")
     put(store, *news(3))
     worker = Worker(store)
@@ -232,7 +233,7 @@ def test_a_budget_set_by_an_operator_overrides_the_one_defined_in_code_until_it_
     assert store.declare_budgets({"claude": rule}, "w") == 1
 
 
-def test_waiving_a_budget_does_not_resume_a_queue_that_an_operator_paused(store: Store):
+def test_manually_paused_queue_stays_paused_when_its_spending_limit_is_lifted(store: Store):
     budget(store, "1 USD/day")
     put(store, *news(2))
     worker = Worker(store)
@@ -299,7 +300,7 @@ def test_a_queue_closed_by_an_operator_stays_closed_when_a_new_budget_period_beg
         put_new(store)
 
 
-def test_waiving_a_budget_does_not_reopen_a_queue_that_an_operator_closed(store: Store):
+def test_manually_closed_queue_stays_closed_when_its_spending_limit_is_lifted(store: Store):
     budget(store, "1 USD/day", on_exceeded="reject")
     put_new(store)
     worker = Worker(store)

@@ -43,7 +43,7 @@ def test_a_second_process_cannot_take_over_a_bulk_action_until_the_lease_of_the_
     assert store.lease_bulk(row.id, SECOND_HOLDER, LEASE_US) is not None
 
 
-def test_lease_on_a_bulk_action_expires_if_the_clock_goes_back_by_more_than_the_lease_duration(bed: Bed, store: Store):
+def test_large_backward_clock_jump_expires_the_lease_on_a_bulk_action(bed: Bed, store: Store):
     row = leased(store)
     bed.jump(-LEASE_US + SECOND)
     assert store.lease_bulk(row.id, SECOND_HOLDER, LEASE_US) is None
@@ -51,7 +51,7 @@ def test_lease_on_a_bulk_action_expires_if_the_clock_goes_back_by_more_than_the_
     assert store.lease_bulk(row.id, SECOND_HOLDER, LEASE_US) is not None
 
 
-def test_a_finished_bulk_action_cannot_be_leased_until_an_undo_is_requested(store: Store):
+def test_finished_bulk_action_cannot_run_again_but_can_be_undone(store: Store):
     row = leased(store)
     store.settle_bulk(row, FIRST, (), "done")
     assert store.lease_bulk(row.id, FIRST, LEASE_US) is None
@@ -68,9 +68,7 @@ def test_a_process_that_lost_the_lease_on_a_bulk_action_may_no_longer_write(bed:
 
 
 @pytest.mark.parametrize("state", ["stopped", "undoing"])
-def test_worker_running_a_bulk_action_can_no_longer_write_once_the_action_is_stopped_or_undone(
-    store: Store, state: str
-):
+def test_worker_cannot_continue_a_bulk_action_that_was_stopped_or_undone(store: Store, state: str):
     row = leased(store)
     assert passes_fence(store, row, FIRST)
     assert store.move_bulk(row.id, ["selecting"], state)
@@ -117,7 +115,7 @@ def test_cleanup_deletes_only_bulk_actions_that_finished_long_enough_ago(bed: Be
     assert store.insights.bulk_counts(old.id) == {}
 
 
-def test_cleanup_deletes_the_per_job_rows_of_a_bulk_action_before_the_action_itself(bed: Bed, store: Store):
+def test_cleanup_deletes_a_bulk_action_only_after_deleting_its_list_of_jobs(bed: Bed, store: Store):
     row = leased(store)
     store.settle_bulk(row, FIRST, items(3), "done")
     bed.advance(2 * DAY)

@@ -73,13 +73,13 @@ def test_jobs_are_claimed_in_the_requested_order_of_queues_and_priorities(store:
     assert ids(claims) == [mail, low, high]
 
 
-def test_the_requested_number_of_jobs_is_a_total_across_all_priorities(store: Store):
+def test_worker_claims_only_as_many_jobs_as_requested_across_all_priorities(store: Store):
     first, second, _ = put(store, new(priority=3), new(priority=1), new(priority=1))
 
     assert ids(Worker(store).claim(2)) == [first, second]
 
 
-def test_claim_with_a_start_position_returns_only_jobs_after_that_position_in_the_queue(store: Store):
+def test_worker_can_claim_jobs_starting_after_a_given_queue_position(store: Store):
     put(store, *news(3))
     worker = Worker(store)
     first, second, third = (worker.take() for _ in range(3))
@@ -100,7 +100,7 @@ def test_claimed_jobs_are_returned_in_order_of_their_place_in_the_queue(store: S
     assert seqs == sorted(set(seqs))
 
 
-def test_the_store_reports_the_place_of_the_last_ready_job_for_each_queue_and_priority(store: Store):
+def test_store_returns_the_position_of_the_last_job_in_each_queue(store: Store):
     put(store, *news(3))
     worker = Worker(store)
     lanes = (Lane("default", -1), Lane("empty", -1, 77))
@@ -119,7 +119,7 @@ def test_the_store_lists_the_queues_and_priorities_that_have_ready_jobs(store: S
     assert store.ranks(("nowhere",)) == []
 
 
-def test_an_empty_store_lists_no_queues_or_priorities_with_ready_jobs(store: Store):
+def test_empty_store_has_no_queues_to_claim_jobs_from(store: Store):
     assert store.ranks(()) == []
 
 
@@ -168,7 +168,7 @@ def test_a_retried_job_still_requires_the_same_worker_capabilities(store: Store,
     assert len(able.claim()) == 1
 
 
-def test_a_job_taken_back_from_a_dead_worker_still_requires_the_same_worker_capabilities(store: Store):
+def test_job_keeps_its_worker_requirements_after_its_worker_dies(store: Store):
     put_new(store, needs=("gpu=a100",))
     able = Worker(store, offers=("gpu=a100",))
     able.take()
@@ -228,7 +228,7 @@ def test_claim_with_a_minimum_age_returns_only_jobs_that_have_waited_that_long(s
     assert len(worker.claim(younger_than_us=5 * SECOND)) == 1
 
 
-def test_the_waiting_time_of_a_job_starts_from_zero_when_it_becomes_ready_for_a_retry(store: Store, bed: Bed):
+def test_retry_resets_the_time_that_a_job_has_waited_in_the_queue(store: Store, bed: Bed):
     put_new(store)
     bed.advance(60 * SECOND)
     worker = Worker(store)
@@ -239,7 +239,7 @@ def test_the_waiting_time_of_a_job_starts_from_zero_when_it_becomes_ready_for_a_
     assert worker.claim(younger_than_us=5 * SECOND) == ()
 
 
-def test_claim_number_of_a_job_increases_each_time_it_is_claimed(store: Store):
+def test_run_counter_of_a_job_increases_each_time_it_is_claimed(store: Store):
     put_new(store)
     worker = Worker(store)
     epochs: list[int] = []
@@ -251,7 +251,7 @@ def test_claim_number_of_a_job_increases_each_time_it_is_claimed(store: Store):
     assert epochs == [1, 2, 3, 4]
 
 
-def test_the_next_worker_to_claim_a_job_is_informed_of_an_earlier_request_to_cancel_it(store: Store):
+def test_requeued_job_keeps_its_cancel_request(store: Store):
     job_id = put_new(store)
     first = Worker(store)
     claim = first.take()
@@ -263,7 +263,7 @@ def test_the_next_worker_to_claim_a_job_is_informed_of_an_earlier_request_to_can
     assert again.cancel == "not needed"
 
 
-def test_a_cancel_request_is_delivered_with_the_right_job_when_several_are_claimed_together(store: Store):
+def test_worker_receives_the_cancel_request_of_a_job_when_claiming_it(store: Store):
     first, _ = put(store, *news(2))
     worker = Worker(store)
     claims = worker.claim()

@@ -25,7 +25,7 @@ def engine(request: pytest.FixtureRequest) -> str:
     return name
 
 
-def test_key_rotation_does_not_overwrite_a_progress_message_that_changes_while_it_runs(bed: Bed):
+def test_encryption_key_rotation_does_not_overwrite_a_concurrent_progress_update(bed: Bed):
     writer, rotating = keyed(bed, NEW, OLD), keyed(bed, NEW, OLD)
     job_id, worker = put_new(writer), Worker(writer)
     worker.take()
@@ -46,7 +46,7 @@ def test_key_rotation_does_not_overwrite_job_arguments_that_change_while_it_runs
     assert Worker(keyed(bed, NEW)).take().args == ARGS
 
 
-def test_key_rotation_continues_when_a_job_is_deleted_while_it_runs(bed: Bed):
+def test_encryption_key_rotation_survives_the_concurrent_deletion_of_a_job(bed: Bed):
     old, rotating = keyed(bed, OLD), keyed(bed, NEW, OLD)
     deleted, _ = put_new(old), put_new(old)
     old.cancel(deleted, "", "ann", 0)
@@ -55,7 +55,7 @@ def test_key_rotation_continues_when_a_job_is_deleted_while_it_runs(bed: Bed):
     assert scanned(rotating) == {NEW_ID: 1}
 
 
-def test_two_workers_that_notice_the_same_new_kind_of_failure_send_only_one_alert(bed: Bed, store: Store, other: Store):
+def test_new_error_is_reported_once_even_if_two_workers_notice_it(bed: Bed, store: Store, other: Store):
     listen(store, "cause.new")
     put_new(store)
     worker = Worker(store)
@@ -65,9 +65,7 @@ def test_two_workers_that_notice_the_same_new_kind_of_failure_send_only_one_aler
     assert [event for _, event, *_ in outbox(bed)] == ["cause.new"]
 
 
-def test_maintenance_keeps_later_ordered_jobs_waiting_if_the_dead_job_ahead_is_retried_concurrently(
-    bed: Bed, store: Store, other: Store
-):
+def test_retrying_a_dead_job_during_maintenance_keeps_the_jobs_in_order(bed: Bed, store: Store, other: Store):
     (head, _), worker = put(store, ordered(continues=True), ordered()), Worker(other)
     # The job's failure now does not advance the order key, so the sweep has to.
     bed.rows("update relet.ready set flags = 0")
@@ -108,7 +106,8 @@ def test_the_saved_result_of_a_finished_flow_step_is_not_overwritten(store: Stor
     assert [(row.state, row.value) for row in store.insights.steps(job_id)] == [(ended, "1")]
 
 
-def test_abandoned_idempotency_key_can_be_reused_only_by_the_same_request(bed: Bed, store: Store):
+def test_idempotency_key_cannot_be_reused_for_a_different_request(bed: Bed, store: Store):
+    """The first request never finished, so the same request may be sent again."""
     store.begin_once("ann", "k", "request", IDS.job(), MINUTE)
     bed.advance(2 * MINUTE)
     assert not store.begin_once("ann", "k", "different", IDS.job(), MINUTE).should_execute
@@ -123,7 +122,7 @@ def test_only_an_unrevoked_sign_in_link_can_be_used_to_sign_in(store: Store):
     assert redeemed == [False, False, True]
 
 
-def test_standby_worker_that_steps_down_does_not_affect_the_active_worker(store: Store):
+def test_standby_worker_cannot_release_the_active_role_of_another_worker(store: Store):
     active, standby = Worker(store, seat="billing"), Worker(store, seat="billing")
     assert store.take_seat("billing", active.id)
     store.leave_seat("billing", standby.id)

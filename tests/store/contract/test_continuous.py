@@ -36,9 +36,7 @@ def cancel_requests(worker: Worker) -> dict[bytes, str]:
     return {control.job_id: control.reason for control in worker.renew().controls}
 
 
-def test_successful_iterations_of_an_always_running_task_are_counted_and_reset_its_failure_count(
-    store: Store, bed: Bed
-):
+def test_successful_iterations_reset_the_failure_count_of_a_looping_task(store: Store, bed: Bed):
     worker = manual_worker(store)
     start(store)
     worker.bury(worker.take())
@@ -52,7 +50,7 @@ def test_successful_iterations_of_an_always_running_task_are_counted_and_reset_i
     assert found.success_at == store.now()
 
 
-def test_iterations_reported_after_an_always_running_job_has_ended_are_ignored(store: Store):
+def test_store_ignores_successes_that_a_continuous_job_reports_after_it_has_ended(store: Store):
     worker = manual_worker(store)
     start(store)
     claim = worker.take()
@@ -62,7 +60,7 @@ def test_iterations_reported_after_an_always_running_job_has_ended_are_ignored(s
     assert (found.failures, found.successes, found.success_at) == (1, 0, None)
 
 
-def test_a_schedule_that_depends_on_an_always_running_task_runs_after_one_successful_iteration(store: Store):
+def test_successful_iteration_of_a_looping_task_triggers_the_schedules_that_depend_on_it(store: Store):
     worker = manual_worker(store)
     start(store)
     declare(store, schedule("after", depends_on=("report",)))
@@ -72,7 +70,7 @@ def test_a_schedule_that_depends_on_an_always_running_task_runs_after_one_succes
     assert [firing.schedule for firing in fire(store).fired] == ["after"]
 
 
-def test_a_successful_iteration_resets_the_count_of_worker_crashes_blamed_on_the_job(store: Store):
+def test_successful_iteration_resets_the_crash_count_of_a_looping_job(store: Store):
     (job_id,) = start(store)
     for death in range(10):
         worker = manual_worker(store)
@@ -83,7 +81,8 @@ def test_a_successful_iteration_resets_the_count_of_worker_crashes_blamed_on_the
     assert state(store, job_id) is State.READY
 
 
-def test_an_iteration_reported_by_a_worker_that_lost_the_job_does_not_reset_the_crash_count(store: Store):
+def test_former_owner_of_a_job_cannot_reset_its_crash_count(store: Store):
+    """The worker reports a successful iteration after the job was taken from it."""
     (job_id,) = start(store)
     first = manual_worker(store)
     claim = first.take()
@@ -148,7 +147,7 @@ def test_changing_the_definition_of_an_always_running_task_replaces_its_job(
     assert row(store).live == (new.job_id,)
 
 
-def test_the_job_of_an_always_running_task_is_cancelled_when_the_task_gets_a_timed_schedule(store: Store):
+def test_job_of_an_always_running_task_is_cancelled_when_the_task_becomes_periodic(store: Store):
     (old,) = start(store)
     declare(store, schedule())
     assert trim(store) == {old: "routine 'report' is no longer continuous"}

@@ -68,7 +68,7 @@ def test_repeated_cost_report_is_counted_once(store: Store):
     assert dollars(store) == dollars(store, HOUR) == 3
 
 
-def test_cost_report_that_repeats_an_earlier_cost_adds_only_its_new_cost(store: Store):
+def test_cost_report_that_repeats_an_earlier_entry_adds_only_the_new_entry(store: Store):
     put_new(store)
     worker = Worker(store)
     claim = worker.take()
@@ -79,7 +79,7 @@ def test_cost_report_that_repeats_an_earlier_cost_adds_only_its_new_cost(store: 
     assert dollars(store) == 3
 
 
-def test_fractional_costs_add_up_exactly_when_their_sum_exceeds_a_whole_unit(store: Store):
+def test_fractional_costs_add_up_without_rounding_errors(store: Store):
     put_new(store)
     worker = Worker(store)
     claim = worker.take()
@@ -117,7 +117,7 @@ def test_costs_that_a_worker_reports_after_losing_its_job_are_not_counted(store:
     assert dollars(store) == 3
 
 
-def test_costs_saved_in_the_database_transaction_of_a_task_are_counted_once(store: Store, other: Store):
+def test_cost_is_not_counted_twice_when_both_task_and_worker_save_it(store: Store, other: Store):
     put_new(store)
     worker = Worker(store)
     claim = worker.take()
@@ -129,7 +129,7 @@ def test_costs_saved_in_the_database_transaction_of_a_task_are_counted_once(stor
     assert dollars(store) == 1
 
 
-def test_costs_in_the_transaction_of_a_task_that_lost_its_lease_are_not_counted(store: Store, other: Store):
+def test_task_cannot_commit_costs_after_its_worker_loses_the_lease(store: Store, other: Store):
     put_new(store)
     worker = Worker(store)
     claim = worker.take()
@@ -203,7 +203,7 @@ def test_costs_are_counted_for_job_with_unreadable_options(store: Store, bed: Be
     assert dollars(store) == 1
 
 
-def test_cost_totals_remain_after_the_job_is_deleted_until_they_are_old_enough_for_cleanup(store: Store, bed: Bed):
+def test_cost_totals_outlive_their_jobs_but_are_eventually_deleted(store: Store, bed: Bed):
     put_new(store)
     worker = Worker(store)
     claim = worker.take()

@@ -58,9 +58,7 @@ def test_child_can_depend_on_existing_job(store: Store):
 
 
 @pytest.mark.parametrize("place", ["ready", "scheduled", "running", "retried", "released", "promoted"])
-def test_a_child_becomes_ready_when_its_parent_succeeds_whatever_state_the_parent_was_in_before(
-    store: Store, bed: Bed, place: str
-):
+def test_job_can_depend_on_a_scheduled_ready_or_running_job(store: Store, bed: Bed, place: str):
     worker = Worker(store)
     parent = put_new(store, delay_us=SECOND if place in ("scheduled", "promoted") else 0)
     claim = worker.take() if place in ("running", "retried", "released") else None
@@ -120,7 +118,7 @@ def test_a_child_is_queued_only_once_when_both_its_parents_finish_in_one_transac
     assert ids(worker.claim()) == [child.id]
 
 
-def test_the_delay_of_a_child_counts_from_its_enqueue_and_not_from_the_end_of_its_parent(store: Store, bed: Bed):
+def test_delay_of_a_dependent_job_is_measured_from_its_enqueue_time(store: Store, bed: Bed):
     parent = put_new(store)
     late, early = after(parent, delay_us=100 * SECOND), after(parent, delay_us=SECOND)
     put(store, late, early)
@@ -159,7 +157,7 @@ def test_parent_listed_twice_counts_as_one_dependency(store: Store):
     assert state_of(store, child.id) is State.READY
 
 
-def test_enqueuing_the_same_parent_and_child_again_changes_nothing(store: Store, bed: Bed):
+def test_repeating_the_enqueue_of_a_job_and_its_dependency_changes_nothing(store: Store, bed: Bed):
     parent = new()
     child = after(parent.id)
     first = put(store, parent, child)
@@ -173,7 +171,7 @@ def test_enqueuing_the_same_parent_and_child_again_changes_nothing(store: Store,
     assert bed.rows("select count(*) from relet.waiting") == [(0,)]
 
 
-def test_enqueuing_an_existing_parent_again_with_a_new_child_makes_the_child_depend_on_it(store: Store):
+def test_dependency_works_even_if_the_parent_job_is_enqueued_twice(store: Store):
     parent = new()
     put(store, parent)
     child = after(parent.id)
@@ -307,7 +305,7 @@ def when(request: pytest.FixtureRequest) -> str:
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("end", ENDS)
-def test_state_of_a_child_depends_on_how_its_parent_ended_and_on_its_dependency_failure_option(
+def test_child_follows_its_failure_policy_for_every_outcome_of_its_parent(
     store: Store, bed: Bed, end: str, policy: str, when: str
 ):
     if (end, when) == ("deleted", "late"):
@@ -339,7 +337,7 @@ def test_state_of_a_child_depends_on_how_its_parent_ended_and_on_its_dependency_
 
 
 # ── Dead parents, and children that wait for a retry (`hold=True`) ──
-def test_a_child_set_to_wait_on_parent_failure_runs_once_the_dead_parent_is_retried_successfully(store: Store):
+def test_child_can_wait_for_its_dead_parent_to_be_retried_successfully(store: Store):
     parent = put_new(store)
     child = after(parent, hold=True)
     put(store, child)
@@ -353,7 +351,7 @@ def test_a_child_set_to_wait_on_parent_failure_runs_once_the_dead_parent_is_retr
     assert state_of(store, child.id) is State.READY
 
 
-def test_a_child_set_to_wait_on_parent_failure_keeps_waiting_when_the_retried_parent_fails_again(store: Store):
+def test_dependent_job_can_keep_waiting_while_its_parent_fails_repeatedly(store: Store):
     parent = put_new(store)
     child = after(parent, hold=True)
     put(store, child)
@@ -367,7 +365,7 @@ def test_a_child_set_to_wait_on_parent_failure_keeps_waiting_when_the_retried_pa
     assert state_of(store, child.id) is State.CANCELLED
 
 
-def test_a_child_cancelled_because_its_parent_failed_stays_cancelled_when_the_parent_is_retried(store: Store):
+def test_retrying_a_failed_parent_job_does_not_revive_its_cancelled_child(store: Store):
     parent = put_new(store)
     child = after(parent)
     put(store, child)
@@ -379,7 +377,7 @@ def test_a_child_cancelled_because_its_parent_failed_stays_cancelled_when_the_pa
     assert state_of(store, child.id) is State.CANCELLED
 
 
-def test_dead_child_of_a_succeeded_parent_is_ready_immediately_when_retried(store: Store):
+def test_retried_job_is_ready_at_once_if_its_dependency_has_succeeded(store: Store):
     parent = put_new(store)
     child = after(parent)
     put(store, child)
@@ -415,7 +413,7 @@ def test_purge_cancels_waiting_jobs_and_their_children(store: Store):
     assert [state_of(store, job.id) for job in (child, grandchild)] == [State.CANCELLED, State.CANCELLED]
 
 
-def test_a_child_waiting_for_its_parent_can_be_replaced_or_debounced_by_its_unique_key(store: Store, bed: Bed):
+def test_unique_job_can_be_replaced_or_debounced_while_waiting_for_its_parent(store: Store, bed: Bed):
     parent = put_new(store)
     first = after(parent, unique="c", task="child")
     put(store, first)
@@ -431,7 +429,7 @@ def test_a_child_waiting_for_its_parent_can_be_replaced_or_debounced_by_its_uniq
     assert state_of(store, second.id) is State.SCHEDULED
 
 
-def test_a_child_whose_parent_is_a_duplicate_waits_for_the_existing_job_with_that_unique_key(store: Store):
+def test_dependency_on_a_duplicate_job_is_redirected_to_the_original_job(store: Store):
     holder = put_new(store, unique="k")
     parent = new(unique="k")
     child = after(parent.id)
@@ -443,7 +441,7 @@ def test_a_child_whose_parent_is_a_duplicate_waits_for_the_existing_job_with_tha
     assert state_of(store, child.id) is State.READY
 
 
-def test_children_are_deduplicated_by_unique_key(store: Store):
+def test_jobs_with_dependencies_are_deduplicated_by_unique_key(store: Store):
     parent = put_new(store)
     first, second = after(parent, unique="c"), after(parent, unique="c")
 
@@ -452,7 +450,7 @@ def test_children_are_deduplicated_by_unique_key(store: Store):
 
 
 # ── crashes ─────────────────────────────────────────────────────────────────────────────────────────────────────────
-def test_a_child_becomes_ready_when_its_parent_succeeds_on_a_second_worker_after_the_first_died(store: Store, bed: Bed):
+def test_job_dependency_survives_the_death_of_a_worker(store: Store, bed: Bed):
     parent = put_new(store)
     child = after(parent)
     put(store, child)
@@ -467,7 +465,7 @@ def test_a_child_becomes_ready_when_its_parent_succeeds_on_a_second_worker_after
     assert state_of(store, child.id) is State.READY
 
 
-def test_maintenance_unblocks_a_child_when_the_process_that_enqueued_it_crashed_halfway(store: Store, bed: Bed):
+def test_maintenance_unblocks_a_dependent_job_after_its_producer_crashes(store: Store, bed: Bed):
     parent = put_new(store)
     child = after(parent)
     store.resolve_dependencies = lambda limit: 0  # type: ignore[method-assign]  # the producer dies here
@@ -480,7 +478,7 @@ def test_maintenance_unblocks_a_child_when_the_process_that_enqueued_it_crashed_
     assert state_of(store, child.id) is State.READY
 
 
-def test_the_consistency_check_of_waiting_jobs_repairs_nothing_in_a_healthy_store(store: Store):
+def test_check_for_stuck_jobs_leaves_correctly_waiting_jobs_alone(store: Store):
     parent = put_new(store)
     put(store, after(parent), after(parent, hold=True))
 
@@ -499,7 +497,7 @@ def test_the_consistency_check_of_waiting_jobs_repairs_nothing_in_a_healthy_stor
         "update relet.waiting set edges = 0",
     ],
 )
-def test_the_consistency_check_of_waiting_jobs_repairs_a_child_that_is_stuck(store: Store, bed: Bed, damage: str):
+def test_consistency_check_repairs_a_job_that_is_stuck_waiting_for_its_parent(store: Store, bed: Bed, damage: str):
     parent = put_new(store)
     child = after(parent, need=ParentEnd.END)
     put(store, child)
@@ -537,7 +535,7 @@ def test_prune_keeps_a_finished_parent_job_until_its_child_has_finished(store: S
     assert bed.rows("select count(*) from relet.edge") == [(0,)]
 
 
-def test_a_child_keeps_its_own_queue_and_options_when_its_parent_finishes(store: Store):
+def test_dependent_job_runs_with_its_own_queue_and_options(store: Store):
     parent = put_new(store)
     child = after(parent, options=Options(timeout_us=5), priority=2, queue="q", needs=("gpu=1",))
     put(store, child)

@@ -29,7 +29,7 @@ def test_job_depending_on_own_batch_is_rejected(store: Store, bed: Bed):
     )
 
 
-def test_job_depending_on_callback_of_own_batch_is_rejected(store: Store, bed: Bed):
+def test_job_cannot_depend_on_the_callback_of_its_own_batch(store: Store, bed: Bed):
     batch = NewBatch(IDS.job())
     callback = after(batch.id, task="callback")
 
@@ -44,7 +44,7 @@ def test_mutually_dependent_batches_are_rejected(store: Store, bed: Bed):
 
 @pytest.mark.parametrize("conflict", ["existing", "replace", "debounce"])
 @pytest.mark.parametrize("parents_first", [True, False])
-def test_job_does_not_deadlock_when_it_has_the_same_unique_key_as_a_job_it_depends_on(
+def test_depending_on_a_job_with_the_same_unique_key_does_not_deadlock(
     store: Store, bed: Bed, conflict: OnConflict, parents_first: bool
 ):
     first = new(unique="k")

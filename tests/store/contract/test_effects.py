@@ -60,9 +60,7 @@ def test_the_database_writes_of_a_task_are_rolled_back_if_its_worker_has_lost_th
     assert ledger() == []
 
 
-def test_the_database_writes_of_a_task_are_rolled_back_if_its_result_was_already_saved(
-    store: Store, other: Store, ledger: Any
-):
+def test_task_transaction_is_rolled_back_if_the_job_has_already_finished(store: Store, other: Store, ledger: Any):
     put_new(store)
     worker = Worker(store)
     settle = decide(worker.take(), Ended.SUCCESS)
@@ -94,9 +92,7 @@ def test_logs_and_usage_are_committed_together_with_the_database_writes_of_a_tas
     assert store.insights.usage(job_id) == list(updates.usage)
 
 
-def test_logs_and_usage_in_the_transaction_of_a_task_are_discarded_if_its_worker_has_lost_the_job(
-    store: Store, other: Store, ledger: Any
-):
+def test_worker_that_lost_its_job_cannot_commit_logs_or_usage(store: Store, other: Store, ledger: Any):
     job_id = put_new(store)
     zombie = Worker(store)
     claim = zombie.take()
@@ -137,9 +133,7 @@ def test_a_job_can_still_finish_after_its_database_writes_are_rolled_back(store:
     assert worker.end(claim) is SettleAnswer.ACCEPTED
 
 
-def test_a_connection_can_be_reused_after_it_committed_the_transaction_of_a_task(
-    store: Store, other: Store, ledger: Any
-):
+def test_connection_is_reusable_after_a_job_commits_its_transaction(store: Store, other: Store, ledger: Any):
     put_new(store)
     worker = Worker(store)
     claim = worker.take()

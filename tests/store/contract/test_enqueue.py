@@ -79,7 +79,7 @@ def test_enqueuing_the_id_of_a_dead_job_again_does_not_revive_it(store: Store):
     assert worker.claim() == ()
 
 
-def test_enqueuing_the_id_of_a_delayed_job_again_does_not_reschedule_it(store: Store):
+def test_delayed_job_keeps_its_start_time_when_enqueued_again(store: Store):
     job = new(delay_us=60 * SECOND)
     put(store, job)
 

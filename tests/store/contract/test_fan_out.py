@@ -46,7 +46,7 @@ def finish_fan_out(store: Store) -> int:
     return chunks
 
 
-def test_many_children_of_one_parent_become_ready_in_chunks_of_one_transaction_each(store: Store) -> None:
+def test_many_dependent_jobs_become_ready_one_chunk_at_a_time(store: Store) -> None:
     _, children = parent_with_children(store)
     worker = Worker(store)
     worker.end(worker.take())
@@ -57,7 +57,7 @@ def test_many_children_of_one_parent_become_ready_in_chunks_of_one_transaction_e
     assert states(store, children) == {State.READY: CHILDREN}
 
 
-def test_all_children_become_ready_immediately_if_they_fit_in_one_chunk(store: Store) -> None:
+def test_small_fan_out_becomes_ready_as_soon_as_the_parent_job_ends(store: Store) -> None:
     _, children = parent_with_children(store, CHUNK_SIZE)
     worker = Worker(store)
     worker.end(worker.take())
@@ -99,7 +99,7 @@ def test_cancelling_the_first_job_of_a_long_chain_cancels_the_rest_in_chunks(sto
     assert states(store, links) == {State.CANCELLED: CHILDREN}
 
 
-def test_retrying_a_dead_parent_first_completes_the_cancellation_of_its_children(store: Store) -> None:
+def test_retrying_a_dead_job_does_not_stop_the_cancellation_of_its_dependents(store: Store) -> None:
     parent, children = parent_with_children(store)
     held = new("child", after=(After(parent, hold=True),))
     put(store, held)
@@ -124,7 +124,7 @@ def test_deleting_dead_parent_cancels_all_waiting_children(store: Store) -> None
     assert states(store, children) == {State.CANCELLED: CHILDREN}
 
 
-def test_a_batch_finishes_when_all_its_jobs_are_cancelled_because_of_their_parent(store: Store) -> None:
+def test_batch_finishes_when_the_common_parent_of_its_jobs_is_cancelled(store: Store) -> None:
     parent, batch = new(), NewBatch(IDS.job())
     options = Options(batch=batch.id.hex())
     members = [new("child", after=(After(parent.id),), options=options) for _ in range(CHILDREN)]
@@ -139,7 +139,7 @@ def test_a_batch_finishes_when_all_its_jobs_are_cancelled_because_of_their_paren
     assert (row.open, row.cancelled) == (0, CHILDREN)
 
 
-def test_all_of_the_many_jobs_that_wait_for_a_batch_become_ready_after_it_succeeds(store: Store) -> None:
+def test_successful_batch_unblocks_a_large_number_of_dependent_jobs(store: Store) -> None:
     batch = NewBatch(IDS.job())
     member = new(options=Options(batch=batch.id.hex()))
     waiting = [new("child", after=(After(batch.id),)) for _ in range(CHILDREN)]
@@ -152,7 +152,7 @@ def test_all_of_the_many_jobs_that_wait_for_a_batch_become_ready_after_it_succee
     assert states(store, [failure.id]) == {State.CANCELLED: 1}
 
 
-def test_children_can_be_added_or_cancelled_while_their_siblings_are_still_being_made_ready(store: Store) -> None:
+def test_child_jobs_can_be_added_or_cancelled_just_after_their_parent_finishes(store: Store) -> None:
     parent, children = parent_with_children(store)
     worker = Worker(store)
     worker.end(worker.take())
@@ -166,9 +166,7 @@ def test_children_can_be_added_or_cancelled_while_their_siblings_are_still_being
     assert sorted(taken) == sorted([*children[:-1], late.id])
 
 
-def test_the_remaining_children_become_ready_even_if_the_worker_dies_after_the_first_chunk(
-    bed: Bed, store: Store
-) -> None:
+def test_another_process_finishes_unblocking_dependent_jobs_after_a_worker_dies(bed: Bed, store: Store) -> None:
     _, children = parent_with_children(store)
     worker = Worker(store)
     worker.end(worker.take())

@@ -115,7 +115,7 @@ def test_system_is_unhealthy_without_recent_health_check(store: Store, bed: Bed)
     assert (verdict.healthy, verdict.because) == (False, "no worker is running; last seen 2m ago")
 
 
-def test_overdue_health_check_is_explained_as_workers_being_gone_or_unable_to_write(store: Store, bed: Bed) -> None:
+def test_health_report_suggests_possible_causes_when_health_checks_have_stopped(store: Store, bed: Bed) -> None:
     Worker(store, "w-1")
     store.evaluate_health(RULES)
     bed.advance(2 * MINUTE)
@@ -175,7 +175,7 @@ def idle(store: Store, bed: Bed) -> Worker:
 
 
 @pytest.mark.usefixtures("idle")
-def test_an_idle_store_reuses_the_result_of_the_last_health_check_until_the_next_minute(store: Store, bed: Bed) -> None:
+def test_idle_system_skips_health_checks_for_up_to_a_minute(store: Store, bed: Bed) -> None:
     for _ in range(11):
         assert store.confirm_health(RULES)
         assert store.insights.health_report(RULES).looked_at == store.now()
@@ -230,7 +230,7 @@ CHANGES: dict[str, Callable[[Store, Bed, Worker], object]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("what", CHANGES)
-def test_the_result_of_the_last_health_check_is_not_reused_after_anything_has_changed(
+def test_change_to_jobs_queues_or_workers_invalidates_the_last_health_check(
     store: Store, bed: Bed, idle: Worker, what: str, engine: str
 ) -> None:
     if (engine, what) == ("cluster", "the clock is set"):

@@ -57,7 +57,7 @@ def test_logs_and_usage_sent_together_with_the_result_of_a_job_are_stored(store:
     assert len(store.insights.usage(job_id)) == 1
 
 
-def test_logs_and_usage_that_arrive_after_a_task_committed_its_own_transaction_are_stored(store: Store, other: Store):
+def test_logs_and_usage_are_saved_even_if_they_arrive_after_the_job_result(store: Store, other: Store):
     job_id = put_new(store)
     worker = Worker(store)
     claim = worker.take()
@@ -70,7 +70,7 @@ def test_logs_and_usage_that_arrive_after_a_task_committed_its_own_transaction_a
     assert store.insights.usage(job_id) == list(sample_updates(job_id, 1, 1).usage)
 
 
-def test_logs_and_usage_for_a_job_that_another_worker_finished_are_rejected(store: Store):
+def test_worker_cannot_add_logs_or_usage_to_a_job_finished_by_another_worker(store: Store):
     job_id = put_new(store)
     zombie, heir = Worker(store), Worker(store)
     zombie.take()

@@ -23,7 +23,7 @@ def _invariants(bed: Bed) -> Iterator[None]:
     check_invariants(bed)
 
 
-def test_limit_paused_by_a_finishing_job_also_blocks_the_next_waiting_job(store: Store, bed: Bed):
+def test_pause_saved_with_a_job_result_already_blocks_the_next_job(store: Store, bed: Bed):
     limit(store, concurrency=1)
     jobs = limited_jobs(2, "1")
     put(store, *jobs)
@@ -37,7 +37,7 @@ def test_limit_paused_by_a_finishing_job_also_blocks_the_next_waiting_job(store:
     assert "r" in states(store, jobs)
 
 
-def test_a_limit_pause_saved_in_the_database_transaction_of_a_task_blocks_the_next_job(store: Store):
+def test_concurrency_limit_can_be_paused_in_the_transaction_that_finishes_a_job(store: Store):
     limit(store, concurrency=1)
     jobs = limited_jobs(2, "1")
     put(store, *jobs)
@@ -48,7 +48,7 @@ def test_a_limit_pause_saved_in_the_database_transaction_of_a_task_blocks_the_ne
     assert states(store, jobs) == "Sw"
 
 
-def test_a_concurrency_slot_that_was_never_freed_is_repaired_and_given_to_the_next_job(store: Store, bed: Bed):
+def test_consistency_check_frees_a_leaked_concurrency_slot(store: Store, bed: Bed):
     limit(store, concurrency=1)
     first, *jobs = limited_jobs(3)
     put(store, first)
@@ -80,7 +80,7 @@ def test_consistency_check_unblocks_a_waiting_job_whose_limit_has_free_capacity(
     assert states(store, jobs) == "rrr"
 
 
-def test_consistency_check_leaves_jobs_waiting_if_their_limit_is_paused_exhausted_or_undefined(store: Store, bed: Bed):
+def test_repairing_stuck_jobs_does_not_bypass_concurrency_or_rate_limits(store: Store, bed: Bed):
     limit(store, "rated", rate="1/min")
     limit(store, "paused", concurrency=1)
     store.pause_limit("paused", None, None, "ann")
@@ -91,7 +91,7 @@ def test_consistency_check_leaves_jobs_waiting_if_their_limit_is_paused_exhauste
 
 
 @pytest.mark.parametrize("how", ["replace", "debounce"])
-def test_replaced_or_debounced_job_frees_its_concurrency_slot_for_the_next_job(store: Store, how: Any):
+def test_replacing_or_debouncing_a_job_frees_its_concurrency_slot(store: Store, how: Any):
     limit(store, concurrency=1)
     options = Options(gates=(("stripe", "", 1),), unique="x")
     first, second = new(options=options), limited_job()
@@ -105,7 +105,8 @@ def test_replaced_or_debounced_job_frees_its_concurrency_slot_for_the_next_job(s
     assert states(store, [first, second]) == ("cr" if how == "replace" else "sr")
 
 
-def test_a_limited_job_whose_parent_was_replaced_becomes_ready_after_the_replacement_finishes(store: Store):
+def test_child_with_a_concurrency_limit_still_becomes_ready_after_its_parent_is_replaced(store: Store):
+    """The second job replaces the parent because it has the same unique key."""
     limit(store, concurrency=1)
     parent = new(options=Options(unique="x"))
     child = limited_job(after=(After(parent.id, ParentEnd.END),))

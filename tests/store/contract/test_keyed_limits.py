@@ -77,7 +77,7 @@ def test_jobs_that_use_an_undefined_limit_wait_until_it_is_defined(store: Store)
     assert states(store, jobs) == "rrw"
 
 
-def test_removing_a_limit_lets_all_its_jobs_run_until_it_is_defined_again(store: Store):
+def test_removing_a_concurrency_limit_unblocks_the_waiting_jobs(store: Store):
     limit(store, concurrency=1)
     jobs = limited_jobs(2)
     put(store, *jobs)
@@ -98,7 +98,7 @@ def test_shared_limit_applies_across_queues_and_tasks(store: Store):
 
 
 @pytest.mark.parametrize("ended", [Ended.SUCCESS, Ended.FAILURE, Ended.SNOOZE, Ended.REJECT, Ended.CANCEL])
-def test_the_next_waiting_job_becomes_ready_whether_the_running_job_succeeds_or_fails(store: Store, ended: Ended):
+def test_concurrency_slot_goes_to_the_next_job_however_a_run_ends(store: Store, ended: Ended):
     limit(store, concurrency=1)
     jobs = limited_jobs(2)
     put(store, *jobs)
@@ -109,7 +109,7 @@ def test_the_next_waiting_job_becomes_ready_whether_the_running_job_succeeds_or_
     assert states(store, jobs)[1] == "r"
 
 
-def test_a_job_that_a_worker_gives_back_keeps_its_concurrency_slot(store: Store):
+def test_job_keeps_its_concurrency_slot_when_its_worker_requeues_it(store: Store):
     limit(store, concurrency=1)
     jobs = limited_jobs(2)
     put(store, *jobs)
@@ -135,9 +135,7 @@ def test_a_concurrency_slot_is_not_lost_when_the_worker_using_it_dies(store: Sto
     assert states(store, jobs) == "Sr"
 
 
-def test_a_job_that_keeps_crashing_workers_frees_its_concurrency_slot_when_it_is_dead_lettered(
-    store: Store, other: Store, bed: Bed
-):
+def test_poison_job_frees_its_concurrency_slot_when_it_becomes_a_dead_letter(store: Store, other: Store, bed: Bed):
     limit(store, concurrency=1)
     jobs = limited_jobs(2)
     put(store, *jobs)
@@ -153,7 +151,8 @@ def test_a_job_that_keeps_crashing_workers_frees_its_concurrency_slot_when_it_is
     assert states(store, jobs) == "dr"
 
 
-def test_a_job_waiting_for_a_retry_frees_its_concurrency_slot_and_queues_for_one_again_when_due(store: Store, bed: Bed):
+def test_job_frees_its_concurrency_slot_while_it_waits_for_a_retry(store: Store, bed: Bed):
+    """When the retry is due, the job waits for a slot again."""
     limit(store, concurrency=1)
     jobs = limited_jobs(2)
     put(store, *jobs)
@@ -199,7 +198,7 @@ def test_a_child_job_does_not_take_a_concurrency_slot_before_its_parent_finishes
     assert states(store, [child]) == "r"
 
 
-def test_a_child_cancelled_because_its_parent_failed_does_not_occupy_a_concurrency_slot(store: Store):
+def test_job_with_a_failed_dependency_does_not_occupy_a_concurrency_slot(store: Store):
     limit(store, concurrency=1)
     parent = new()
     child, last = limited_job(after=(After(parent.id),)), limited_job(task="other")
@@ -210,7 +209,7 @@ def test_a_child_cancelled_because_its_parent_failed_does_not_occupy_a_concurren
 
 
 @pytest.mark.parametrize("place", ["line", "ready", "running"])
-def test_cancelled_job_gives_up_its_concurrency_slot_or_its_place_in_the_wait_for_one(store: Store, place: str):
+def test_cancelled_job_no_longer_counts_against_its_concurrency_limit(store: Store, place: str):
     limit(store, concurrency=1)
     jobs = limited_jobs(3)
     put(store, *jobs)
@@ -296,7 +295,7 @@ def test_new_job_does_not_overtake_jobs_that_are_waiting_for_the_same_limit(stor
     assert states(store, [*jobs, late]) == "Srw"
 
 
-def test_job_with_several_concurrency_limits_takes_no_slot_until_all_of_them_have_room(store: Store):
+def test_job_that_needs_two_concurrency_slots_takes_both_or_neither(store: Store):
     limit(store, "a", concurrency=1)
     limit(store, "b", concurrency=1)
     holds_b = new(options=Options(gates=(("b", "", 1),)))
@@ -331,7 +330,7 @@ def test_rate_limit_caps_the_number_of_job_starts_per_time_window(store: Store, 
     assert states(store, jobs) == "SSSrrrw"
 
 
-def test_ready_jobs_count_against_a_rate_limit_even_before_they_start(store: Store, bed: Bed):
+def test_rate_limit_also_counts_jobs_that_are_waiting_for_a_worker(store: Store, bed: Bed):
     limit(store, rate="2/min")
     jobs = limited_jobs(4)
     put(store, *jobs)
@@ -347,14 +346,15 @@ def test_a_job_can_count_as_several_units_against_a_rate_limit(store: Store, bed
     assert states(store, jobs) == "rrw"
 
 
-def test_job_that_weighs_more_than_the_whole_rate_limit_still_runs_and_exhausts_the_limit(store: Store):
+def test_job_that_costs_more_than_the_whole_rate_limit_can_still_run(store: Store):
+    """It uses up the limit, so the next job waits."""
     limit(store, rate="10/min")
     jobs = [limited_job(units=500), limited_job(units=1)]
     put(store, *jobs)
     assert states(store, jobs) == "rw"
 
 
-def test_freed_concurrency_slots_go_to_the_oldest_waiting_jobs_with_the_same_limit_key(store: Store, bed: Bed):
+def test_freed_concurrency_slots_go_to_the_oldest_jobs_waiting_for_them(store: Store, bed: Bed):
     limit(store, concurrency=2)
     ones, twos, worker = limited_jobs(5, 'é"\\'), limited_jobs(3, "2"), Worker(store)
     put(store, *ones, *twos)
@@ -366,7 +366,7 @@ def test_freed_concurrency_slots_go_to_the_oldest_waiting_jobs_with_the_same_lim
 
 
 @pytest.mark.parametrize(("units", "after"), [(1, "SSSw"), (2, "SSww")])
-def test_a_waiting_job_does_not_get_a_free_concurrency_slot_while_the_rate_limit_is_used_up(
+def test_job_waits_for_the_rate_limit_even_if_a_concurrency_slot_is_free(
     store: Store, bed: Bed, units: int, after: str
 ):
     limit(store, concurrency=1, rate="3/min")
@@ -382,7 +382,8 @@ def test_a_waiting_job_does_not_get_a_free_concurrency_slot_while_the_rate_limit
 
 
 @pytest.mark.parametrize("key", ["", None])
-def test_a_waiting_job_does_not_get_a_free_concurrency_slot_while_the_limit_is_paused(store: Store, key: str | None):
+def test_pausing_a_concurrency_limit_keeps_the_next_job_waiting(store: Store, key: str | None):
+    """The running job finishes and frees its slot during the pause."""
     limit(store, concurrency=1)
     jobs, worker = limited_jobs(2), Worker(store)
     put(store, *jobs)
@@ -392,7 +393,7 @@ def test_a_waiting_job_does_not_get_a_free_concurrency_slot_while_the_limit_is_p
     assert states(store, jobs) == "Sw"
 
 
-def test_free_concurrency_slot_skips_a_waiting_job_that_a_second_limit_still_blocks(store: Store):
+def test_job_blocked_by_one_limit_takes_no_capacity_from_another_limit(store: Store):
     limit(store, concurrency=1)
     limit(store, "tax", concurrency=1)
     jobs, worker = (
@@ -415,7 +416,7 @@ def test_raising_a_limit_makes_waiting_jobs_ready_immediately(store: Store):
     assert states(store, jobs) == "rrrr"
 
 
-def test_after_a_limit_is_lowered_no_waiting_job_starts_until_usage_is_below_the_new_limit(store: Store):
+def test_lowered_concurrency_limit_blocks_waiting_jobs_until_enough_jobs_finish(store: Store):
     limit(store, concurrency=3)
     jobs = limited_jobs(4)
     put(store, *jobs)
@@ -428,7 +429,7 @@ def test_after_a_limit_is_lowered_no_waiting_job_starts_until_usage_is_below_the
     assert states(store, jobs)[3] == "r"
 
 
-def test_pausing_one_key_of_a_limit_blocks_only_the_jobs_of_that_key_until_the_pause_ends(store: Store, bed: Bed):
+def test_concurrency_limit_can_be_paused_for_a_single_customer(store: Store, bed: Bed):
     limit(store, concurrency=5)
     assert store.pause_limit("stripe", "1", store.now() + MINUTE, "ann")
     ones, twos = limited_jobs(2, "1"), limited_jobs(2, "2")
@@ -461,7 +462,7 @@ def test_the_reason_for_pausing_a_limit_is_shown_until_the_limit_is_resumed(stor
     assert [row.pause_reason for row in store.insights.limit_keys("stripe")] == [""]
 
 
-def test_pausing_a_whole_limit_blocks_its_jobs_until_it_is_resumed(store: Store):
+def test_jobs_under_a_paused_concurrency_limit_wait_until_it_is_resumed(store: Store):
     limit(store, concurrency=5)
     assert store.pause_limit("stripe", None, None, "ann")
     jobs = limited_jobs(2, "1")
@@ -498,7 +499,7 @@ def test_operator_limit_overrides_limit_declared_in_code(store: Store):
     assert (found.name, found.rule.concurrency, found.origin, found.changed_by) == ("stripe", 9, "person", "ann")
 
 
-def test_store_reports_the_number_of_admitted_and_waiting_jobs_for_each_limit_and_key(store: Store):
+def test_limit_reports_how_many_jobs_it_has_let_through_and_how_many_are_waiting(store: Store):
     limit(store, concurrency=2, rate="3/min")
     put(store, *limited_jobs(4, "1"), *limited_jobs(1, "2"))
     (found,) = store.insights.limits()
@@ -580,7 +581,7 @@ def test_a_worker_claims_no_more_jobs_than_the_shared_concurrency_limit_allows(s
     assert ids(Worker(store).claim()) == [job.id for job in jobs[:3]]
 
 
-def test_a_job_keeps_its_tenant_for_fair_scheduling_after_waiting_for_a_limit(store: Store, bed: Bed):
+def test_job_keeps_its_tenant_after_being_blocked_by_a_concurrency_limit(store: Store, bed: Bed):
     limit(store, concurrency=1)
     options = Options(gates=(("stripe", "", 1),), fair="acme", max_attempts=2)
     jobs = [new(options=options) for _ in range(3)]
@@ -603,7 +604,7 @@ def test_a_job_keeps_its_tenant_for_fair_scheduling_after_waiting_for_a_limit(st
     assert states(store, jobs) == "SSS"
 
 
-def test_set_limit_refuses_to_change_the_limit_of_a_queue(store: Store):
+def test_setting_a_shared_limit_cannot_overwrite_a_queue_limit(store: Store):
     store.limit_queue("default", QueueRule(3), "ann")
     with pytest.raises(UsageError, match="relet queues limit"):
         store.set_limit("queue:default", QueueRule(9), "bob")

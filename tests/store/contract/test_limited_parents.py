@@ -36,7 +36,9 @@ def _put_special(store: Store, kind: str) -> NewJob:
 @pytest.mark.slow
 @pytest.mark.parametrize("ended", [Ended.SUCCESS, Ended.FAILURE, Ended.REJECT, Ended.CANCEL])
 @pytest.mark.parametrize("kind", ["parent", "batch"])
-def test_parent_job_or_batch_member_frees_its_concurrency_slot_when_it_finishes(store: Store, kind: str, ended: Ended):
+def test_finished_job_frees_its_concurrency_slot_even_if_it_has_dependents_or_a_batch(
+    store: Store, kind: str, ended: Ended
+):
     job = _put_special(store, kind)
     put(store, *news(2))
     worker = _limited(store)
@@ -50,7 +52,7 @@ def test_parent_job_or_batch_member_frees_its_concurrency_slot_when_it_finishes(
     assert worker.claim() == ()
 
 
-def test_job_that_gains_a_child_while_running_still_frees_its_concurrency_slot(store: Store):
+def test_finished_parent_job_frees_its_concurrency_slot_and_unblocks_its_child(store: Store):
     parent, *others = put(store, *news(3))
     worker = _limited(store, 2)
     claims = worker.claim()

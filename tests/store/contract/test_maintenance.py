@@ -140,7 +140,7 @@ def test_prune_deletes_at_most_the_given_number_of_jobs_per_call(store: Store, b
     assert [store.prune(DAY, DAY, 2) for _ in range(4)] == [2, 2, 1, 0]
 
 
-def test_prune_batch_size_covers_finished_jobs_and_dead_letters_together(store: Store, bed: Bed):
+def test_pruning_applies_one_combined_limit_to_finished_jobs_and_dead_letters(store: Store, bed: Bed):
     finish(store, 2)
     for job_id in bury(store, 2):
         store.resolve_dead(job_id, True, "ann", "")
@@ -246,7 +246,7 @@ def test_prune_keeps_cancel_request_of_running_job(store: Store, bed: Bed):
     assert [control.job_id for control in worker.renew().controls] == [job_id]
 
 
-def test_every_enqueued_job_is_either_counted_in_some_state_or_reported_as_pruned(store: Store, bed: Bed):
+def test_remaining_and_pruned_jobs_add_up_to_the_number_enqueued(store: Store, bed: Bed):
     finish(store, 3)
     bury(store, 2)
     bed.advance(2 * DAY)

@@ -41,7 +41,7 @@ def commits(bed, store, engine, monkeypatch):
         yield synced
 
 
-def test_commit_skips_fsync_only_if_it_does_nothing_but_claim_jobs_in_non_durable_mode(bed, store, engine, monkeypatch):
+def test_non_durable_mode_skips_fsync_for_claims_but_not_for_results(bed, store, engine, monkeypatch):
     if engine == "cluster":
         pytest.skip("a cluster always waits for its log")
     put(store, *news(5))

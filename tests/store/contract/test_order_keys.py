@@ -30,14 +30,14 @@ def drained(worker: Worker) -> list[bytes]:
         ran.append(claim.job_id)
 
 
-def test_jobs_with_one_ordering_key_run_in_enqueue_order_across_queues_tasks_and_priorities(store: Store, bed: Bed):
+def test_jobs_with_one_order_key_run_in_enqueue_order_across_queues_tasks_and_priorities(store: Store, bed: Bed):
     jobs = [ordered(queue="b", priority=3), ordered(task="u"), new(options=Options(order="k", fair="x")), ordered()]
     line = put(store, *reversed(jobs)) + put(store, ordered(priority=3))
     assert drained(Worker(store, tasks=("t", "u"), queues=("default", "b"))) == line
     assert bed.rows("select key from relet.order_line") == bed.rows("select id from relet.order_arrival") == []
 
 
-def test_delayed_job_blocks_later_jobs_with_the_same_ordering_key(store: Store, bed: Bed):
+def test_delayed_job_blocks_later_jobs_with_the_same_order_key(store: Store, bed: Bed):
     line, worker = put(store, ordered(), ordered(delay_us=5 * SECOND), ordered()), Worker(store)
     assert drained(worker) == line[:1]
     bed.advance(5 * SECOND)
@@ -53,7 +53,7 @@ def test_enqueuing_the_same_ordered_jobs_again_does_not_change_their_order(store
     assert drained(worker) == line[1:]
 
 
-def test_deduplicated_enqueue_does_not_change_the_order_of_jobs_with_the_same_ordering_key(store: Store):
+def test_enqueueing_a_duplicate_does_not_change_the_order_in_which_jobs_run(store: Store):
     def keyed() -> NewJob:
         return new(options=Options(order="k", unique="u"))
 
@@ -62,7 +62,7 @@ def test_deduplicated_enqueue_does_not_change_the_order_of_jobs_with_the_same_or
     assert drained(Worker(store)) == line
 
 
-def test_only_the_first_job_with_an_ordering_key_occupies_a_slot_of_a_concurrency_limit(store: Store, bed: Bed):
+def test_only_the_first_job_with_an_order_key_occupies_a_slot_of_a_concurrency_limit(store: Store, bed: Bed):
     store.set_limit("a", QueueRule(5), "ann")
     line = put(store, *[new(options=Options(order="k", gates=(("a", "", 1),))) for _ in range(3)])
     assert bed.rows("select job_id from relet.slot") == [(line[0],)]
@@ -70,7 +70,7 @@ def test_only_the_first_job_with_an_ordering_key_occupies_a_slot_of_a_concurrenc
 
 
 @pytest.mark.parametrize("parent_first", [True, False])
-def test_ordered_job_waits_for_both_its_parent_and_the_previous_job_with_its_key(store: Store, parent_first: bool):
+def test_job_waits_for_its_dependency_and_for_earlier_jobs_with_its_order_key(store: Store, parent_first: bool):
     parent = new("p")
     _, *line = put(store, parent, ordered(), ordered(after=(After(parent.id),)), ordered())
     worker, other = Worker(store), Worker(store, tasks=("p",))
@@ -80,14 +80,14 @@ def test_ordered_job_waits_for_both_its_parent_and_the_previous_job_with_its_key
     assert ran + drained(worker) == line
 
 
-def test_next_ordered_job_runs_when_the_first_is_skipped_because_its_parent_was_cancelled(store: Store):
+def test_ordered_job_with_a_cancelled_parent_does_not_block_the_next_job(store: Store):
     (parent,) = put(store, new("p"))
     line = put(store, ordered(after=(After(parent),)), ordered())
     store.cancel(parent, "", "ann", 0)
     assert drained(Worker(store)) == line[1:]
 
 
-def test_job_cannot_depend_on_a_later_job_with_the_same_ordering_key(store: Store):
+def test_job_cannot_depend_on_a_later_job_with_the_same_order_key(store: Store):
     later = ordered()
     with pytest.raises(UsageError, match="wait for each other"):
         put(store, ordered(after=(After(later.id),)), later)
@@ -100,7 +100,7 @@ def test_batch_callback_runs_after_the_ordered_jobs_of_the_batch_have_finished(s
     assert drained(Worker(store)) == [job.id for job in jobs]
 
 
-def test_prune_keeps_a_resolved_dead_letter_that_still_blocks_later_jobs_with_its_ordering_key(store: Store, bed: Bed):
+def test_cleanup_keeps_a_dead_letter_that_still_blocks_later_jobs(store: Store, bed: Bed):
     line, worker = put(store, ordered(), ordered()), Worker(store)
     worker.bury(worker.take())
     store.resolve_dead(line[0], True, "ann", "")
@@ -112,9 +112,7 @@ def test_prune_keeps_a_resolved_dead_letter_that_still_blocks_later_jobs_with_it
 
 
 @pytest.mark.parametrize("dies", [False, True])
-def test_maintenance_unblocks_the_next_ordered_job_when_an_older_relet_version_ran_the_previous_one(
-    store: Store, bed: Bed, dies: bool
-):
+def test_maintenance_unblocks_ordered_jobs_that_an_older_release_left_stuck(store: Store, bed: Bed, dies: bool):
     line, worker = put(store, ordered(continues=True), ordered()), Worker(store)
     bed.rows("update relet.ready set flags = 0")
     (worker.bury if dies else worker.end)(worker.take())
@@ -130,7 +128,7 @@ def test_jobs_keep_their_order_when_a_large_enqueue_is_split_into_several_sql_st
 
 
 @pytest.mark.parametrize("before", [0, 1])
-def test_retried_job_runs_before_its_waiting_child_that_has_the_same_ordering_key(store: Store, before: int):
+def test_retried_job_runs_before_a_dependent_job_with_the_same_order_key(store: Store, before: int):
     parent, worker = ordered(continues=True), Worker(store)
     _, *line = put(store, parent, *[ordered()] * before, ordered(after=(After(parent.id, hold=True),)), ordered())
     worker.bury(worker.take())
@@ -138,7 +136,7 @@ def test_retried_job_runs_before_its_waiting_child_that_has_the_same_ordering_ke
     assert drained(worker) == [*line[:before], parent.id, *line[before:]]
 
 
-def test_retried_batch_member_runs_before_the_batch_callback_that_has_the_same_ordering_key(store: Store):
+def test_batch_callback_does_not_block_a_retried_job_with_the_same_order_key(store: Store):
     batch, worker = NewBatch(IDS.job()), Worker(store)
     member = new(options=Options(order="k", order_continues=True, batch=batch.id.hex()))
     other, callback = new("p", options=Options(batch=batch.id.hex())), ordered(after=(After(batch.id, ParentEnd.END),))
@@ -149,7 +147,8 @@ def test_retried_batch_member_runs_before_the_batch_callback_that_has_the_same_o
     assert drained(worker) == [member.id, callback.id]
 
 
-def test_retried_parents_and_children_with_crossed_ordering_keys_do_not_deadlock(store: Store, bed: Bed):
+def test_retrying_ordered_jobs_does_not_deadlock_with_their_children(store: Store, bed: Bed):
+    """Each of the two children has the order key of the other child's parent."""
     store.set_limit("a", QueueRule(1), "ann")
     parents = [new(options=Options(order=key, order_continues=True, gates=(("a", "", 1),))) for key in "kl"]
     children = [ordered(key, after=(After(one.id, hold=True),)) for key, one in zip("lk", parents, strict=True)]
@@ -165,7 +164,8 @@ def test_retried_parents_and_children_with_crossed_ordering_keys_do_not_deadlock
 
 
 @pytest.mark.parametrize("by_batch", [False, True])
-def test_retried_job_moves_ahead_of_waiting_ordered_jobs_once_a_new_job_depends_on_it(store: Store, by_batch: bool):
+def test_retried_job_skips_ahead_when_a_dependent_job_is_added_later(store: Store, by_batch: bool):
+    """All ordered jobs share one key. The retried job runs second, after the one that is already first."""
     batch, worker = NewBatch(IDS.job()), Worker(store)
     parent = new(options=Options(order="k", order_continues=True, batch=batch.id.hex()))
     store.enqueue([parent, new("p", options=Options(batch=batch.id.hex()))], [batch])

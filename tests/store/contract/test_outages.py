@@ -72,7 +72,7 @@ def served(store: Store, bed: Bed) -> Worker:
     return worker
 
 
-def test_queue_outage_lasts_until_a_worker_for_that_queue_starts(
+def test_queue_without_workers_counts_as_down_until_a_worker_for_it_starts(
     store: Store, other: Store, bed: Bed, began: int
 ) -> None:
     Worker(store, "b", queues=["mail"], lease_us=DAY)
@@ -87,7 +87,7 @@ def test_queue_outage_lasts_until_a_worker_for_that_queue_starts(
     assert [one.ended_at for one in outages(other)] == [began + 65 * SECOND]
 
 
-def test_queue_outage_is_detected_from_a_waiting_job_even_if_no_health_check_has_run(
+def test_missing_worker_is_reported_as_an_outage_before_any_health_check_runs(
     store: Store, bed: Bed, began: int
 ) -> None:
     bed.advance(3 * MINUTE)
@@ -98,7 +98,7 @@ def test_queue_outage_is_detected_from_a_waiting_job_even_if_no_health_check_has
     assert outages(store) == [Outage(began, began + 3 * MINUTE, "no worker was running")]
 
 
-def test_queue_outage_begins_when_a_job_has_to_wait_and_not_when_the_last_worker_stops(
+def test_queue_without_workers_counts_as_down_only_once_a_job_is_waiting(
     store: Store, bed: Bed, served: Worker
 ) -> None:
     served.leave()
@@ -115,9 +115,7 @@ def test_queue_outage_begins_when_a_job_has_to_wait_and_not_when_the_last_worker
     assert outages(store) == [Outage(waits_since, waits_since + MINUTE, "no worker was running")]
 
 
-def test_queue_outage_begins_when_a_delayed_job_becomes_due_and_no_worker_is_running(
-    store: Store, bed: Bed, served: Worker
-) -> None:
+def test_outage_starts_when_a_job_becomes_due_and_no_worker_is_running(store: Store, bed: Bed, served: Worker) -> None:
     due_at = store.now() + HOUR
     put_new(store, run_at=due_at)
     served.leave()
@@ -126,7 +124,7 @@ def test_queue_outage_begins_when_a_delayed_job_becomes_due_and_no_worker_is_run
 
 
 @pytest.mark.slow
-def test_queue_whose_workers_start_on_demand_has_no_downtime(store: Store, bed: Bed, served: Worker) -> None:
+def test_starting_workers_only_on_demand_does_not_count_as_downtime(store: Store, bed: Bed, served: Worker) -> None:
     served.leave()
     for n in range(3):
         bed.advance(HOUR)
@@ -140,7 +138,7 @@ def test_queue_whose_workers_start_on_demand_has_no_downtime(store: Store, bed: 
 
 
 @pytest.mark.slow
-def test_queue_outage_begins_at_the_last_health_check_if_the_only_worker_is_killed(
+def test_downtime_after_a_worker_is_killed_counts_from_the_last_health_check(
     store: Store, bed: Bed, served: Worker
 ) -> None:
     killed_at = store.now()
@@ -153,9 +151,10 @@ def test_queue_outage_begins_at_the_last_health_check_if_the_only_worker_is_kill
 
 
 @pytest.mark.slow
-def test_queue_outage_begins_at_the_last_heartbeat_of_its_dead_worker_if_other_workers_are_alive(
+def test_downtime_of_a_queue_begins_at_the_last_heartbeat_of_its_dead_worker(
     store: Store, bed: Bed, served: Worker
 ) -> None:
+    """A worker of another queue is still alive."""
     others = Worker(store, "others", queues=["mail"])
     heard_at = store.now()
     advance_with_workers(store, bed, 3 * MINUTE, others)
@@ -171,9 +170,7 @@ def test_replacing_a_worker_quickly_is_not_recorded_as_an_outage(store: Store, b
     assert outages(store) == []
 
 
-def test_outage_shows_the_cause_that_the_worker_reports_after_it_reconnects(
-    store: Store, bed: Bed, served: Worker
-) -> None:
+def test_reconnected_worker_can_correct_the_recorded_cause_of_an_outage(store: Store, bed: Bed, served: Worker) -> None:
     blocked_at = store.now() + SECOND
     bed.advance(3 * MINUTE)
     (seen,) = outages(store)
@@ -188,7 +185,7 @@ def test_outage_shows_the_cause_that_the_worker_reports_after_it_reconnects(
 
 
 @pytest.mark.slow
-def test_database_downtime_reported_by_several_workers_is_recorded_as_one_outage_per_queue(
+def test_database_outage_is_recorded_once_even_if_several_workers_report_it(
     store: Store, bed: Bed, served: Worker
 ) -> None:
     second = Worker(store, "b")
@@ -205,14 +202,14 @@ def test_database_downtime_reported_by_several_workers_is_recorded_as_one_outage
         assert outages(store, queue) == [Outage(blocked_at, blocked_at + 10 * SECOND, REFUSED)]
 
 
-def test_late_lease_renewal_alone_causes_no_outage(store: Store, bed: Bed, served: Worker) -> None:
+def test_late_lease_renewal_is_not_recorded_as_an_outage(store: Store, bed: Bed, served: Worker) -> None:
     bed.advance(2 * MINUTE)
     served.renew()
     check_health(store)
     assert outages(store) == []
 
 
-def test_frozen_worker_causes_an_outage_only_for_queues_that_have_no_other_worker(
+def test_frozen_worker_causes_no_outage_while_another_worker_serves_its_queue(
     store: Store, bed: Bed, served: Worker
 ) -> None:
     mail = Worker(store, "c", queues=["mail", "default"])
@@ -252,7 +249,7 @@ def test_clock_jump_does_not_change_outage_duration(store: Store, bed: Bed, serv
     assert down_seconds(store) == 120
 
 
-def test_starting_a_standby_worker_does_not_end_a_queue_outage(store: Store, bed: Bed, began: int) -> None:
+def test_queue_with_only_a_standby_worker_counts_as_down(store: Store, bed: Bed, began: int) -> None:
     Worker(store, "standby", seat="s")
     check_health(store)
     (outage,) = outages(store)
@@ -266,7 +263,7 @@ def test_failing_jobs_do_not_count_as_queue_downtime(store: Store, bed: Bed, beg
     assert outages(store) == []
 
 
-def test_outage_caused_by_a_hung_worker_begins_at_its_last_request_for_jobs(store: Store, bed: Bed, began: int) -> None:
+def test_outage_begins_at_the_time_a_hung_worker_last_asked_for_jobs(store: Store, bed: Bed, began: int) -> None:
     hung = Worker(store, "hung", lease_us=MINUTE)
     for _ in range(13):
         bed.advance(10 * SECOND)
@@ -308,7 +305,7 @@ def test_queue_pause_without_a_stated_reason_counts_as_downtime(store: Store, be
     assert (now.served, now.day.down_seconds) == (True, 65)
 
 
-def test_pausing_a_queue_during_an_outage_does_not_stop_the_downtime_count(store: Store, bed: Bed, began: int) -> None:
+def test_pausing_a_queue_does_not_end_its_outage(store: Store, bed: Bed, began: int) -> None:
     mail = Worker(store, "mail", queues=["mail"])
     advance_with_workers(store, bed, MINUTE, mail)
     store.pause_queue("default", "ann", "nobody is there", None)
@@ -316,7 +313,7 @@ def test_pausing_a_queue_during_an_outage_does_not_stop_the_downtime_count(store
     assert down_seconds(store) == 120
 
 
-def test_queue_outage_is_not_ended_by_a_worker_that_knows_none_of_its_tasks(store: Store, bed: Bed, began: int) -> None:
+def test_queue_counts_as_down_if_its_only_worker_knows_none_of_its_tasks(store: Store, bed: Bed, began: int) -> None:
     store.add_run_stats(PendingStats({("default", "t"): [1] * len(COLUMNS)}, {}))
     Worker(store, "other", tasks=["theirs"], queues=["*"])
     check_health(store)

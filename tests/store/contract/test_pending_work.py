@@ -99,7 +99,7 @@ WORK = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("work", WORK)
-def test_store_reports_each_kind_of_pending_maintenance_work(store, work):
+def test_store_reports_which_maintenance_tasks_need_to_run(store, work):
     kind, make = WORK[work]
 
     make(store)
@@ -109,7 +109,7 @@ def test_store_reports_each_kind_of_pending_maintenance_work(store, work):
         """Finish notifying the children, so that no fan-out is left incomplete."""
 
 
-def test_event_emitted_in_an_application_transaction_is_pending_maintenance_work_until_delivered(store):
+def test_store_reports_pending_work_until_an_emitted_event_is_delivered(store):
     transaction = store.begin()
     store.emit(NewEvent(IDS.job(), "paid", "null", "ann"))
     transaction.commit()
@@ -120,7 +120,7 @@ def test_event_emitted_in_an_application_transaction_is_pending_maintenance_work
     assert pending_kinds(store) == set()
 
 
-def test_delayed_jobs_and_schedules_count_as_pending_maintenance_work_only_when_due_soon(store, bed):
+def test_delayed_jobs_and_schedules_trigger_maintenance_only_when_they_are_due_soon(store, bed):
     worker, claim = taken(store)
     worker.end(claim)
     put(store, new(), new(delay_us=60 * SECOND))
@@ -135,7 +135,7 @@ def test_delayed_jobs_and_schedules_count_as_pending_maintenance_work_only_when_
     assert pending_kinds(store) == {PendingWork.DUE, PendingWork.SCHEDULES}
 
 
-def test_recently_finished_job_is_reported_as_pending_maintenance_work_for_a_few_minutes(store, bed):
+def test_store_reports_pending_maintenance_for_a_few_minutes_after_a_job_finishes(store, bed):
     record_runs(store, 1)
 
     bed.advance(110 * SECOND)
@@ -158,7 +158,7 @@ SESSION_CHANGES = {
 
 
 @pytest.mark.parametrize("news", SESSION_CHANGES)
-def test_idle_worker_learns_of_a_drain_request_a_lost_lease_or_an_open_circuit_breaker(store, bed, news):
+def test_idle_worker_is_told_when_its_own_status_has_changed(store, bed, news):
     worker = Worker(store)
     assert PendingWork.SESSION_CHANGED not in store.pending_work(SOON, DEPTH, worker.id)
 
@@ -177,7 +177,7 @@ def test_sampling_of_queue_depths_becomes_due_once_per_interval(store, bed):
     assert store.pending_work(SOON, DEPTH) == {PendingWork.DEPTH}
 
 
-def test_count_of_newer_peer_workers_includes_only_live_workers_with_the_same_tasks_and_queues(store, bed):
+def test_store_counts_newer_workers_with_the_same_queues_and_tasks(store, bed):
     Worker(store, "older")
     bed.advance(1)
     worker = Worker(store)

@@ -24,7 +24,7 @@ def count(bed: Bed, table: str) -> int:
     return int(bed.rows(f"select count(*) from relet.{table}")[0][0])
 
 
-def test_prune_does_not_let_new_jobs_of_a_tenant_overtake_its_older_ready_jobs(bed: Bed, store: Store):
+def test_database_cleanup_preserves_the_order_of_jobs_within_a_tenant(bed: Bed, store: Store):
     jobs = put(store, *tenant_jobs("acme", 5))
     bed.advance(2 * HOUR)
     prune_all_but_jobs(store)
@@ -32,7 +32,7 @@ def test_prune_does_not_let_new_jobs_of_a_tenant_overtake_its_older_ready_jobs(b
     assert ids(Worker(store).claim()) == jobs
 
 
-def test_prune_deletes_the_fair_share_record_of_a_tenant_only_where_it_has_no_ready_jobs(bed: Bed, store: Store):
+def test_cleanup_keeps_fair_scheduling_state_only_for_tenants_with_ready_jobs(bed: Bed, store: Store):
     put(
         store,
         *tenant_jobs("acme"),
@@ -49,7 +49,7 @@ def test_prune_deletes_the_fair_share_record_of_a_tenant_only_where_it_has_no_re
     assert bed.rows("select name from relet.queue where fair = 1") == [("default",)]
 
 
-def test_prune_keeps_the_fair_share_record_of_a_tenant_for_an_hour_after_its_last_job(bed: Bed, store: Store):
+def test_prune_forgets_a_tenant_an_hour_after_its_last_job(bed: Bed, store: Store):
     for _ in range(2):
         put(store, *tenant_jobs("acme"))
         Worker(store).take()
@@ -71,7 +71,7 @@ def limit_keys(store: Store) -> list[str]:
     return [row.key for row in store.insights.limit_keys("stripe")]
 
 
-def test_prune_keeps_a_paused_key_of_a_per_key_limit(bed: Bed, store: Store):
+def test_cleanup_keeps_the_pause_of_a_concurrency_limit_until_the_pause_expires(bed: Bed, store: Store):
     store.set_limit("stripe", QueueRule(1), "ann")
     for key, until in (("expired", store.now() + HOUR), ("later", store.now() + 3 * DAY), ("open-ended", None)):
         run_limited_job(store, key)
@@ -82,7 +82,7 @@ def test_prune_keeps_a_paused_key_of_a_per_key_limit(bed: Bed, store: Store):
     assert limit_keys(store) == ["later", "open-ended"]
 
 
-def test_prune_keeps_a_rate_limit_key_that_has_used_up_its_current_allowance(bed: Bed, store: Store):
+def test_cleanup_does_not_reset_an_exhausted_rate_limit(bed: Bed, store: Store):
     store.set_limit("stripe", QueueRule(rates=parse_rates("1/h")), "ann")
     run_limited_job(store, "old")
     bed.advance(3 * HOUR)
@@ -116,7 +116,7 @@ def test_retention_period_of_a_batch_starts_when_the_batch_finishes(bed: Bed, st
         assert (store.insights.batch(batch.id) is not None) is is_kept
 
 
-def test_prune_keeps_a_resolved_dead_letter_while_a_child_job_still_waits_for_it(bed: Bed, store: Store):
+def test_dead_letter_is_not_pruned_while_another_job_waits_for_it(bed: Bed, store: Store):
     parent, worker = put_new(store), Worker(store)
     child = put_new(store, after=(After(parent, hold=True),))
     store.resolve_dependencies(10)
@@ -138,7 +138,7 @@ def test_prune_keeps_an_event_until_its_retention_period_is_over(bed: Bed, store
 
 @pytest.mark.slow
 @pytest.mark.parametrize("state", ["waiting", "scheduled", "ready", "running", "dead"])
-def test_prune_keeps_events_that_are_newer_than_the_oldest_unfinished_job(bed: Bed, store: Store, state: str):
+def test_prune_keeps_events_that_an_unfinished_job_may_still_need(bed: Bed, store: Store, state: str):
     store.emit(NewEvent(IDS.job(), "before", "true", "ann"))
     bed.advance(SECOND)
     gates = (("undeclared", "", 1),) if state == "waiting" else ()
@@ -168,7 +168,7 @@ def test_prune_keeps_a_finished_webhook_delivery_until_its_retention_period_is_o
     assert store.prune_deliveries(DAY, 10) == 1
 
 
-def test_prune_keeps_a_group_of_similar_failures_that_has_a_note_or_a_recent_failure(bed: Bed, store: Store):
+def test_prune_keeps_error_groups_that_are_recent_or_have_a_note(bed: Bed, store: Store):
     def fail(error: str) -> None:
         put_new(store)
         worker = Worker(store)
@@ -194,7 +194,7 @@ def add_token(store: Store, name: str, kind: str, lasts_us: int) -> None:
     store.add_token(name, name, kind, name, "viewer", ["*"], "ann", store.now() + lasts_us)
 
 
-def test_prune_keeps_sign_in_links_that_are_still_usable_or_whose_user_is_still_signed_in(bed: Bed, store: Store):
+def test_prune_keeps_sign_in_links_that_are_still_needed(bed: Bed, store: Store):
     for name in ("signed in", "signed out", "revoked", "unused"):
         add_token(store, name, "link", DAY)
     add_token(store, "expired", "link", MINUTE)

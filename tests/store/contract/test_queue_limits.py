@@ -308,7 +308,7 @@ def test_polling_a_paused_queue_does_not_use_up_its_rate_limit(store: Store, bed
     assert bed.rows("select count(*) from relet.tally") == [(0,)]
 
 
-def test_running_job_is_not_counted_toward_any_limit_when_its_queue_has_none(store: Store, bed: Bed):
+def test_queue_without_limits_does_not_count_its_running_jobs(store: Store, bed: Bed):
     put_new(store)
     Limited(store).take()
 
@@ -317,9 +317,7 @@ def test_running_job_is_not_counted_toward_any_limit_when_its_queue_has_none(sto
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_remaining_rate_allowance_in_the_database_matches_the_reference_implementation(
-    store: Store, bed: Bed, seed: int
-):
+def test_sql_and_python_agree_on_how_many_more_jobs_a_rate_limit_allows(store: Store, bed: Bed, seed: int):
     rng = Random(seed)
     put(store, *news(200))
     rule = QueueRule(rates=parse_rates("9/10s;20/min"), concurrency=30)
@@ -404,7 +402,7 @@ def test_limits_of_four_queues_are_never_exceeded_while_workers_crash_at_random(
 
 
 @pytest.mark.parametrize("rate", ["3/h", "4/h"])
-def test_resuming_workflow_counts_toward_the_concurrency_limit_but_not_the_rate_limit(store: Store, rate: str):
+def test_resuming_flow_counts_toward_the_concurrency_limit_but_not_the_rate_limit(store: Store, rate: str):
     flows = put(store, *news(3))
     limit(store, rate=rate)
     worker = Limited(store)

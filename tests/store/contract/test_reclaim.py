@@ -45,9 +45,8 @@ def test_all_jobs_of_a_worker_are_requeued_when_its_lease_expires(store: Store, 
     assert set(ids(Worker(store).claim())) == set(expected)
 
 
-def test_worker_keeps_its_job_if_it_renews_its_expired_lease_just_before_the_job_is_requeued(
-    store: Store, other: Store, bed: Bed
-):
+def test_worker_keeps_its_job_if_it_renews_its_lease_at_the_last_moment(store: Store, other: Store, bed: Bed):
+    """The lease has already expired, and the renewal arrives just before the job would be requeued."""
     put_new(store)
     worker = Worker(other)
     claim = worker.take()
@@ -107,7 +106,7 @@ def test_requeuing_the_jobs_of_an_unknown_worker_returns_none(store: Store):
     assert store.reclaim(bytes(16), "killed") is None
 
 
-def test_job_of_a_killed_worker_counts_a_suspected_crash_but_no_failed_attempt(store: Store):
+def test_killing_a_worker_raises_the_crash_count_of_its_job_but_not_the_attempt_count(store: Store):
     put_new(store)
     for suspicions in range(3):
         worker = Worker(store)
@@ -202,7 +201,7 @@ def test_job_is_dead_lettered_as_poison_after_too_many_worker_deaths(store: Stor
     assert store.enqueue([new(unique="k")])[0].created
 
 
-def test_jobs_running_beside_a_job_that_kills_the_worker_lose_no_attempt(store: Store):
+def test_job_is_not_charged_an_attempt_when_another_job_kills_its_worker(store: Store):
     poison = put_new(store)
     for _ in range(TOO_MANY_SUSPICIONS):
         neighbour = put_new(store)
@@ -219,7 +218,7 @@ def test_jobs_running_beside_a_job_that_kills_the_worker_lose_no_attempt(store: 
     assert state_of(store, poison) is State.DEAD
 
 
-def test_long_running_jobs_are_not_dead_lettered_when_another_job_keeps_killing_their_worker(store: Store, bed: Bed):
+def test_only_the_job_that_keeps_killing_its_worker_is_dead_lettered(store: Store, bed: Bed):
     """Three jobs run for a long time. The fourth kills its worker immediately, even when it runs in its own process."""
     innocents, poison = put(store, *news(3)), put_new(store)
     deaths, worker = 0, Worker(store)
@@ -236,7 +235,7 @@ def test_long_running_jobs_are_not_dead_lettered_when_another_job_keeps_killing_
     assert [state_of(store, one) for one in innocents] == [State.RUNNING] * 3
 
 
-def test_jobs_that_are_always_in_the_same_worker_crashes_are_not_dead_lettered(store: Store, bed: Bed):
+def test_jobs_are_not_dead_lettered_when_it_is_unclear_which_one_crashes_workers(store: Store, bed: Bed):
     together = put(store, *news(3))
     for _ in range(TOO_MANY_SUSPICIONS + 5):
         worker = Worker(store)
@@ -248,7 +247,7 @@ def test_jobs_that_are_always_in_the_same_worker_crashes_are_not_dead_lettered(s
     assert [state_of(store, one) for one in together] == [State.READY] * 3
 
 
-def test_job_is_no_longer_suspected_of_a_crash_when_its_worker_reconnects_alive(store: Store, bed: Bed):
+def test_job_is_not_blamed_for_a_crash_if_its_worker_reconnects(store: Store, bed: Bed):
     job_id = put_new(store)
     former = b""
     for _ in range(TOO_MANY_SUSPICIONS + 2):
@@ -261,7 +260,7 @@ def test_job_is_no_longer_suspected_of_a_crash_when_its_worker_reconnects_alive(
     assert state_of(store, job_id) is State.READY
 
 
-def test_job_is_not_suspected_of_a_crash_if_its_worker_reconnected_before_the_job_was_requeued(store: Store, bed: Bed):
+def test_expired_lease_does_not_count_as_a_crash_if_the_worker_reconnects(store: Store, bed: Bed):
     put_new(store)
     worker = Worker(store)
     worker.take()
@@ -272,7 +271,8 @@ def test_job_is_not_suspected_of_a_crash_if_its_worker_reconnected_before_the_jo
     assert successor.take().counters == Counters(releases=1)
 
 
-def test_reconnecting_worker_clears_its_suspected_crash_from_its_former_jobs_only_once(store: Store, bed: Bed):
+def test_reconnecting_worker_takes_back_only_one_suspected_crash_per_job(store: Store, bed: Bed):
+    """Two workers lost the same jobs. One of them reconnects twice."""
     running, scheduled = put(store, *news(2))
     lost = [Worker(store), Worker(store)]
     for worker in lost:
@@ -287,7 +287,7 @@ def test_reconnecting_worker_clears_its_suspected_crash_from_its_former_jobs_onl
     assert bed.rows("select job_id, suspicions from relet.scheduled") == [(scheduled, 1)]
 
 
-def test_list_of_jobs_suspected_of_crashing_a_worker_is_pruned_together_with_that_worker(store: Store, bed: Bed):
+def test_cleanup_deletes_old_records_of_which_jobs_a_crashed_worker_was_running(store: Store, bed: Bed):
     put_new(store)
     worker = Worker(store)
     worker.take()
@@ -299,7 +299,7 @@ def test_list_of_jobs_suspected_of_crashing_a_worker_is_pruned_together_with_tha
     assert bed.rows("select count(*) from relet.suspect") == [(0,)]
 
 
-def test_crash_count_for_running_a_job_in_isolation_is_lower_than_for_dead_lettering_it():
+def test_crashing_job_is_retried_in_isolation_before_it_fails_permanently():
     assert SOLO_SUSPICIONS < TOO_MANY_SUSPICIONS
 
 
@@ -325,7 +325,7 @@ def test_job_with_a_cancel_request_is_cancelled_when_its_worker_exits(store: Sto
     assert state_of(store, unwanted) is State.CANCELLED
 
 
-def test_job_that_keeps_killing_workers_is_cancelled_and_not_dead_lettered_if_a_cancel_is_pending(store: Store):
+def test_cancelled_job_does_not_become_a_dead_letter_after_repeated_crashes(store: Store):
     job_id = put_new(store)
     for died in range(TOO_MANY_SUSPICIONS):
         worker = Worker(store)

@@ -27,7 +27,7 @@ def enqueue_unresolved(store: Store, *jobs: NewJob) -> None:
 
 @pytest.mark.parametrize("options", [Options(), LIMITED, Options(fair="acme")], ids=["plain", "limited", "fair"])
 @pytest.mark.parametrize(("delay_us", "expected"), [(0, State.READY), (HOUR, State.SCHEDULED)])
-def test_child_enqueued_after_its_parent_has_finished_is_unblocked_only_once(
+def test_job_with_an_already_finished_dependency_is_unblocked_exactly_once(
     store: Store, options: Options, delay_us: int, expected: State
 ):
     store.declare_limits({"api": QueueRule(5)}, "code")

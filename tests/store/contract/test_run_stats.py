@@ -242,7 +242,7 @@ def test_finished_runs_are_counted_even_if_the_worker_dies_before_sending_its_st
     assert (row.figure.errors, row.figure.unexpected_errors) == (1, 0)
 
 
-def test_stats_count_a_result_sent_twice_only_once_and_ignore_a_rejected_result(store: Store, bed: Bed) -> None:
+def test_run_statistics_ignore_duplicate_and_rejected_results(store: Store, bed: Bed) -> None:
     put(store, *(new() for _ in range(3)))
     worker = Worker(store)
     first, second, third = worker.claim(3)
@@ -256,7 +256,7 @@ def test_stats_count_a_result_sent_twice_only_once_and_ignore_a_rejected_result(
     assert result_counts(store) == {RunResult.SUCCEEDED: 2}
 
 
-def test_runs_whose_results_are_saved_together_are_counted_per_task(store: Store) -> None:
+def test_statistics_count_each_task_separately_when_results_are_saved_together(store: Store) -> None:
     put(store, new(), new(), new(task="u"))
     worker = Worker(store, tasks=["t", "u"])
     worker.turn([counted_settle(claim) for claim in worker.claim(3)])
@@ -266,7 +266,7 @@ def test_runs_whose_results_are_saved_together_are_counted_per_task(store: Store
     assert found["t"].run.count == 2
 
 
-def test_run_is_counted_when_its_result_is_committed_with_the_jobs_own_database_writes(store: Store) -> None:
+def test_statistics_count_a_job_whose_result_commits_together_with_application_writes(store: Store) -> None:
     put_new(store)
     worker = Worker(store)
     claim = worker.take()

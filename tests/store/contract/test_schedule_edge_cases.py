@@ -61,7 +61,7 @@ def test_always_running_task_cannot_be_triggered_manually(store: Store):
     assert len(fire(store).fired) == 1
 
 
-def test_schedule_changed_to_always_running_starts_all_its_replicas_despite_earlier_manual_runs(store: Store, bed: Bed):
+def test_switching_a_schedule_to_continuous_mode_starts_one_job_per_replica(store: Store, bed: Bed):
     declare(store, schedule(mode=Mode.TRIGGERED, overlap="allow"))
     store.trigger_schedule("report", "ann", IDS.job())
     store.trigger_schedule("report", "ann", IDS.job())
@@ -75,9 +75,7 @@ def test_schedule_changed_to_always_running_starts_all_its_replicas_despite_earl
 
 
 @pytest.mark.parametrize("obstacle", ["overlap", "dependency", "closed queue"])
-def test_runs_blocked_by_an_overlap_a_dependency_or_a_closed_queue_are_counted_as_missed(
-    store: Store, bed: Bed, obstacle: str
-):
+def test_scheduled_runs_that_could_not_start_are_counted_as_missed(store: Store, bed: Bed, obstacle: str):
     fields: dict[str, Any] = {"queue": "r"}
     if obstacle == "dependency":
         declare(store, schedule("fetch", mode=Mode.TRIGGERED, queue="f"))
@@ -110,7 +108,7 @@ def test_runs_blocked_by_an_overlap_a_dependency_or_a_closed_queue_are_counted_a
     assert between == (2 if obstacle == "dependency" else 3)
 
 
-def test_next_job_reports_how_many_runs_were_missed_when_catchup_is_set_to_skip(store: Store, bed: Bed):
+def test_scheduled_job_records_how_many_earlier_runs_were_skipped(store: Store, bed: Bed):
     declare(store, schedule(every=3600, catchup="skip"))
     worker = manual_worker(store)
     fire(store)
@@ -122,7 +120,7 @@ def test_next_job_reports_how_many_runs_were_missed_when_catchup_is_set_to_skip(
     assert [one.missed for one in fires_of(store)] == [0, 5]
 
 
-def test_schedule_with_a_dependency_does_not_repeat_or_lose_a_run_when_the_clock_is_set_back(store: Store, bed: Bed):
+def test_dependent_schedule_does_not_repeat_runs_when_the_clock_is_set_back(store: Store, bed: Bed):
     declare(store, schedule("fetch", every=3600, queue="f"), schedule(depends_on=("fetch",), every=3600))
     fetcher, worker = manual_worker(store, queues=["f"]), manual_worker(store)
     fire(store)
@@ -170,7 +168,7 @@ def test_missed_runs_are_not_counted_twice_after_the_clock_is_set_back(store: St
     assert [one.missed for one in fires_of(store)] == [0, 2, 0, 0]
 
 
-def test_missed_runs_of_a_blocked_schedule_are_not_counted_twice_after_the_clock_is_set_back(store: Store, bed: Bed):
+def test_setting_the_clock_back_does_not_recount_runs_that_a_blocked_schedule_missed(store: Store, bed: Bed):
     declare(
         store, schedule("fetch", mode=Mode.TRIGGERED, queue="f"), schedule("needs", depends_on=("fetch",), every=3600)
     )

@@ -38,9 +38,7 @@ def test_standby_worker_cannot_become_active_until_the_active_worker_steps_down(
     assert (other.seat(SEAT).term, other.seat(SEAT).rank) == (2, 1)
 
 
-def test_worker_that_is_no_longer_active_finishes_its_running_jobs_but_claims_no_new_ones(
-    store: Store, other: Store
-) -> None:
+def test_worker_demoted_to_standby_finishes_its_jobs_but_claims_no_more(store: Store, other: Store) -> None:
     first, second = active_and_standby(store, other)
     put_new(store)
     claim = first.take()
@@ -58,9 +56,8 @@ def test_standby_worker_can_take_over_when_the_active_worker_exits(store: Store,
     assert other.take_seat(SEAT, second.id)
 
 
-def test_standby_takes_over_from_a_worker_with_an_expired_lease_only_after_it_is_declared_dead(
-    bed: Bed, store: Store, other: Store
-) -> None:
+def test_standby_takes_over_only_after_the_active_worker_is_declared_dead(bed: Bed, store: Store, other: Store) -> None:
+    """An expired lease is not enough."""
     first, second = active_and_standby(store, other)
     bed.advance(LEASE_US - SECOND)
     second.renew()
@@ -80,7 +77,7 @@ def test_nothing_changes_when_the_active_worker_asks_to_become_active_again(stor
     assert store.seat(SEAT) == before
 
 
-def test_no_other_worker_can_become_active_while_the_chosen_successor_is_alive(store: Store, other: Store) -> None:
+def test_standby_worker_cannot_become_active_if_another_was_chosen_for_promotion(store: Store, other: Store) -> None:
     first, second = active_and_standby(store, other)
     third = Worker(other, "third", seat=SEAT, rank=2)
     assert store.promise_seat(SEAT, third.id)
@@ -92,9 +89,7 @@ def test_no_other_worker_can_become_active_while_the_chosen_successor_is_alive(s
     assert store.seat(SEAT).heir is None
 
 
-def test_only_a_standby_worker_of_the_same_group_that_is_not_draining_can_be_chosen_as_successor(
-    store: Store, other: Store
-) -> None:
+def test_only_an_available_standby_of_the_same_group_can_be_promoted(store: Store, other: Store) -> None:
     first, second = active_and_standby(store, other)
     assert not store.promise_seat(SEAT, first.id), "it already holds the seat"
     assert not store.promise_seat(SEAT, Worker(store, seat="another").id)
@@ -111,9 +106,7 @@ def test_worker_list_shows_active_and_standby_workers(store: Store, other: Store
 
 
 @pytest.mark.parametrize("seat", ["", SEAT])
-def test_idle_worker_asks_to_be_notified_of_new_jobs_only_while_it_is_not_on_standby(
-    bed: Bed, store: Store, seat: str
-) -> None:
+def test_standby_worker_is_not_registered_for_notifications_of_new_jobs(bed: Bed, store: Store, seat: str) -> None:
     worker = Worker(store, seat=seat)
     if seat:
         store.take_seat(seat, worker.id)

@@ -246,7 +246,7 @@ def test_host_reboot_expires_the_leases_of_all_workers_immediately(store: Store,
     assert ids(Worker(store).claim()) == [job_id]
 
 
-def test_lease_from_before_a_reboot_stays_expired_when_the_monotonic_clock_catches_up(store: Store, bed: Bed):
+def test_lease_from_before_a_reboot_does_not_become_valid_again(store: Store, bed: Bed):
     if not isinstance(bed, SqliteBed):
         pytest.skip("a server's clock goes on when its clients reboot")
     put(store, *news(2))

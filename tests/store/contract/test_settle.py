@@ -102,7 +102,7 @@ def test_saving_the_same_result_twice_is_recognized_as_a_repeat_and_changes_noth
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ended", BY_WORKERS)
-def test_already_saved_result_is_recognized_as_a_repeat_when_sent_together_with_new_results(store: Store, ended: Ended):
+def test_store_detects_which_of_several_job_results_it_has_already_saved(store: Store, ended: Ended):
     put(store, *news(3))
     worker = Worker(store)
     first, second, third = (decide(claim, ended, delay_us=20 * SECOND) for claim in worker.claim(3))
@@ -143,9 +143,7 @@ def test_worker_cannot_save_a_result_for_a_job_that_another_worker_is_running(st
 @pytest.mark.slow
 @pytest.mark.parametrize("ended", BY_WORKERS)
 @pytest.mark.parametrize("step", [-1, 1])
-def test_result_for_an_earlier_or_later_run_of_the_job_does_not_finish_the_current_run(
-    store: Store, ended: Ended, step: int
-):
+def test_result_with_the_wrong_run_number_does_not_finish_the_job(store: Store, ended: Ended, step: int):
     job_id = put_new(store)
     worker = Worker(store)
     worker.end(worker.take(), Ended.RELEASE)
@@ -213,9 +211,7 @@ def test_late_result_is_rejected_after_another_worker_has_finished_the_job(store
     assert row_of(store, job_id).result == '"heir"'
 
 
-def test_result_is_rejected_when_a_database_failover_lost_the_claim_and_another_worker_ran_the_job(
-    store: Store, bed: Bed
-):
+def test_result_is_rejected_if_a_failover_gave_the_job_to_another_worker(store: Store, bed: Bed):
     """A failover that loses commits can issue a claim number twice, but a session id is never reused."""
     job_id = put_new(store)
     before, after = Worker(store), Worker(store)
@@ -238,7 +234,7 @@ def test_result_is_rejected_when_the_worker_sends_it_after_unregistering(store: 
     assert worker.end(claim) is SettleAnswer.FENCED
 
 
-def test_handing_back_a_job_after_the_worker_has_unregistered_is_treated_as_a_harmless_repeat(store: Store):
+def test_worker_can_safely_requeue_its_job_after_unregistering(store: Store):
     put_new(store)
     worker = Worker(store)
     claim = worker.take()
@@ -259,7 +255,7 @@ def test_result_is_accepted_after_the_lease_expired_if_the_job_has_not_been_requ
     assert row_of(store, job_id).state is State.SUCCEEDED
 
 
-def test_result_for_a_pruned_job_is_answered_as_expired(store: Store, bed: Bed):
+def test_result_is_rejected_as_expired_once_its_job_has_been_deleted(store: Store, bed: Bed):
     put_new(store)
     worker = Worker(store)
     settle = decide(worker.take(), Ended.SUCCESS)
@@ -270,7 +266,7 @@ def test_result_for_a_pruned_job_is_answered_as_expired(store: Store, bed: Bed):
     assert worker.settle(settle) == (SettleAnswer.EXPIRED,)
 
 
-def test_result_for_an_unknown_job_is_answered_as_expired(store: Store):
+def test_result_of_an_unknown_job_is_rejected_as_expired(store: Store):
     put_new(store)
     worker = Worker(store)
     settle = decide(worker.take(), Ended.SUCCESS)
@@ -434,7 +430,7 @@ def test_first_of_two_conflicting_results_for_the_same_run_is_kept(store: Store)
     assert row_of(store, job_id).state is State.SUCCEEDED
 
 
-def test_job_stays_marked_as_unique_after_a_retry_and_after_its_worker_dies(store: Store, bed: Bed):
+def test_requeued_job_is_still_marked_as_unique(store: Store, bed: Bed):
     put_new(store, unique="k")
     worker = Worker(store)
     worker.fail(worker.take())

@@ -101,7 +101,7 @@ def test_jobs_of_busy_tenants_start_in_proportion_to_the_tenants_weights(store: 
 
 
 @pytest.mark.slow
-def test_tenant_with_a_job_that_no_worker_can_run_does_not_starve_another_tenant(store: Store):
+def test_tenants_get_equal_turns_even_if_one_has_an_unrunnable_job(store: Store):
     worker = Worker(store)
     put(store, *tenant_jobs("x", 2, task="unknown"), *tenant_jobs("a", task="unknown"))
     put(store, *tenant_jobs("b", 60))
@@ -112,7 +112,7 @@ def test_tenant_with_a_job_that_no_worker_can_run_does_not_starve_another_tenant
     assert abs(started[True] - started[False]) <= 2, "the tenant's unclaimable job counts toward its share"
 
 
-def test_new_tenant_gets_an_equal_share_even_when_no_worker_can_run_the_first_job_in_the_queue(store: Store):
+def test_stuck_job_does_not_cost_a_new_tenant_its_fair_share(store: Store):
     worker = Worker(store)
     put(store, *tenant_jobs("x", 2, task="unknown"))
     for _ in range(30):
@@ -125,7 +125,7 @@ def test_new_tenant_gets_an_equal_share_even_when_no_worker_can_run_the_first_jo
     assert 4 <= len([job for job in late if job.id in claimed]) <= 6
 
 
-def test_job_of_a_new_tenant_is_found_within_twenty_polls_even_if_it_lands_before_the_scan_position(store: Store):
+def test_job_of_a_new_tenant_is_claimed_within_twenty_polls_despite_a_large_backlog(store: Store):
     """Simulate slow polls.
 
     Many jobs of `big` have been claimed, and a job that no worker can run is at the front of the queue.
@@ -148,7 +148,7 @@ def test_job_of_a_new_tenant_is_found_within_twenty_polls_even_if_it_lands_befor
     assert any(newcomer in poll(2) for _ in range(20))
 
 
-def test_jobs_of_different_tenants_rarely_get_the_same_place_in_the_queue(store: Store, bed: Bed):
+def test_jobs_of_different_tenants_rarely_tie_for_a_queue_position(store: Store, bed: Bed):
     put(store, *(job for n in range(100) for job in tenant_jobs(f"t{n}")))
     ((places,),) = bed.rows("select count(distinct seq) from relet.ready")
     assert places >= 98

@@ -65,7 +65,7 @@ def test_jobs_of_tenants_are_claimed_in_proportion_to_the_tenant_weights(store: 
     assert abs(order.count("a") - 75) <= 1
 
 
-def test_tenant_that_had_the_queue_to_itself_still_gets_an_equal_share_when_another_arrives(store: Store):
+def test_tenant_still_gets_an_equal_share_after_having_the_queue_to_itself(store: Store):
     worker = Worker(store)
     a, b = tenant_jobs("a", 400), tenant_jobs("b", 100)
     put(store, *a[:300])
@@ -86,7 +86,7 @@ def test_tenant_gets_no_extra_share_for_the_time_it_was_idle(store: Store):
     assert abs(order.count("b") - 50) <= 1
 
 
-def test_jobs_without_a_tenant_together_get_the_share_of_one_tenant(store: Store):
+def test_fair_scheduling_treats_all_jobs_without_a_tenant_as_one_tenant(store: Store):
     a, plain = tenant_jobs("a", 50), news(50)
     put(store, *a)
     put(store, *plain)
@@ -95,7 +95,7 @@ def test_jobs_without_a_tenant_together_get_the_share_of_one_tenant(store: Store
 
 
 @pytest.mark.slow
-def test_cancelled_jobs_do_not_use_up_their_tenants_share(store: Store):
+def test_fair_scheduling_does_not_count_cancelled_jobs_against_a_tenant(store: Store):
     a, b = tenant_jobs("a", 400), tenant_jobs("b", 100)
     put(store, *a[:300])
     put(store, *b)
@@ -119,7 +119,7 @@ def test_retries_count_toward_their_tenants_fair_share_like_new_jobs(store: Stor
     assert abs(order.count("a") - 10) <= 1
 
 
-def test_delayed_jobs_count_toward_their_tenants_fair_share_when_they_become_due(store: Store, bed: Bed):
+def test_delayed_jobs_are_scheduled_fairly_among_tenants_once_they_are_due(store: Store, bed: Bed):
     worker = Worker(store)
     a, b, plain = tenant_jobs("a", 20, delay_us=SECOND), tenant_jobs("b", 40), news(20, delay_us=SECOND)
     put(store, *b, *a)
@@ -129,7 +129,7 @@ def test_delayed_jobs_count_toward_their_tenants_fair_share_when_they_become_due
     assert Counter(served(worker, (a, b, plain), 30)) == {"a": 10, "b": 10, "c": 10}
 
 
-def test_child_jobs_count_toward_their_tenants_fair_share_when_their_parent_finishes(store: Store):
+def test_tenants_still_take_turns_when_their_jobs_have_dependencies(store: Store):
     worker = Worker(store)
     (parent,) = news(1)
     a = [new(options=Options(fair="a"), after=(After(parent.id),)) for _ in range(10)]
@@ -142,7 +142,7 @@ def test_child_jobs_count_toward_their_tenants_fair_share_when_their_parent_fini
     assert abs(order.count("a") - 5) <= 1
 
 
-def test_retried_dead_letters_count_toward_their_tenants_fair_share(store: Store):
+def test_retried_dead_letters_share_the_queue_fairly_with_other_tenants(store: Store):
     worker = Worker(store)
     a, b = tenant_jobs("a", 10), tenant_jobs("b", 40)
     put(store, *a)
@@ -193,7 +193,7 @@ def test_enqueueing_the_same_jobs_of_a_tenant_again_creates_no_duplicates(store:
     assert worker.claim() == ()
 
 
-def test_every_new_tenant_gets_its_first_job_started_before_any_tenant_gets_a_second(store: Store):
+def test_each_tenant_gets_one_job_started_before_any_gets_a_second(store: Store):
     jobs = [job for n in range(300) for job in tenant_jobs(f"t{n}", 2)]
     put(store, *jobs)
     first = {claim.job_id for claim in Worker(store).claim(300)}
@@ -209,7 +209,7 @@ def test_higher_priority_jobs_run_first_and_tenants_share_fairly_within_each_pri
     assert abs(order.count("a") - 5) <= 1
 
 
-def test_prune_turns_off_fair_sharing_for_a_queue_whose_tenants_have_all_become_idle(store: Store, bed: Bed):
+def test_cleanup_turns_off_fair_scheduling_when_all_tenants_are_idle(store: Store, bed: Bed):
     worker = Worker(store)
     put(store, *tenant_jobs("a", 3))
     worker.claim()
@@ -227,9 +227,7 @@ def test_prune_turns_off_fair_sharing_for_a_queue_whose_tenants_have_all_become_
 
 @pytest.mark.slow
 @pytest.mark.parametrize("held", ["parent", "limit", "due"])
-def test_waiting_job_enqueued_before_the_queue_had_tenants_gets_a_fair_share_once_it_is_ready(
-    store: Store, bed: Bed, held: str
-):
+def test_fair_scheduling_also_covers_jobs_that_were_waiting_before_it_was_turned_on(store: Store, bed: Bed, held: str):
     worker = Worker(store, tasks=("t", "parent"))
     parent = new("parent", queue="other")
     store.set_limit("stripe", QueueRule(1), "ann")

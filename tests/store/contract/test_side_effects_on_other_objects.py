@@ -152,9 +152,7 @@ def test_admin_action_and_its_undo_change_only_the_object_they_target(
 
 @pytest.mark.quick_sample(3)
 @pytest.mark.parametrize("action", REVERSIBLE_ACTIONS.values(), ids=REVERSIBLE_ACTIONS)
-def test_admin_action_repeated_after_an_undo_gives_the_same_result_as_applying_it_once(
-    store: Store, action: ReversibleAction
-) -> None:
+def test_admin_action_can_be_applied_again_after_being_undone(store: Store, action: ReversibleAction) -> None:
     for name in ("one", "two"):
         action.make(store, name)
     action.do(store, "one", FIRST)
@@ -246,7 +244,7 @@ ACTIONS: dict[str, Callable[[TwinObjects], object]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("act", ACTIONS.values(), ids=ACTIONS)
-def test_action_on_one_object_leaves_the_rows_of_another_object_of_the_same_kind_unchanged(
+def test_store_operation_leaves_unrelated_rows_unchanged(
     bed: Bed, store: Store, act: Callable[[TwinObjects], object]
 ) -> None:
     two = TwinObjects(store)
@@ -257,9 +255,7 @@ def test_action_on_one_object_leaves_the_rows_of_another_object_of_the_same_kind
 
 
 @pytest.mark.parametrize("on_exceeded", ["pause", "reject"])
-def test_lifting_an_exhausted_budget_restores_the_queue_that_it_had_paused_or_closed(
-    store: Store, on_exceeded: str
-) -> None:
+def test_queue_is_unblocked_when_an_operator_allows_it_to_exceed_its_budget(store: Store, on_exceeded: str) -> None:
     store.set_budget("claude", rule_of("claude", "1 USD/day", queue="q", on_exceeded=on_exceeded), "ann")
     put(store, new(queue="q"), new(queue="q"))
     before = store.insights.queue("q")

@@ -54,7 +54,7 @@ def test_restoring_deleted_job_restores_every_row_and_column(bed: Bed, store: St
     assert (rows(bed), outbox(bed)) == (before, [])
 
 
-def test_job_backup_is_encrypted_and_included_in_key_rotation(bed: Bed):
+def test_deleted_job_can_be_restored_after_the_encryption_key_is_rotated(bed: Bed):
     old, only, action = keyed(bed, OLD), keyed(bed, NEW), IDS.session()
     _, child = finished_parent_and_child(old)
     before = old.insights.dead_letter(child)

@@ -57,7 +57,8 @@ def test_enqueueing_the_same_job_id_twice_raises_no_unique_conflict(store: Store
     assert store.enqueue([job]) == first
 
 
-def test_repeated_enqueue_of_a_finished_job_does_not_take_the_unique_key_from_a_newer_job(store: Store):
+def test_repeating_the_enqueue_of_a_finished_job_does_not_affect_newer_jobs(store: Store):
+    """A newer job has taken the same unique key in the meantime."""
     first = new(unique="k")
     put(store, first)
     worker = Worker(store)
@@ -69,7 +70,7 @@ def test_repeated_enqueue_of_a_finished_job_does_not_take_the_unique_key_from_a_
     assert ids(worker.claim()) == [second]
 
 
-def test_jobs_with_the_same_key_in_one_enqueue_call_are_deduplicated_to_the_first(store: Store):
+def test_enqueueing_two_duplicates_together_creates_only_the_first_job(store: Store):
     first, second, third = new(unique="k"), new(unique="k"), new(unique="other")
 
     assert store.enqueue([first, second, third]) == [
@@ -130,7 +131,7 @@ def test_enqueue_in_replace_mode_creates_a_job_when_the_unique_key_is_unused(sto
     assert store.enqueue([job]) == [Enqueued(job.id, True)]
 
 
-def test_job_enqueued_twice_with_the_same_id_does_not_replace_itself(store: Store):
+def test_unique_job_does_not_replace_itself_when_its_enqueue_is_retried(store: Store):
     job = new(unique="k", on_conflict="replace")
     put(store, job)
 
@@ -139,7 +140,7 @@ def test_job_enqueued_twice_with_the_same_id_does_not_replace_itself(store: Stor
     assert state_of(store, job.id) is State.READY
 
 
-def test_repeated_enqueue_of_a_replaced_job_does_not_cancel_its_replacement(store: Store):
+def test_repeating_an_enqueue_does_not_revive_a_replaced_job(store: Store):
     first = new(unique="k", on_conflict="replace")
     put(store, first)
     second = put_new(store, unique="k", on_conflict="replace")
@@ -150,7 +151,7 @@ def test_repeated_enqueue_of_a_replaced_job_does_not_cancel_its_replacement(stor
     assert state_of(store, second) is State.READY
 
 
-def test_job_cancelled_by_a_replacement_keeps_its_attempt_count(store: Store, bed: Bed):
+def test_replaced_unique_job_is_cancelled_and_keeps_its_attempt_count(store: Store, bed: Bed):
     old = put_new(store, unique="k")
     worker = Worker(store)
     worker.fail(worker.take())
@@ -200,7 +201,7 @@ def test_debounce_does_not_affect_a_running_job_with_the_same_unique_key(store: 
     worker.end(claim)
 
 
-def test_repeated_enqueue_of_a_finished_debounced_job_does_not_postpone_a_newer_job(store: Store, bed: Bed):
+def test_repeating_the_enqueue_of_a_finished_job_does_not_debounce_a_newer_job(store: Store, bed: Bed):
     first = new(unique="k", on_conflict="debounce", debounce_us=5 * SECOND)
     put(store, first)
     bed.advance(5 * SECOND)
@@ -224,7 +225,7 @@ def test_unique_key_is_freed_when_its_job_finishes(store: Store, ended: Ended):
 
 
 @pytest.mark.parametrize("ended", [Ended.FAILURE, Ended.SNOOZE, Ended.RELEASE])
-def test_unique_key_stays_taken_when_its_job_is_retried_snoozed_or_handed_back(store: Store, ended: Ended):
+def test_job_keeps_its_unique_key_while_it_waits_to_run_again(store: Store, ended: Ended):
     holder = put_new(store, unique="k")
     worker = Worker(store)
     worker.end(worker.take(), ended, delay_us=10 * SECOND)
@@ -254,7 +255,7 @@ def test_unique_key_is_freed_when_the_queue_is_purged(store: Store):
     assert all(answer.created for answer in store.enqueue([new(unique="k"), new(unique="l")]))
 
 
-def test_unique_key_is_freed_when_the_worker_dies_while_its_job_is_being_cancelled(store: Store):
+def test_unique_key_is_freed_when_a_cancelled_job_loses_its_worker(store: Store):
     job_id = put_new(store, unique="k")
     worker = Worker(store)
     worker.take()
@@ -314,7 +315,7 @@ def test_concurrent_enqueues_with_unique_keys_in_opposite_order_do_not_deadlock(
     assert sum(counts) == 10
 
 
-def test_jobs_without_a_key_are_still_created_when_the_same_enqueue_call_contains_a_duplicate(store: Store):
+def test_one_duplicate_in_a_bulk_enqueue_does_not_affect_the_other_jobs(store: Store):
     put_new(store, unique="k")
 
     put(store, *news(2), new(unique="k"))

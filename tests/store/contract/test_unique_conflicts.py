@@ -80,7 +80,8 @@ def test_expired_job_is_replaced_by_a_new_job_with_the_same_key(
     assert young.id in run_all(store, bed)
 
 
-def test_unique_job_with_no_stored_expiry_is_replaced_once_it_is_older_than_the_tasks_expiry(store: Store, bed: Bed):
+def test_duplicate_enqueue_can_make_an_old_job_count_as_expired(store: Store, bed: Bed):
+    """The old job has no expiry of its own, so the expiry of the new call is applied to its age."""
     put(store, new(unique="k"), new(unique="l"))
     bed.advance(11 * MINUTE)
 
@@ -88,7 +89,7 @@ def test_unique_job_with_no_stored_expiry_is_replaced_once_it_is_older_than_the_
     assert store.enqueue([new(unique="l", expires_us=10 * MINUTE)])[0].created
 
 
-def test_job_that_has_already_been_attempted_keeps_its_unique_key_past_its_expiry(store: Store, bed: Bed):
+def test_unique_key_does_not_expire_while_its_job_waits_for_a_retry(store: Store, bed: Bed):
     holder = put_new(store, options=Options(unique="k", expires_us=MINUTE))
     worker = Worker(store)
     worker.fail(worker.take())
@@ -112,9 +113,7 @@ def test_enqueueing_a_duplicate_extends_the_expiry_of_the_existing_job(store: St
 
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", CONFLICT_POLICIES)
-def test_new_job_waits_if_a_running_job_with_its_unique_key_is_being_cancelled(
-    store: Store, bed: Bed, policy: OnConflict
-):
+def test_new_job_waits_until_its_cancelled_duplicate_has_stopped_running(store: Store, bed: Bed, policy: OnConflict):
     old, worker = put_new(store, unique="k"), Worker(store)
     claim = worker.take()
     store.cancel(old, "not needed", "ann", 0)
@@ -128,9 +127,7 @@ def test_new_job_waits_if_a_running_job_with_its_unique_key_is_being_cancelled(
     assert run_all(store, bed) == [young.id]
 
 
-def test_job_with_a_cancel_request_that_awaits_a_retry_is_replaced_by_a_new_job_with_its_unique_key(
-    store: Store, bed: Bed
-):
+def test_unique_key_is_freed_when_a_job_fails_while_being_cancelled(store: Store, bed: Bed):
     old, worker = put_new(store, unique="k"), Worker(store)
     claim = worker.take()
     store.cancel(old, "not needed", "ann", 0)
@@ -147,9 +144,7 @@ def test_job_with_a_cancel_request_that_awaits_a_retry_is_replaced_by_a_new_job_
 # ── Reruns ──
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", ["existing", "replace", "debounce"])
-def test_duplicates_with_the_rerun_option_queue_one_follow_up_job_with_the_latest_arguments(
-    store: Store, bed: Bed, policy: OnConflict
-):
+def test_several_duplicates_of_a_running_job_cause_only_one_rerun(store: Store, bed: Bed, policy: OnConflict):
     first, worker = put_new(store, unique="k"), Worker(store)
     claim = worker.take()
 
@@ -167,7 +162,7 @@ def test_duplicates_with_the_rerun_option_queue_one_follow_up_job_with_the_lates
     assert run_all(store, bed) == waiting
 
 
-def test_duplicate_with_the_rerun_option_queues_another_job_while_a_follow_up_job_is_running(store: Store, bed: Bed):
+def test_unique_job_can_be_rerun_several_times_in_a_row(store: Store, bed: Bed):
     put_new(store, unique="k")
     worker = Worker(store)
     for _ in range(4):
@@ -180,7 +175,7 @@ def test_duplicate_with_the_rerun_option_queues_another_job_while_a_follow_up_jo
     assert store.enqueue([new(unique="k")])[0].created
 
 
-def test_follow_up_job_takes_over_the_unique_key_when_the_running_job_finishes(store: Store, bed: Bed):
+def test_queued_rerun_of_a_unique_job_prevents_further_duplicates(store: Store, bed: Bed):
     put_new(store, unique="k")
     worker = Worker(store)
     claim = worker.take()
@@ -193,7 +188,7 @@ def test_follow_up_job_takes_over_the_unique_key_when_the_running_job_finishes(s
         store.enqueue([new(unique="k", on_conflict="raise")])
 
 
-def test_running_job_keeps_its_unique_key_when_its_follow_up_job_is_cancelled(store: Store, bed: Bed):
+def test_cancelling_a_queued_rerun_does_not_free_the_unique_key_of_the_running_job(store: Store, bed: Bed):
     first, worker = put_new(store, unique="k"), Worker(store)
     claim = worker.take()
     store.cancel(put(store, new(unique="k", rerun=True))[0], "", "ann", 0)
@@ -202,7 +197,7 @@ def test_running_job_keeps_its_unique_key_when_its_follow_up_job_is_cancelled(st
     worker.end(claim)
 
 
-def test_repeated_enqueue_with_the_rerun_option_creates_only_one_follow_up_job(store: Store, bed: Bed):
+def test_same_rerun_request_sent_twice_creates_only_one_job(store: Store, bed: Bed):
     put_new(store, unique="k")
     worker = Worker(store)
     claim = worker.take()
@@ -213,7 +208,7 @@ def test_repeated_enqueue_with_the_rerun_option_creates_only_one_follow_up_job(s
     assert run_all(store, bed) == [again.id]
 
 
-def test_dead_letter_cannot_be_retried_while_a_follow_up_job_has_its_unique_key(store: Store):
+def test_dead_job_cannot_be_retried_while_a_queued_duplicate_has_its_unique_key(store: Store):
     first, worker = put_new(store, unique="k"), Worker(store)
     claim = worker.take()
     put(store, new(unique="k", rerun=True))
@@ -280,7 +275,8 @@ def test_debounce_does_not_move_a_job_earlier_than_its_requested_start_time(
     assert ids(Worker(store).claim()) == [first]
 
 
-def test_duplicate_with_the_rerun_option_resets_the_attempt_count_only_if_its_arguments_differ(store: Store, bed: Bed):
+def test_new_arguments_reset_the_attempt_count_of_a_unique_job(store: Store, bed: Bed):
+    """A duplicate with the same arguments leaves the count unchanged."""
     holder, worker = put_new(store, unique="k"), Worker(store)
     worker.fail(worker.take())
 
@@ -294,7 +290,7 @@ def test_duplicate_with_the_rerun_option_resets_the_attempt_count_only_if_its_ar
     assert row.attempt == 0
 
 
-def test_unique_job_must_wait_for_a_slot_when_a_duplicate_changes_its_limit_key_to_a_full_one(store: Store, bed: Bed):
+def test_enqueuing_a_unique_job_again_can_change_which_concurrency_limit_applies(store: Store, bed: Bed):
     store.declare_limits({"one": QueueRule(1)}, "code")
     put(store, new("other", options=Options(gates=(("one", "b", 1),))))
     holder = put_new(store, options=Options(unique="k", gates=(("one", "a", 1),)))
@@ -313,7 +309,7 @@ def test_unique_job_must_wait_for_a_slot_when_a_duplicate_changes_its_limit_key_
 # ── parents ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 @pytest.mark.slow
 @pytest.mark.parametrize("where", ["ready", "scheduled", "waiting"])
-def test_unique_job_also_waits_for_the_parents_of_its_duplicates(store: Store, bed: Bed, where: str):
+def test_existing_job_inherits_the_dependencies_of_its_duplicates(store: Store, bed: Bed, where: str):
     first, second = put_new(store, "parent"), put_new(store, "parent")
     holder = {
         "ready": new(unique="k"),
@@ -328,7 +324,7 @@ def test_unique_job_also_waits_for_the_parents_of_its_duplicates(store: Store, b
     assert run_all(store, bed)[-1] == holder.id
 
 
-def test_unique_job_without_parents_still_runs_when_the_parent_of_its_duplicate_fails(store: Store, bed: Bed):
+def test_failed_parent_of_a_duplicate_does_not_cancel_the_original_job(store: Store, bed: Bed):
     parent, holder = put_new(store, "parent"), put_new(store, unique="k")
     put(store, after(parent, unique="k"))
     worker = Worker(store, tasks=("parent",))
@@ -338,9 +334,10 @@ def test_unique_job_without_parents_still_runs_when_the_parent_of_its_duplicate_
 
 
 @pytest.mark.parametrize(("dead", "expected"), [((0,), State.READY), ((1,), State.READY), ((0, 1), State.CANCELLED)])
-def test_job_enqueued_twice_with_different_parents_runs_if_either_parent_succeeds(
+def test_job_enqueued_twice_runs_if_either_of_its_parents_succeeds(
     store: Store, bed: Bed, dead: tuple[int, ...], expected: State
 ):
+    """Each enqueue call names a different parent."""
     parents = [put_new(store, f"parent{n}") for n in range(2)]
     holder, _ = (put(store, after(parent, unique="k"))[0] for parent in parents)
 
@@ -355,9 +352,8 @@ def test_job_enqueued_twice_with_different_parents_runs_if_either_parent_succeed
 
 
 @pytest.mark.parametrize("is_held", [False, True])
-def test_unique_job_runs_despite_a_failed_parent_if_it_was_also_enqueued_without_parents(
-    store: Store, bed: Bed, is_held: bool
-):
+def test_job_enqueued_twice_runs_if_one_call_had_no_dependencies(store: Store, bed: Bed, is_held: bool):
+    """The first call names a parent, and that parent fails."""
     parent, worker = put_new(store, "parent"), Worker(store, tasks=("parent",))
     holder = put_new(store, after=(After(parent, ParentEnd.SUCCESS, is_held),), unique="k")
     if is_held:
@@ -371,7 +367,8 @@ def test_unique_job_runs_despite_a_failed_parent_if_it_was_also_enqueued_without
     assert state_of(store, holder) is State.READY
 
 
-def test_unique_job_runs_despite_a_failed_parent_if_it_was_also_enqueued_with_a_successful_one(store: Store):
+def test_job_enqueued_twice_runs_if_one_parent_had_already_succeeded(store: Store):
+    """The parent that the other call names fails later."""
     worker, done = Worker(store, tasks=("parent",)), put_new(store, "parent")
     worker.end(worker.take())
     (holder,) = put(store, after(put_new(store, "parent"), unique="k"))
@@ -383,9 +380,7 @@ def test_unique_job_runs_despite_a_failed_parent_if_it_was_also_enqueued_with_a_
 
 
 @pytest.mark.parametrize(("dead", "expected"), [(1, State.READY), (0, State.CANCELLED)])
-def test_unique_job_enqueued_again_with_fewer_parents_runs_if_those_parents_succeed(
-    store: Store, dead: int, expected: State
-):
+def test_job_enqueued_twice_runs_if_all_parents_of_one_call_succeed(store: Store, dead: int, expected: State):
     parents = [put_new(store, f"parent{n}") for n in range(2)]
     (holder,) = put(store, after(*parents, unique="k"))
     put(store, after(parents[0], unique="k"))
@@ -398,7 +393,7 @@ def test_unique_job_enqueued_again_with_fewer_parents_runs_if_those_parents_succ
 
 
 @pytest.mark.parametrize(("need", "expected"), [(ParentEnd.FAILURE, State.READY), (ParentEnd.SUCCESS, State.CANCELLED)])
-def test_unique_job_enqueued_for_both_success_and_failure_of_a_parent_runs_when_the_parent_fails(
+def test_job_enqueued_twice_runs_after_a_failed_parent_if_one_call_allows_it(
     store: Store, need: ParentEnd, expected: State
 ):
     parent, worker = put_new(store, "parent"), Worker(store, tasks=("parent",))
@@ -410,7 +405,8 @@ def test_unique_job_enqueued_for_both_success_and_failure_of_a_parent_runs_when_
     assert state_of(store, holder.id) is expected
 
 
-def test_duplicate_of_a_running_job_raises_a_conflict_if_it_depends_on_an_unfinished_parent(store: Store, bed: Bed):
+def test_running_job_cannot_be_given_a_new_dependency(store: Store, bed: Bed):
+    """A duplicate that names an unfinished parent is refused, unless it asks for a rerun."""
     old = put_new(store, "parent")
     worker = Worker(store, tasks=("parent",))
     worker.end(worker.take())
@@ -428,7 +424,7 @@ def test_duplicate_of_a_running_job_raises_a_conflict_if_it_depends_on_an_unfini
     assert run_all(store, bed) == [parent, again]
 
 
-def test_job_is_not_deduplicated_when_it_depends_on_the_existing_job_with_the_same_key(store: Store, bed: Bed):
+def test_duplicate_job_is_still_enqueued_if_it_depends_on_the_original(store: Store, bed: Bed):
     first = put_new(store, unique="k")
     between = after(first, task="child")
     put(store, between)
@@ -439,7 +435,7 @@ def test_job_is_not_deduplicated_when_it_depends_on_the_existing_job_with_the_sa
     assert run_all(store, bed) == [first, between.id, last.id]
 
 
-def test_enqueueing_a_duplicate_chain_does_not_query_the_dependencies_once_for_every_job(store: Store, bed: Bed):
+def test_enqueueing_the_same_chain_again_does_not_query_dependencies_for_every_job(store: Store, bed: Bed):
     def chained() -> list[NewJob]:
         jobs = [new(unique="0")]
         for n in range(1, 20):
@@ -451,7 +447,7 @@ def test_enqueueing_a_duplicate_chain_does_not_query_the_dependencies_once_for_e
     assert seen_by.statements.count("edge_up") < len(first)
 
 
-def test_chain_can_contain_three_jobs_with_the_same_unique_key(store: Store, bed: Bed):
+def test_jobs_in_one_chain_are_not_dropped_as_duplicates_of_each_other(store: Store, bed: Bed):
     jobs = [new(unique="k")]
     for n in range(1, 5):
         jobs.append(after(jobs[-1].id, task="t" if n % 2 == 0 else "child", unique="k" if n % 2 == 0 else None))
@@ -472,7 +468,7 @@ def test_child_of_a_replaced_job_waits_for_the_replacement_job(store: Store, bed
     assert run_all(store, bed) == [young, child.id]
 
 
-def test_child_enqueued_again_after_its_parent_was_replaced_waits_only_for_the_replacement(store: Store, bed: Bed):
+def test_repeating_an_enqueue_is_safe_after_a_dependency_was_replaced(store: Store, bed: Bed):
     """The child is enqueued again because the reply to the first enqueue was lost."""
     old = put_new(store, unique="k")
     child = after(old, task="child")
@@ -484,7 +480,7 @@ def test_child_enqueued_again_after_its_parent_was_replaced_waits_only_for_the_r
     assert run_all(store, bed) == [young, child.id]
 
 
-def test_child_waits_for_the_final_replacement_when_its_parent_is_replaced_in_the_same_enqueue(store: Store, bed: Bed):
+def test_child_job_waits_for_the_replacement_when_its_parent_is_replaced(store: Store, bed: Bed):
     jobs = [new(unique="k", on_conflict="replace") for _ in range(3)]
     child = after(jobs[0].id, task="child")
 
@@ -509,9 +505,7 @@ def test_replacement_of_a_unique_job_takes_its_place_in_the_batch(store: Store, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("alone", [True, False])
-def test_batch_callback_waits_for_the_existing_job_when_a_batch_member_is_a_duplicate_of_it(
-    store: Store, bed: Bed, alone: bool
-):
+def test_batch_containing_a_duplicate_job_waits_for_the_original_job(store: Store, bed: Bed, alone: bool):
     holder = put_new(store, "parent", unique="k")
     batch = NewBatch(IDS.job())
     of_batch = [new("parent", options=Options(unique="k", batch=batch.id.hex()))]
@@ -526,7 +520,7 @@ def test_batch_callback_waits_for_the_existing_job_when_a_batch_member_is_a_dupl
 
 
 # ── Concurrent calls ──
-def test_concurrent_enqueues_with_the_rerun_option_always_lead_to_a_run_with_the_latest_arguments(bed: Bed):
+def test_concurrent_enqueues_of_a_unique_job_never_lose_the_latest_arguments(bed: Bed):
     """A worker runs jobs meanwhile. No call may be deduplicated into a run that started before the call."""
     received: list[int] = []
     lock = threading.Lock()
@@ -569,7 +563,7 @@ def test_concurrent_enqueues_with_the_rerun_option_always_lead_to_a_run_with_the
     check_invariants(bed)
 
 
-def test_job_postponed_beyond_its_expiry_time_keeps_its_unique_key(store: Store, bed: Bed):
+def test_postponed_job_still_prevents_duplicates_after_its_original_expiry_time(store: Store, bed: Bed):
     holder = put_new(store, unique="k")
     store.snooze(holder, BEGINNING + 20 * MINUTE)
     bed.advance(15 * MINUTE)

@@ -132,9 +132,8 @@ def test_purged_replaced_and_skipped_jobs_emit_cancelled_events(bed: Bed, store:
     assert {first, parent, child} < {*told}
 
 
-def test_jobs_of_a_dead_worker_emit_recovered_events_and_a_cancelled_event_if_a_cancel_was_pending(
-    bed: Bed, store: Store
-) -> None:
+def test_recovering_the_jobs_of_a_dead_worker_emits_an_event_for_each(bed: Bed, store: Store) -> None:
+    """A job with a pending cancel also emits `job.cancelled`."""
     listen(store)
     recovered, cancelled = put(store, new(), new())
     worker = Worker(store)
@@ -152,7 +151,7 @@ def test_jobs_of_a_dead_worker_emit_recovered_events_and_a_cancelled_event_if_a_
     )
 
 
-def test_success_event_is_committed_or_rolled_back_with_the_jobs_own_database_writes(
+def test_success_webhook_is_queued_only_if_the_task_commits_its_transaction(
     bed: Bed, store: Store, other: Store
 ) -> None:
     listen(store)
@@ -271,7 +270,7 @@ def test_finished_job_creates_a_delivery_to_the_url_in_its_notify_option(store: 
     assert (message.job_id, message.epoch) == (job_id, 1)
 
 
-def test_retried_job_posts_to_its_notify_url_each_time_it_finishes(store: Store) -> None:
+def test_webhook_is_sent_again_when_a_retried_dead_job_succeeds(store: Store) -> None:
     job_id = put(store, new(options=Options(notify=ADDRESS)))[0]
     worker = Worker(store)
     worker.bury(worker.take())

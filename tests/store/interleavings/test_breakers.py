@@ -99,7 +99,7 @@ def test_racing_workers_start_no_more_trial_jobs_than_a_half_open_breaker_allows
 
 
 @pytest.mark.slow
-def test_direct_calls_and_jobs_count_toward_the_same_trial_limit_of_a_half_open_breaker(bed: Bed):
+def test_trial_jobs_and_trial_calls_share_the_limit_of_a_half_open_breaker(bed: Bed):
     scene = ProbeScenario(bed, 2)
     for _ in race(scene, scene.call, partial(scene.probe, scene.theirs)):
         assert (scene.row().out, scene.more()) == (2, 0)
@@ -107,7 +107,7 @@ def test_direct_calls_and_jobs_count_toward_the_same_trial_limit_of_a_half_open_
 
 @pytest.mark.slow
 @pytest.mark.parametrize("passed", [True, False])
-def test_result_of_a_trial_job_is_not_lost_when_a_worker_claims_another_trial_job_concurrently(bed: Bed, passed: bool):
+def test_breaker_does_not_lose_a_trial_result_to_a_concurrent_claim(bed: Bed, passed: bool):
     scene = ProbeScenario(bed, 2)
     report = partial(scene.report_probe, passed=passed)
     for mine, theirs in (
@@ -125,7 +125,7 @@ def test_result_of_a_trial_job_is_not_lost_when_a_worker_claims_another_trial_jo
 
 
 @pytest.mark.slow
-def test_half_open_breaker_allows_exactly_one_new_trial_job_after_a_trial_job_is_snoozed(bed: Bed):
+def test_circuit_breaker_starts_one_new_trial_job_when_the_first_is_postponed(bed: Bed):
     scene = ProbeScenario(bed, 1)
     for _ in race(scene, partial(scene.probe, scene.mine), scene.settle):
         scene.more()
@@ -193,7 +193,7 @@ class SnoozeScenario:
 
 
 @pytest.mark.slow
-def test_closing_a_breaker_wakes_all_jobs_it_postponed_even_during_concurrent_operations(bed: Bed):
+def test_closing_a_circuit_breaker_wakes_the_postponed_jobs_despite_concurrent_writes(bed: Bed):
     scene = SnoozeScenario(bed)
     for mine, theirs, waiting in (
         (scene.close, scene.meet, 3),

@@ -88,7 +88,7 @@ def test_two_workers_that_exhaust_the_same_two_budgets_concurrently_do_not_deadl
 
 
 @pytest.mark.slow
-def test_cost_is_counted_once_when_a_jobs_own_commit_races_with_the_workers_timeout_report(bed: PostgresBed):
+def test_cost_is_counted_once_when_a_job_commits_just_as_it_times_out(bed: PostgresBed):
     store = bed.open()
     prepared(store)
     worker = Worker(bed.open(), tasks=TASKS)
@@ -122,7 +122,7 @@ def closers(bed: PostgresBed) -> list[str]:
 @pytest.mark.slow
 @pytest.mark.parametrize("how", BUDGET_CHANGES)
 @pytest.mark.parametrize("turn_first", [True, False])
-def test_queue_pause_matches_the_budget_state_when_spending_races_with_a_budget_change(
+def test_changing_a_budget_while_jobs_spend_it_keeps_queue_and_budget_consistent(
     bed: PostgresBed, how: str, turn_first: bool
 ):
     store = bed.open()
@@ -147,7 +147,7 @@ def test_queue_pause_matches_the_budget_state_when_spending_races_with_a_budget_
         assert closers(bed) in ([[f"budget {name}"] for name in closed] or [[]])
 
 
-def test_queue_is_resumed_when_both_of_its_exhausted_budgets_are_lifted_concurrently(bed: PostgresBed):
+def test_queue_reopens_when_its_two_spending_limits_are_lifted_concurrently(bed: PostgresBed):
     store = bed.open()
     prepared(store)
     worker = Worker(bed.open(), tasks=TASKS)

@@ -150,7 +150,7 @@ def test_three_concurrent_operations_leave_the_database_consistent(scene: Lifecy
     assert [fault for operations in TRIPLES for fault in triple_faults(scene, stepper, operations, gap)] == []
 
 
-def test_two_workers_can_prune_concurrently_when_a_new_day_needs_new_table_partitions(pg: Databases):
+def test_two_workers_can_rotate_the_daily_table_partitions_concurrently(pg: Databases):
     """Both workers create the partitions for upcoming days and drop the expired ones."""
     bed = PostgresBed(pg)
     mine, theirs = bed.open(), bed.open()

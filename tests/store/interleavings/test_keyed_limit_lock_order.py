@@ -42,7 +42,7 @@ def test_pausing_a_shared_limit_does_not_deadlock_with_finishing_a_job_that_uses
 
 
 @pytest.mark.slow
-def test_replacing_jobs_that_share_a_limit_does_not_deadlock_with_cancelling_one_of_them(bed: PostgresBed):
+def test_replacing_and_cancelling_concurrency_limited_jobs_at_once_does_not_deadlock(bed: PostgresBed):
     store = bed.open()
     store.set_limit("a", QueueRule(1), "ann")
     first, second = (new(options=Options(gates=(("a", "", 1),), unique=key)) for key in "xy")
@@ -52,7 +52,7 @@ def test_replacing_jobs_that_share_a_limit_does_not_deadlock_with_cancelling_one
     race(bed, mine, lambda store: store.enqueue(again), theirs, lambda store: store.cancel(second.id, "", "ann", 0))
 
 
-def test_locked_job_that_is_next_for_a_free_concurrency_slot_is_checked_again_shortly(bed: PostgresBed):
+def test_waiting_job_starts_soon_after_another_transaction_unlocks_its_row(bed: PostgresBed):
     store = bed.open()
     store.set_limit("a", QueueRule(1), "ann")
     jobs = [new(options=Options(gates=(("a", "", 1),))) for _ in range(2)]
@@ -70,7 +70,7 @@ def test_locked_job_that_is_next_for_a_free_concurrency_slot_is_checked_again_sh
     assert worker.take().job_id == jobs[1].id
 
 
-def test_finishing_a_job_does_not_wait_for_a_lock_on_another_limit_of_the_next_job(bed: PostgresBed):
+def test_finishing_a_job_is_not_blocked_by_a_lock_on_a_limit_that_it_does_not_use(bed: PostgresBed):
     store, a, b = bed.open(), ("a", "", 1), ("b", "", 1)
     store.set_limit("a", QueueRule(5), "ann")
     store.set_limit("b", QueueRule(1), "ann")
@@ -84,7 +84,7 @@ def test_finishing_a_job_does_not_wait_for_a_lock_on_another_limit_of_the_next_j
     assert worker.take().job_id == jobs[1].id
 
 
-def test_finishing_a_job_does_not_wait_for_an_open_enqueue_transaction_that_uses_the_same_limit(bed: PostgresBed):
+def test_uncommitted_enqueue_does_not_block_finishing_a_job_under_the_same_limit(bed: PostgresBed):
     store = bed.open()
     store.set_limit("a", QueueRule(2), "ann")
     gates = Options(gates=(("a", "", 1),))

@@ -116,7 +116,7 @@ def test_retried_dead_job_is_not_cancelled_by_an_old_cancel_request(bed: Postgre
 
 @pytest.mark.parametrize("ended", [Ended.SUCCESS, Ended.REJECT])
 @pytest.mark.parametrize("on_conflict", ["existing", "replace", "debounce"])
-def test_unique_key_is_freed_when_a_job_finishes_while_its_enqueue_is_being_repeated(
+def test_repeated_enqueue_racing_with_the_job_itself_does_not_leak_the_unique_key(
     bed: PostgresBed, store: Store, on_conflict: OnConflict, ended: Ended
 ):
     job = new()
@@ -163,7 +163,7 @@ def gated(pg: Databases) -> Iterator[PostgresBed]:
 
 @pytest.mark.parametrize("ended", [Ended.SUCCESS, Ended.REJECT])
 @pytest.mark.parametrize("on_conflict", ["existing", "replace", "debounce"])
-def test_unique_key_is_freed_when_a_job_finishes_just_before_a_repeated_enqueue_inserts_the_key(
+def test_repeated_enqueue_of_a_finished_job_does_not_reserve_its_unique_key(
     gated: PostgresBed, on_conflict: OnConflict, ended: Ended
 ):
     mine, theirs = gated.open(), gated.open()

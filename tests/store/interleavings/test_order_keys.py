@@ -25,9 +25,7 @@ def engine() -> str:
 
 
 @pytest.mark.parametrize("level", [psycopg.IsolationLevel.READ_COMMITTED, psycopg.IsolationLevel.SERIALIZABLE])
-def test_ordered_jobs_run_in_commit_order_without_waiting_for_uncommitted_enqueues(
-    bed: Bed, level: psycopg.IsolationLevel
-):
+def test_jobs_with_the_same_order_key_run_in_commit_order(bed: Bed, level: psycopg.IsolationLevel):
     store, callers = bed.open(), Transactions(bed.url, SystemClock(), bed.open)
     early, second, late, undone = (ordered() for _ in range(4))
     with psycopg.connect(bed.url) as slow, psycopg.connect(bed.url) as quick:
@@ -43,7 +41,7 @@ def test_ordered_jobs_run_in_commit_order_without_waiting_for_uncommitted_enqueu
     assert drained(Worker(store)) == [late.id, early.id, second.id]
 
 
-def test_ordered_job_whose_row_is_locked_keeps_its_place_without_blocking_the_worker(bed: Bed):
+def test_ordered_jobs_stay_in_order_while_another_transaction_locks_one_of_them(bed: Bed):
     store = bed.open()
     line, worker = put(store, ordered(), ordered(), ordered()), Worker(store)
     with psycopg.connect(bed.url) as caller:
@@ -52,7 +50,7 @@ def test_ordered_job_whose_row_is_locked_keeps_its_place_without_blocking_the_wo
     assert drained(worker) == line[1:]
 
 
-def test_retrying_a_dead_parent_raises_a_contention_error_while_its_childs_row_is_locked(bed: Bed):
+def test_dead_job_cannot_be_retried_while_a_dependent_job_is_locked(bed: Bed):
     store, parent = bed.open(), ordered(continues=True)
     line, worker = put(store, parent, ordered(after=(After(parent.id, hold=True),))), Worker(store)
     worker.bury(worker.take())
@@ -66,9 +64,8 @@ def test_retrying_a_dead_parent_raises_a_contention_error_while_its_childs_row_i
 
 @pytest.mark.slow
 @pytest.mark.parametrize("pair", list(permutations(("settle", "retry"))), ids="-".join)
-def test_retried_parent_runs_before_its_child_even_if_the_job_ahead_finishes_during_the_retry(
-    bed: Bed, pair: tuple[str, str]
-):
+def test_retried_parent_job_runs_before_its_child_despite_concurrent_updates(bed: Bed, pair: tuple[str, str]):
+    """All three jobs have the same order key."""
     store, mine, theirs = bed.open(), bed.open(), bed.open()
     stepper, worker = Stepper(mine), Worker(store)
 
@@ -94,9 +91,7 @@ def test_retried_parent_runs_before_its_child_even_if_the_job_ahead_finishes_dur
 @pytest.mark.slow
 @pytest.mark.parametrize("behind", [0, 1])
 @pytest.mark.parametrize("pair", list(permutations(("settle", "enqueue", "cancel", "release"), 2)), ids="-".join)
-def test_concurrent_operations_neither_reorder_ordered_jobs_nor_leave_them_stuck(
-    bed: Bed, pair: tuple[str, str], behind: int
-):
+def test_ordered_jobs_all_run_in_order_despite_concurrent_operations(bed: Bed, pair: tuple[str, str], behind: int):
     store, mine, theirs = bed.open(), bed.open(), bed.open()
     stepper, worker = Stepper(mine), Worker(store)
 
@@ -134,9 +129,7 @@ def awaiting(how: str, parent: NewJob, batch: NewBatch) -> list[NewJob]:
 @pytest.mark.slow
 @pytest.mark.parametrize("first", ["retry", pytest.param("enqueue", marks=pytest.mark.slow)])
 @pytest.mark.parametrize("how", ["directly", "through another job", "through its batch"])
-def test_ordered_jobs_do_not_get_stuck_when_a_child_is_enqueued_while_its_parent_is_being_retried(
-    bed: Bed, how: str, first: str
-):
+def test_retried_job_runs_before_a_child_that_is_enqueued_at_the_same_moment(bed: Bed, how: str, first: str):
     store, mine, theirs = bed.open(), bed.open(), bed.open()
     stepper, worker, other = Stepper(mine), Worker(store), Worker(store, tasks=("p",))
 

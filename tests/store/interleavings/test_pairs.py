@@ -14,9 +14,9 @@ def played(way: int) -> set[tuple[str, str]]:
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_each_half_of_the_race_test_matrix_covers_every_pair_of_operations_in_some_order(way: int):
+def test_reduced_set_of_race_tests_still_covers_every_pair_of_operations(way: int):
     assert set(map(frozenset, played(way))) == set(map(frozenset, product(OPERATIONS, OPERATIONS)))
 
 
-def test_whole_race_test_matrix_covers_every_pair_of_operations_in_both_orders():
+def test_full_set_of_race_tests_covers_every_pair_of_operations_in_both_orders():
     assert played(0) | played(1) == set(product(OPERATIONS, OPERATIONS))

@@ -164,14 +164,14 @@ def test_removed_and_recreated_limit_counts_all_running_jobs(bed: Bed):
 
 
 @pytest.mark.slow
-def test_recovering_a_dead_workers_jobs_while_another_worker_claims_loses_no_concurrency_slot(bed: Bed):
+def test_concurrency_limit_stays_accurate_when_jobs_are_claimed_during_crash_recovery(bed: Bed):
     scene = LimitScenario(bed, QueueRule(LIMIT))
     reclaim: Callable[[Store], object] = lambda store: store.reclaim(scene.theirs.id, "killed")  # noqa: E731
     for _ in race(scene, partial(scene.turn, scene.mine, most=10, reports_progress=True), reclaim):
         assert drained(scene) == LIMIT
 
 
-def test_rate_limit_counts_only_the_jobs_actually_claimed_across_repeated_requests(bed: Bed):
+def test_only_jobs_that_were_actually_claimed_count_against_the_rate_limit(bed: Bed):
     """A claim request is sent again when its reply was lost. Only the jobs that were really claimed count."""
     scene = LimitScenario(bed, QueueRule(rates=parse_rates("5/min")))
     for _ in range(3):

@@ -145,9 +145,7 @@ scene = scenario_fixture(KillScenario)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("act", ACTS)
-def test_schedule_operation_is_atomic_and_can_be_repeated_when_its_process_is_killed_midway(
-    scene: KillScenario, act: str
-):
+def test_schedule_operation_is_atomic_even_if_its_process_is_killed(scene: KillScenario, act: str):
     found, places = faults(scene, Stepper(scene.mine), scene.acts()[act])
     assert found == []
     assert places > 3

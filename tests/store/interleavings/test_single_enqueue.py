@@ -45,7 +45,7 @@ def take_the_slot(_worker: Worker, key: str) -> Act:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("prepare", [free_the_slot, take_the_slot])
-def test_exactly_one_job_gets_a_concurrency_slot_when_an_enqueue_races_with_another_operation(
+def test_concurrency_limit_holds_when_another_job_is_enqueued_concurrently(
     scene: OneSlot, prepare: Callable[[Worker, str], Act]
 ):
     scene.again()

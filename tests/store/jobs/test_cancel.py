@@ -74,7 +74,7 @@ def test_cancelling_a_running_job_twice_keeps_the_first_reason(store: Store) -> 
     assert [control.reason for control in store.poll_session(worker.id).controls] == ["first"]
 
 
-def test_job_cancelled_while_running_and_again_while_awaiting_retry_keeps_the_first_reason(store: Store) -> None:
+def test_job_cancelled_twice_keeps_the_first_cancellation_reason(store: Store) -> None:
     job_id = put_new(store)
     worker = Worker(store)
     claim = worker.take()

@@ -71,7 +71,7 @@ def test_retry_returns_false_for_a_job_that_is_not_dead_or_does_not_exist(store:
     assert store.retry_dead(IDS.job(), None, "ann") is False
 
 
-def test_earlier_cancel_request_does_not_apply_to_retried_job(store: Store) -> None:
+def test_retrying_a_dead_job_clears_its_old_cancel_request(store: Store) -> None:
     job_id = put_new(store)
     worker = Worker(store)
     claim = worker.take()
@@ -217,7 +217,7 @@ def test_pagination_is_newest_first_without_gaps_or_duplicates(store: Store) -> 
     assert seen == letters[::-1]
 
 
-def test_dead_letter_count_ignores_the_page_size_but_stops_at_the_given_maximum(store: Store) -> None:
+def test_dead_letters_are_counted_across_pages_up_to_a_given_maximum(store: Store) -> None:
     for _ in range(4):
         bury(store)
     assert store.insights.dead_count(DeadFilter(limit=1)) == 4
@@ -304,7 +304,7 @@ def test_muting_an_error_marks_existing_and_future_dead_letters_with_that_error_
     assert (muted.task, muted.line, muted.jobs, muted.last_at) == ("t", "no route to host #", 4, since)
 
 
-def test_unmuting_an_error_leaves_old_dead_letters_resolved_but_stops_resolving_new_ones(store: Store) -> None:
+def test_new_dead_letters_stay_unresolved_after_their_error_is_unmuted(store: Store) -> None:
     cause = cause_key("t", "broken")
     assert store.mute(cause, "ann", "") is None
     bury(store)
@@ -318,7 +318,7 @@ def test_unmuting_an_error_leaves_old_dead_letters_resolved_but_stops_resolving_
     assert unresolved(store) == {again}
 
 
-def test_unmuting_an_error_can_reopen_only_the_dead_letters_that_muting_resolved(bed: Bed, store: Store) -> None:
+def test_unmuting_an_error_does_not_reopen_manually_resolved_dead_letters(bed: Bed, store: Store) -> None:
     by_hand = bury(store, error="no disk")
     assert store.resolve_dead(by_hand, True, "ann", "replaced")
     bed.advance(SECOND)
@@ -351,7 +351,7 @@ def test_bulk_retry_skips_jobs_whose_unique_key_is_taken(store: Store) -> None:
     assert sorted(claim.job_id for claim in worker.claim()) == sorted([*back, holder])
 
 
-def test_job_that_depends_on_a_dead_letter_runs_after_that_dead_letter_succeeds_in_a_bulk_retry(store: Store) -> None:
+def test_dependent_job_runs_after_a_successful_bulk_retry_of_its_dead_parent(store: Store) -> None:
     parent = bury(store)
     child = new(after=(After(parent, hold=True),))
     put(store, child)

@@ -62,9 +62,7 @@ def test_cost_of_an_enqueue_grows_linearly_with_the_number_of_parents(bed: Bed, 
 
 
 @pytest.mark.parametrize("kind", ["open parents", "finished parents", "first call without parents", "awaited chain"])
-def test_cost_of_adding_a_parent_to_a_unique_job_does_not_depend_on_how_many_it_already_has(
-    bed: Bed, store: Store, kind: str
-):
+def test_adding_a_dependency_does_not_get_slower_as_dependencies_accumulate(bed: Bed, store: Store, kind: str):
     def work_with(count: int) -> int:
         key, task = str(count), f"part {count}"
         parents = news(count, task=task)

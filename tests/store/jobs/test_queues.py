@@ -172,9 +172,7 @@ def test_job_counts_stop_at_the_given_maximum(store: Store) -> None:
     assert (counts[State.READY], counts[State.SCHEDULED]) == (4, 4)
 
 
-def test_queue_reports_its_longest_waiting_job_even_when_a_just_requeued_job_is_ahead_of_it(
-    bed: Bed, store: Store
-) -> None:
+def test_requeuing_a_job_does_not_reset_the_age_of_the_queue(bed: Bed, store: Store) -> None:
     put(store, *news(2))
     worker = Worker(store)
     claim = worker.take()
@@ -184,7 +182,7 @@ def test_queue_reports_its_longest_waiting_job_even_when_a_just_requeued_job_is_
     assert store.insights.health()["oldest_ready_at"] == BEGINNING
 
 
-def test_waiting_time_of_the_oldest_job_counts_from_when_it_was_returned_to_the_queue(bed: Bed, store: Store) -> None:
+def test_waiting_time_in_a_queue_restarts_when_a_job_is_requeued(bed: Bed, store: Store) -> None:
     put(store, *news(2))
     worker = Worker(store)
     first, second = worker.claim()
@@ -215,7 +213,7 @@ def test_job_counts_are_reported_for_every_job_state(store: Store) -> None:
     }
 
 
-def test_conditional_close_of_a_queue_does_not_overwrite_an_earlier_close(store: Store) -> None:
+def test_automatically_closing_a_closed_queue_keeps_the_original_reason(store: Store) -> None:
     assert store.close_open_queue("q", "watch", "full") is True
     assert store.close_open_queue("q", "watch", "fuller") is False
     assert (queue_row(store, "q").closed_by, queue_row(store, "q").close_reason) == ("watch", "full")

@@ -208,7 +208,7 @@ def _clear(bed: PostgresBed, store: Store) -> None:
 
 
 # ── Individual races ──
-def test_cancel_reaches_the_worker_that_claims_the_job_while_the_cancel_is_in_progress(
+def test_worker_is_told_to_cancel_a_job_that_it_claimed_during_cancellation(
     bed: PostgresBed, store: Store, other: Store
 ) -> None:
     job_id = put_new(other)
@@ -228,7 +228,7 @@ def test_claim_skips_job_being_cancelled(bed: PostgresBed, store: Store, other: 
     assert [claim.job_id for claim in claimed.result] == [following]  # type: ignore[attr-defined]
 
 
-def test_cancel_that_arrives_just_as_the_job_fails_is_delivered_to_its_next_attempt(
+def test_cancel_request_carries_over_to_the_retry_if_the_job_fails_concurrently(
     bed: PostgresBed, store: Store, other: Store
 ) -> None:
     job_id = put_new(other)
@@ -285,7 +285,7 @@ def test_only_one_succeeds_when_a_dead_letter_is_retried_and_deleted_at_the_same
 
 
 @pytest.mark.slow
-def test_retrying_a_dead_letter_while_enqueueing_the_same_unique_key_leaves_only_one_active_job(
+def test_concurrent_retry_and_enqueue_leave_one_active_job_per_unique_key(
     bed: PostgresBed, store: Store, other: Store
 ) -> None:
     for at in range(MAX_STATEMENTS):
@@ -309,7 +309,7 @@ def test_retrying_a_dead_letter_while_enqueueing_the_same_unique_key_leaves_only
         pytest.fail("the method has more statements than were tried")
 
 
-def test_dead_letter_retry_waits_and_succeeds_while_another_job_with_its_unique_key_is_being_cancelled(
+def test_retry_waits_for_a_concurrent_cancellation_to_free_the_unique_key(
     bed: PostgresBed, store: Store, other: Store
 ) -> None:
     job_id = _dead(store)

@@ -137,7 +137,7 @@ def test_dead_job_shows_error_and_times_of_last_run(bed: Bed, store: Store) -> N
     )
 
 
-def test_reading_an_unknown_job_id_returns_none_even_if_a_neighbouring_id_exists(store: Store) -> None:
+def test_looking_up_an_unknown_job_id_returns_none(store: Store) -> None:
     known = put_new(store)
     before = (int.from_bytes(known) - 1).to_bytes(16)
     after = (int.from_bytes(known) + 1).to_bytes(16)

@@ -67,7 +67,7 @@ def test_explanation_of_a_ready_job_includes_the_queue_state_the_workers_and_the
     )
 
 
-def test_explanation_names_the_circuit_breaker_that_delays_a_job_until_the_breaker_closes(store: Store) -> None:
+def test_open_circuit_breaker_is_reported_as_the_reason_for_a_delayed_job(store: Store) -> None:
     store.declare_breakers({"stripe": BreakerRule()}, "code")
     store.open_breaker("stripe", "ann", "maintenance")
     put_new(store)
@@ -146,7 +146,7 @@ def test_explanation_shows_how_often_the_job_was_suspected_of_crashing_its_worke
     assert found.last_ended == Ended.LOST
 
 
-def test_explanation_shows_no_expiry_time_for_a_job_that_has_already_started_once(store: Store) -> None:
+def test_expiry_time_is_no_longer_reported_once_a_job_has_started(store: Store) -> None:
     job_id = put_new(store, options=Options(expires_us=60 * SECOND))
     worker = Worker(store)
     worker.end(worker.take(), Ended.RELEASE)

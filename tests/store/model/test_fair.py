@@ -90,6 +90,6 @@ def test_jobs_of_one_tenant_start_in_enqueue_order(steps):  # type: ignore[no-un
     assert all(numbers == sorted(numbers) for numbers in started.values())
 
 
-def test_jobs_of_a_tenant_with_double_weight_are_placed_half_as_far_apart_in_the_queue() -> None:
+def test_tenant_with_double_weight_gets_a_turn_twice_as_often() -> None:
     lane = FairLane({"a": 2})
     assert [job.place for job in lane.enqueue({"a": 2, "b": 2})] == [0, STEP // 2, 0, STEP]

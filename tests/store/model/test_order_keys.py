@@ -149,7 +149,7 @@ class RandomHistory:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, 4))])
-def test_jobs_with_the_same_ordering_key_run_one_at_a_time_and_in_order(bed: Bed, seed: int):
+def test_jobs_with_the_same_order_key_run_one_at_a_time_and_in_order(bed: Bed, seed: int):
     play = RandomHistory(bed, seed)
     moves = (play.enqueue, play.follow, play.claim, play.settle, play.kill, play.cancel, play.decide)
     for move in play.rng.choices(moves, (3, 2, 6, 8, 1, 1, 3), k=300):

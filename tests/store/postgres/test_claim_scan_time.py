@@ -25,7 +25,7 @@ create constraint trigger slow after insert on relet.running initially deferred 
 """
 
 
-def test_time_reported_for_finding_jobs_to_claim_does_not_include_the_commit(migrated_pg_url: str) -> None:
+def test_measured_duration_of_the_claim_query_excludes_the_commit(migrated_pg_url: str) -> None:
     ids = Ids()
     me = ids.session()
     with closing(open_store(migrated_pg_url)) as store, psycopg.connect(migrated_pg_url, autocommit=True) as raw:

@@ -82,7 +82,7 @@ def test_connection_loss_while_opening_store_is_retried(proxy: PostgresProxy):
 
 
 @pytest.mark.slow
-def test_bulk_cancel_and_its_undo_each_change_every_job_once_when_the_connection_drops(app: App, proxy: PostgresProxy):
+def test_bulk_cancel_and_its_undo_survive_a_dropped_connection(app: App, proxy: PostgresProxy):
     charges(app, "ann", 3)
     doing = proxy.trap(FRONTEND, containing=b"bulk_fence")
     action = app.bulk.start("cancel", customer="ann")
@@ -95,9 +95,7 @@ def test_bulk_cancel_and_its_undo_each_change_every_job_once_when_the_connection
     assert states(app, "ann") == ["cancelled"] * 3 + ["ready"] * 3
 
 
-def test_connection_error_during_a_saved_bulk_action_explains_that_workers_will_continue_it(
-    app: App, proxy: PostgresProxy
-):
+def test_error_says_that_a_bulk_action_continues_despite_the_lost_connection(app: App, proxy: PostgresProxy):
     charges(app, "ann")
     for _ in range(2):
         proxy.trap(FRONTEND, containing=b"bulk_fence")
@@ -109,7 +107,7 @@ def test_connection_error_during_a_saved_bulk_action_explains_that_workers_will_
 
 
 @pytest.mark.parametrize("caught", [False, True])
-def test_transaction_that_loses_its_connection_before_commit_writes_nothing_and_asks_to_be_repeated(
+def test_transaction_writes_nothing_if_its_connection_is_lost_before_commit(
     app: App, proxy: PostgresProxy, caught: bool
 ):
     def block() -> None:

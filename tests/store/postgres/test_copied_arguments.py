@@ -30,7 +30,7 @@ def mixed():
 
 
 @pytest.mark.parametrize("together", [False, True])
-def test_only_short_arguments_of_simple_jobs_are_cached_in_the_ready_table(store, raw, together):
+def test_queue_table_caches_arguments_only_for_small_jobs_without_options(store, raw, together):
     jobs = mixed()
     for some in [jobs] if together else [[job] for job in jobs]:
         put(store, *some)
@@ -71,7 +71,7 @@ def test_job_returned_to_the_queue_keeps_its_arguments_and_creation_time(store, 
 @pytest.mark.slow
 @few_and_many
 @pytest.mark.parametrize("in_partition", [False, True])
-def test_updating_the_arguments_of_a_job_clears_their_cached_copy_in_the_ready_table(store, raw, most, in_partition):
+def test_worker_receives_arguments_that_were_edited_directly_in_sql(store, raw, most, in_partition):
     changed, _ = put(store, new(args='{"n":1}'), new(args='{"n":2}'))
     (partition,) = raw.execute("select tableoid::regclass::text from relet.job order by id").fetchone()
 
@@ -96,7 +96,7 @@ def test_claim_skips_a_job_whose_arguments_are_being_updated_in_an_open_transact
 
 @pytest.mark.slow
 @pytest.mark.parametrize("change", ["update relet.job set args = '{}'", "delete from relet.job"])
-def test_changing_a_job_with_plain_sql_clears_its_cached_arguments_without_a_full_table_scan(store, raw, change):
+def test_editing_a_job_with_sql_clears_its_cached_arguments_without_a_table_scan(store, raw, change):
     put_new(store, args='{"n":1}')
     raw.execute("analyze relet.ready")
     scans = "select pg_stat_get_xact_numscans('relet.ready'::regclass)"

@@ -76,9 +76,10 @@ def test_periodic_check_of_the_hosts_detects_that_a_standby_has_become_the_prima
     assert hosts.primary() == two
 
 
-def test_former_primary_is_rejected_for_a_limited_time_while_the_new_primary_is_down(
+def test_client_does_not_fall_back_to_the_old_primary_right_after_a_failover(
     servers: SimulatedServers, url: str, proxy: PostgresProxy
 ):
+    """It accepts the old primary again after a time limit."""
     clock, one, two = ManualClock(), server(url, "one"), server(proxy.url, "two")
     servers.promote(2, "two")
     hosts = Hosts((one, two), clock)
@@ -102,7 +103,7 @@ def test_unresponsive_host_does_not_delay_connecting(url: str, proxy: PostgresPr
 @pytest.mark.slow
 @pytest.mark.parametrize("skew", [600, -600])
 @pytest.mark.parametrize("pooled", [False, True])
-def test_worker_lease_lasts_one_full_period_after_failover_even_if_the_new_servers_clock_differs(
+def test_failover_renews_worker_leases_correctly_despite_clock_skew(
     servers: SimulatedServers, url: str, open_store: Open, monkeypatch: pytest.MonkeyPatch, skew: int, pooled: bool
 ):
     monkeypatch.setattr(reconnect, "POOLED_TIMELINE_CHECK_US", -1)
@@ -157,7 +158,5 @@ def test_multi_host_postgres_url_is_split_into_its_hosts(place: str, hosts: list
         ("2 (pg1,x)", (2, 1)),
     ],
 )
-def test_number_of_synchronous_standbys_is_derived_from_the_setting_as_postgres_does(
-    wanted: str, expected: tuple[int, int]
-):
+def test_synchronous_standby_setting_is_interpreted_by_the_rules_of_postgres(wanted: str, expected: tuple[int, int]):
     assert confirmations(wanted, ["pg1", "pg-2"]) == expected

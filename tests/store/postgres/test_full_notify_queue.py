@@ -118,7 +118,7 @@ def test_commit_that_hits_full_notify_queue_raises_retryable_error(
 
 
 @pytest.mark.slow
-def test_error_for_a_value_too_large_to_index_is_not_mistaken_for_a_full_notify_queue(
+def test_oversized_unique_key_is_reported_as_a_data_error(
     stores: list[PostgresStore], full_queue: psycopg.Connection[tuple[object, ...]]
 ):
     noise = Random(1).randbytes(8_000).hex()

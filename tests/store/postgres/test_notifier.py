@@ -124,9 +124,7 @@ def test_enqueueing_one_job_wakes_only_three_of_nine_idle_workers(open_store: Op
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("others", "jobs"), [(2, 1), (3, 1), (0, 3), (0, 4), (1, 2)])
-def test_enqueueing_a_batch_wakes_only_the_worker_that_can_run_one_of_its_jobs(
-    open_store: Open, others: int, jobs: int
-):
+def test_bulk_enqueue_wakes_only_workers_that_know_one_of_the_tasks(open_store: Open, others: int, jobs: int):
     other_workers = [Sleeper(open_store(), name=f"w{n}", tasks=("other",)) for n in range(others)]
     sleeper = Sleeper(open_store())
 
@@ -156,7 +154,7 @@ def test_no_notification_is_sent_while_no_worker_is_idle(open_store: Open, url: 
         assert list(listener.notifies(timeout=0.2)) == []
 
 
-def test_worker_checks_for_jobs_once_more_after_it_is_marked_as_idle(open_store: Open):
+def test_worker_polls_once_more_after_going_idle_to_avoid_missing_a_job(open_store: Open):
     store = open_store()
     worker = Worker(store)
     notifier = store.notifier()
@@ -204,7 +202,7 @@ def test_worker_that_has_shut_down_is_not_notified_of_new_jobs(open_store: Open,
     assert raw.execute("select count(*) from relet.session where asleep = 1").fetchone() == (0,)
 
 
-def test_worker_stays_subscribed_to_job_notifications_under_light_load_but_not_under_heavy_load():
+def test_worker_unsubscribes_from_job_notifications_under_heavy_load():
     sleep_state = SleepState()
 
     assert sleep_state.record_claim(b"s", 0, 0) is True
@@ -216,7 +214,7 @@ def test_worker_stays_subscribed_to_job_notifications_under_light_load_but_not_u
     assert sleep_state.record_claim(b"s", 0, 9 * BUSY_US) is True
 
 
-def test_idle_worker_subscribes_to_job_notifications_again_after_it_registers_under_a_new_id():
+def test_worker_subscribes_to_notifications_again_after_it_gets_a_new_id():
     sleep_state = SleepState()
     sleep_state.record_claim(b"s", 0, 0)
 
@@ -247,9 +245,7 @@ def test_idle_worker_is_woken_when_a_job_frees_a_slot_in_a_queue_with_a_concurre
     ("gap_us", "exhausted", "is_awake"),
     [(IDLE_GAP_US, True, False), (IDLE_GAP_US - 1, True, True), (BUSY_US, False, True)],
 )
-def test_worker_that_always_finds_jobs_stays_subscribed_to_notifications_only_if_it_has_idle_gaps(
-    gap_us, exhausted, is_awake
-):
+def test_worker_unsubscribes_from_notifications_only_if_it_is_continuously_busy(gap_us, exhausted, is_awake):
     sleep_state = SleepState()
     sleep_state.record_claim(b"s", 0, 0)
 
@@ -270,7 +266,7 @@ def notified_every(gap_us: int) -> SleepState:
 
 
 @pytest.mark.parametrize(("gap_us", "is_awake"), [(FLOOD_GAP_US, False), (FLOOD_GAP_US // 2, True)])
-def test_worker_polls_instead_of_being_notified_only_if_notifications_are_very_frequent(gap_us, is_awake):
+def test_worker_switches_to_polling_when_notifications_are_very_frequent(gap_us, is_awake):
     sleep_state = notified_every(gap_us)
 
     for claimed in (1, 0, 1, 0):
@@ -278,7 +274,7 @@ def test_worker_polls_instead_of_being_notified_only_if_notifications_are_very_f
         assert sleep_state.is_awake == is_awake
 
 
-def test_polling_worker_is_notified_again_after_several_polls_in_a_row_find_no_job():
+def test_worker_switches_from_polling_back_to_notifications_after_several_empty_polls():
     sleep_state = notified_every(1)
     empty_polls = [0] * (MAX_EMPTY_POLLS - 1)
 
@@ -289,7 +285,7 @@ def test_polling_worker_is_notified_again_after_several_polls_in_a_row_find_no_j
     assert sleep_state.record_claim(b"s", 1, BUSY_US) is None
 
 
-def test_polling_worker_is_notified_again_after_a_while_even_if_it_still_finds_some_jobs():
+def test_worker_switches_from_notifications_to_polling_only_temporarily():
     sleep_state = notified_every(1)
     sleep_state.record_claim(b"s", 1, BUSY_US)
     sleep_state.record_notifications(BUSY_US, 2 * BUSY_US)
@@ -298,7 +294,7 @@ def test_polling_worker_is_notified_again_after_a_while_even_if_it_still_finds_s
     assert sleep_state.record_claim(b"s", 0, BUSY_US + POLLING_US) is True
 
 
-def test_enqueues_stop_notifying_a_flooded_worker_until_its_queue_stays_empty(open_store: Open):
+def test_new_job_notifications_are_suspended_while_the_load_is_heavy(open_store: Open):
     store = open_store()
     store.real_clock = clock = ManualClock()
     sleeper = Sleeper(store)

@@ -100,9 +100,7 @@ def test_statement_that_saves_results_and_claims_jobs_uses_indexes(
 
 
 @pytest.mark.slow
-def test_running_jobs_are_looked_up_by_id_and_ready_jobs_are_claimed_in_index_order(
-    statistics: str, store: PostgresStore
-):
+def test_query_that_saves_results_and_claims_jobs_uses_index_scans(statistics: str, store: PostgresStore):
     plan = plan_of(store, compose_turn("relet", b"\0" * 16, SETTLES, WANT)[0])
 
     assert re.search(r"Index Scan using running_pkey on running h\s+Index Cond", plan)
@@ -113,7 +111,7 @@ def test_running_jobs_are_looked_up_by_id_and_ready_jobs_are_claimed_in_index_or
 
 
 @pytest.mark.slow
-def test_claiming_many_jobs_looks_them_up_by_index_within_a_bounded_range_of_ids(statistics: str, store: PostgresStore):
+def test_claiming_many_jobs_uses_an_index_range_scan(statistics: str, store: PostgresStore):
     plan = plan_of(store, compose_turn("relet", b"\0" * 16, [], replace(WANT, limit=500))[0])
 
     assert_on_indexes(plan)
@@ -163,7 +161,7 @@ def test_no_statement_scans_all_jobs_after_heavy_load(store: PostgresStore, raw:
 
 
 @pytest.mark.slow
-def test_statements_that_compare_with_the_current_time_use_it_to_bound_their_index_scan(store: PostgresStore, raw: Raw):
+def test_queries_that_filter_by_current_time_do_not_scan_the_whole_index(store: PostgresStore, raw: Raw):
     """The clock function is volatile, so it bounds an index scan only when written as `(select relet.now_us())`."""
     firsts = dict(raw.execute("select indexrelid::regclass::text, pg_get_indexdef(indexrelid, 1, true) from pg_index"))
     walking = {
@@ -185,7 +183,7 @@ JOB_PARAMETERS = {"job_id", "job_ids", "parent_id", "parent_ids", "child_id", "c
 
 
 @pytest.mark.slow
-def test_query_plans_made_for_empty_tables_never_scan_a_whole_index_for_a_lookup(store: PostgresStore, raw: Raw):
+def test_lookups_avoid_full_index_scans_even_when_planned_on_empty_tables(store: PostgresStore, raw: Raw):
     """A connection keeps these plans through a burst of jobs, until the tables are analyzed again."""
     raw.execute("vacuum analyze")
     firsts = dict(raw.execute("select indexrelid::regclass::text, pg_get_indexdef(indexrelid, 1, true) from pg_index"))
@@ -206,7 +204,7 @@ def test_query_plans_made_for_empty_tables_never_scan_a_whole_index_for_a_lookup
     assert unbounded <= {("edge_end_one", "edge")}
 
 
-def test_search_for_the_last_job_of_a_queue_starts_at_the_last_known_position(store: PostgresStore):
+def test_query_for_the_last_ready_job_uses_an_index_range_scan(store: PostgresStore):
     assert re.search(r"Index Cond: .*seq > l", plan_of(store, store._db._statements["lane_ends"]))
 
 
@@ -243,9 +241,7 @@ def test_worker_does_not_try_to_lock_jobs_that_another_worker_is_in_the_middle_o
 
 
 @pytest.mark.parametrize("end", ["commit", "rollback", "rollback to savepoint part"])
-def test_job_keeps_its_place_in_the_queue_after_another_transaction_locks_and_unlocks_its_row(
-    store: PostgresStore, raw: Raw, url: str, end: str
-):
+def test_briefly_locked_job_keeps_its_place_in_the_queue(store: PostgresStore, raw: Raw, url: str, end: str):
     jobs = put(store, *news(101))
     worker = Worker(store)
     with psycopg.connect(url) as older, psycopg.connect(url) as holder:
@@ -282,9 +278,7 @@ def test_saving_a_batch_of_results_reads_a_number_of_rows_proportional_to_the_ba
 
 
 @pytest.mark.slow
-def test_enqueue_for_many_tenants_reads_a_number_of_rows_proportional_to_the_number_of_tenants(
-    statistics: str, store: PostgresStore
-):
+def test_enqueue_reads_only_a_few_rows_per_tenant(statistics: str, store: PostgresStore):
     jobs = [replace(job, options=Options(fair=f"tenant {n}")) for n, job in enumerate(news(200))]
     with store._db.write() as tx:
         run_script(tx, assign_positions([tenant_job_of(job) for job in jobs]))
@@ -304,9 +298,7 @@ def _index_reads(store: PostgresStore, raw: Raw) -> int:
     return int(str(read))
 
 
-def test_processing_jobs_inserts_and_deletes_rows_in_the_queue_tables_but_never_updates_them(
-    store: PostgresStore, raw: Raw
-):
+def test_processing_jobs_never_updates_rows_in_the_queue_tables(store: PostgresStore, raw: Raw):
     worker = Worker(store)
     put(store, *news(20))
     claims = worker.claim(20)

@@ -181,7 +181,7 @@ def test_timeouts_are_set_in_each_transaction_through_the_pooler(stores: Callabl
     assert found == ("14s", "5s")
 
 
-def test_single_statement_through_the_pooler_uses_read_committed_when_the_default_is_serializable(
+def test_single_statement_through_a_pooler_always_uses_read_committed_isolation(
     stores: Callable[[], PostgresStore], raw: Raw, url: str
 ):
     name = urlsplit(url).path[1:]
@@ -193,7 +193,7 @@ def test_single_statement_through_the_pooler_uses_read_committed_when_the_defaul
             assert tx.execute(statement, []).rows == [("read committed",)]
 
 
-def test_queue_limits_are_enforced_through_the_pooler_when_the_default_isolation_is_serializable(
+def test_queue_limits_work_through_a_pooler_when_postgres_defaults_to_serializable(
     stores: Callable[[], PostgresStore], raw: Raw, url: str
 ):
     name = urlsplit(url).path[1:]
@@ -268,7 +268,7 @@ def test_pooler_in_transaction_mode_is_detected_while_other_clients_are_using_it
             other.join()
 
 
-def test_detecting_transaction_mode_leaves_no_server_connection_listening(pooled_url: str, open_store: Open):
+def test_pooler_detection_unsubscribes_from_postgres_notifications_afterwards(pooled_url: str, open_store: Open):
     """No other client may be active, because the pooler could then keep giving it the connection to clean up."""
     with ExitStack() as clients:
         for _ in range(3):  # Each open transaction makes the pooler open another server connection.
@@ -293,9 +293,10 @@ def test_query_plans_are_reused_if_the_pooler_supports_prepared_statements(
         assert tx.connection.execute(sql).fetchone() == (9 if kept_statements else 0,)
 
 
-def test_worker_behind_a_pooler_is_notified_through_the_listen_url_even_after_that_connection_drops(
+def test_worker_behind_a_pooler_gets_notifications_over_a_separate_direct_connection(
     pooled_url: str, url: str, open_store: Open, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ):
+    """It reconnects to `listen_url` after that connection drops."""
     monkeypatch.setattr(listener, "RETRY_US", 0)
     monkeypatch.setattr(listener, "PAUSE_FACTOR", 0)
     producer = open_store(pooled_url)
@@ -326,7 +327,7 @@ def test_listen_url_that_points_to_another_database_is_reported_as_not_working(p
             assert store.insights.engine_facts()["listen"] is works
 
 
-def test_app_transaction_reuses_its_connection_only_if_the_pooler_supports_prepared_statements(
+def test_transactions_reuse_a_connection_only_if_the_pooler_supports_prepared_statements(
     pooled_url: str, kept_statements: int
 ):
     with App(pooled_url) as app:

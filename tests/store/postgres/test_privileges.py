@@ -239,7 +239,7 @@ def test_every_security_definer_function_sets_a_fixed_search_path(raw: Raw):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("history")
-def test_read_only_user_cannot_gain_write_access_through_a_materialized_view_that_an_admin_refreshes(
+def test_read_only_user_cannot_gain_write_access_through_a_materialized_view(
     url: str, raw: Raw, create_role: CreateRole
 ):
     role = create_role(READERS["one view"] + "; create schema reports authorization {role}")
@@ -307,7 +307,7 @@ def test_role_with_the_documented_worker_privileges_can_run_jobs_without_extra_g
 
 
 @pytest.mark.slow
-def test_worker_role_set_up_with_alter_default_privileges_can_run_jobs_without_extra_grants(
+def test_worker_can_get_all_its_table_permissions_from_postgres_default_privileges(
     url: str, raw: Raw, create_role: CreateRole
 ):
     role = create_role("create schema relet; grant usage on schema relet to {role};" + DEFAULT_PRIVILEGES)
@@ -326,7 +326,7 @@ def test_non_superuser_owner_can_migrate_and_run_jobs(url: str, raw: Raw, create
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [[], ["--no-acl", "--no-owner"]], ids=["with grants", "without grants"])
-def test_database_restored_from_a_dump_still_denies_writes_to_read_only_roles_and_allows_workers(
+def test_database_roles_have_the_same_access_after_a_dump_and_restore(
     pg: Databases, url: str, create_role: CreateRole, tmp_path: Path, options: list[str]
 ):
     migrate_postgres(url)
@@ -365,7 +365,7 @@ def test_upgrade_does_not_wait_for_open_transactions_of_workers(url: str, raw: R
 
 
 @pytest.mark.slow
-def test_upgrade_that_creates_a_partition_times_out_instead_of_deadlocking_with_a_worker(
+def test_schema_upgrade_times_out_instead_of_deadlocking_with_a_worker(
     url: str, raw: Raw, monkeypatch: pytest.MonkeyPatch
 ):
     migrate_to_21(url)

@@ -179,7 +179,7 @@ def test_jobs_in_the_default_partition_are_deleted_after_their_retention_period(
     assert calendar.rows("job") + calendar.rows("finished") == 0
 
 
-def test_two_concurrent_cleanups_drop_the_partitions_of_only_one_day(
+def test_concurrent_cleanups_drop_only_one_day_of_old_jobs_at_a_time(
     calendar: Calendar, open_store: Callable[..., PostgresStore]
 ):
     oldest = calendar.partitions()[0]
@@ -196,7 +196,7 @@ def test_two_concurrent_cleanups_drop_the_partitions_of_only_one_day(
 
 
 @pytest.mark.slow
-def test_enqueue_times_out_while_tables_are_locked_to_drop_a_partition_and_succeeds_afterwards(
+def test_enqueue_works_again_after_timing_out_on_a_table_lock(
     calendar: Calendar, open_store: Callable[..., PostgresStore]
 ):
     other = open_store()
@@ -249,7 +249,7 @@ def test_retention_period_of_a_hundred_years_does_not_drop_recent_jobs(calendar:
 
 
 @pytest.mark.slow
-def test_dropping_a_partition_keeps_the_parent_and_batch_jobs_that_an_unfinished_child_needs(calendar: Calendar):
+def test_dropping_a_partition_keeps_the_dependencies_of_unfinished_jobs(calendar: Calendar):
     worker, batch = Worker(calendar.store, lease_us=100 * DAY), NewBatch(calendar.new().id)
     parent, member, unneeded = calendar.new(), calendar.new(options=Options(batch=batch.id.hex())), calendar.new()
     child = calendar.new(after=(After(parent.id), After(batch.id)), delay_us=50 * DAY)
@@ -267,7 +267,7 @@ def test_dropping_a_partition_keeps_the_parent_and_batch_jobs_that_an_unfinished
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", ["", "with (publish_via_partition_root = true)"])
-def test_old_jobs_are_deleted_without_changing_partitions_while_logical_replication_is_on(
+def test_cleanup_deletes_rows_instead_of_dropping_partitions_during_logical_replication(
     calendar: Calendar, raw: Raw, options: str
 ):
     worker = Worker(calendar.store, lease_us=100 * DAY)

@@ -54,7 +54,7 @@ def test_worker_saves_a_large_batch_of_results_and_claims_new_jobs_in_separate_t
     assert one(raw, "select count(*) from relet.finished f join relet.running r on r.xmin = f.xmin") == 0
 
 
-def test_saving_a_small_batch_of_results_while_claiming_jobs_opens_no_second_connection(worker, raw):
+def test_worker_needs_only_one_connection_for_a_small_batch_of_results(worker, raw):
     worker.turn(successes(worker.claim(LARGE_TURN - 1)), request=worker.want(LARGE_TURN))
 
     assert one(raw, OTHERS) == 1
@@ -63,9 +63,7 @@ def test_saving_a_small_batch_of_results_while_claiming_jobs_opens_no_second_con
 @pytest.mark.parametrize(
     ("table", "answer", "held"), [("finished", SettleAnswer.ACCEPTED, 2), ("running", SettleAnswer.REPLAYED, 1)]
 )
-def test_saving_results_and_claiming_jobs_can_be_retried_after_either_of_the_two_connections_fails(
-    worker, raw, table, answer, held
-):
+def test_results_are_saved_exactly_once_when_a_partly_failed_write_is_retried(worker, raw, table, answer, held):
     settles = successes(worker.claim(LARGE_TURN))
     raw.execute(REFUSE.format(table))
     with pytest.raises(OutcomeUnknown, match="refused"):
@@ -103,7 +101,7 @@ def test_idle_second_connection_is_closed(worker, store):
 
 
 @pytest.mark.parametrize("size", [1, LARGE_TURN])
-def test_worker_can_run_a_callback_while_the_server_is_saving_results_and_claiming_jobs(worker, store, raw, size):
+def test_worker_can_do_other_work_while_it_waits_for_the_database_reply(worker, store, raw, size):
     settles, seen = successes(worker.claim(size)), []
 
     def meanwhile(_part: float):
@@ -119,7 +117,7 @@ def test_worker_can_run_a_callback_while_the_server_is_saving_results_and_claimi
 @pytest.mark.slow
 @pytest.mark.parametrize("most", [4, MANY_CLAIMS])
 @pytest.mark.parametrize("width", [1, 300], ids=["copied", "looked up"])
-def test_each_claimed_job_gets_its_own_arguments_whatever_the_order_of_rows_in_the_table(store, raw, most, width):
+def test_claimed_jobs_get_the_right_arguments_regardless_of_row_order(store, raw, most, width):
     jobs = [replace(job, args=f'{{"n":{n:{width}}}}') for n, job in enumerate(news(4))]
     put(store, *reversed(jobs))
     raw.execute("delete from relet.job where id = %s", (jobs[2].id.hex(),))

@@ -47,7 +47,7 @@ def isolation(store: PostgresStore) -> object:
 @pytest.mark.slow
 @pytest.mark.parametrize("level", STRICTER)
 @pytest.mark.parametrize("pooler", ["", "?pooler=1"])
-def test_single_statement_uses_read_committed_even_if_the_default_isolation_is_stricter(
+def test_store_uses_read_committed_isolation_regardless_of_the_database_default(
     raw: Raw, url: str, open_store: Open, level: str, pooler: str
 ):
     set_database_defaults(raw, url, {"default_transaction_isolation": level})
@@ -59,7 +59,7 @@ def test_single_statement_uses_read_committed_even_if_the_default_isolation_is_s
 
 
 @pytest.mark.parametrize("pooler", ["", "?pooler=1"])
-def test_lease_renewal_waits_for_another_writer_and_succeeds_when_default_isolation_is_serializable(
+def test_lease_renewal_survives_a_concurrent_write_when_postgres_defaults_to_serializable(
     raw: Raw, url: str, open_store: Open, pooler: str
 ):
     set_database_defaults(raw, url, {"default_transaction_isolation": "serializable"})

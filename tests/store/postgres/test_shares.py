@@ -40,9 +40,7 @@ def test_jobs_without_a_tenant_are_enqueued_in_one_statement(store: PostgresStor
     assert len(statements(store, news(1000, queue="plain"))) == 1
 
 
-def test_uncommitted_enqueue_in_an_application_transaction_does_not_block_others_for_the_same_tenant(
-    url: str, store: PostgresStore
-):
+def test_uncommitted_enqueue_does_not_block_other_enqueues_for_the_same_tenant(url: str, store: PostgresStore):
     with App(url) as app, psycopg.connect(url) as caller:
 
         @app.task(name="t", fair_by="{customer}")
@@ -58,7 +56,7 @@ def test_uncommitted_enqueue_in_an_application_transaction_does_not_block_others
         assert worker.take().job_id == lent.id.bytes
 
 
-def test_large_enqueue_with_interleaved_tenants_keeps_each_tenants_order(open_store: Open, raw: Raw):
+def test_large_enqueue_keeps_the_jobs_of_each_tenant_in_order(open_store: Open, raw: Raw):
     """Rows of `share` are locked in order, also by a call of more jobs than one statement writes."""
     jobs = [job for n in range(1500) for tenant in ("b", "a") for job in jobs_of(tenant)]
     put(open_store(), *jobs)
@@ -68,7 +66,7 @@ def test_large_enqueue_with_interleaved_tenants_keeps_each_tenants_order(open_st
     assert [row[0].bytes for row in order] == [job.id for job in jobs if job.options.fair == "a"]
 
 
-def test_enqueue_locks_unique_keys_before_it_locks_the_fair_share_rows_of_tenants(store: PostgresStore):
+def test_enqueue_locks_unique_keys_before_tenant_rows_to_avoid_deadlocks(store: PostgresStore):
     """With this lock order, a transaction that holds a share never waits for a unique key."""
     put(store, *jobs_of("a"))
     names = statements(store, [*jobs_of("a"), new(options=Options(unique="k", fair="b")), *news(1, queue="plain")])

@@ -81,7 +81,7 @@ def has_waited(call: Callable[[], object]) -> bool:
 
 
 @pytest.mark.slow
-def test_duplicate_request_waits_for_the_synchronous_standby_even_though_it_changes_nothing(own_pg: PostgresServer):
+def test_write_that_changes_nothing_still_waits_for_the_synchronous_standby(own_pg: PostgresServer):
     url = own_pg.url(own_pg.create_database())
     migrate_postgres(url)
     with closing(open_postgres(url)) as store, closing(App(url)) as app, psycopg.connect(url) as own:

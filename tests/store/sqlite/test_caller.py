@@ -17,7 +17,7 @@ def in_transaction(file: Path, **how: bool) -> sqlite3.Connection:
     return connection
 
 
-def test_open_write_transaction_of_the_calling_thread_is_detected_only_for_the_same_database_file(
+def test_check_for_open_transactions_ignores_other_database_files(
     tmp_path: Path,
 ) -> None:
     file = tmp_path.resolve() / "shop.db"
@@ -26,7 +26,7 @@ def test_open_write_transaction_of_the_calling_thread_is_detected_only_for_the_s
         assert not caller.caller_has_open_transaction(str(file.with_name("other.db")), {})
 
 
-def test_transaction_open_on_the_event_loop_is_detected_by_a_blocking_call_but_not_by_an_awaited_one(
+def test_transaction_of_the_event_loop_is_not_attributed_to_a_helper_thread(
     tmp_path: Path,
 ) -> None:
     """An awaited call does not count that transaction, because another async task may end it in the meantime."""
@@ -42,7 +42,7 @@ def test_transaction_open_on_the_event_loop_is_detected_by_a_blocking_call_but_n
         assert asyncio.run(view()) == (True, False)
 
 
-def test_check_for_open_transactions_runs_no_sql_on_a_connection_shared_between_threads(tmp_path: Path) -> None:
+def test_deadlock_check_does_not_query_a_connection_that_threads_share(tmp_path: Path) -> None:
     """`sqlite3` raises MemoryError if another thread closes the connection during the statement."""
     file, statements = tmp_path.resolve() / "shop.db", []
     with closing(in_transaction(file, check_same_thread=False)) as connection:
@@ -51,7 +51,7 @@ def test_check_for_open_transactions_runs_no_sql_on_a_connection_shared_between_
         assert statements == []
 
 
-def test_lock_timeout_message_does_not_blame_a_connection_that_is_itself_waiting_for_the_lock() -> None:
+def test_lock_timeout_error_blames_a_transaction_only_if_it_holds_the_lock() -> None:
     class Connection:
         url = location = "shop.db"
         in_long_transaction = False

@@ -85,9 +85,7 @@ def test_deleted_file_is_recreated_and_lost_jobs_are_logged(opens: Open, file: P
     assert "2 unfinished jobs" in logged
 
 
-def test_open_stores_switch_to_a_backup_restored_over_their_file_without_corrupting_it(
-    opens: Open, file: Path, tmp_path: Path
-):
+def test_backup_can_safely_replace_a_database_file_that_is_still_open(opens: Open, file: Path, tmp_path: Path):
     """The old file's write-ahead log is still in the directory, and applying it would corrupt the restored file."""
     stores = [opens() for _ in range(3)]
     before = put(stores[0], *news(20))
@@ -123,7 +121,7 @@ def test_database_file_renamed_while_open_keeps_all_the_jobs_enqueued_before_the
 
 
 @pytest.mark.slow
-def test_idle_worker_is_notified_after_file_is_replaced(file: Path):
+def test_idle_worker_is_notified_of_new_jobs_after_the_database_file_is_replaced(file: Path):
     with closing(open_store(f"sqlite:///{file}")) as sleeper, closing(open_store(f"sqlite:///{file}")) as store:
         notifier = sleeper.notifier()
         if notifier is None:

@@ -118,7 +118,7 @@ READ_ORDERS = (
 
 
 @pytest.mark.slow
-def test_writes_of_a_forked_child_on_an_inherited_connection_are_kept_when_the_parent_closes_it(tmp_path: Path) -> None:
+def test_forked_child_keeps_its_writes_when_the_parent_closes_the_connection(tmp_path: Path) -> None:
     file = tmp_path / "shop.db"
     subprocess.run(
         [sys.executable, "-c", f"READ_ORDERS = {READ_ORDERS!r}\n{FORKS}", str(file)], check=True, timeout=120
@@ -143,7 +143,7 @@ def has_open(path: Path) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["shop.db", "file:{}/shop.db?mode=rw", "linked.db", "hard.db", b"shop.db"])
-def test_store_closes_its_apsw_connection_when_the_application_opens_the_same_file_by_any_path(
+def test_store_closes_its_apsw_connection_when_sqlite3_opens_the_same_file(
     app: App, tmp_path: Path, name: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -158,9 +158,7 @@ def test_store_closes_its_apsw_connection_when_the_application_opens_the_same_fi
         assert mine.execute("select count(*) from relet_job").fetchone() == (0,)
 
 
-def test_store_keeps_its_apsw_connection_when_the_application_opens_a_different_database(
-    app: App, tmp_path: Path
-) -> None:
+def test_store_stays_connected_when_the_application_opens_another_sqlite_database(app: App, tmp_path: Path) -> None:
     for other in (":memory:", "", "file::memory:", "file:x?mode=memory", str(tmp_path / "other.db")):
         sqlite3.connect(other, uri=True).close()
     assert has_open(tmp_path / "shop.db")
@@ -184,7 +182,7 @@ def test_sqlite3_connect_waits_until_an_open_relet_transaction_has_ended(app: Ap
     thread.join()
 
 
-def test_sqlite3_connect_inside_a_relet_transaction_fails_without_losing_writes(app: App, tmp_path: Path) -> None:
+def test_opening_the_database_with_sqlite3_is_refused_during_a_relet_transaction(app: App, tmp_path: Path) -> None:
     with app.transaction() as db:
         db.execute("create table orders (id integer)")
         with pytest.raises(sqlite3.OperationalError, match=r"Use the connection that ctx\.transaction\(\)"):
@@ -230,7 +228,7 @@ def by_async_session(file: Path, call: Callable[[], object]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("opens", [by_sqlite3, by_session, by_async_session])
-def test_enqueue_blocked_by_the_callers_own_transaction_raises_an_error_that_suggests_passing_it_in(
+def test_enqueue_raises_a_helpful_error_when_the_callers_own_transaction_blocks_it(
     app: App, tmp_path: Path, opens: Any
 ) -> None:
     @app.task(name="book")
@@ -244,9 +242,7 @@ def test_enqueue_blocked_by_the_callers_own_transaction_raises_an_error_that_sug
 
 
 @pytest.mark.slow
-def test_enqueue_blocked_by_its_own_threads_transaction_fails_without_blocking_other_threads(
-    app: App, tmp_path: Path
-) -> None:
+def test_enqueue_that_would_deadlock_fails_without_blocking_other_threads(app: App, tmp_path: Path) -> None:
     @app.task(name="book")
     def book(line: int) -> None: ...
 
@@ -272,7 +268,7 @@ def test_enqueue_blocked_by_its_own_threads_transaction_fails_without_blocking_o
 
 
 @pytest.mark.parametrize("shared", [False, True])
-def test_connection_of_a_transaction_offers_the_apsw_api_whether_it_uses_apsw_or_sqlite3(
+def test_transaction_offers_the_same_connection_api_with_either_sqlite_driver(
     app: App, tmp_path: Path, shared: bool
 ) -> None:
     if shared:

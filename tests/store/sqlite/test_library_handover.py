@@ -5,7 +5,7 @@ import sqlite3
 from relet.store.sqlite.library import LIBRARIES
 
 
-def test_apsw_connection_is_asked_to_close_only_once_when_sqlite3_opens_the_same_file(tmp_path):
+def test_switching_sqlite_drivers_closes_the_old_connection_only_once(tmp_path):
     file, requests = tmp_path / "jobs.db", []
 
     class Quick:

@@ -12,7 +12,7 @@ def rows(store, sql):
     return store.db.driver.execute(sql)
 
 
-def test_each_in_memory_store_has_the_same_schema_as_a_file_store_but_its_own_identity(tmp_path):
+def test_in_memory_stores_have_the_usual_schema_and_distinct_ids(tmp_path):
     urls = ("sqlite:///:memory:", "sqlite:///:memory:", f"sqlite:///{tmp_path}/jobs.db")
     with ExitStack() as stack:
         stores = [stack.enter_context(closing(open_store(url))) for url in urls]

@@ -57,7 +57,7 @@ def test_network_file_system_is_detected_when_mount_path_has_spaces(
 
 @pytest.mark.parametrize("driver", [ApswDriver, StdlibDriver])
 @pytest.mark.parametrize("start", ["", "/* why */ ", "with unused as (select 1) "])
-def test_driver_counts_inserted_rows_whatever_text_comes_before_the_insert_keyword(driver, start):
+def test_driver_counts_inserted_rows_even_if_the_sql_does_not_start_with_insert(driver, start):
     write = f"{start}insert or ignore into t values (?), (?)"
     with closing(driver(":memory:")) as db:
         db.execute("create table t (n primary key)")

@@ -30,7 +30,7 @@ def steps_for_one_more_tenant(tenants: int) -> int:
     return len(steps)
 
 
-def test_enqueue_does_not_step_over_the_job_of_every_other_tenant(monkeypatch: pytest.MonkeyPatch):
+def test_enqueue_stays_fast_as_the_number_of_tenants_grows(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("relet.store.limits.shares.MAX_SALT", OFFSETS)
 
     assert steps_for_one_more_tenant(20 * OFFSETS) < 3 * steps_for_one_more_tenant(2 * OFFSETS)

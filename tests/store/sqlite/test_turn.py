@@ -59,7 +59,7 @@ def test_worker_can_claim_and_finish_more_jobs_at_once_than_fit_in_one_sql_state
     assert worker.renew().held == ()
 
 
-def test_rejected_result_of_an_outdated_run_does_not_affect_the_other_results_in_its_batch(store: SqliteStore) -> None:
+def test_one_stale_job_result_does_not_prevent_saving_the_other_results(store: SqliteStore) -> None:
     first, second = Worker(store), Worker(store, "other")
     put(store, *news(300))
     claims = first.claim(300)
@@ -94,7 +94,7 @@ def test_deleted_job_is_never_claimed_even_if_its_queue_entry_remains(store: Sql
     assert Worker(store, "other").claim(10) == ()
 
 
-def test_callback_passed_to_a_claim_runs_once_just_before_the_commit(store: SqliteStore) -> None:
+def test_claiming_jobs_runs_the_given_callback_before_the_commit(store: SqliteStore) -> None:
     worker, seen = Worker(store), list[object]()
     put(store, *news(3))
 
@@ -107,7 +107,7 @@ def test_callback_passed_to_a_claim_runs_once_just_before_the_commit(store: Sqli
     assert seen == [(True, [(3,)])]
 
 
-def test_callback_passed_to_a_large_claim_is_called_several_times(store: SqliteStore) -> None:
+def test_claiming_many_jobs_calls_back_into_the_worker_several_times(store: SqliteStore) -> None:
     worker, parts = Worker(store), list[float]()
     put(store, *news(MANY_ROWS))
 
@@ -116,7 +116,7 @@ def test_callback_passed_to_a_large_claim_is_called_several_times(store: SqliteS
     assert parts == [PENDING_WORK_SHARE, PENDING_WORK_SHARE, 1]
 
 
-def test_callback_passed_to_a_claim_runs_while_waiting_for_the_write_lock(store: SqliteStore) -> None:
+def test_worker_can_do_other_work_while_waiting_for_the_write_lock(store: SqliteStore) -> None:
     worker, holds, may_end = Worker(store), Event(), Event()
     put(store, *news(3))
 

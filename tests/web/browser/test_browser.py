@@ -113,9 +113,7 @@ def test_auto_updating_job_list_shows_new_rows_only_after_a_click_and_keeps_the_
     page.wait_for_selector('tbody tr:first-child .badge:has-text("cancelled")')
 
 
-def test_keyboard_shortcuts_pause_live_updates_and_switch_to_a_theme_that_survives_a_reload(
-    new_page: NewPage, served: str, app: App
-):
+def test_keyboard_shortcuts_pause_live_updates_and_switch_the_theme(new_page: NewPage, served: str, app: App):
     page = new_page(color_scheme="light")
     page.goto(f"{served}/queues")
     page.wait_for_selector("#live[data-state=live]")

@@ -12,7 +12,7 @@ from tests.web.browser.conftest import ServerThread
 
 @pytest.mark.filterwarnings("ignore:.*running event loop")  # The loop is Playwright's.
 @pytest.mark.system
-def test_job_page_shows_workflow_steps_as_they_run_and_lets_the_user_answer_an_approval_request(
+def test_job_page_shows_flow_steps_as_they_run_and_lets_the_user_answer_an_approval_request(
     new_page, errors, axe, tmp_path
 ):
     app, go_on = App(f"sqlite:///{tmp_path}/jobs.db"), threading.Event()

@@ -403,7 +403,7 @@ def test_user_can_mute_a_group_of_similar_failures_and_can_stop_a_bulk_action(
 
 
 @pytest.mark.system
-def test_bulk_retry_from_an_outdated_page_can_be_continued_after_it_hits_the_time_limit(
+def test_bulk_retry_in_the_dashboard_can_continue_after_running_out_of_time(
     new_page: NewPage, served: str, app: App, monkeypatch: pytest.MonkeyPatch
 ):
     page, job = new_page(java_script_enabled=False), die(app, queue="older")
@@ -419,7 +419,8 @@ def test_bulk_retry_from_an_outdated_page_can_be_continued_after_it_hits_the_tim
 
 
 @pytest.mark.system
-def test_user_can_change_display_settings_undo_an_action_and_close_the_help_dialog(new_page: NewPage, served: str):
+def test_forms_shared_by_all_pages_work(new_page: NewPage, served: str):
+    """These are the display settings, the undo button and the help dialog."""
     page = new_page(java_script_enabled=False)
     page.goto(f"{served}/queues")
     for name, typed, seen in (
@@ -477,7 +478,8 @@ def test_each_bulk_action_button_applies_its_action_to_the_selected_rows(new_pag
 
 
 @pytest.mark.system
-def test_rejected_form_can_be_corrected_and_the_escape_key_cancels_a_confirmation_page(new_page: NewPage, served: str):
+def test_rejected_form_can_be_corrected_and_resubmitted(new_page: NewPage, served: str):
+    """Also check that Escape leaves a confirmation page."""
     page = new_page()
     page.goto(f"{served}/costs")
     page.fill("[name=name]:visible", "models")

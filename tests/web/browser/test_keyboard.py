@@ -90,9 +90,7 @@ def test_dot_key_opens_action_menu_for_current_row(new_page: NewPage, served: st
     app.jobs.cancel(queue="dotted")
 
 
-def test_list_of_jobs_in_different_states_offers_only_actions_that_apply_to_the_selected_jobs(
-    new_page: NewPage, served: str, app: App
-):
+def test_job_list_shows_only_the_buttons_that_apply_to_the_selected_jobs(new_page: NewPage, served: str, app: App):
     dead = app.enqueue_by_name("mail.send", {"to": "bad"}, queue="mixed").id
     work_off(app)
     (scheduled,) = waiting(app, "mixed", 1)

@@ -30,7 +30,7 @@ def test_count_of_ten_thousand_is_shown_with_a_plus_sign():
     assert filters.count(10_000) == "10,000+"
 
 
-def test_job_status_explanation_shows_a_cli_command_only_if_the_page_has_no_button_for_it():
+def test_dashboard_omits_a_suggested_cli_command_when_the_page_makes_it_unnecessary():
     assert filters.reason("It succeeded 2s ago. See its result: relet jobs show 1") == ("It succeeded 2s ago.", "")
     nobody = "No worker is running for queue email. Start one: relet worker -q email"
     assert filters.reason(nobody) == ("No worker is running for queue email. Start one:", "relet worker -q email")
@@ -42,7 +42,7 @@ def test_displayed_database_name_omits_the_host_and_credentials():
     assert filters.store_name("sqlite:////var/lib/jobs.db") == "SQLite · jobs.db"
 
 
-def test_relative_time_is_rounded_to_one_unit_for_the_past_but_shows_seconds_for_the_future():
+def test_relative_time_is_more_precise_for_the_future_than_for_the_past():
     now = "2026-01-02T00:00:00Z"
     assert [filters.ago(text, now) for text in ("2026-01-01T23:59:59.5Z", "2026-01-01T22:10:00Z")] == ["0s", "1h"]
     assert filters.ago("2026-01-02T00:01:17.9Z", now) == "in 1m17s"

@@ -96,7 +96,7 @@ def test_unfinished_bulk_action_resumes_when_a_user_views_its_progress(
     until(lambda: job.info().state == "cancelled")
 
 
-def test_token_can_start_a_bulk_action_only_if_its_scopes_allow_the_same_action_on_one_job(
+def test_bulk_cancel_requires_a_token_with_permission_to_cancel_jobs(
     closed_site: TestClient, bearer: Callable[..., dict[str, str]]
 ):
     headers = bearer("operator", scopes=["bulk.*", "dead.*"])
@@ -118,9 +118,7 @@ def test_marking_a_filtered_group_of_similar_failures_as_resolved_can_be_undone(
     assert app.dead.count() == 2
 
 
-def test_number_of_waiting_jobs_shown_for_a_customer_matches_the_job_list_that_it_links_to(
-    open_site: TestClient, app: App
-):
+def test_waiting_count_on_the_customers_page_matches_the_linked_job_list(open_site: TestClient, app: App):
     app.enqueue_by_name("mail.send", {"to": "ann"}, fair_by="gold")
     work_off(app)
     for delay in (None, "1h"):
@@ -216,7 +214,7 @@ def test_argument_filter_matches_exact_value_of_any_type(app: App):
         assert [one.id for one in app.jobs.list(args={"v": value})] == [job], value
 
 
-def test_undo_after_muting_a_group_of_similar_failures_reopens_its_dead_letters(open_site: TestClient, app: App):
+def test_clicking_undo_after_muting_an_error_reopens_its_dead_letters(open_site: TestClient, app: App):
     for to in ("bad", "bad"):
         app.enqueue_by_name("mail.send", {"to": to})
     work_off(app)
@@ -246,9 +244,7 @@ def test_purging_a_queue_shows_example_jobs_before_confirmation_and_can_be_undon
     assert sorted(job.state for job in app.jobs.list(queue="email", pending=True)) == ["ready", "scheduled"]
 
 
-def test_token_without_the_bulk_scope_can_purge_a_queue_but_is_warned_that_there_is_no_undo(
-    closed_site: TestClient, app: App, token
-):
+def test_user_without_bulk_permission_is_warned_that_a_purge_cannot_be_undone(closed_site: TestClient, app: App, token):
     app.enqueue_by_name("mail.send", {"to": "ann"})
     site = signed_in(app, closed_site, token, "admin", scopes=["queues.*", "jobs.list"])
     name, fields = purge_form(site)
@@ -264,9 +260,7 @@ def test_job_list_notes_that_webhook_deliveries_are_hidden(open_site: TestClient
     app.webhooks["alerts"].delete()
 
 
-def test_customers_listed_for_a_group_of_similar_failures_are_narrowed_by_the_page_filters(
-    open_site: TestClient, app: App
-):
+def test_filters_on_the_dead_letter_page_also_apply_to_its_list_of_affected_customers(open_site: TestClient, app: App):
     for tenant, queue in (("gold", "email"), ("gold", "email"), ("tin", "other")):
         app.enqueue_by_name("mail.send", {"to": "bad"}, queue=queue, tags={"tenant": tenant})
     work_off(app)
@@ -279,7 +273,7 @@ def test_customers_listed_for_a_group_of_similar_failures_are_narrowed_by_the_pa
     assert (named("queue=other"), named("error=disk")) == ([("tin", "1")], [])
 
 
-def test_undo_after_resuming_a_queue_pauses_it_again_with_the_original_end_time(open_site: TestClient, app: App):
+def test_undo_button_restores_a_queue_pause_with_its_original_end_time(open_site: TestClient, app: App):
     queue = app.queues["email"]
     queue.pause(until="1h")
     before = queue.status().paused_until
@@ -288,21 +282,21 @@ def test_undo_after_resuming_a_queue_pauses_it_again_with_the_original_end_time(
     assert queue.status().paused_until == before
 
 
-def test_undo_after_lifting_a_customer_throttle_restores_its_rate_and_end_time(open_site: TestClient, app: App):
+def test_undo_button_restores_a_removed_customer_rate_limit(open_site: TestClient, app: App):
     before = app.customers.hold("acme", rate="10/min", until="1h", reason="a flood")
     press_undo(open_site, submit_form(open_site, "customers.resume", field="customer", value="acme").text)
     (hold,) = app.customers.holds()
     assert (hold.rate, hold.until, hold.reason) == (before.rate, before.until, "a flood")
 
 
-def test_undo_after_pausing_one_key_of_a_per_key_limit_resumes_that_key(open_site: TestClient, app: App):
+def test_undo_button_resumes_a_limit_that_was_paused_for_one_customer(open_site: TestClient, app: App):
     app.limits["stripe"].set(concurrency=1)
     page = submit_form(open_site, "limits.pause", name="stripe", key="acme").text
     press_undo(open_site, page)
     assert not app.limits["stripe"].resume("acme"), "it was still paused"
 
 
-def test_no_undo_is_offered_after_muting_a_group_of_failures_that_was_already_muted(open_site: TestClient, app: App):
+def test_muting_an_already_muted_error_offers_no_undo(open_site: TestClient, app: App):
     app.enqueue_by_name("mail.send", {"to": "bad"})
     work_off(app)
     causes = [app.dead.causes()[0].key]

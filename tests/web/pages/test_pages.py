@@ -247,9 +247,7 @@ def press_undo(site: TestClient, page: str) -> None:
 
 
 @pytest.mark.slow
-def test_undo_button_reverts_resuming_a_queue_resolving_a_dead_letter_and_changing_a_job(
-    open_site: TestClient, app: App, dead: str
-):
+def test_undo_button_reverts_changes_to_queues_dead_letters_and_jobs(open_site: TestClient, app: App, dead: str):
     queue = app.queues["email"]
     queue.pause("a storm", by="ann")
     press_undo(open_site, submit_form(open_site, "queues.resume", name="email").text)
@@ -392,9 +390,7 @@ def test_group_of_dead_letters_with_similar_errors_can_be_retried_in_one_action(
     assert open_site.get(f"{BASE}/dead").text.count('name="causes"') == 0
 
 
-def test_muted_group_of_similar_failures_moves_from_the_dead_letter_page_to_the_muted_page(
-    open_site: TestClient, app: App, dead: str
-):
+def test_muting_an_error_moves_it_to_the_page_of_muted_errors(open_site: TestClient, app: App, dead: str):
     (key,) = re.findall(r'name="causes" value="([^"]+)"', open_site.get(f"{BASE}/dead").text)
     assert (
         "1 cause muted; 1 dead letter resolved." in submit_form(open_site, "dead.mute", causes=[key], note="known").text

@@ -56,7 +56,8 @@ def test_search_for_an_id_that_matches_no_job_falls_back_to_a_text_search(open_s
 
 
 @pytest.mark.parametrize("phrase", ["connection refused", "NOT NULL failed", "exit code -9", "order id=5 missing"])
-def test_saved_view_and_text_filter_search_for_their_words_as_one_phrase(open_site: TestClient, app: App, phrase: str):
+def test_api_search_treats_several_words_as_one_phrase(open_site: TestClient, app: App, phrase: str):
+    """This applies to a saved view and to the `text` filter."""
     job = send(app, phrase)
     send(app, " ".join(reversed(phrase.split())))
     app.views.save("mine", f"{phrase} state:ready since:2 hours")
@@ -67,7 +68,7 @@ def test_saved_view_and_text_filter_search_for_their_words_as_one_phrase(open_si
     assert [found["id"] for found in open_site.get(f"{API}/jobs", params={"text": phrase}).json()["jobs"]] == [job]
 
 
-def test_view_saved_from_the_search_bar_still_matches_each_word_separately(open_site: TestClient, app: App):
+def test_saved_search_matches_separate_words_instead_of_an_exact_phrase(open_site: TestClient, app: App):
     job = send(app, "acme pays CHF")
     send(app, "acme pays CHF late")
     (query,) = re.findall(r'name="query" value="([^"]+)"', open_site.get(f"{BASE}/jobs?q=chf acme -late").text)
@@ -121,7 +122,7 @@ def test_bulk_action_does_not_touch_jobs_that_the_search_excludes(open_site: Tes
             app.jobs.cancel(search=search)
 
 
-def test_negated_search_term_does_not_match_a_job_whose_arguments_cannot_be_decrypted(app: App):
+def test_undecryptable_jobs_do_not_match_a_negated_search_term(app: App):
     with App(settings=Settings.load({"url": app.url, "keys": "k" * 43})) as with_key:
         send(with_key, "acme")
         assert len(with_key.jobs.list(search="-globex")) == 1
@@ -197,9 +198,8 @@ def test_success_message_of_an_action_states_the_chosen_time_and_the_number_of_j
     assert open_site.get(f"{API}/queues/email").json()["limit"] == "1000 at once, 300/min"
 
 
-def test_pausing_a_customer_reports_the_number_of_affected_jobs_or_suggests_a_similar_name(
-    open_site: TestClient, app: App
-):
+def test_pausing_a_customer_reports_how_many_jobs_are_affected(open_site: TestClient, app: App):
+    """If no job matches, the page suggests a similar name."""
     first = send(app, "ann", tags={"tenant": "globex"})
     send(app, "bob", tags={"tenant": "globex"}, after=[UUID(first)])
     page = submit_form(open_site, "customers.hold", value="globex ")
@@ -231,7 +231,7 @@ def test_clicking_a_column_heading_sorts_the_table_in_either_direction(open_site
         page = open_site.get(unescape(re.findall(r'href="([^"]+)">Ready<', page.text)[0]))
 
 
-def test_sorting_by_age_starts_with_the_oldest_and_always_ends_with_empty_rows(open_site: TestClient, app: App):
+def test_queues_without_ready_jobs_come_last_when_sorted_by_age_in_either_direction(open_site: TestClient, app: App):
     for queue in "bac":
         send(app, "ann", queue=queue)
     send(app, "ann", queue="0", delay="1h")
@@ -239,7 +239,7 @@ def test_sorting_by_age_starts_with_the_oldest_and_always_ends_with_empty_rows(o
     assert rows(open_site.get(f"{BASE}/queues?sort=oldest")) == ["c", "a", "b", "0"]
 
 
-def test_workflow_page_shows_step_logs_and_says_when_an_approval_was_already_answered(open_site: TestClient, app: App):
+def test_flow_page_shows_step_logs_and_accepts_an_approval_only_once(open_site: TestClient, app: App):
     @app.task(name="note")
     def note(ctx: Context, text: str) -> str:
         ctx.log(f"wrote {text} {SECRET}")
@@ -286,7 +286,7 @@ def test_failure_group_is_titled_with_its_newest_error_message(open_site: TestCl
     assert "<b>KeyError: 'CHF'</b>" in unescape(open_site.get(f"{BASE}/dead").text)
 
 
-def test_csv_export_escapes_control_characters_and_hides_secrets_in_ordering_keys(open_site: TestClient, app: App):
+def test_csv_export_escapes_control_characters_and_hides_secrets(open_site: TestClient, app: App):
     send(app, "a\x1b[2Jb", order=SECRET)
     assert "a\\x1b[2Jb" in open_site.get(f"{BASE}/export/customers.csv?field=to").text
     assert SECRET not in open_site.get(f"{BASE}/export/jobs.csv").text + open_site.get(f"{BASE}/lines").text

@@ -17,9 +17,7 @@ pytestmark = pytest.mark.parametrize("engine", ["file", pytest.param("postgres",
 
 
 @pytest.mark.parametrize("settings", [{}, {"queue_limits": "images=9", "max_concurrent_routines": "9"}])
-def test_queue_limits_from_a_python_worker_override_the_web_servers_until_that_worker_is_gone(
-    bed: Bed, settings: dict[str, str]
-):
+def test_web_server_does_not_overwrite_queue_limits_set_by_a_worker(bed: Bed, settings: dict[str, str]):
     with ExitStack() as stack:
         site = Site(bed, stack, **settings)
         app, store = site.app, site.store

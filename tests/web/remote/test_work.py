@@ -39,7 +39,7 @@ def leases(answer: Any, *jobs: Any) -> list[int]:
 
 
 @pytest.mark.slow
-def test_jobs_from_a_lost_response_are_sent_again_and_a_result_sent_twice_is_saved_once(client: Client):
+def test_lost_responses_neither_lose_jobs_nor_duplicate_results(client: Client):
     app = client.site.app
     first, *_ = app.enqueue_many([client.site.resize.call(str(n)) for n in range(3)])
     lost = client.ask(lost=True)["jobs"]
@@ -53,7 +53,7 @@ def test_jobs_from_a_lost_response_are_sent_again_and_a_result_sent_twice_is_sav
     assert [(each.done, each.held) for each in app.workers.list()] == [(1, 2)]
 
 
-def test_lease_of_a_remote_job_is_shortened_by_a_short_timeout_or_a_cancel(client: Client):
+def test_timeout_or_cancellation_shortens_the_lease_of_a_remote_job(client: Client):
     timed, cancelled = (client.site.resize.options(timeout=t, max_attempts=1).enqueue("a") for t in (50, 500))
     one, two = (answer := client.ask())["jobs"]
     assert leases(answer, one, two) == [50, 90]
@@ -66,7 +66,7 @@ def test_lease_of_a_remote_job_is_shortened_by_a_short_timeout_or_a_cancel(clien
 
 
 @pytest.mark.slow
-def test_job_that_a_worker_aborts_because_it_cannot_reach_the_server_does_not_use_up_an_attempt(client: Client):
+def test_job_aborted_by_a_disconnected_worker_does_not_use_an_attempt(client: Client):
     ended, aborted = (client.site.resize.options(max_attempts=1).enqueue(path) for path in "ab")
     one, two = client.ask()["jobs"]
     client.site.advance(95)
@@ -76,7 +76,7 @@ def test_job_that_a_worker_aborts_because_it_cannot_reach_the_server_does_not_us
     assert (ended.result(1), aborted.result(1), aborted.attempts[0].outcome) == ("a", "b", "release")
 
 
-def test_worker_that_lost_its_lease_has_its_late_result_ignored_but_can_take_jobs_again(client: Client):
+def test_result_is_ignored_after_the_worker_has_lost_its_lease(client: Client):
     job = client.site.resize.enqueue("a")
     (late,) = client.ask()["jobs"]
     client.site.advance(101)
@@ -88,7 +88,7 @@ def test_worker_that_lost_its_lease_has_its_late_result_ignored_but_can_take_job
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["itself", "drain", "stop"])
-def test_server_tells_a_worker_to_stop_again_when_the_first_response_was_lost(client: Client, how: str):
+def test_stop_command_is_repeated_if_the_worker_missed_the_first_response(client: Client, how: str):
     app, more = client.site.app, {"drain": how == "itself"}
     job = client.site.resize.enqueue("a")
     (held,) = client.ask()["jobs"]
@@ -103,7 +103,8 @@ def test_server_tells_a_worker_to_stop_again_when_the_first_response_was_lost(cl
     assert client.site.bed.rows("select count(*), count(ended_at) from relet.session")[0] == (1, 1)
 
 
-def test_invalid_cursor_from_a_remote_worker_is_rejected_but_an_empty_bearer_token_is_ignored(client: Client):
+def test_invalid_cursor_from_a_remote_worker_is_rejected(client: Client):
+    """An empty bearer token, in contrast, is ignored."""
     for cursor in ("é", "abc", "abcd"):
         assert "cursor" in client.site.post("/work", 400, worker="go", tasks=["resize"], cursor=cursor)["detail"]
     # The example clients send this header when RELET_TOKEN is not set.
@@ -128,7 +129,7 @@ def test_remote_job_that_exceeds_its_timeout_and_grace_period_frees_its_worker_s
     assert waiting.result(1) == "c"
 
 
-def test_remote_worker_with_a_new_task_gets_its_jobs_once_the_server_declares_that_task(client: Client):
+def test_running_remote_worker_gets_jobs_of_a_task_that_is_added_to_the_server_later(client: Client):
     app = client.site.app
     client.cursor, newer = "", {"tasks": ["resize", "crop"]}
     assert "no task 'crop'" in client.ask(**newer)["warnings"][0]
@@ -145,7 +146,7 @@ def test_remote_worker_with_a_new_task_gets_its_jobs_once_the_server_declares_th
     assert ["crops", "images"] in [list(worker.queues) for worker in app.workers.list()]
 
 
-def test_remote_worker_gets_no_jobs_of_python_tasks_or_of_queues_outside_its_token(client: Client):
+def test_remote_worker_cannot_claim_jobs_from_forbidden_queues_or_python_tasks(client: Client):
     app = client.site.app
     token = app.tokens.add("go", role="operator", scopes=["turns.take", "turns.queue.images"]).token
     client.site.headers = {"authorization": f"Bearer {token}"}

@@ -70,7 +70,7 @@ def run(consumer: Consumer, *given: Claim) -> None:
     consumer.handle_turn_result(turn := notify_and_expect_turn(consumer, 0), answer(turn, *given), 0, 100)
 
 
-def test_worker_without_circuit_breakers_keeps_requesting_jobs_of_all_tasks_after_a_failure() -> None:
+def test_worker_keeps_claiming_after_a_failure_if_no_circuit_breaker_is_configured() -> None:
     consumer = make_consumer()
     record_outcome(consumer, 1, 0)
     turn = notify_and_expect_turn(consumer, 0)
@@ -78,7 +78,7 @@ def test_worker_without_circuit_breakers_keeps_requesting_jobs_of_all_tasks_afte
     assert turn.request.tasks is consumer.config.tasks
 
 
-def test_worker_stops_claiming_a_task_at_the_failure_threshold_without_waiting_for_the_database() -> None:
+def test_worker_opens_a_circuit_breaker_without_waiting_for_the_database() -> None:
     consumer = make_consumer(TASK)
     record_outcome(consumer, 1, 0)
     assert consumer.breakers.tasks == frozenset()
@@ -107,7 +107,8 @@ def test_worker_reports_successes_to_the_circuit_breaker_in_batches_but_failures
     assert act(consumer, FLUSH_US) == ReportOutcomes((BreakerReport(TASK, (-1,), (), "E: no"),))
 
 
-def test_job_outcomes_that_could_not_be_reported_still_open_the_breaker_locally_and_are_resent() -> None:
+def test_breaker_opens_locally_when_failures_cannot_be_reported_to_the_database() -> None:
+    """The outcomes are sent again later."""
     consumer = make_consumer(TASK)
     record_outcome(consumer, 1, 0)
     report = act(consumer, 0)
@@ -121,7 +122,7 @@ def test_job_outcomes_that_could_not_be_reported_still_open_the_breaker_locally_
     assert act(consumer, 2 * RETRY_DELAY_US) == ReportOutcomes((BreakerReport(TASK, (-1, 1, -2), (), "E: no"),))
 
 
-def test_error_ignored_by_the_breaker_of_the_task_still_counts_for_the_breaker_of_the_queue() -> None:
+def test_error_ignored_by_the_task_breaker_still_counts_for_the_queue_breaker() -> None:
     consumer = make_consumer(TASK, QUEUE)
     record_outcome(consumer, 1, 0, spares=(TASK,))
     assert act(consumer, 0) == ReportOutcomes((BreakerReport(QUEUE, (-1,), (), "E: no"),))
@@ -136,7 +137,7 @@ def test_worker_claims_no_jobs_from_a_queue_whose_circuit_breaker_is_open() -> N
     assert turn.request.tasks == ("t", "u")
 
 
-def test_job_claimed_just_as_its_breaker_opens_is_requeued_without_using_up_an_attempt() -> None:
+def test_claimed_job_is_requeued_when_its_circuit_breaker_has_just_opened() -> None:
     consumer = make_consumer(TASK)
     turn = notify_and_expect_turn(consumer, 0)
     record_outcome(consumer, 8, 0)
@@ -148,7 +149,7 @@ def test_job_claimed_just_as_its_breaker_opens_is_requeued_without_using_up_an_a
     assert [(one.ended, one.counters.attempt, one.counters.releases) for one in back.settles] == [(Ended.RELEASE, 0, 1)]
 
 
-def test_outdated_list_of_open_breakers_does_not_unblock_a_task_whose_breaker_just_opened() -> None:
+def test_outdated_store_reply_does_not_close_a_newly_opened_circuit_breaker() -> None:
     consumer = make_consumer(TASK)
     consumer.breakers.report_succeeded([opened(TASK, changed_at=SECOND)], SECOND)
     consumer.breakers.apply_listing([], SECOND, SECOND)
@@ -203,7 +204,7 @@ def test_worker_runs_one_trial_job_after_the_breaker_cooldown_and_reports_its_ou
     assert report == ReportOutcomes((BreakerReport(TASK, (), (ProbeOutcome(claim(1).job_id, 1, True),)),))
 
 
-def test_worker_that_fails_to_get_a_trial_job_for_an_open_breaker_tries_again_after_a_delay() -> None:
+def test_circuit_breaker_trial_is_postponed_when_no_job_is_available() -> None:
     consumer = make_consumer(TASK)
     consumer.breakers.report_succeeded([opened(TASK)], 0)
     probe = consumer.breakers.next(SESSION, consumer.config, consumer.lanes, consumer.limits, COOL, may_claim=True)
@@ -214,7 +215,8 @@ def test_worker_that_fails_to_get_a_trial_job_for_an_open_breaker_tries_again_af
     assert consumer.breakers.probe_at(("t",)) == 2 * COOL + RETRY_DELAY_US
 
 
-def test_worker_requests_no_trial_job_for_an_open_breaker_when_it_is_full_or_does_not_know_the_task() -> None:
+def test_busy_worker_takes_no_trial_job_from_a_circuit_breaker() -> None:
+    """A worker also plans no trial for a task that it does not run."""
     consumer = make_consumer(TASK, slots=2)
     run(consumer, replace(claim(1), task="u"))
     consumer.handle_turn_result(
@@ -225,7 +227,7 @@ def test_worker_requests_no_trial_job_for_an_open_breaker_when_it_is_full_or_doe
     assert consumer.breakers.probe_at(("u",)) == 2**62
 
 
-def test_trial_job_for_a_queue_breaker_skips_tasks_whose_own_breaker_is_still_cooling_down() -> None:
+def test_queue_breaker_picks_no_trial_job_from_a_task_whose_own_breaker_is_open() -> None:
     consumer = make_consumer(TASK, QUEUE)
     consumer.breakers.report_succeeded([opened(QUEUE), opened(TASK, COOL // 2)], 0)
     early = consumer.breakers.next(SESSION, consumer.config, consumer.lanes, consumer.limits, COOL, may_claim=True)

@@ -55,9 +55,7 @@ def test_circuit_breaker_opens_after_repeated_failures_and_the_jobs_it_blocks_us
     assert until(lambda: any_sandbox.emitted("breaker.closed")) == [{"breaker": breaker.name}]
 
 
-def test_concurrent_workers_run_only_a_bounded_number_of_jobs_after_a_breaker_reaches_its_threshold(
-    any_sandbox: Sandbox, flag: Path
-) -> None:
+def test_workers_stop_running_jobs_soon_after_the_circuit_breaker_opens(any_sandbox: Sandbox, flag: Path) -> None:
     jobs = put(tasks.guarded, any_sandbox, flag, 60)
     any_sandbox.worker(slots=6)
     any_sandbox.worker(slots=6)

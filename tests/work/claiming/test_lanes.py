@@ -28,7 +28,7 @@ def test_higher_priorities_of_a_queue_are_scanned_first() -> None:
     assert [lane.rank for lane in Lanes({"a": 1}).next(0).lanes] == list(RANKS)
 
 
-def test_every_sixteenth_request_for_jobs_starts_with_the_lowest_priority() -> None:
+def test_lowest_priority_goes_first_in_one_of_every_sixteen_polls() -> None:
     lanes = Lanes({"a": 1})
     lowest = [n for n in range(1, 65) if lanes.next(0).lanes[0].rank == 0]
     assert lowest == [16, 32, 48, 64]
@@ -56,7 +56,7 @@ def test_worker_does_not_scan_a_queue_that_it_is_not_configured_to_serve() -> No
     assert {lane.queue for lane in lanes.next(0).lanes} == {"a"}
 
 
-def test_custom_priorities_found_in_the_store_are_scanned_along_with_the_standard_ones() -> None:
+def test_worker_polls_for_jobs_with_both_custom_and_standard_priorities() -> None:
     lanes = Lanes({"a": 1})
     assert lanes.update([("a", -40), ("a", 7)], 0, 1)
     assert [lane.rank for lane in lanes.next(0).lanes] == [-40, -3, -2, -1, 0, 7]
@@ -85,7 +85,7 @@ def test_all_queues_are_scanned_before_worker_goes_idle() -> None:
     assert (scans, len(seen)) == (3, 160)
 
 
-def test_worker_always_scans_a_queue_from_the_beginning_as_long_as_scans_are_fast() -> None:
+def test_worker_searches_whole_queues_as_long_as_its_queries_are_fast() -> None:
     lanes = Lanes({"a": 1})
     for _ in range(5):
         plan = lanes.next(0)
@@ -94,7 +94,7 @@ def test_worker_always_scans_a_queue_from_the_beginning_as_long_as_scans_are_fas
         record_claim(lanes, plan, claim(7, queue="a"), limit=1)
 
 
-def test_after_a_slow_scan_of_a_queue_the_next_scan_resumes_at_the_last_claimed_job() -> None:
+def test_after_a_slow_claim_the_next_one_skips_the_rows_already_scanned() -> None:
     lanes = Lanes({"a": 1})
     record_claim(lanes, lanes.next(0), claim(7_000_000, queue="a"), limit=1, took=300 * MS)
     plan = lanes.next(10)
@@ -103,7 +103,7 @@ def test_after_a_slow_scan_of_a_queue_the_next_scan_resumes_at_the_last_claimed_
     assert Lane("a", 0, START) in plan.lanes, "that lane was not walked: the limit was reached before it"
 
 
-def test_worker_scans_only_newly_added_jobs_after_repeated_slow_scans_find_nothing() -> None:
+def test_slow_polls_make_the_worker_skip_ahead_to_the_end_of_an_empty_queue() -> None:
     lanes = Lanes({"a": 1})
     record_claim(lanes, lanes.next(0), took=300 * MS)
     second = lanes.next(10)
@@ -112,21 +112,21 @@ def test_worker_scans_only_newly_added_jobs_after_repeated_slow_scans_find_nothi
     assert [lane.after for lane in lanes.next(300 * MS).lanes] == [10, 20, 1_000_000, 30]
 
 
-def test_slow_scan_of_a_whole_queue_is_repeated_only_after_twenty_times_its_duration() -> None:
+def test_worker_spends_at_most_five_percent_of_its_time_rescanning_queues() -> None:
     lanes = Lanes({"a": 1})
     record_claim(lanes, lanes.next(0), claim(1, queue="a"), limit=1, took=300 * MS)
     assert not lanes.next(6 * SECOND - 1).full
     assert lanes.next(6 * SECOND).full
 
 
-def test_scan_of_a_whole_queue_that_took_a_few_milliseconds_is_repeated_after_one_second() -> None:
+def test_worker_rescans_its_queues_every_second_when_scans_are_fast() -> None:
     lanes = Lanes({"a": 1})
     record_claim(lanes, lanes.next(0), claim(1, queue="a"), limit=1, took=3 * MS)
     assert not lanes.next(SECOND - 1).full
     assert lanes.next(SECOND).full
 
 
-def test_whole_queue_is_rescanned_sooner_when_a_partial_scan_finds_no_job() -> None:
+def test_worker_rechecks_the_whole_queue_soon_after_an_empty_poll() -> None:
     lanes = Lanes({"a": 1})
     record_claim(lanes, lanes.next(0), claim(1, queue="a"), limit=1, took=3 * MS)
     record_claim(lanes, lanes.next(10), now=10)
@@ -134,14 +134,14 @@ def test_whole_queue_is_rescanned_sooner_when_a_partial_scan_finds_no_job() -> N
     assert lanes.full_scan_at() == 60 * MS
 
 
-def test_worker_returns_to_scanning_queues_from_the_beginning_once_that_is_fast_again() -> None:
+def test_worker_scans_queues_from_the_start_once_the_database_is_fast_again() -> None:
     lanes = Lanes({"a": 1})
     record_claim(lanes, lanes.next(0), claim(5, queue="a"), limit=1, took=300 * MS)
     record_claim(lanes, lanes.next(7 * SECOND), claim(6, queue="a"), limit=1, now=7 * SECOND)
     assert all(lane.after == START for lane in lanes.next(7 * SECOND).lanes)
 
 
-def test_queue_with_tenants_is_rescanned_from_the_start_sooner_than_other_queues() -> None:
+def test_worker_frequently_checks_the_front_of_a_multi_tenant_queue() -> None:
     """New jobs of other tenants are constantly inserted ahead of the last claimed job."""
     lanes = Lanes({"a": 1})
     record_claim(lanes, lanes.next(0), claim(1, queue="a", flags=Flag.FAIR), claim(2, queue="a"), limit=2, took=3 * MS)
@@ -151,13 +151,13 @@ def test_queue_with_tenants_is_rescanned_from_the_start_sooner_than_other_queues
     assert not lanes.next(SECOND).full, "there are no tenants any more"
 
 
-def test_resumed_scan_does_not_skip_another_tenants_job_at_the_same_place_in_the_queue() -> None:
+def test_worker_does_not_skip_jobs_that_share_a_queue_position() -> None:
     lanes = Lanes({"a": 1})
     record_claim(lanes, lanes.next(0), claim(7_000_000, queue="a", flags=Flag.FAIR), limit=1, took=300 * MS)
     assert Lane("a", -1, 6_999_999) in lanes.next(10).lanes
 
 
-def test_queues_are_scanned_from_the_beginning_after_the_saved_scan_positions_are_reset() -> None:
+def test_resetting_the_cursors_makes_a_worker_read_its_queues_from_the_start() -> None:
     lanes = Lanes({"a": 1})
     record_claim(lanes, lanes.next(0), claim(5, queue="a"), limit=1, took=300 * MS)
     lanes.reset_positions()

@@ -86,7 +86,7 @@ def test_cost_of_finding_a_job_stays_about_the_same_with_thousands_of_queues() -
     assert lanes_scanned_per_job(5_000) < 1.5 * lanes_scanned_per_job(100) < 10
 
 
-def test_worker_scans_more_queues_per_request_when_each_queue_has_few_jobs() -> None:
+def test_worker_polls_more_queues_at_once_when_they_are_nearly_empty() -> None:
     ready = Ready(Lanes({}, ["default"]), limit=100)
     for n in range(1000):
         ready.put(f"tenant-{n}")
@@ -108,7 +108,7 @@ def test_cost_of_finding_a_job_stays_low_with_a_thousand_different_priorities() 
     assert [rank for _, rank in ready.served[:50]] == list(range(-999, -949))
 
 
-def test_job_in_new_queue_does_not_wait_for_scan_of_empty_queues() -> None:
+def test_many_empty_queues_do_not_delay_a_job_in_a_new_queue() -> None:
     ready = Ready(Lanes({}, ["default"]))
     for n in range(1000):
         ready.put(f"tenant-{n}")
@@ -122,7 +122,7 @@ def test_job_in_new_queue_does_not_wait_for_scan_of_empty_queues() -> None:
         assert steps <= 3
 
 
-def test_queue_that_keeps_emptying_and_refilling_has_each_new_job_claimed_on_the_next_poll() -> None:
+def test_new_job_in_a_recently_emptied_queue_is_claimed_on_the_next_poll() -> None:
     ready = Ready(Lanes({}, ["default"]))
     for n in range(100):
         ready.put(f"tenant-{n}")
@@ -189,7 +189,7 @@ def test_blocked_queue_is_served_again_once_unblocked() -> None:
     assert "tenant-3" in {queue for queue, _ in ready.served[before:]}
 
 
-def test_worker_finishes_all_jobs_when_there_are_more_queues_than_one_request_can_scan(any_sandbox: Sandbox) -> None:
+def test_worker_finishes_the_jobs_of_a_very_large_number_of_queues(any_sandbox: Sandbox) -> None:
     count = 3 * MAX_LANES
     tasks.app.enqueue_many(tasks.add.options(queue=f"q{n}").call(n, 1) for n in range(count))
     worker = any_sandbox.worker(slots=100)

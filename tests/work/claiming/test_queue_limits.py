@@ -45,7 +45,7 @@ def lead(n: int) -> Claim:
     return claim(n, queue="lead")
 
 
-def test_worker_that_learns_of_a_queue_limit_applies_it_in_its_next_request_for_jobs() -> None:
+def test_worker_applies_a_queue_limit_as_soon_as_it_learns_of_it() -> None:
     consumer = make_consumer()
     first = turn(consumer, 0, LimitedQueue("lead", False))
     second = turn(consumer, 1, LimitedQueue("lead", True, 3))
@@ -63,7 +63,7 @@ def test_queue_at_its_limit_is_skipped_while_jobs_are_still_claimed_from_other_q
     assert queues(turn(consumer, 0)) == {"mail"}
 
 
-def test_worker_saves_a_result_and_claims_from_the_same_limited_queue_in_one_transaction() -> None:
+def test_worker_finishes_and_claims_jobs_in_one_transaction_at_the_concurrency_limit() -> None:
     consumer = make_consumer()
     turn(consumer, 0, LimitedQueue("lead", True, 0), claims=(lead(1),))
     consumer.finish(SESSION, [ended(1)], MS)
@@ -74,7 +74,7 @@ def test_worker_saves_a_result_and_claims_from_the_same_limited_queue_in_one_tra
     assert queues(found) == {"lead", "mail"}
 
 
-def test_notification_of_new_jobs_makes_the_worker_poll_a_queue_that_was_at_its_limit() -> None:
+def test_new_job_notification_makes_the_worker_poll_a_throttled_queue_again() -> None:
     consumer = make_consumer()
     turn(consumer, 0, LimitedQueue("lead", True, 0), claims=(lead(1),))
     turn(consumer, 10 * MS, LimitedQueue("lead", True, 0))
@@ -83,7 +83,7 @@ def test_notification_of_new_jobs_makes_the_worker_poll_a_queue_that_was_at_its_
     assert queues(turn(consumer, 15 * MS, LimitedQueue("lead", True, 1))) == {"lead", "mail"}
 
 
-def test_queue_at_its_limit_is_not_polled_for_every_one_of_many_rapid_notifications() -> None:
+def test_worker_throttles_its_polling_of_a_queue_at_its_concurrency_limit() -> None:
     consumer, now, asked = make_consumer(), 0, 0
     turn(consumer, 0, LimitedQueue("lead", True, 0), claims=(lead(1),))
     for _ in range(1000):
@@ -165,7 +165,7 @@ def test_worker_stops_treating_a_queue_as_limited_after_its_limit_is_removed() -
     assert limited.limited(["lead"]) == ()
 
 
-def test_jobs_held_back_by_a_queue_limit_are_not_skipped_by_later_scans_of_the_queue() -> None:
+def test_worker_looks_again_at_jobs_that_were_blocked_by_a_queue_limit() -> None:
     """A claim that stopped early because of a limit has not scanned the remaining jobs."""
     consumer = make_consumer()
     for now in (0, SECOND):
@@ -183,7 +183,7 @@ def test_jobs_held_back_by_a_queue_limit_are_not_skipped_by_later_scans_of_the_q
     assert all(lane.after < 1000 for lane in found.request.lanes if lane.queue == "lead")
 
 
-def test_worker_does_not_busy_loop_when_a_rescan_is_due_but_all_queues_are_at_their_limit() -> None:
+def test_worker_does_not_busy_loop_while_all_queues_are_at_their_limit() -> None:
     consumer = Consumer(WorkerConfig(slots=20, tasks=("t",), queues={"lead": 1}), Random(1))
     consumer.open(SESSION)
     expensive = 50 * MS

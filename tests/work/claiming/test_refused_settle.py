@@ -41,7 +41,7 @@ def url(request, tmp_path):
     )
 
 
-def test_worker_reports_a_job_whose_result_the_store_refuses_to_save_and_keeps_running_other_jobs(url, monkeypatch):
+def test_worker_keeps_running_other_jobs_when_one_result_cannot_be_saved(url, monkeypatch):
     monkeypatch.setattr("relet.work.claiming.bisection.RETRY_DELAY_US", 200_000)
     app = App(url)
     reported = []

@@ -42,7 +42,7 @@ def streaming() -> Consumer:
     return consumer
 
 
-def test_result_is_saved_with_the_next_claim_when_jobs_arrive_steadily(streaming: Consumer):
+def test_steadily_busy_worker_saves_results_and_claims_jobs_in_one_transaction(streaming: Consumer):
     streaming.notify_work()
 
     turn = expect_turn(streaming, 60 * MS)
@@ -51,7 +51,7 @@ def test_result_is_saved_with_the_next_claim_when_jobs_arrive_steadily(streaming
     assert turn.request is not None
 
 
-def test_last_result_of_a_steady_stream_of_jobs_is_saved_after_a_short_delay(streaming: Consumer):
+def test_worker_saves_the_last_result_soon_after_jobs_stop_arriving(streaming: Consumer):
     expect_sleep(streaming, 50 * MS + LINGER_US - 1)
 
     assert expect_turn(streaming, 50 * MS + LINGER_US).settles == (ended(5),)
@@ -79,7 +79,7 @@ def test_result_that_other_work_depends_on_is_saved_without_delay(streaming: Con
     assert expect_turn(streaming, 60 * MS).settles == (outcome,)
 
 
-def test_worker_that_is_not_subscribed_to_job_notifications_saves_results_without_delay(streaming: Consumer):
+def test_very_busy_worker_saves_job_results_without_delay(streaming: Consumer):
     streaming.notify_work()
     turn = expect_turn(streaming, 60 * MS)
     streaming.handle_turn_result(turn, replace(answer(turn, claim(6)), is_awake=True), 60 * MS, 100)
@@ -88,7 +88,7 @@ def test_worker_that_is_not_subscribed_to_job_notifications_saves_results_withou
     assert expect_turn(streaming, 60 * MS).settles == (ended(6),)
 
 
-def test_worker_that_the_store_has_stopped_notifying_keeps_polling_at_the_shortest_interval():
+def test_worker_polls_rapidly_while_it_gets_no_notifications_of_new_jobs():
     consumer = notified_consumer()
     consumer.notify_work()
 
@@ -98,13 +98,13 @@ def test_worker_that_the_store_has_stopped_notifying_keeps_polling_at_the_shorte
         expect_sleep(consumer, now + MS)
 
 
-def test_results_of_infrequent_jobs_are_saved_without_delay():
+def test_lightly_loaded_worker_saves_each_job_result_immediately():
     consumer = notified_consumer()
 
     assert not any(run_job(consumer, n, n * LINGER_US) for n in range(1, 20))
 
 
-def test_result_batching_rarely_delays_a_caller_that_waits_for_each_job_before_enqueuing_the_next():
+def test_worker_rarely_delays_saving_results_when_jobs_arrive_one_by_one():
     consumer = notified_consumer()
     now = delayed = 0
     for n in range(1000):
@@ -137,7 +137,7 @@ def test_busy_worker_waits_briefly_so_that_it_can_refill_all_its_slots_in_one_re
     assert (len(turn.settles), turn.request.limit) == (10, 10)
 
 
-def test_long_running_job_delays_saving_the_results_of_other_jobs_only_once(full: Consumer):
+def test_slow_job_delays_the_saving_of_other_results_only_once(full: Consumer):
     full.finish(SESSION, [ended(n) for n in range(5, 9)], 1)
     take(full, MAX_SETTLE_DELAY_US, *claims(*range(10, 19)))
     full.finish(SESSION, [ended(n) for n in range(10, 19)], MAX_SETTLE_DELAY_US)

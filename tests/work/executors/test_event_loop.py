@@ -95,7 +95,8 @@ def test_state_that_a_job_leaves_on_its_asyncio_task_does_not_leak_to_the_next_j
     assert ends_of(first, second) == [(Ended.SUCCESS, "")] * 2
 
 
-def test_async_job_waits_for_the_store_to_reconnect_although_the_worker_thread_would_fail_fast():
+def test_async_job_is_allowed_to_wait_for_the_database_to_reconnect():
+    """The worker's own threads fail at once instead."""
     absence = ReconnectWindow(ManualClock())
     absence.end()
 

@@ -96,7 +96,7 @@ def test_forked_job_processes_reuse_one_import_of_the_app_but_share_no_other_sta
     assert (tmp_path / "written").read_text() == "thread atexit"
 
 
-def test_app_module_that_opens_a_connection_at_import_is_imported_again_by_each_job_process(tmp_path: Path) -> None:
+def test_job_processes_reimport_the_app_if_importing_it_opens_a_connection(tmp_path: Path) -> None:
     code = 'seen = first_forked(); assert seen["importer"] == seen["pid"]'
     done = run_beside_worker(tmp_path, code, "import socket; connection = socket.socketpair()")
 
@@ -104,7 +104,7 @@ def test_app_module_that_opens_a_connection_at_import_is_imported_again_by_each_
     assert done.stderr.count("imports shop again, which is slower, because that import opens a file") == 1
 
 
-def test_killed_fork_server_is_replaced_and_no_child_process_outlives_a_killed_worker(tmp_path: Path) -> None:
+def test_killed_fork_server_is_replaced_without_leaking_processes(tmp_path: Path) -> None:
     code = """
         os.kill(first_forked()["starter"], signal.SIGKILL)
         first_forked()

@@ -10,9 +10,7 @@ from tests.support.sqlite import put_database
 from tests.work import hooked_app
 
 
-def test_around_worker_and_around_run_hooks_are_called_in_the_child_process(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_worker_and_job_hooks_are_called_in_the_child_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     put_database(tmp_path / "jobs.db")
     ledger = tmp_path / "ledger"
     monkeypatch.setenv(hooked_app.LEDGER, str(ledger))

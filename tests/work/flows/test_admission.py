@@ -10,9 +10,11 @@ from tests.work.flows.queries import steps
 
 
 @pytest.mark.parametrize("closed_by", ["max_backlog", "ann"])
-def test_running_workflow_can_enqueue_child_jobs_into_its_own_or_an_ancestors_closed_queue(
+def test_running_flow_can_still_enqueue_children_after_its_queue_is_closed(
     app: App, t: Harness, bed: Bed, closed_by: str
 ):
+    """This includes the queue of a parent flow."""
+
     @app.task(queue="outer")
     def ship(n: int) -> int:
         return n
@@ -39,9 +41,11 @@ def test_running_workflow_can_enqueue_child_jobs_into_its_own_or_an_ancestors_cl
 
 @pytest.mark.parametrize("method", ["run", "start"])
 @pytest.mark.parametrize(("queue", "closed_by"), [("other", "max_backlog"), ("default", by_budget("tokens"))])
-def test_workflow_waits_to_enqueue_a_child_if_another_queue_is_closed_or_a_budget_is_exhausted(
+def test_flow_waits_while_the_queue_of_its_child_job_refuses_new_jobs(
     app: App, t: Harness, bed: Bed, method: str, queue: str, closed_by: str
 ):
+    """Either another queue is closed, or a budget is exhausted."""
+
     @app.task(queue=queue)
     def ship() -> None: ...
 
@@ -64,7 +68,7 @@ def test_workflow_waits_to_enqueue_a_child_if_another_queue_is_closed_or_a_budge
     assert [shipped.state for shipped in app.jobs.list(task=ship.name)] == ["succeeded"]
 
 
-def test_workflow_cannot_run_a_grandchild_job_that_has_the_same_ordering_key(app: App, t: Harness):
+def test_flow_fails_instead_of_deadlocking_when_a_nested_job_shares_its_order_key(app: App, t: Harness):
     @app.task(order="account")
     def book() -> None: ...
 

@@ -14,9 +14,7 @@ from tests.work.flows.shop import Shop
 
 @pytest.mark.slow
 @pytest.mark.parametrize("then", ["retry", "undo", "catch"])
-def test_flow_does_not_rerun_a_child_job_that_an_operator_retried_successfully_and_then_deleted(
-    app: App, t: Harness, bed: Bed, then: str
-):
+def test_flow_does_not_rerun_a_successful_child_job_that_was_deleted(app: App, t: Harness, bed: Bed, then: str):
     shop = Shop(app)
 
     @app.task
@@ -41,9 +39,7 @@ def test_flow_does_not_rerun_a_child_job_that_an_operator_retried_successfully_a
     assert then != "retry" or job.result(0) in shop.charges
 
 
-def test_workflow_undo_does_not_hang_if_a_child_job_ends_just_as_the_undo_starts_to_wait(
-    app: App, t: Harness, bed: Bed
-):
+def test_undoing_a_flow_does_not_hang_when_its_child_job_ends_concurrently(app: App, t: Harness, bed: Bed):
     shop = Shop(app)
     job = shop.order.enqueue()
     t.run_at_most({shop.charge: 0})
@@ -60,7 +56,7 @@ def test_workflow_undo_does_not_hang_if_a_child_job_ends_just_as_the_undo_starts
 
 
 @pytest.mark.parametrize("through", ["order", "unique", "after"])
-def test_workflow_cannot_run_a_child_job_that_would_in_turn_wait_for_the_workflow(app: App, t: Harness, through: str):
+def test_flow_fails_if_running_a_child_job_would_deadlock(app: App, t: Harness, through: str):
     @app.task
     def work() -> None: ...
 

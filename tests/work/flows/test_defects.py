@@ -70,9 +70,7 @@ def orders(app: App) -> Orders:
 @postgres_in_ci
 @pytest.mark.parametrize("catches", [False, True], ids=["uncaught", "caught"])
 @pytest.mark.parametrize("place", PLACES)
-def test_failed_flow_is_rolled_back_unless_a_bug_caused_the_failure(
-    t: Harness, orders: Orders, place: str, catches: bool
-):
+def test_failed_flow_is_undone_unless_a_bug_caused_the_failure(t: Harness, orders: Orders, place: str, catches: bool):
     for kind in (*DEFECTS, *DECISIONS):
         orders.fail_with(kind("no parcel"))
         job = orders.order.enqueue(place, catches)
@@ -94,9 +92,7 @@ def test_flow_stopped_by_a_bug_finishes_after_a_fix_and_a_retry(app: App, t: Har
     assert (job.state, orders.refunded) == ("succeeded", [])
 
 
-def test_undoing_a_workflow_that_failed_from_a_bug_also_undoes_its_dead_child_workflows(
-    app: App, t: Harness, orders: Orders
-):
+def test_manually_undoing_a_flow_also_undoes_its_dead_child_flows(app: App, t: Harness, orders: Orders):
     @app.task
     def top(flow: Flow) -> None:
         flow.run(orders.order.call("grandchild"))
@@ -113,7 +109,7 @@ def test_undoing_a_workflow_that_failed_from_a_bug_also_undoes_its_dead_child_wo
 
 @one_engine
 @pytest.mark.parametrize("verdict", [Reject, Cancel])
-def test_workflow_that_catches_a_bug_in_its_child_and_gives_up_still_has_the_child_undone(
+def test_failed_child_flow_is_undone_when_its_parent_rejects_or_cancels_itself(
     app: App, t: Harness, orders: Orders, verdict: type[Exception]
 ):
     @app.task
@@ -132,9 +128,7 @@ def test_workflow_that_catches_a_bug_in_its_child_and_gives_up_still_has_the_chi
 
 @one_engine
 @pytest.mark.parametrize("place", PLACES)
-def test_unserializable_step_result_counts_as_a_bug_and_causes_no_automatic_rollback(
-    t: Harness, orders: Orders, place: str
-):
+def test_unserializable_step_result_fails_the_flow_without_undoing_its_steps(t: Harness, orders: Orders, place: str):
     orders.ship = object
     job = orders.order.enqueue(place)
     t.run_until_idle()
@@ -143,9 +137,11 @@ def test_unserializable_step_result_counts_as_a_bug_and_causes_no_automatic_roll
 
 @one_engine
 @pytest.mark.parametrize("method", ["step", "run"])
-def test_exception_listed_in_give_up_on_rolls_the_workflow_back_instead_of_counting_as_a_bug(
+def test_exception_declared_as_non_retryable_causes_the_flow_to_be_undone(
     app: App, t: Harness, orders: Orders, method: str
 ):
+    """Without `give_up_on`, a TypeError would count as a bug and the flow would not be undone."""
+
     @app.task(retry=Retry(give_up_on=(TypeError,)))
     def validate() -> None:
         raise TypeError
@@ -161,7 +157,7 @@ def test_exception_listed_in_give_up_on_rolls_the_workflow_back_instead_of_count
 
 
 @one_engine
-def test_one_bug_in_an_exception_group_prevents_automatic_rollback(app: App, t: Harness, orders: Orders):
+def test_flow_is_not_undone_if_its_exception_group_contains_a_programming_error(app: App, t: Harness, orders: Orders):
     async def declined() -> None:
         raise ValueError
 
@@ -180,7 +176,7 @@ def test_one_bug_in_an_exception_group_prevents_automatic_rollback(app: App, t: 
 
 
 @one_engine
-def test_bug_in_one_of_several_parallel_child_jobs_prevents_automatic_rollback(app: App, t: Harness, orders: Orders):
+def test_bug_in_one_of_several_parallel_child_jobs_prevents_automatic_undo(app: App, t: Harness, orders: Orders):
     @app.task(retry=1)
     def ship(n: int) -> None:
         raise (ValueError, NameError)[n]
@@ -196,9 +192,7 @@ def test_bug_in_one_of_several_parallel_child_jobs_prevents_automatic_rollback(a
 
 
 @one_engine
-def test_why_output_lists_the_child_jobs_that_keep_running_after_their_workflow_has_failed(
-    app: App, t: Harness, orders: Orders
-):
+def test_explanation_of_a_failed_flow_lists_its_unfinished_child_jobs(app: App, t: Harness, orders: Orders):
     @app.task(deadline="1m")
     def sale(flow: Flow) -> None:
         flow.run(orders.pay.options(delay="1h").call("late"))
@@ -209,7 +203,9 @@ def test_why_output_lists_the_child_jobs_that_keep_running_after_their_workflow_
 
 
 @one_engine
-def test_failed_workflow_logs_the_cleanup_steps_that_a_retry_would_not_run_again(app: App, t: Harness, orders: Orders):
+def test_failed_flow_warns_about_steps_that_ran_in_its_finally_block(app: App, t: Harness, orders: Orders):
+    """A retry would not run these steps again."""
+
     @app.task
     def rental(flow: Flow) -> None:
         flow.step(orders.pay.call("machine"), name="rent")

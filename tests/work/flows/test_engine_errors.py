@@ -34,9 +34,7 @@ CHANGES: dict[str, Callable[[Any], Any]] = {
 @one_engine
 @pytest.mark.parametrize("message", CHANGES)
 @pytest.mark.parametrize("kind", ["plain", "single", "branches"])
-def test_workflow_cannot_catch_an_error_from_the_workflow_engine_and_resumes_after_a_fix(
-    app: App, t: Harness, kind: str, message: str
-):
+def test_flow_cannot_catch_errors_caused_by_misusing_the_flow_api(app: App, t: Harness, kind: str, message: str):
     code: list[Callable[[Any], Any]] = [lambda flow: flow.step(number, name="pay")]
     fallbacks: list[str] = []
 
@@ -79,7 +77,7 @@ def test_workflow_cannot_catch_an_error_from_the_workflow_engine_and_resumes_aft
 
 
 @one_engine
-def test_workflow_engine_error_stops_even_a_loop_that_catches_every_exception(app: App, t: Harness):
+def test_flow_engine_error_stops_even_a_loop_that_catches_every_exception(app: App, t: Harness):
     @app.task(retry=1)
     async def monitor(flow: AsyncFlow) -> None:
         for _ in range(1_000):
@@ -95,7 +93,7 @@ def test_workflow_engine_error_stops_even_a_loop_that_catches_every_exception(ap
     ("setting", "field", "limit"),
     [("max_flow_records", "max_flow_records", 10), ("max_flow_results", "max_flow_results_bytes", 1024)],
 )
-def test_workflow_that_exceeded_a_size_limit_finishes_on_retry_after_the_limit_is_raised(
+def test_flow_that_exceeded_a_size_limit_finishes_on_retry_after_the_limit_is_raised(
     app: App, setting: str, field: str, limit: int
 ):
     ran: list[int] = []

@@ -43,9 +43,8 @@ def chat(app: App, request: pytest.FixtureRequest) -> Task[[list[str]], list[str
     return app.task(plain) if request.param == "plain" else app.task(concurrent)
 
 
-def test_workflow_iterating_over_events_gets_each_valid_event_once_despite_restarts_and_pruning(
-    app: App, t: Harness, bed: Bed, chat: Any
-):
+def test_flow_iterating_over_events_receives_each_exactly_once(app: App, t: Harness, bed: Bed, chat: Any):
+    """The flow restarts itself, events are pruned, and one event is invalid."""
     app.emit("message", "too early")
     job = chat.enqueue([])
     for value in ("a", 7, *"bcdefg"):
@@ -63,7 +62,7 @@ def test_workflow_iterating_over_events_gets_each_valid_event_once_despite_resta
     assert bed.rows("select distinct round from relet.step order by 1") == [(0,), (4,), (5,)]
 
 
-def test_workflow_that_iterates_over_events_and_restarts_itself_survives_a_crash_at_any_point(t: Harness, chat: Any):
+def test_looping_chat_flow_survives_a_crash_at_any_point(t: Harness, chat: Any):
     assert t.crash_everywhere(chat, ["A"], events={"message": "b"}) > 20
 
 
@@ -94,13 +93,13 @@ def test_waiting_for_the_first_of_several_events_returns_the_earliest_valid_one(
 
 
 @pytest.mark.parametrize("events", [{"paid": 5, "cancelled": True}, {}], ids=["answered", "timeout"])
-def test_waiting_for_the_first_of_several_events_survives_a_crash_anywhere(
+def test_flow_waiting_for_several_events_survives_a_crash_at_any_point(
     t: Harness, order: Any, events: dict[str, object]
 ):
     assert t.crash_everywhere(order, events=events) > 10
 
 
-def test_restarted_workflow_receives_a_new_event_but_not_one_that_it_already_consumed(app: App, t: Harness, bed: Bed):
+def test_restarted_flow_does_not_receive_the_same_event_twice(app: App, t: Harness, bed: Bed):
     keys: list[str] = []
 
     @app.task
@@ -132,7 +131,7 @@ def test_restarted_workflow_receives_a_new_event_but_not_one_that_it_already_con
 
 
 @one_engine
-def test_workflow_cannot_restart_itself_while_a_parallel_branch_is_unfinished(app: App, t: Harness):
+def test_flow_cannot_restart_itself_while_a_parallel_branch_is_unfinished(app: App, t: Harness):
     @app.task(retry=1)
     async def hasty(flow: AsyncFlow) -> str:
         other = asyncio.create_task(flow.sleep("1d"))
@@ -146,7 +145,7 @@ def test_workflow_cannot_restart_itself_while_a_parallel_branch_is_unfinished(ap
     assert "another asyncio task" in app.dead.get(job.id).error
 
 
-def test_child_workflow_receives_events_from_before_its_start_only_if_the_parent_shares_them(app: App, t: Harness):
+def test_parent_flow_can_share_earlier_events_with_its_child(app: App, t: Harness):
     @app.task
     def child(flow: Flow) -> bool | None:
         return flow.wait_for("approved", bool, timeout="1h")
@@ -162,7 +161,7 @@ def test_child_workflow_receives_events_from_before_its_start_only_if_the_parent
 
 
 @one_engine
-def test_job_log_suggests_iterating_over_events_when_two_waits_receive_the_same_event(app: App, t: Harness):
+def test_flow_logs_a_hint_when_it_receives_the_same_event_twice(app: App, t: Harness):
     @app.task
     def loops(flow: Flow) -> None:
         for turn in range(3):
@@ -175,7 +174,7 @@ def test_job_log_suggests_iterating_over_events_when_two_waits_receive_the_same_
     assert log_of(job).count("flow.each('message')") == 1
 
 
-def test_workflow_retried_after_an_undo_does_not_receive_events_from_before_the_retry(app: App, t: Harness):
+def test_flow_ignores_old_events_after_it_is_undone_and_retried(app: App, t: Harness):
     @app.task
     def nothing(_: None = None) -> None: ...
 
@@ -193,7 +192,7 @@ def test_workflow_retried_after_an_undo_does_not_receive_events_from_before_the_
     assert job.state == "succeeded"
 
 
-def test_dead_job_stops_blocking_event_cleanup_once_it_is_known_not_to_be_a_workflow(app: App, t: Harness, bed: Bed):
+def test_dead_jobs_that_are_not_flows_do_not_keep_old_events_from_being_pruned(app: App, t: Harness, bed: Bed):
     @app.task(name="broken")
     def broken() -> None:
         raise Reject("broken")
@@ -210,7 +209,7 @@ def test_dead_job_stops_blocking_event_cleanup_once_it_is_known_not_to_be_a_work
 
 
 @one_engine
-def test_pre_deploy_check_accepts_unchanged_workflows_that_read_events_and_restart_themselves(
+def test_flow_compatibility_check_accepts_unchanged_flows_that_wait_for_events(
     app: App, t: Harness, chat: Any, order: Any
 ):
     chat.enqueue([])
@@ -241,7 +240,7 @@ def test_restarting_a_flow_encrypts_its_new_arguments(bed: Bed):
         assert "sesame" not in str(bed.rows("select args from relet.job"))
 
 
-def test_adding_an_event_to_a_pending_wait_in_a_deploy_does_not_extend_its_timeout(app: App, t: Harness):
+def test_adding_an_event_to_a_wait_does_not_reset_its_timeout(app: App, t: Harness):
     events = {"paid": bool, "cancelled": bool}
 
     @app.task
@@ -261,7 +260,7 @@ def test_adding_an_event_to_a_pending_wait_in_a_deploy_does_not_extend_its_timeo
     assert job.result(0) is True
 
 
-def test_unread_event_survives_several_restarts_of_a_workflow_that_iterates_over_events(app: App, t: Harness):
+def test_unread_event_survives_several_restarts_of_a_flow(app: App, t: Harness):
     @app.task
     def digest(flow: Flow, day: int) -> list[str]:
         messages = [text for _, text in flow.each("message", str, idle="1m")] if day in (1, 4) else []

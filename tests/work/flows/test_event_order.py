@@ -31,9 +31,7 @@ def listens(app: App) -> Task[[str], Any]:
 
 
 @pytest.mark.parametrize("bed", ["postgres"], indirect=True)
-def test_workflow_receives_exactly_the_events_committed_after_its_enqueue_whatever_the_timing(
-    t: Harness, bed: Bed, listens: Any
-):
+def test_flow_receives_exactly_the_events_committed_after_it_was_enqueued(t: Harness, bed: Bed, listens: Any):
     expected: list[tuple[Any, list[Any]]] = []
     with ExitStack() as stack:
         emitter = stack.enter_context(App(bed.url))
@@ -54,7 +52,7 @@ def test_workflow_receives_exactly_the_events_committed_after_its_enqueue_whatev
     assert [job.result(0) for job, _ in expected] == [result for _, result in expected]
 
 
-def test_workflow_enqueued_in_a_transaction_receives_only_events_emitted_after_the_enqueue(
+def test_flow_enqueued_in_a_transaction_receives_only_events_emitted_after_the_enqueue(
     app: App, t: Harness, listens: Any
 ):
     with app.transaction():
@@ -65,7 +63,7 @@ def test_workflow_enqueued_in_a_transaction_receives_only_events_emitted_after_t
     assert job.result(0) == ["new", ["new"]]
 
 
-def test_workflow_does_not_receive_an_event_from_before_its_enqueue_even_if_the_clock_is_set_back(
+def test_flow_does_not_receive_an_event_from_before_its_enqueue_even_if_the_clock_is_set_back(
     app: App, t: Harness, bed: Bed, listens: Any
 ):
     app.emit("go", "early")
@@ -76,9 +74,7 @@ def test_workflow_does_not_receive_an_event_from_before_its_enqueue_even_if_the_
     assert job.state == "scheduled"
 
 
-def test_workflow_without_a_stored_event_position_selects_its_events_by_timestamp(
-    app: App, t: Harness, bed: Bed, listens: Any
-):
+def test_flow_can_use_timestamps_to_ignore_events_older_than_itself(app: App, t: Harness, bed: Bed, listens: Any):
     app.emit("go", "early")
     t.advance("1s")
     job = listens.enqueue("go")
@@ -89,7 +85,7 @@ def test_workflow_without_a_stored_event_position_selects_its_events_by_timestam
     assert job.result(0) == ["late", ["late"]]
 
 
-def test_workflow_iterating_over_events_gets_one_that_an_older_worker_marked_as_delivered(
+def test_flow_receives_an_event_that_an_older_relet_version_marked_as_delivered(
     app: App, t: Harness, bed: Bed, listens: Any
 ):
     job = listens.enqueue("go")

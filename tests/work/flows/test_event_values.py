@@ -42,7 +42,7 @@ class Loud:
     by: Shout
 
 
-def test_dataclass_can_be_emitted_as_an_event_even_if_its_field_types_cannot_be_decoded(app: App, t: Harness) -> None:
+def test_dataclass_with_unsupported_type_hints_can_be_emitted_as_an_event(app: App, t: Harness) -> None:
     @app.task(name="ask")
     def ask(flow: Flow) -> list[dict[str, str]]:
         return [flow.wait_for(event, dict[str, str]) for event in ("loud", "vague")]

@@ -15,7 +15,7 @@ def app() -> App:
     return App(settings=Settings.load({"url": "sqlite:///:memory:", "keys": "o" * 43}))
 
 
-def test_encrypted_flow_blocks_later_jobs_with_its_ordering_key_and_stores_no_plaintext(app: App, t: Harness, bed: Bed):
+def test_encrypted_flow_leaves_no_plaintext_in_the_database(app: App, t: Harness, bed: Bed):
     seen: list[str] = []
 
     @app.task

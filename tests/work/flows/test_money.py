@@ -92,7 +92,7 @@ class World:
 
 @pytest.mark.slow
 @postgres_in_ci
-def test_order_is_paid_once_or_fully_refunded_under_random_faults(app: App, t: Harness, bed: Bed):
+def test_purchase_is_charged_once_or_fully_refunded_despite_random_failures(app: App, t: Harness, bed: Bed):
     world, ends = World(app, t, bed), Counter[str]()
     for seed in range(LIVES):
         world.clear_up(world.live(Random(seed)))
@@ -105,7 +105,7 @@ def test_order_is_paid_once_or_fully_refunded_under_random_faults(app: App, t: H
 
 @pytest.mark.slow
 @postgres_in_ci
-def test_bugs_and_crashes_alone_never_refund_an_order(app: App, t: Harness, bed: Bed):
+def test_bugs_and_crashes_never_make_a_flow_undo_a_payment(app: App, t: Harness, bed: Bed):
     world = World(app, t, bed)
     for seed in range(LIVES // 2):
         job = world.live_with_bugs(Random(seed))

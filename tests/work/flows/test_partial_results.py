@@ -17,7 +17,7 @@ def describe(results: Mapping[int, object]) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["plain", "async"])
-def test_child_job_errors_are_returned_with_the_results_even_if_the_workflow_crashes(app: App, t: Harness, kind: str):
+def test_flow_can_collect_the_errors_of_child_jobs_alongside_their_results(app: App, t: Harness, kind: str):
     @app.task
     def fetch(n: int) -> str:
         if n:
@@ -44,7 +44,7 @@ def test_child_job_errors_are_returned_with_the_results_even_if_the_workflow_cra
     assert t.crash_everywhere(crawl) > 12
 
 
-def test_retrying_a_workflow_reruns_only_the_failed_child_whose_error_the_workflow_raised(app: App, t: Harness):
+def test_retrying_a_flow_reruns_only_the_child_job_that_made_it_fail(app: App, t: Harness):
     runs: list[int] = []
 
     @app.task
@@ -69,7 +69,7 @@ def test_retrying_a_workflow_reruns_only_the_failed_child_whose_error_the_workfl
     assert (job.result(0), sorted(runs)) == (["JobFailed", "page", "JobFailed"], [0, 1, 1, 2])
 
 
-def test_undo_logs_the_succeeded_child_workflows_whose_steps_it_does_not_undo(app: App, t: Harness):
+def test_undoing_a_flow_logs_which_child_flows_are_not_undone(app: App, t: Harness):
     shop = Shop(app)
     refund = app.tasks["refund"]
 

@@ -32,9 +32,7 @@ def messages(job: Job[Any]) -> list[str]:
 
 @one_engine
 @pytest.mark.parametrize("has_other_branch", [False, True])
-def test_asyncio_timeout_that_cancels_a_step_fails_the_attempt_and_cannot_be_caught(
-    app: App, t: Harness, has_other_branch: bool
-):
+def test_flow_fails_if_an_asyncio_timeout_cancels_one_of_its_steps(app: App, t: Harness, has_other_branch: bool):
     continued = list[bool]()
 
     async def hang() -> None:
@@ -58,7 +56,7 @@ def test_asyncio_timeout_that_cancels_a_step_fails_the_attempt_and_cannot_be_cau
 
 @one_engine
 @pytest.mark.parametrize("function", ["wait", "as_completed"])
-def test_timeout_of_asyncio_wait_fails_the_workflow_attempt_and_cannot_be_caught(app: App, t: Harness, function: str):
+def test_flow_always_fails_when_asyncio_wait_times_out(app: App, t: Harness, function: str):
     continued = list[bool]()
 
     @app.task(retry=1)
@@ -86,9 +84,7 @@ def test_timeout_of_asyncio_wait_fails_the_workflow_attempt_and_cannot_be_caught
 
 @one_engine
 @pytest.mark.parametrize("waits_inside_timeout", [True, False])
-def test_workflow_warns_only_if_it_is_suspended_inside_an_asyncio_timeout(
-    app: App, t: Harness, waits_inside_timeout: bool
-):
+def test_flow_warns_when_it_waits_for_an_event_inside_asyncio_timeout(app: App, t: Harness, waits_inside_timeout: bool):
     @app.task
     async def order(flow: AsyncFlow) -> None:
         async with asyncio.timeout(3600):
@@ -124,7 +120,7 @@ def test_cancelling_a_parallel_branch_cancels_its_child_job_if_that_has_not_star
     assert (job.state, shipped, messages(job)) == ("succeeded", [], [])
 
 
-def test_child_job_that_has_already_started_keeps_running_when_its_branch_is_cancelled(app: App, t: Harness):
+def test_cancelling_a_parallel_branch_does_not_stop_its_running_child_job(app: App, t: Harness):
     @app.task
     def ship(flow: Flow) -> None:
         flow.sleep("1h")

@@ -22,7 +22,7 @@ def limit(bed: Bed, kind: str, rate: str, concurrency: int | None = None) -> dic
 
 @limited_by
 @pytest.mark.parametrize("concurrency", [None, 1])
-def test_resuming_workflow_is_not_held_back_by_the_rate_limit_that_delays_new_jobs(
+def test_resuming_flow_is_not_held_back_by_the_rate_limit_that_delays_new_jobs(
     app: App, t: Harness, bed: Bed, kind: str, concurrency: int | None
 ):
     @app.task
@@ -46,7 +46,7 @@ def test_resuming_workflow_is_not_held_back_by_the_rate_limit_that_delays_new_jo
 
 @limited_by
 @pytest.mark.parametrize("repeats", ["step", "flow", "round"])
-def test_workflow_retries_and_restarts_count_against_the_rate_limit(
+def test_flow_retries_and_restarts_count_against_the_rate_limit(
     app: App, t: Harness, bed: Bed, kind: str, repeats: str
 ):
     runs: list[None] = []
@@ -70,9 +70,7 @@ def test_workflow_retries_and_restarts_count_against_the_rate_limit(
     assert len(runs) == 3
 
 
-def test_resuming_workflow_waits_for_a_per_key_concurrency_limit_but_not_for_the_rate_limit(
-    app: App, t: Harness, bed: Bed
-):
+def test_resumed_flow_obeys_the_concurrency_limit_but_skips_the_rate_limit(app: App, t: Harness, bed: Bed):
     options = limit(bed, "key", "2/h", concurrency=1)
 
     @app.task(**options)

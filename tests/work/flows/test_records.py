@@ -14,7 +14,7 @@ ME = b"m" * 16
 
 
 @pytest.mark.parametrize("tries", [0, 1], ids=["the short way", "the long way"])
-def test_saving_steps_of_several_flows_in_one_transaction_returns_a_separate_outcome_for_each(bed: Bed, tries: int):
+def test_saving_several_flow_steps_at_once_returns_one_result_per_step(bed: Bed, tries: int):
     store = bed.open()
     store.enqueue(news(3, task="t"))
     store.open_session(SessionInfo(ME, "w", "test", 1, (), ("t",), ()), 10**9)

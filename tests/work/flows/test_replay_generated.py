@@ -101,12 +101,12 @@ def check_flows(app: App, t: Harness, seeds: range) -> None:
     [range(*bounds) for bounds in pairwise(range(0, FLOWS_PER_BATCH * SCALE + 1, FLOWS_PER_BATCH))],
     ids=lambda seeds: f"seeds {seeds[0]} to {seeds[-1]}",
 )
-def test_replay_of_a_random_workflow_sees_the_same_values_as_its_previous_run(app: App, t: Harness, seeds: range):
+def test_replay_of_a_random_flow_sees_the_same_values_as_its_previous_run(app: App, t: Harness, seeds: range):
     check_flows(app, t, seeds)
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("event_loop_kind")
 @pytest.mark.parametrize("bed", ["postgres"], indirect=True)
-def test_replay_of_a_random_workflow_sees_the_same_values_as_its_previous_run_on_postgres(app: App, t: Harness):
+def test_randomly_generated_flows_replay_deterministically_on_postgres(app: App, t: Harness):
     check_flows(app, t, range(-5 * SCALE, 0))

@@ -108,7 +108,7 @@ def test_cost_reported_inside_a_step_function_is_counted_for_every_attempt(app: 
 
 @one_engine
 @pytest.mark.parametrize("method", ["wait_for", "step", "now"])
-def test_using_an_unawaited_workflow_call_in_an_if_condition_fails_the_workflow(app: App, t: Harness, method: str):
+def test_using_an_unawaited_flow_call_in_an_if_condition_fails_the_flow(app: App, t: Harness, method: str):
     paid: list[None] = []
 
     @app.task(retry=1)
@@ -127,7 +127,7 @@ def test_using_an_unawaited_workflow_call_in_an_if_condition_fails_the_workflow(
 
 
 @one_engine
-def test_log_handler_does_not_repeat_the_log_lines_of_a_workflow_on_replay(app: App, t: Harness):
+def test_log_handler_does_not_repeat_the_log_lines_of_a_flow_on_replay(app: App, t: Harness):
     stream, logger = io.StringIO(), logging.Logger("shop")  # noqa: LOG001  no other handler may see these lines
     logger.addHandler(handler := LineHandler(stream, logging.Formatter(), unless_replayed))
 
@@ -148,7 +148,7 @@ def test_log_handler_does_not_repeat_the_log_lines_of_a_workflow_on_replay(app: 
 
 @one_engine
 @pytest.mark.parametrize("in_step", [False, True])
-def test_workflow_that_enqueues_a_job_outside_a_step_gets_one_warning(app: App, t: Harness, in_step: bool):
+def test_flow_that_enqueues_a_job_outside_a_step_gets_one_warning(app: App, t: Harness, in_step: bool):
     mail = app.task(name="mail")(lambda: None)
 
     def send() -> None:
@@ -169,7 +169,7 @@ def test_workflow_that_enqueues_a_job_outside_a_step_gets_one_warning(app: App, 
 @one_engine
 @pytest.mark.parametrize("method", ["step", "run"])
 @pytest.mark.parametrize("result", [None, 7])
-def test_warning_is_logged_once_if_an_undo_task_cannot_accept_the_result_of_its_step(
+def test_flow_warns_once_if_an_undo_task_cannot_accept_the_step_result(
     app: App, t: Harness, method: str, result: int | None
 ):
     @app.task
@@ -191,7 +191,7 @@ def test_warning_is_logged_once_if_an_undo_task_cannot_accept_the_result_of_its_
 
 @one_engine
 @pytest.mark.parametrize(("steps", "own_key", "warnings"), [(1, False, 0), (3, False, 1), (3, True, 0)])
-def test_warning_is_logged_if_two_steps_use_the_idempotency_key_of_the_whole_workflow(
+def test_flow_warns_when_two_steps_use_the_same_idempotency_key(
     app: App, t: Harness, steps: int, own_key: bool, warnings: int
 ):
     @app.task
@@ -208,7 +208,7 @@ def test_warning_is_logged_if_two_steps_use_the_idempotency_key_of_the_whole_wor
 
 
 @one_engine
-def test_error_for_waiting_twice_for_the_same_event_suggests_iterating_over_events(app: App, t: Harness):
+def test_waiting_for_the_same_event_in_a_loop_fails_with_a_hint_to_use_each(app: App, t: Harness):
     @app.task(retry=1)
     def chat(flow: Flow) -> None:
         while True:

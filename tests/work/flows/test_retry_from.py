@@ -49,7 +49,8 @@ class Export:
         return {step: len(keys) for step, keys in self.keys.items()}
 
 
-def test_retry_from_a_step_gives_new_idempotency_keys_only_to_rerun_steps_that_had_succeeded(app: App, t: Harness):
+def test_rerunning_a_successful_flow_step_gives_it_a_new_idempotency_key(app: App, t: Harness):
+    """The step that failed keeps its key."""
     export = Export(app)
     export.expired = 2
     job = export.flow.enqueue()
@@ -62,7 +63,7 @@ def test_retry_from_a_step_gives_new_idempotency_keys_only_to_rerun_steps_that_h
     assert CURRENT_FLOWS in row(app, job).needs
 
 
-def test_dry_run_of_a_retry_from_a_step_lists_the_steps_to_rerun_and_changes_nothing(app: App, t: Harness, bed: Bed):
+def test_dry_run_of_rewinding_a_flow_only_lists_the_steps_to_rerun(app: App, t: Harness, bed: Bed):
     @app.task(retry=1)
     async def fans_out(flow: AsyncFlow) -> None:
         await asyncio.gather(*(flow.step(list, name="part", key=n) for n in range(3)))
@@ -77,7 +78,7 @@ def test_dry_run_of_a_retry_from_a_step_lists_the_steps_to_rerun_and_changes_not
     assert (job.state, bed.rows("select * from relet.step")) == ("dead", before)
 
 
-def test_retry_from_a_step_is_refused_if_it_would_discard_a_step_that_has_an_undo_task(app: App, t: Harness):
+def test_retry_cannot_repeat_a_finished_step_that_has_an_undo_action(app: App, t: Harness):
     shop = Shop(app)
     shop.breaks(ship=NameError())
     job = shop.order.enqueue()
@@ -95,7 +96,7 @@ def test_retry_from_a_step_is_refused_if_it_would_discard_a_step_that_has_an_und
         app.dead.retry_from(job.id, "ship")
 
 
-def test_retry_from_a_step_is_refused_while_a_child_job_is_unfinished_or_needs_undoing(app: App, t: Harness):
+def test_retry_from_an_earlier_step_is_refused_while_a_child_job_is_unfinished(app: App, t: Harness):
     shop = Shop(app)
     shop.breaks(ship=NameError())
 
@@ -112,7 +113,7 @@ def test_retry_from_a_step_is_refused_while_a_child_job_is_unfinished_or_needs_u
         app.dead.retry_from(job.id, "order")
 
 
-def test_retry_from_a_step_is_refused_until_the_child_workflow_has_been_undone(app: App, t: Harness):
+def test_retry_from_an_earlier_step_is_refused_while_a_child_flow_is_being_undone(app: App, t: Harness):
     shop = Shop(app)
     shop.breaks(ship=NameError())
 
@@ -131,7 +132,7 @@ def test_retry_from_a_step_is_refused_until_the_child_workflow_has_been_undone(a
     assert app.dead.retry_from(job.id, "order") == ["order"]
 
 
-def test_retry_from_a_step_replaces_a_later_child_job_with_one_that_has_the_new_arguments(app: App, t: Harness):
+def test_retrying_a_flow_from_an_earlier_step_creates_a_new_child_job(app: App, t: Harness):
     links = ["old"]
 
     @app.task
@@ -156,7 +157,7 @@ def test_retry_from_a_step_replaces_a_later_child_job_with_one_that_has_the_new_
 
 
 @pytest.mark.parametrize("races", [False, True])
-def test_wait_that_is_repeated_by_a_retry_from_a_step_receives_only_new_events(app: App, t: Harness, races: bool):
+def test_retry_from_an_earlier_step_ignores_events_sent_before_the_retry(app: App, t: Harness, races: bool):
     @app.task(retry=1)
     def asks(flow: Flow) -> str:
         flow.sleep("1h")
@@ -177,7 +178,7 @@ def test_wait_that_is_repeated_by_a_retry_from_a_step_receives_only_new_events(a
     assert job.result(0) == "fresh"
 
 
-def test_retry_from_a_step_loses_no_event_when_the_workflow_iterates_over_events(app: App, t: Harness):
+def test_retry_from_the_middle_of_a_loop_loses_no_events(app: App, t: Harness):
     broken = [True]
 
     @app.task(retry=1)
@@ -199,7 +200,8 @@ def test_retry_from_a_step_loses_no_event_when_the_workflow_iterates_over_events
     assert job.result(0) == list("abcd")
 
 
-def test_undo_finishes_an_interrupted_step_with_the_idempotency_key_of_the_latest_retry(app: App, t: Harness):
+def test_step_keeps_its_idempotency_key_when_an_undo_has_to_rerun_it(app: App, t: Harness):
+    """The step crashed and the flow was cancelled, so the step runs again before it is undone."""
     keys: list[str] = []
     has_undo: list[bool] = []
 
@@ -226,7 +228,7 @@ def test_undo_finishes_an_interrupted_step_with_the_idempotency_key_of_the_lates
 
 
 @postgres_in_ci
-def test_workflow_retried_from_a_step_survives_a_crash_at_any_point(
+def test_retrying_a_flow_from_an_earlier_step_survives_a_crash_at_any_point(
     app: App, t: Harness, monkeypatch: pytest.MonkeyPatch
 ):
     export, work = Export(app), t._work_with_faults

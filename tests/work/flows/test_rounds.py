@@ -57,9 +57,8 @@ def undone_flow(t: Harness, payments: Payments) -> Job[Any]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("amounts", [[100], [7]], ids=["same step", "other step"])
-def test_workflow_retried_after_an_undo_refunds_only_its_new_payments_when_undone_again(
-    app: App, t: Harness, payments: Payments, amounts: list[int]
-):
+def test_second_undo_of_a_flow_does_not_repeat_the_first(app: App, t: Harness, payments: Payments, amounts: list[int]):
+    """The flow was undone, retried and failed again. Only the steps of the retry are reversed."""
     job = undone_flow(t, payments)
     payments.amounts = amounts
     app.dead.retry(job.id)
@@ -67,9 +66,7 @@ def test_workflow_retried_after_an_undo_refunds_only_its_new_payments_when_undon
     assert (payments.refunded, row(app, undo_job(app, job)).state) == (amounts, "succeeded")
 
 
-def test_workflow_retried_after_an_undo_waits_for_a_new_event_instead_of_using_an_old_one(
-    app: App, t: Harness, payments: Payments
-):
+def test_retry_of_an_undone_flow_ignores_events_sent_before_the_retry(app: App, t: Harness, payments: Payments):
     job = undone_flow(t, payments)
     t.advance("1s")
     app.emit("approved")
@@ -84,9 +81,8 @@ def test_workflow_retried_after_an_undo_waits_for_a_new_event_instead_of_using_a
     assert row(app, job).state == "dead"
 
 
-def test_workflow_that_fails_again_after_a_retry_cannot_be_deleted_until_its_new_steps_are_undone(
-    app: App, t: Harness, bed: Bed, payments: Payments
-):
+def test_flow_cannot_be_deleted_until_its_latest_run_is_undone(app: App, t: Harness, bed: Bed, payments: Payments):
+    """The flow was undone once already, but was then retried and failed again."""
     job, store = undone_flow(t, payments), bed.open()
     payments.error = KeyError()
     app.dead.retry(job.id)
@@ -99,9 +95,11 @@ def test_workflow_that_fails_again_after_a_retry_cannot_be_deleted_until_its_new
 
 
 @pytest.mark.parametrize("resolved", [False, True])
-def test_cleanup_keeps_the_undo_job_of_a_failed_workflow_that_is_unresolved_or_recently_resolved(
+def test_cleanup_of_old_jobs_keeps_a_failed_flow_undoable(
     app: App, t: Harness, bed: Bed, payments: Payments, resolved: bool
 ):
+    """The dead letter is either unresolved or was resolved recently."""
+
     @app.task(retry=1)
     def pays_in_child(flow: Flow) -> None:
         flow.run(app.tasks["pay"].call(1))

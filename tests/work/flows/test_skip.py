@@ -73,7 +73,7 @@ def test_only_a_pending_sleep_or_a_wait_with_a_timeout_can_be_skipped(app: App, 
 
 
 @pytest.mark.slow
-def test_running_flow_notices_that_its_wait_was_skipped(app: App, t: Harness):
+def test_running_flow_wakes_up_when_an_operator_skips_its_sleep(app: App, t: Harness):
     @app.task
     async def busy(flow: AsyncFlow) -> None:
         slept = asyncio.Event()
@@ -98,7 +98,7 @@ def test_running_flow_notices_that_its_wait_was_skipped(app: App, t: Harness):
 
 
 @postgres_in_ci
-def test_workflow_whose_waits_are_all_skipped_survives_a_crash_at_any_point(
+def test_flow_survives_a_crash_while_an_operator_skips_its_waiting_steps(
     app: App, t: Harness, monkeypatch: pytest.MonkeyPatch
 ):
     @app.task

@@ -18,9 +18,7 @@ from tests.work.flows.queries import steps, undo_job
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["plain", "async"])
-def test_job_started_by_a_workflow_is_enqueued_exactly_once_wherever_the_workflow_crashes(
-    app: App, t: Harness, kind: str
-):
+def test_job_started_by_a_flow_is_enqueued_exactly_once_wherever_the_flow_crashes(app: App, t: Harness, kind: str):
     sent: list[str] = []
 
     @app.task
@@ -49,7 +47,9 @@ def test_job_started_by_a_workflow_is_enqueued_exactly_once_wherever_the_workflo
     assert t.crash_everywhere(plain if kind == "plain" else concurrent, reset=sent.clear, check=check) > 12
 
 
-def test_job_started_by_a_workflow_outlives_the_workflow_and_may_share_its_ordering_key(app: App, t: Harness):
+def test_job_started_by_a_flow_survives_the_flows_cancellation(app: App, t: Harness):
+    """It may have the same order key as the flow."""
+
     @app.task
     def mail() -> str:
         return "sent"
@@ -68,7 +68,7 @@ def test_job_started_by_a_workflow_outlives_the_workflow_and_may_share_its_order
     assert (undo_job(app, job).state, app.job(started[0]).result(0)) == ("succeeded", "sent")
 
 
-def test_starting_a_duplicate_job_from_a_workflow_returns_the_same_existing_job_on_every_replay(app: App, t: Harness):
+def test_flow_that_starts_a_duplicate_job_gets_the_existing_job(app: App, t: Harness):
     @app.task(unique="index")
     def reindex() -> None: ...
 
@@ -87,9 +87,7 @@ def test_starting_a_duplicate_job_from_a_workflow_returns_the_same_existing_job_
 
 
 @pytest.mark.parametrize("caught", [True, False])
-def test_unique_conflict_in_a_workflow_is_raised_again_on_replay_but_not_after_a_manual_retry(
-    app: App, t: Harness, caught: bool
-):
+def test_duplicate_job_error_in_a_flow_is_replayed_until_a_manual_retry(app: App, t: Harness, caught: bool):
     @app.task(unique="index", on_conflict="raise")
     def reindex() -> None: ...
 
@@ -116,7 +114,7 @@ def test_unique_conflict_in_a_workflow_is_raised_again_on_replay_but_not_after_a
     assert (outcome, started != holder.id, app.job(started).state) == ("started", True, "succeeded")
 
 
-def test_saving_the_same_job_start_of_a_workflow_twice_enqueues_no_second_job(app: App, t: Harness, bed: Bed):
+def test_saving_a_flow_step_twice_does_not_enqueue_a_duplicate_job(app: App, t: Harness, bed: Bed):
     @app.task(unique="index")
     def reindex() -> None: ...
 
@@ -143,7 +141,7 @@ def test_saving_the_same_job_start_of_a_workflow_twice_enqueues_no_second_job(ap
 
 
 @one_engine
-def test_workflow_fails_if_it_starts_a_job_with_its_own_task_and_unique_key(app: App, t: Harness):
+def test_unique_flow_fails_if_it_starts_a_duplicate_of_itself(app: App, t: Harness):
     @app.task(unique="subscription", retry=1)
     def subscription(flow: Flow, month: int) -> str:
         try:
@@ -159,9 +157,7 @@ def test_workflow_fails_if_it_starts_a_job_with_its_own_task_and_unique_key(app:
 
 
 @pytest.mark.parametrize("where", ["in a step", "between steps"])
-def test_job_that_a_workflow_enqueues_with_its_own_unique_key_runs_once_after_the_workflow(
-    app: App, t: Harness, where: str
-):
+def test_unique_flow_can_enqueue_its_own_next_run(app: App, t: Harness, where: str):
     months: list[int] = []
 
     @app.task(unique="subscription")
@@ -181,7 +177,7 @@ def test_job_that_a_workflow_enqueues_with_its_own_unique_key_runs_once_after_th
 
 @one_engine
 @pytest.mark.parametrize("many", [False, True])
-def test_error_for_a_step_that_returns_a_job_handle_suggests_the_flow_start_method(app: App, t: Harness, many: bool):
+def test_step_that_returns_a_job_handle_fails_with_a_hint_on_how_to_start_jobs(app: App, t: Harness, many: bool):
     @app.task
     def mail() -> None: ...
 
@@ -195,7 +191,7 @@ def test_error_for_a_step_that_returns_a_job_handle_suggests_the_flow_start_meth
     assert "write flow.start(task.call(…))" in app.dead.get(job.id).error
 
 
-def test_workflow_can_start_a_job_of_another_task_with_the_same_unique_key(app: App, t: Harness):
+def test_flow_can_start_a_different_task_that_uses_the_same_unique_key(app: App, t: Harness):
     @app.task(unique="order:7")
     def mail() -> str:
         return "sent"

@@ -70,7 +70,7 @@ def consistent_store(t: Harness, bed: Bed) -> Iterator[None]:
 
 
 @each_key
-def test_new_workflow_with_the_same_key_waits_until_the_cancelled_one_has_been_undone(app: App, t: Harness, keys: str):
+def test_new_flow_waits_until_its_cancelled_predecessor_is_undone(app: App, t: Harness, keys: str):
     sites = Sites(app, **KEYS[keys])
     old = sites.provision.enqueue("old", "wait")
     t.run_until_idle()
@@ -87,7 +87,7 @@ def test_new_workflow_with_the_same_key_waits_until_the_cancelled_one_has_been_u
 
 @pytest.mark.slow
 @pytest.mark.parametrize("keys", ["unique", "order"])
-def test_new_workflow_with_the_same_key_waits_for_the_undo_wherever_the_old_one_was_interrupted(
+def test_duplicate_flow_waits_for_the_undo_wherever_the_original_is_cancelled(
     app: App, t: Harness, keys: str, monkeypatch: pytest.MonkeyPatch
 ):
     sites = Sites(app, **KEYS[keys])
@@ -110,9 +110,7 @@ def test_new_workflow_with_the_same_key_waits_for_the_undo_wherever_the_old_one_
 
 
 @pytest.mark.parametrize("on_dead", ["hold", "continue", "skipped"])
-def test_later_ordered_jobs_wait_for_the_undo_of_a_rejected_workflow_even_if_set_to_continue(
-    app: App, t: Harness, bed: Bed, on_dead: str
-):
+def test_next_ordered_job_waits_until_the_failed_flow_is_undone(app: App, t: Harness, bed: Bed, on_dead: str):
     sites = Sites(app, order="site", order_on_dead="continue" if on_dead == "continue" else "hold")
     old, new = app.enqueue_many([sites.provision.call("old", "reject"), sites.provision.call("new")])
     t.run_until_idle()
@@ -128,9 +126,8 @@ def test_later_ordered_jobs_wait_for_the_undo_of_a_rejected_workflow_even_if_set
 
 
 @pytest.mark.parametrize("on_dead", ["hold", "continue"])
-def test_failed_undo_blocks_later_ordered_jobs_only_if_a_failure_of_its_workflow_would(
-    app: App, t: Harness, on_dead: str
-):
+def test_failed_undo_can_block_the_next_ordered_job(app: App, t: Harness, on_dead: str):
+    """It does so with `order_on_dead="hold"`, and not with "continue"."""
     sites = Sites(app, **KEYS["both"], order_on_dead=on_dead)
     sites.can_delete = False
     old = sites.provision.enqueue("old", "wait")
@@ -146,7 +143,7 @@ def test_failed_undo_blocks_later_ordered_jobs_only_if_a_failure_of_its_workflow
     assert sites.effects[1:] == ["delete old", "create new"][:: 1 if on_dead == "hold" else -1]
 
 
-def test_manual_undo_of_a_workflow_is_refused_while_another_job_has_its_unique_key(app: App, t: Harness):
+def test_flow_cannot_be_undone_while_another_job_holds_its_unique_key(app: App, t: Harness):
     sites = Sites(app, unique="site")
     old = sites.provision.enqueue("old", "bug")
     t.run_until_idle()
@@ -168,7 +165,7 @@ def test_manual_undo_of_a_workflow_is_refused_while_another_job_has_its_unique_k
     assert sites.effects[2:] == ["delete new", "delete old", "create last"]
 
 
-def test_failed_undo_cannot_be_retried_while_a_new_workflow_has_the_same_unique_key(app: App, t: Harness):
+def test_undo_cannot_be_retried_while_a_new_flow_holds_the_unique_key(app: App, t: Harness):
     sites = Sites(app, unique="site")
     sites.can_delete = False
     old = sites.provision.enqueue("old", "reject")
@@ -182,9 +179,10 @@ def test_failed_undo_cannot_be_retried_while_a_new_workflow_has_the_same_unique_
 
 
 @pytest.mark.parametrize(("keys", "on_dead"), [("both", "hold"), ("order", "continue")])
-def test_manual_undo_runs_before_later_ordered_jobs_only_if_the_failed_workflow_was_blocking_them(
+def test_undo_runs_before_the_jobs_that_wait_behind_its_failed_flow(
     app: App, t: Harness, bed: Bed, keys: str, on_dead: str
 ):
+    """If the flow does not block its order key, its undo job waits behind those jobs."""
     sites = Sites(app, **KEYS[keys], order_on_dead=on_dead)
     old = sites.provision.enqueue("old", "bug")
     t.run_until_idle()
@@ -199,7 +197,7 @@ def test_manual_undo_runs_before_later_ordered_jobs_only_if_the_failed_workflow_
     assert sites.effects[1:] == ["delete old", "create new"][:: 1 if on_dead == "hold" else -1]
 
 
-def test_undo_task_with_the_ordering_key_of_its_workflow_runs_before_the_next_ordered_job(app: App, t: Harness):
+def test_undo_action_runs_before_the_next_job_with_the_same_order_key(app: App, t: Harness):
     sites = Sites(app, order="site", undo_order="site")
     old, _ = app.enqueue_many([sites.provision.call("old", "wait"), sites.provision.call("new")])
     t.run_until_idle()
@@ -211,7 +209,7 @@ def test_undo_task_with_the_ordering_key_of_its_workflow_runs_before_the_next_or
 
 @one_engine
 @pytest.mark.slow
-def test_new_workflow_waits_for_the_undo_even_if_the_cancelled_one_has_many_dependent_jobs(app: App, t: Harness):
+def test_many_dependent_jobs_do_not_let_a_duplicate_flow_start_before_the_undo(app: App, t: Harness):
     sites = Sites(app, **KEYS["both"])
 
     @app.task
@@ -227,7 +225,7 @@ def test_new_workflow_waits_for_the_undo_even_if_the_cancelled_one_has_many_depe
     assert sites.effects == ["create old", "delete old", "create new"]
 
 
-def test_new_workflow_does_not_deadlock_with_an_undo_that_is_ordered_after_it(app: App, t: Harness):
+def test_undoing_a_cancelled_flow_does_not_deadlock_with_a_new_flow(app: App, t: Harness):
     sites = Sites(app, unique="site", undo_order="dns")
     old = sites.provision.enqueue("old", "wait")
     t.run_until_idle()
@@ -240,7 +238,7 @@ def test_new_workflow_does_not_deadlock_with_an_undo_that_is_ordered_after_it(ap
 
 
 @pytest.mark.parametrize("keys", ["unique", "order"])
-def test_new_workflow_with_the_same_key_also_waits_until_child_workflows_are_undone(app: App, t: Harness, keys: str):
+def test_new_flow_waits_until_the_nested_flows_of_the_cancelled_one_are_undone(app: App, t: Harness, keys: str):
     sites = Sites(app)
 
     @app.task(**KEYS[keys])
@@ -260,7 +258,7 @@ def test_new_workflow_with_the_same_key_also_waits_until_child_workflows_are_und
     assert sites.effects == ["create old", "delete old", "create new"]
 
 
-def test_undo_does_not_deadlock_when_a_childs_undo_task_has_the_parents_ordering_key(app: App, t: Harness):
+def test_undoing_a_child_flow_does_not_deadlock_with_its_parent_flow(app: App, t: Harness):
     sites = Sites(app, undo_order="site")
 
     @app.task(order="site")

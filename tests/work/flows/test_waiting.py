@@ -51,7 +51,7 @@ def test_flow_receives_the_first_event_emitted_after_it_was_enqueued_and_no_earl
 
 
 @pytest.mark.slow
-def test_event_emitted_before_the_timeout_is_received_even_if_the_flow_resumes_much_later(
+def test_event_sent_in_time_is_received_even_if_the_flow_resumes_after_the_timeout(
     app: App, t: Harness, asks: Task[[], str]
 ):
     late = asks.enqueue()
@@ -66,7 +66,7 @@ def test_event_emitted_before_the_timeout_is_received_even_if_the_flow_resumes_m
 
 
 @pytest.mark.slow
-def test_workflow_skips_an_event_whose_value_has_the_wrong_type(app: App, t: Harness, asks: Task[[], str]):
+def test_flow_skips_an_event_whose_value_has_the_wrong_type(app: App, t: Harness, asks: Task[[], str]):
     job = asks.enqueue()
     app.emit("approved", "yes")
     t.run_until_idle()
@@ -92,9 +92,7 @@ def test_event_commits_or_rolls_back_with_enclosing_transaction(app: App, t: Har
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bed", ["postgres"], indirect=True)
-def test_event_emitted_before_a_flow_waits_but_committed_afterwards_still_wakes_the_flow(
-    t: Harness, asks: Task[[], str], bed: Bed
-):
+def test_flow_does_not_miss_an_event_whose_transaction_commits_late(t: Harness, asks: Task[[], str], bed: Bed):
     job = asks.enqueue()
     t.advance("1s")
     with App(bed.url) as other, psycopg.connect(bed.url) as conn, conn.transaction():
@@ -135,7 +133,7 @@ def test_event_wakes_all_waiting_flows_even_if_that_takes_several_transactions(
 
 
 @pytest.mark.parametrize("limit", [2, 3, 4])
-def test_maintenance_delivers_an_event_to_all_waiting_flows_whatever_its_batch_size(
+def test_event_reaches_all_waiting_flows_even_when_delivered_in_small_batches(
     app: App, t: Harness, asks: Task[[], str], bed: Bed, limit: int
 ):
     jobs = [asks.enqueue() for _ in range(3)]
@@ -153,9 +151,9 @@ def test_maintenance_delivers_an_event_to_all_waiting_flows_whatever_its_batch_s
 
 
 @pytest.mark.slow
-def test_flow_waiting_for_many_child_jobs_wakes_once_and_gets_all_results_even_if_one_was_deleted(
-    app: App, t: Harness, bed: Bed
-):
+def test_flow_waiting_for_many_children_wakes_once_with_all_their_results(app: App, t: Harness, bed: Bed):
+    """One child is deleted before the flow wakes."""
+
     @app.task(queue="other")
     def square(n: int) -> tuple[int, int]:
         return n, n * n
@@ -218,9 +216,7 @@ def test_retrying_a_flow_reruns_only_the_child_jobs_that_did_not_succeed(app: Ap
 
 
 @pytest.mark.slow
-def test_flow_waits_to_enqueue_a_child_job_while_its_queue_is_closed_or_its_unique_key_is_in_use(
-    app: App, t: Harness, bed: Bed
-):
+def test_flow_waits_until_its_child_job_can_be_enqueued(app: App, t: Harness, bed: Bed):
     @app.task(queue="other", unique="one")
     def child(word: str) -> str:
         return word
@@ -241,9 +237,7 @@ def test_flow_waits_to_enqueue_a_child_job_while_its_queue_is_closed_or_its_uniq
     assert job.result(0) == "mine"
 
 
-def test_maintenance_wakes_a_flow_whose_child_job_was_finished_by_an_older_worker_version(
-    app: App, t: Harness, bed: Bed
-):
+def test_maintenance_wakes_a_flow_that_missed_the_result_of_its_child_job(app: App, t: Harness, bed: Bed):
     @app.task
     def child() -> int:
         return 7
@@ -284,9 +278,7 @@ def test_event_reaches_waiting_flow_after_clock_is_set_back(app: App, t: Harness
     assert (t.run_until_idle(), steps(app, job)["approved"].state) == (1, "done")
 
 
-def test_flow_that_is_not_yet_waiting_receives_an_event_emitted_after_the_clock_is_set_back(
-    app: App, t: Harness, bed: Bed, asks: Task[[], str]
-):
+def test_setting_the_clock_back_does_not_make_a_flow_miss_an_event(app: App, t: Harness, bed: Bed, asks: Task[[], str]):
     job = asks.enqueue()
     bed.jump(-DAY)
     assert app.emit("approved", Approval("ann")) == 0
@@ -295,7 +287,9 @@ def test_flow_that_is_not_yet_waiting_receives_an_event_emitted_after_the_clock_
 
 
 @pytest.mark.slow
-def test_sleeping_flow_blocks_jobs_with_its_ordering_key_and_cannot_start_a_child_with_that_key(app: App, t: Harness):
+def test_sleeping_flow_still_blocks_jobs_with_its_order_key(app: App, t: Harness):
+    """For that reason it cannot run a child with that key."""
+
     @app.task(order="ann")
     def behind() -> None: ...
 
@@ -313,7 +307,7 @@ def test_sleeping_flow_blocks_jobs_with_its_ordering_key_and_cannot_start_a_chil
 
 @pytest.mark.slow
 @pytest.mark.parametrize("conflict", [{"on_conflict": "replace"}, {"debounce": "1s"}], ids=str)
-def test_child_job_of_a_flow_is_not_replaced_by_a_new_job_with_the_same_unique_key(app: App, t: Harness, conflict: Any):
+def test_duplicate_job_cannot_replace_a_job_that_a_flow_is_awaiting(app: App, t: Harness, conflict: Any):
     @app.task(unique="one", **conflict)
     def render(n: int) -> int:
         return n

@@ -62,7 +62,7 @@ def sales(app: App) -> tuple[int, int]:
 @pytest.mark.parametrize(
     "kinds", [("thread", "loop"), pytest.param(("process", "loop in a process"), marks=pytest.mark.slow)]
 )
-def test_workflows_can_finish_or_be_undone_with_every_executor(shop: App, kinds: tuple[str, ...]):
+def test_flows_can_finish_or_be_undone_with_every_executor(shop: App, kinds: tuple[str, ...]):
     with shop.worker():
         jobs = {worker_app.FLOWS[kind].enqueue(): go for kind in kinds for go in (True, False)}
         until(lambda: all(f"go:{job.id}" in steps(shop, job) for job in jobs))
@@ -181,7 +181,7 @@ def test_step_result_that_the_store_rejects_fails_only_its_own_flow(app: App):
 
 
 @pytest.mark.slow
-def test_workflow_always_wakes_when_an_event_is_emitted_just_as_it_starts_to_wait(app: App):
+def test_flow_always_wakes_when_an_event_is_emitted_just_as_it_starts_to_wait(app: App):
     @app.task
     async def waits(flow: AsyncFlow, n: int) -> int:
         emitters.append(threading.Timer(n % 10 / 2000, app.emit, (f"go:{n}", n)))
@@ -197,7 +197,7 @@ def test_workflow_always_wakes_when_an_event_is_emitted_just_as_it_starts_to_wai
         emitter.join()
 
 
-def test_flow_values_are_encrypted_and_undo_survives_key_rotation(app: App, url: str):
+def test_encrypted_flow_can_be_undone_after_key_rotation(app: App, url: str):
     app.settings = app.settings.override({"keys": "o" * 43})
     undone: list[str] = []
 
@@ -253,7 +253,7 @@ def test_sys_exit_in_step_fails_step_without_stopping_event_loop(app: App):
 
 
 @pytest.mark.slow
-def test_workflow_that_cannot_be_suspended_lets_its_child_jobs_run_in_its_worker_slot(app: App):
+def test_flow_that_uses_a_semaphore_does_not_deadlock_a_single_slot_worker(app: App):
     @app.task(order="printer")
     async def convert(n: int) -> int:
         return n

@@ -74,9 +74,7 @@ def test_context_exposes_the_task_name_queue_attempt_and_id_of_the_running_job(c
     assert ctx.idempotency_key == str(ctx.job_id)
 
 
-def test_lease_reports_its_remaining_time_and_checking_an_expired_lease_raises(
-    ctx: Context, backend: FakeBackend
-) -> None:
+def test_lease_check_raises_once_the_lease_has_expired(ctx: Context, backend: FakeBackend) -> None:
     assert ctx.lease.remaining == 5.0
     assert ctx.lease.expires_at == datetime.fromtimestamp(1_700_000_005, UTC)
     ctx.lease.check()
@@ -177,9 +175,7 @@ def test_getting_the_current_context_outside_a_running_task_raises(ctx: Context)
         current()
 
 
-def test_worker_shutdown_sets_the_stopping_flag_of_a_task_before_its_cancelled_flag(
-    ctx: Context, backend: FakeBackend
-) -> None:
+def test_task_learns_of_a_worker_shutdown_before_it_is_cancelled(ctx: Context, backend: FakeBackend) -> None:
     assert (ctx.stopping, ctx.cancelled) == (False, False)
     backend.leaving = "the worker was stopping"
     assert (ctx.stopping, ctx.cancelled) == (True, False)

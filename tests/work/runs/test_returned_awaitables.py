@@ -51,9 +51,7 @@ def test_timeout_cancels_awaitable_returned_by_sync_task(any_sandbox: Sandbox) -
 @pytest.mark.slow
 @pytest.mark.parametrize("form", [*returned.FORMS])
 @pytest.mark.parametrize("on_a_loop", [False, True])
-def test_awaitable_returned_by_a_task_is_also_awaited_by_run_now_and_by_the_test_harness(
-    form: str, on_a_loop: bool, tmp_path: Any
-) -> None:
+def test_run_now_and_the_test_harness_await_a_returned_awaitable(form: str, on_a_loop: bool, tmp_path: Any) -> None:
     app = App("sqlite:///:memory:")
     task = app.task(name="double")(returned.FORMS[form])
     ledger = tmp_path / "ledger"
@@ -86,9 +84,7 @@ def test_running_a_task_inline_fails_if_the_task_returns_a_generator() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("yields", [False, True])
-def test_always_running_task_may_return_a_coroutine_but_fails_if_it_returns_a_generator(
-    tmp_path: Path, yields: bool
-) -> None:
+def test_always_running_task_may_return_a_coroutine_but_not_a_generator(tmp_path: Path, yields: bool) -> None:
     passed: list[int] = []
 
     async def poll() -> None:

@@ -29,7 +29,7 @@ def claim_of(task: str) -> Claim:
     return Claim(IDS.job(), 1, task, "default", -1, 1, 0, Counters(), "{}", None, 0, 0, None)
 
 
-def test_finished_job_reports_its_tokens_and_cost_along_with_the_running_total_of_the_worker():
+def test_worker_reports_tokens_and_cost_per_job_and_in_total():
     heard = Recorder()
     ledger = UsageTotals(heard)
     for n in range(3):

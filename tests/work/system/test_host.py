@@ -13,7 +13,7 @@ def work(seconds: float) -> None:
         pass
 
 
-def test_stalled_thread_is_blamed_on_the_gil_only_if_the_process_used_cpu_during_the_stall() -> None:
+def test_stall_detector_blames_the_gil_only_if_the_process_was_busy() -> None:
     clock = ManualClock()
     pulse = StallDetector(clock, 50 * MS)
     clock.advance(100 * MS)

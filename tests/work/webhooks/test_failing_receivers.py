@@ -100,7 +100,7 @@ def test_webhook_is_disabled_after_failing_continuously_for_configured_time(send
 
 @pytest.mark.slow
 @pytest.mark.parametrize("sender", [{"webhook_patience": "0s"}], indirect=True)
-def test_only_410_gone_disables_webhook_when_failure_time_limit_is_off(sender: Sender, receiver: Receiver) -> None:
+def test_webhook_without_a_failure_limit_is_disabled_only_by_http_410(sender: Sender, receiver: Receiver) -> None:
     for _ in range(3):
         sender.send()
         sender.harness.play(3 * DAY / 1_000_000)
