@@ -56,6 +56,11 @@ func (e *ResponseError) temporary() bool {
 	return e.Status < 400 || e.Status >= 500 || e.Kind == "in-progress"
 }
 
+// invalid reports whether Relet refused the content of a request, and not its sender.
+func (e *ResponseError) invalid() bool {
+	return e.Kind == "usage" || e.Kind == "payload"
+}
+
 // apiEndpoint is one route of the server, with the headers for its requests.
 type apiEndpoint struct {
 	url    string

@@ -115,14 +115,14 @@ func (o EnqueueOptions) encode(task string, args any) ([]byte, error) {
 	if !o.At.IsZero() {
 		at = o.At.UTC().Format("2006-01-02T15:04:05.999999Z")
 	}
-	encodedArgs, err := json.Marshal(args)
+	encodedArgs, err := marshalExactly(args)
 	if err != nil {
 		return nil, err
 	}
 	if string(encodedArgs) == "null" {
 		encodedArgs = nil
 	}
-	return json.Marshal(struct {
+	return marshalExactly(struct {
 		EnqueueOptions
 		Task     string          `json:"task"`
 		Args     json.RawMessage `json:"args,omitempty"`

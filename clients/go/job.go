@@ -42,6 +42,9 @@ type JobParent struct {
 type TaskFunc func(ctx context.Context, job Job) (any, error)
 
 // Typed adapts a function that takes its arguments as a struct. Arguments that do not fit the struct fail the attempt.
+//
+// An argument for which the struct has no field is ignored. To add a parameter to a task, therefore update all of its
+// workers before you declare the parameter on the server.
 func Typed[Args, Result any](task func(ctx context.Context, args Args, job Job) (Result, error)) TaskFunc {
 	return func(ctx context.Context, job Job) (any, error) {
 		var args Args

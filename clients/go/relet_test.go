@@ -151,6 +151,42 @@ func TestResultsAndFailuresAreReported(t *testing.T) {
 	}
 }
 
+type hexText string
+
+func (h *hexText) MarshalText() ([]byte, error) { return fmt.Appendf(nil, "%x", string(*h)), nil }
+
+func TestStringWithInvalidUTF8IsRefused(t *testing.T) {
+	const latin1 = "caf\xe9"
+	type inner struct{ Names []any }
+	client := serve(t, func([]byte, http.Header) *reply { return &reply{201, `{"id": "7"}`} })
+	for _, value := range []any{latin1, map[string]int{latin1: 1}, map[int]string{1: latin1}, struct{ *inner }{&inner{[]any{latin1}}}} {
+		script{tasks: []TaskFunc{returns(value, nil)}}.expect(context.Background(), t,
+			"retry=false aborted=false the result cannot be sent: a string is not valid UTF-8")
+		if _, err := client.Enqueue(context.Background(), "t", value, EnqueueOptions{}); err == nil {
+			t.Errorf("%v was enqueued", value)
+		}
+	}
+	if _, err := client.Enqueue(context.Background(), "t", nil, EnqueueOptions{Unique: latin1}); err == nil {
+		t.Error("the unique key was accepted")
+	}
+}
+
+func TestReplacementCharacterAndInvalidBytesThatAreNotSentAsTextAreAccepted(t *testing.T) {
+	type record struct {
+		*record
+		Text    string
+		Raw     json.RawMessage
+		Bytes   []byte
+		Hex     hexText
+		Missing any
+		Skipped string `json:"-"`
+		private string
+	}
+	value := &record{nil, "\ufffd", []byte(`"\ufffd"`), []byte("\xe9"), "\xe9", nil, "\xe9", "\xe9"}
+	value.record = value
+	script{tasks: []TaskFunc{returns(value, nil)}}.expect(context.Background(), t, `{"Text":`)
+}
+
 func TestAnswersOfAProxyAndAnOutageDoNotEndTheWorker(t *testing.T) {
 	failures := []*reply{{404, "no backend"}, {200, "{}"}, {403, "<html>"}, problem(503, "store"), nil}
 	script{tasks: []TaskFunc{returns(7, nil)}, intercept: func(request workRequest, _ int, _ *workAnswer) (next *reply) {
@@ -169,6 +205,31 @@ func TestOnlyAResultThatIsTooLargeByItselfFailsAtA413(t *testing.T) {
 		}
 		return nil
 	}}.expect(context.Background(), t, `"x`, `"x`, `"x`, "retry=false aborted=false the result is too large")
+}
+
+func TestOnlyTheJobWithAnInvalidReportFailsAtA400(t *testing.T) {
+	tasks := []TaskFunc{returns(1, nil), returns("bad", nil), returns(2, nil), returns(nil, errors.New("bad")), returns(3, nil)}
+	refused := "retry=false aborted=false the task has run, but the server refused its result or error: is usage"
+	script{tasks: tasks, intercept: func(request workRequest, _ int, _ *workAnswer) *reply {
+		if text, _ := json.Marshal(request.Done); strings.Contains(string(text), "bad") {
+			return problem(400, "usage")
+		}
+		return nil
+	}}.expect(context.Background(), t, "1", refused, "2", refused, "3")
+}
+
+func TestA400ThatNoReportCausedEndsTheWorker(t *testing.T) {
+	for _, task := range []TaskFunc{returns(1, nil), untilAborted} {
+		_, err := script{tasks: []TaskFunc{task}, intercept: func(request workRequest, _ int, _ *workAnswer) *reply {
+			if request.Cursor != "" {
+				return problem(400, "usage")
+			}
+			return nil
+		}}.run(context.Background(), t)
+		if response := new(ResponseError); !errors.As(err, &response) || response.Status != 400 {
+			t.Errorf("got %v", err)
+		}
+	}
 }
 
 func TestRefusalEndsTheWorkerAndAbortsItsRuns(t *testing.T) {

@@ -25,6 +25,9 @@ type runReport struct {
 	Stack   string          `json:"stack,omitempty"`
 	Retry   any             `json:"retry,omitempty"`
 	Aborted bool            `json:"aborted,omitempty"`
+
+	// replacesInvalid marks the substitute for a report that the server refused as invalid.
+	replacesInvalid bool
 }
 
 // key names the run in the fields "leases" and "abandoned".
@@ -77,7 +80,7 @@ func executeJob(ctx context.Context, task TaskFunc, job Job, send func(runReport
 		return
 	}
 	retry = false // The work is done, and another attempt would only repeat it.
-	encoded, err := json.Marshal(result)
+	encoded, err := marshalExactly(result)
 	if err == nil && len(encoded) > maxReportBytes {
 		err = fmt.Errorf("the result is too large (%d bytes)", len(encoded))
 	}
@@ -140,4 +143,21 @@ func (o *reportOutbox) shrink(batch []runReport, tooLarge bool) {
 	} else if len(batch) == 1 && tooLarge {
 		o.reports[0] = batch[0].shortened()
 	}
+}
+
+// isolateInvalid handles a request that the server refused as invalid. It halves the batch until one report is left,
+// and replaces that report with a permanent failure. It returns false if no report can be the cause of the refusal.
+func (o *reportOutbox) isolateInvalid(batch []runReport, detail string) bool {
+	if len(batch) > 1 {
+		o.shrink(batch, false)
+		return true
+	}
+	if len(batch) == 0 || batch[0].replacesInvalid {
+		return false
+	}
+	detail = strings.TrimSuffix(detail, " Nothing was done.") // That is true of the request, but not of the job.
+	message := fmt.Sprintf("the task has run, but the server refused its result or error: %.500s", detail)
+	o.reports[0] = batch[0].failed(message, false, batch[0].Aborted)
+	o.reports[0].replacesInvalid = true
+	return true
 }

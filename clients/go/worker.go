@@ -188,6 +188,14 @@ func (w *workerLoop) exchange() (*workAnswer, error) {
 		}
 		response := &ResponseError{}
 		errors.As(err, &response)
+		if response.invalid() {
+			w.mutex.Lock()
+			changed := w.outbox.isolateInvalid(w.request.Done, response.Detail)
+			w.mutex.Unlock()
+			if changed {
+				continue // A refused request does not renew the lease, so the next one must not wait.
+			}
+		}
 		tooLarge := response.Status == http.StatusRequestEntityTooLarge
 		if response.Kind != "" && !response.temporary() && !tooLarge {
 			return nil, fmt.Errorf("the server refused this worker (%d): %w", response.Status, err)

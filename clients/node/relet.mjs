@@ -2,7 +2,7 @@
 // relet.d.mts documents the functions and their options.
 import { randomUUID } from "node:crypto";
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
-import { format } from "node:util";
+import { format, types } from "node:util";
 
 const DEFAULT_SERVER = "http://127.0.0.1:8700";
 const DEFAULT_GRACE_S = 30;
@@ -165,6 +165,8 @@ class Worker {
         return answer;
       } catch (error) {
         if (this.#request.signal.aborted) continue;
+        // A refused request does not renew the lease, so the next one must not wait.
+        if (isInvalid(error) && this.#outbox.isolateInvalid(reports, error.message)) continue;
         if (isRefusal(error) && error.status !== 413) {
           const { status, kind, message } = error;
           throw new ReletError(`relet: the server refused this worker (${status}): ${message}`, { status, kind });
@@ -266,6 +268,8 @@ class Run {
 
 /** The outcome of a run as JSON. The constructor throws if the result cannot be sent. */
 class Report {
+  replacesInvalid = false;
+
   constructor({ job, claim }, { result, ...failure }) {
     if (["function", "symbol"].includes(typeof result)) throw new TypeError(`JSON cannot represent a ${typeof result}`);
     this.fields = { job, claim, ...failure };
@@ -281,6 +285,14 @@ class Report {
     const outcome =
       error === undefined ? { error: tooLarge, retry: false } : { error: error.slice(0, 500), retry, aborted };
     return new Report({ job, claim }, outcome);
+  }
+
+  /** Returns a permanent failure as the substitute for a report that the server refused as invalid. */
+  refused(detail) {
+    const { job, claim, aborted } = this.fields;
+    const reason = detail.replace(/ Nothing was done\.$/, ""); // That is true of the request, but not of the job.
+    const error = `the task has run, but the server refused its result or error: ${reason.slice(0, 500)}`;
+    return Object.assign(new Report({ job, claim }, { error, retry: false, aborted }), { replacesInvalid: true });
   }
 }
 
@@ -312,6 +324,17 @@ class Outbox {
   shrink(batch, isTooLarge) {
     if (batch.length > 1) this.#maxBytes = batch.reduce((bytes, report) => bytes + report.bytes, 0) / 2;
     else if (batch.length && isTooLarge) this.#reports[0] = batch[0].shortened();
+  }
+
+  /**
+   * Handles a request that the server refused as invalid. It halves the batch until one report is left, and replaces
+   * that report. Returns false if no report can be the cause of the refusal.
+   */
+  isolateInvalid(batch, detail) {
+    if (batch.length > 1) this.shrink(batch, false);
+    else if (batch.length && !batch[0].replacesInvalid) this.#reports[0] = batch[0].refused(detail);
+    else return false;
+    return true;
   }
 }
 
@@ -406,6 +429,11 @@ function isRefusal({ status, kind }) {
   return Boolean(kind) && kind !== "in-progress" && !isTemporary(status);
 }
 
+/** Returns whether Relet refused the content of a request, and not its sender. */
+function isInvalid({ kind }) {
+  return kind === "usage" || kind === "payload";
+}
+
 function isTemporary(status) {
   return status === 408 || status === 429 || status >= 500;
 }
@@ -444,17 +472,41 @@ function decodeJson(text) {
 
 /** Encodes a value as JSON. Throws TypeError for the values that JSON.stringify would replace by null or {}. */
 function encodeJson(root) {
-  const text = JSON.stringify(root, (key, value) => {
-    if (typeof value === "bigint") return INTEGER_PREFIX + value;
-    if (typeof value === "number" && !Number.isFinite(value)) {
-      throw new TypeError(`JSON cannot represent ${value}, at "${key}"`);
-    }
-    if (value instanceof Map || value instanceof Set) {
-      throw new TypeError(
-        `JSON cannot represent the ${value.constructor.name} at "${key}". Use an object or an array.`,
-      );
-    }
-    return value;
+  const text = JSON.stringify(root, function (key, converted) {
+    const value = typeof converted === "object" && types.isBoxedPrimitive(converted) ? converted.valueOf() : converted;
+    const lost = describeLostValue(value, this, key);
+    if (lost) throw new TypeError(`JSON cannot represent ${lost}, at "${key}"`);
+    return typeof value === "bigint" ? INTEGER_PREFIX + value : value;
   });
   return text.replace(PREFIXED_INTEGER, "$1");
+}
+
+/** Names `holder[key]` if its JSON would lose its content. `value` is what remains of it after any `toJSON`. */
+function describeLostValue(value, holder, key) {
+  if (value === null) {
+    // An invalid date converts itself to null, in the standard library and in most others. Its numeric value is NaN.
+    return Number.isNaN(holder[key]?.valueOf?.()) && `an invalid ${holder[key].constructor.name}`;
+  }
+  switch (typeof value) {
+    case "number":
+      return !Number.isFinite(value) && String(value);
+    case "function":
+    case "symbol":
+      return Array.isArray(holder) && `a ${typeof value}`; // As a property it is left out, as methods are.
+    case "object":
+      return !Array.isArray(value) && describeOpaqueObject(value);
+  }
+}
+
+/**
+ * Names an object whose content is not in its properties, which are all that JSON.stringify reads.
+ *
+ * Built-in classes have a tag of their own, whereas plain objects and the user's classes have the tag "Object". A
+ * user's class can also set or inherit a tag, so an object with properties passes unless it is a built-in collection.
+ */
+function describeOpaqueObject(object) {
+  const tag = Object.prototype.toString.call(object).slice("[object ".length, -1);
+  if (tag === "Object") return false;
+  const isBuiltInCollection = Symbol.iterator in object && tag in globalThis;
+  return (isBuiltInCollection || !Object.keys(object).length) && `the ${tag}`;
 }

@@ -69,6 +69,53 @@ test("a result that cannot be sent is a final failure", async (t) => {
   }
 });
 
+test("a value whose content JSON would lose is refused in results, arguments and options", async (t) => {
+  const values = [
+    new Date("nonsense"),
+    { toJSON: () => null, valueOf: () => NaN },
+    Object(NaN),
+    Promise.resolve(1),
+    new Map([[1, 2]]).values(),
+    (function* () {})(),
+    new ArrayBuffer(2),
+    new Uint8Array(2),
+    new URLSearchParams("a=1"),
+    new Error("lost"),
+    /a/,
+    Object.assign(new Map([[1, 2]]), { limit: 5 }),
+    [() => {}],
+  ];
+  const reports = await runJobs(t, (index) => ({ a: values[index] }), { args: Object.keys(values) });
+  assert.deepEqual(
+    reports.map(({ retry }) => retry),
+    values.map(() => false),
+  );
+  const server = await serve(t, () => [201, '{"id":"7"}']);
+  for (const a of values) await assert.rejects(enqueue("t", { a }, { server }), /^TypeError: JSON cannot represent/);
+  await assert.rejects(enqueue("t", {}, { server, at: values[0] }), /an invalid Date, at "at"/);
+});
+
+test("the user's own classes and objects with toJSON are sent", async (t) => {
+  class Empty {}
+  class Order extends EventTarget {
+    id = 1;
+    save = () => {};
+  }
+  class Page {
+    items = [1];
+    [Symbol.toStringTag] = "Page";
+    *[Symbol.iterator]() {}
+  }
+  class Totals extends Map {
+    toJSON = () => Object.fromEntries(this);
+  }
+  const nothing = { toJSON: () => null };
+  const result = [new Empty(), new Order(), new Page(), new Totals([["a", 1]]), nothing, Object.create(null)];
+  result.push(new Date(0), new URL("http://localhost/"), Buffer.from("a"), Object("a"), Object(1), null, undefined);
+  const [report] = await runJobs(t, () => result);
+  assert.deepEqual(report.result, JSON.parse(JSON.stringify(result)));
+});
+
 test("an error keeps its causes and its retry, but not its other properties", async (t) => {
   const cause = new AggregateError([new Error("ECONNREFUSED")], "all failed");
   const error = Object.assign(new TypeError("fetch failed", { cause }), { retry: "5s", headers: "secret" });
@@ -96,6 +143,22 @@ test("after a 413 the reports are split, and only a result that is too large by 
     reports.map((report) => report.result?.length ?? report.retry),
     [1000, 1000, 1000, false],
   );
+});
+
+test("after a 400 only the jobs with an invalid report fail", async (t) => {
+  const intercept = (_, body) => body.includes("bad") && problem(400, "usage");
+  const handler = (value) => (value === "bad error" ? Promise.reject(value) : value);
+  const reports = await runJobs(t, handler, { args: ["1", '"bad"', "2", '"bad error"', "3"], intercept });
+  const refused = [false, "the task has run, but the server refused its result or error: is usage"];
+  assert.deepEqual(
+    reports.sort((a, b) => a.job - b.job).map((report) => report.result ?? [report.retry, report.error]),
+    [1, refused, 2, refused, 3],
+  );
+});
+
+test("a 400 that no report caused ends the worker", async (t) => {
+  const intercept = ({ cursor }) => cursor && problem(400, "usage");
+  for (const handler of [() => 1, never]) await assert.rejects(runJobs(t, handler, { intercept }), { status: 400 });
 });
 
 test("a refusal by Relet ends the worker and aborts its runs", async (t) => {

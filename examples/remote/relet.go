@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -15,12 +16,14 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"reflect"
 	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 	"unicode"
+	"unicode/utf8"
 )
 
 const (
@@ -59,6 +62,11 @@ func (e *ResponseError) temporary() bool {
 		return e.Kind == ""
 	}
 	return e.Status < 400 || e.Status >= 500 || e.Kind == "in-progress"
+}
+
+// invalid reports whether Relet refused the content of a request, and not its sender.
+func (e *ResponseError) invalid() bool {
+	return e.Kind == "usage" || e.Kind == "payload"
 }
 
 // apiEndpoint is one route of the server, with the headers for its requests.
@@ -130,6 +138,60 @@ func waitBeforeRetry(ctx context.Context, failures int) {
 	case <-ctx.Done():
 	case <-time.After(longest/2 + rand.N(longest/2)):
 	}
+}
+
+// marshalExactly is json.Marshal, except that it refuses a string with invalid UTF-8 instead of changing it.
+func marshalExactly(value any) ([]byte, error) {
+	encoded, err := json.Marshal(value)
+	// json.Marshal writes U+FFFD for an invalid byte. Valid text may contain it too, so only the value can tell.
+	suspect := bytes.Contains(encoded, []byte(`\ufffd`)) || bytes.Contains(encoded, []byte("\ufffd"))
+	if suspect && hasInvalidString(reflect.ValueOf(value), map[any]bool{}) {
+		return nil, errors.New("a string is not valid UTF-8; convert it, for example with strings.ToValidUTF8")
+	}
+	return encoded, err
+}
+
+// hasInvalidString searches the parts of a value that json.Marshal reads. It skips types that encode themselves.
+func hasInvalidString(value reflect.Value, seenPointers map[any]bool) bool {
+	if !value.IsValid() || encodesItself(value) {
+		return false
+	}
+	var parts []reflect.Value
+	switch value.Kind() {
+	case reflect.String:
+		return !utf8.ValidString(value.String())
+	case reflect.Interface:
+		parts = append(parts, value.Elem())
+	case reflect.Pointer:
+		// A field that json.Marshal ignores, such as a shadowed one, may form a cycle.
+		if key := [2]any{value.Type(), value.Pointer()}; !seenPointers[key] {
+			seenPointers[key] = true
+			parts = append(parts, value.Elem())
+		}
+	case reflect.Slice, reflect.Array:
+		for index := range value.Len() {
+			parts = append(parts, value.Index(index))
+		}
+	case reflect.Map:
+		for entry := value.MapRange(); entry.Next(); {
+			parts = append(parts, entry.Key(), entry.Value())
+		}
+	case reflect.Struct:
+		for index := range value.NumField() {
+			if field := value.Type().Field(index); (field.IsExported() || field.Anonymous) && field.Tag.Get("json") != "-" {
+				parts = append(parts, value.Field(index))
+			}
+		}
+	}
+	return slices.ContainsFunc(parts, func(part reflect.Value) bool { return hasInvalidString(part, seenPointers) })
+}
+
+func encodesItself(value reflect.Value) bool {
+	if value.CanAddr() {
+		value = value.Addr()
+	}
+	return value.Type().Implements(reflect.TypeFor[json.Marshaler]()) ||
+		value.Type().Implements(reflect.TypeFor[encoding.TextMarshaler]())
 }
 
 const defaultEnqueueTimeout = 30 * time.Second
@@ -236,14 +298,14 @@ func (o EnqueueOptions) encode(task string, args any) ([]byte, error) {
 	if !o.At.IsZero() {
 		at = o.At.UTC().Format("2006-01-02T15:04:05.999999Z")
 	}
-	encodedArgs, err := json.Marshal(args)
+	encodedArgs, err := marshalExactly(args)
 	if err != nil {
 		return nil, err
 	}
 	if string(encodedArgs) == "null" {
 		encodedArgs = nil
 	}
-	return json.Marshal(struct {
+	return marshalExactly(struct {
 		EnqueueOptions
 		Task     string          `json:"task"`
 		Args     json.RawMessage `json:"args,omitempty"`
@@ -294,6 +356,9 @@ type JobParent struct {
 type TaskFunc func(ctx context.Context, job Job) (any, error)
 
 // Typed adapts a function that takes its arguments as a struct. Arguments that do not fit the struct fail the attempt.
+//
+// An argument for which the struct has no field is ignored. To add a parameter to a task, therefore update all of its
+// workers before you declare the parameter on the server.
 func Typed[Args, Result any](task func(ctx context.Context, args Args, job Job) (Result, error)) TaskFunc {
 	return func(ctx context.Context, job Job) (any, error) {
 		var args Args
@@ -347,6 +412,9 @@ type runReport struct {
 	Stack   string          `json:"stack,omitempty"`
 	Retry   any             `json:"retry,omitempty"`
 	Aborted bool            `json:"aborted,omitempty"`
+
+	// replacesInvalid marks the substitute for a report that the server refused as invalid.
+	replacesInvalid bool
 }
 
 // key names the run in the fields "leases" and "abandoned".
@@ -399,7 +467,7 @@ func executeJob(ctx context.Context, task TaskFunc, job Job, send func(runReport
 		return
 	}
 	retry = false // The work is done, and another attempt would only repeat it.
-	encoded, err := json.Marshal(result)
+	encoded, err := marshalExactly(result)
 	if err == nil && len(encoded) > maxReportBytes {
 		err = fmt.Errorf("the result is too large (%d bytes)", len(encoded))
 	}
@@ -462,6 +530,23 @@ func (o *reportOutbox) shrink(batch []runReport, tooLarge bool) {
 	} else if len(batch) == 1 && tooLarge {
 		o.reports[0] = batch[0].shortened()
 	}
+}
+
+// isolateInvalid handles a request that the server refused as invalid. It halves the batch until one report is left,
+// and replaces that report with a permanent failure. It returns false if no report can be the cause of the refusal.
+func (o *reportOutbox) isolateInvalid(batch []runReport, detail string) bool {
+	if len(batch) > 1 {
+		o.shrink(batch, false)
+		return true
+	}
+	if len(batch) == 0 || batch[0].replacesInvalid {
+		return false
+	}
+	detail = strings.TrimSuffix(detail, " Nothing was done.") // That is true of the request, but not of the job.
+	message := fmt.Sprintf("the task has run, but the server refused its result or error: %.500s", detail)
+	o.reports[0] = batch[0].failed(message, false, batch[0].Aborted)
+	o.reports[0].replacesInvalid = true
+	return true
 }
 
 // Work is the interface of the first Go client. It calls task for each job, as Client.Work does.
@@ -662,6 +747,14 @@ func (w *workerLoop) exchange() (*workAnswer, error) {
 		}
 		response := &ResponseError{}
 		errors.As(err, &response)
+		if response.invalid() {
+			w.mutex.Lock()
+			changed := w.outbox.isolateInvalid(w.request.Done, response.Detail)
+			w.mutex.Unlock()
+			if changed {
+				continue // A refused request does not renew the lease, so the next one must not wait.
+			}
+		}
 		tooLarge := response.Status == http.StatusRequestEntityTooLarge
 		if response.Kind != "" && !response.temporary() && !tooLarge {
 			return nil, fmt.Errorf("the server refused this worker (%d): %w", response.Status, err)
