@@ -67,7 +67,8 @@ def test_core_features_work_on_windows_and_unsupported_features_are_refused(proj
     assert "All steps passed." in project_on_each_store.python("walkthrough.py").finish()
 
 
-def test_job_of_a_killed_worker_reruns_on_another_worker_that_finishes_it_after_ctrl_c(project_on_each_store: Project):
+def test_job_of_a_killed_worker_is_finished_by_another_worker(project_on_each_store: Project):
+    """The second worker finishes the job although it gets Ctrl-C."""
     project = project_on_each_store
     caller = project.relet("enqueue", "wait_for_file", "name=go", "--wait")
     first = project.relet("worker", "--lease", "1h")  # Only the file lock can reveal its death in time.
@@ -86,7 +87,7 @@ def test_job_of_a_killed_worker_reruns_on_another_worker_that_finishes_it_after_
 
 
 def test_second_ctrl_c_requeues_running_job(project: Project):
-    project.relet("enqueue", "wait_for_file", "name=never")
+    project.relet("enqueue", "wait_for_file", "name=never").finish()
     worker = project.relet("worker")
     project.wait_for_runs("never", 1)
 
@@ -110,6 +111,20 @@ def test_worker_lock_file_stays_locked_until_its_process_is_killed(project: Proj
 
     project.python("-c", locks + "locks.forget(bytes(16)); locks.hold(b'1' * 16); locks.close()").finish()
     assert list((project.folder / "locks").iterdir()) == []
+
+
+def test_locked_file_is_reported_as_locked_after_an_unrelated_error(project: Project):
+    """Two processes that create the same SQLite file meet in this lock."""
+    (project.folder / "lock_twice.py").write_text(
+        "import contextlib, os, pathlib\n"
+        "from relet.runtime.platform.locks import open_creation_lock, try_lock\n"
+        "first, second = (open_creation_lock(pathlib.Path('jobs.db')) for _ in range(2))\n"
+        "with contextlib.suppress(FileNotFoundError):\n"
+        "    os.open('missing', os.O_RDONLY)\n"
+        "print('locked:', try_lock(first), try_lock(second))\n"
+    )
+
+    assert "locked: True False" in project.python("lock_twice.py").finish()
 
 
 def test_dashboard_serves_pages_on_windows_and_stops_at_ctrl_c(project: Project):

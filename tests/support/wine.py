@@ -13,7 +13,7 @@ import relet
 from tests.support.programs import require_program
 from tests.support.waiting import until
 
-TIMEOUT_S = 90
+TIMEOUT_S = 300
 BOOT_KEY = r"HKLM\SYSTEM\CurrentControlSet\Control\Session Manager\Memory Management\PrefetchParameters"
 
 DISABLED_LIBRARIES = "mscoree,mshtml,winedbg.exe,wbemprox="

@@ -28,7 +28,7 @@ if sys.platform == "win32":
         """Lock an open file until `unlock_and_close`, without waiting. Return False if it is already locked."""
         try:
             _set_lock(fd, msvcrt.LK_NBLCK)
-        except PermissionError:
+        except OSError:  # Windows raises PermissionError. Wine sets no error number, so an earlier error is repeated.
             return False
         return True
 
@@ -106,7 +106,7 @@ def default_directory() -> Path:
 
         return Path(tempfile.gettempdir()) / "relet-locks"  # On Windows, each user has a temporary directory.
     # All workers of a user must find the same directory, whether a login shell, cron or a service manager started them.
-    # That rules out /run/user/…, which exists only during a login, and $TMPDIR, which varies.
+    # Use /tmp, because /run/user/… exists only during a login, and $TMPDIR varies between processes.
     return Path("/tmp") / f"relet-{os.getuid()}"
 
 
