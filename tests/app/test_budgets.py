@@ -43,7 +43,7 @@ def test_queue_is_paused_when_its_spending_budget_is_used_up(app: App) -> None:
     assert budget.status().lifted
 
 
-def test_exhausted_budget_in_reject_mode_refuses_new_jobs_until_an_operator_raises_the_budget(app: App) -> None:
+def test_exhausted_budget_can_refuse_new_jobs_until_it_is_raised(app: App) -> None:
     app.budget("ai", "1 USD/day", queue="ai", on_exceeded="reject")
 
     @app.task(name="ask", queue="ai")
@@ -126,3 +126,46 @@ def test_budget_emits_one_event_at_its_warning_level_and_one_when_it_is_exceeded
     ]
     assert heard[1][1]["does"] == "pauses queue ai"
     assert datetime.fromisoformat(heard[1][1]["until"]).tzinfo == UTC
+
+
+@pytest.mark.parametrize("closes", ["bulk", ("bulk",)])
+def test_exceeded_budget_pauses_only_the_queues_it_was_set_to_pause(app: App, closes: Any) -> None:
+    @app.task(name="ask", queue="ai")
+    def ask(ctx: Context) -> None:
+        ctx.cost(1)
+
+    app.budgets["ai"].set("1 USD/day", queue="ai", closes=closes)
+    ask.enqueue()
+    work_off(app)
+    paused, other = ask.options(queue="bulk").enqueue(), ask.enqueue()
+    work_off(app)
+    assert (paused.state.ended, other.state.ended) == (False, True)
+
+
+def test_budget_without_tenants_lists_its_spending_only_on_the_first_page(app: App) -> None:
+    budget = app.budget("ai", "9 USD/day", queue="ai")
+
+    @app.task(name="ask", queue="ai")
+    def ask(ctx: Context) -> None:
+        ctx.cost(2)
+
+    write_declarations(app)
+    ask.enqueue()
+    work_off(app)
+    assert [use.spent for use in budget.keys(limit=5)] == [2]
+    assert budget.keys(after="") == []
+
+
+@pytest.mark.parametrize(("model", "spent"), [("gpt-4", 1), ("gpt-4*", 11)])
+def test_budget_matches_ai_model_names_exactly_or_by_wildcard(app: App, model: str, spent: int) -> None:
+    budget = app.budget("ai", "900 USD/day", queue="ai", model=model)
+
+    @app.task(name="ask", queue="ai")
+    def ask(ctx: Context) -> None:
+        for name, amount in {"gpt-4": 1, "gpt-4o": 10, "gpt-5": 100}.items():
+            ctx.cost(amount, model=name)
+
+    write_declarations(app)
+    ask.enqueue()
+    work_off(app)
+    assert budget.status().spent == spent

@@ -12,6 +12,7 @@ from relet import App, Context, State, chain, group
 from relet.errors import Refused, UsageError
 from relet.job.requirements import CURRENT_FLOWS
 from relet.testing import relet_test
+from tests.app.work import work_off
 
 app = App("sqlite:///:memory:?name=chains")
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -85,7 +86,7 @@ def t() -> Iterator[Any]:
         ),
     ],
 )
-def test_partial_call_in_a_chain_receives_the_result_of_the_previous_step_as_an_argument(t, build, expected):
+def test_chain_passes_the_previous_result_as_the_missing_argument_of_the_next_task(t, build, expected):
     jobs = build().enqueue()
     t.run_until_idle()
 
@@ -93,7 +94,7 @@ def test_partial_call_in_a_chain_receives_the_result_of_the_previous_step_as_an_
 
 
 @pytest.mark.parametrize("empty", [group, lambda: chain(group()), lambda: group(chain(group()))])
-def test_step_after_an_empty_group_still_waits_for_the_step_before_it(t, empty):
+def test_chain_keeps_its_order_when_it_contains_an_empty_group(t, empty):
     _, last = chain(add.options(delay="1h").call(1, 1), empty(), echo.partial()).enqueue()
     t.run_until_idle()
     assert last.state is State.WAITING
@@ -103,7 +104,7 @@ def test_step_after_an_empty_group_still_waits_for_the_step_before_it(t, empty):
     assert last.state is State.SUCCEEDED
 
 
-def test_group_results_stay_in_order_when_one_member_is_deduplicated_to_an_existing_job(t):
+def test_group_results_stay_in_order_when_one_job_is_deduplicated(t):
     add.options(unique="a").enqueue(10, 10)
     jobs = chain(group(add.call(1, 1), add.options(unique="a").call(2, 2), add.call(3, 3)), echo.partial()).enqueue()
     t.run_until_idle()
@@ -111,7 +112,7 @@ def test_group_results_stay_in_order_when_one_member_is_deduplicated_to_an_exist
     assert jobs[-1].result() == [2, 20, 6]
 
 
-def test_retried_dead_job_of_a_chain_receives_the_result_of_the_previous_step_again(t):
+def test_retried_job_in_a_chain_receives_the_previous_result_again(t):
     _, job = chain(add.call(1, 1), fails_once.partial()).enqueue()
     t.run_until_idle()
     assert job.state is State.DEAD
@@ -132,7 +133,7 @@ def test_chained_job_is_dead_lettered_if_the_previous_result_has_the_wrong_type(
     assert "expected int, got str" in job.info().error
 
 
-def test_chained_job_requires_an_upgraded_worker_only_if_it_takes_the_previous_result(t):
+def test_passing_a_result_along_a_chain_requires_a_recent_worker_version(t):
     jobs = chain(add.partial(1, 1), add.partial(1), add.call(1, 1)).enqueue()
 
     with app.shared.use() as store:
@@ -162,7 +163,7 @@ def test_invalid_chain_raises_a_usage_error_and_enqueues_nothing(build, message)
         assert list(app.jobs.list()) == []
 
 
-def test_argument_patched_on_retry_overrides_the_result_passed_along_the_chain(t):
+def test_chained_job_can_be_retried_with_a_different_first_argument(t):
     _, job = chain(echo.call("text"), add.partial(1)).enqueue()
     t.run_until_idle()
 
@@ -170,3 +171,15 @@ def test_argument_patched_on_retry_overrides_the_result_passed_along_the_chain(t
     t.run_until_idle()
 
     assert job.result(0) == 42
+
+
+def test_chain_step_can_build_its_order_key_from_its_own_arguments(app: App) -> None:
+    first = app.task(name="amount")(lambda: 5)
+
+    @app.task(name="post", order="account:{account}")
+    def post(amount: int, account: str) -> None: ...
+
+    post.options(delay="1h").enqueue(1, "ann")
+    blocked, free = (chain(first.call(), post.partial(account)).enqueue()[-1] for account in ("ann", "bob"))
+    work_off(app)
+    assert (blocked.state.ended, free.state.ended) == (False, True)

@@ -36,9 +36,8 @@ def worker(app: App, tmp_path: Path, **given: Any) -> Any:
 
 
 @pytest.mark.slow
-def test_always_running_task_repeats_within_one_job_and_each_iteration_counts_as_a_success(
-    app: App, tmp_path: Path
-) -> None:
+def test_all_iterations_of_a_looping_task_run_in_the_same_job(app: App, tmp_path: Path) -> None:
+    """Each iteration counts as a success."""
     passes: list[tuple[str, Any]] = []
 
     @app.routine(continuous=True, idle="10ms")
@@ -106,7 +105,7 @@ def test_always_running_task_is_disabled_after_too_many_consecutive_failures(app
 
 @pytest.mark.slow
 @pytest.mark.parametrize("style", ["plain", "on loop"])
-def test_stopping_worker_finishes_the_current_iteration_before_another_worker_takes_over_the_task(
+def test_always_running_task_finishes_its_iteration_before_moving_to_another_worker(
     app: App, tmp_path: Path, style: str
 ) -> None:
     began, stop_seen, go_on = Event(), Event(), Event()
@@ -142,7 +141,7 @@ def test_stopping_worker_finishes_the_current_iteration_before_another_worker_ta
 
 @pytest.mark.slow
 @pytest.mark.parametrize("style", ["plain", "on loop"])
-def test_worker_shutdown_does_not_wait_for_the_pause_between_iterations_to_end(
+def test_worker_shutdown_interrupts_a_looping_task_that_sleeps_between_iterations(
     lite: App, tmp_path: Path, style: str
 ) -> None:
     began = Event()
@@ -160,9 +159,7 @@ def test_worker_shutdown_does_not_wait_for_the_pause_between_iterations_to_end(
         assert only.wait(10)
 
 
-def test_shutdown_requeues_an_always_running_task_after_a_short_grace_period_but_waits_for_normal_jobs(
-    lite: App, tmp_path: Path
-) -> None:
+def test_always_running_task_gets_a_shorter_shutdown_grace_period_than_normal_jobs(lite: App, tmp_path: Path) -> None:
     began: list[str] = []
     go_on = Event()
 
@@ -180,8 +177,8 @@ def test_shutdown_requeues_an_always_running_task_after_a_short_grace_period_but
     with worker(lite, tmp_path, routine_grace="100ms", grace="1m") as only:
         handle = job.enqueue()
         until(lambda: sorted(began) == ["endless", "job"])
-        only.drain()
         (run,) = lite.routines["endless"].status().running
+        only.drain()
         until(lambda: lite.job(run).state == "ready")
         assert handle.state == "running"
         go_on.set()
@@ -232,13 +229,11 @@ def test_pause_between_iterations_does_not_count_toward_the_timeout(lite: App, t
         epochs.append(ctx.epoch)
 
     with worker(lite, tmp_path):
-        until(lambda: len(epochs) == 3)
-    assert epochs == [1, 1, 1]
+        until(lambda: len(epochs) >= 3)
+    assert epochs[:3] == [1, 1, 1]
 
 
-def test_idle_worker_is_counted_as_a_backup_for_an_always_running_task_only_if_it_serves_the_queue(
-    app: App, tmp_path: Path
-) -> None:
+def test_status_of_a_continuous_task_counts_its_standby_workers(app: App, tmp_path: Path) -> None:
     @app.routine(continuous=True, standby=1)
     def keep() -> None: ...
 
@@ -268,7 +263,7 @@ def does_nothing() -> None: ...
         ({"overlap": "allow", "deadline": "1m"}, "overlap, deadline cannot be used: a continuous"),
         ({"executor": "process", "cpu": "1m"}, "cpu cannot be used: a continuous"),
         ({"standby": -1}, "standby=-1 is below 0"),
-        ({"replicas": 0}, "replicas=0 is not valid. Use 1 to 1,000"),
+        ({"replicas": 0}, "replicas=0 is not valid.* from 1 to 1,000"),
         ({"idle": "soon"}, "'soon' is not a duration"),
         ({"continuous": False, "idle": "1s", "every": "1s"}, "idle is for a routine with continuous=True"),
         ({"continuous": False, "replicas": 2, "standby": 1}, "replicas, standby is for a routine with continuous=True"),
@@ -280,7 +275,7 @@ def test_invalid_options_for_an_always_running_task_are_rejected(given: dict[str
         App("sqlite://").routine(**options)(does_nothing)
 
 
-def test_ctx_transaction_is_not_available_in_an_always_running_task() -> None:
+def test_continuous_task_cannot_call_ctx_transaction() -> None:
     app = App("sqlite://")
 
     @app.routine(continuous=True)
@@ -322,9 +317,7 @@ class KeepUp(Routine):
 
 
 @pytest.mark.slow
-def test_class_based_scheduled_task_runs_on_schedule_and_sees_its_current_and_previous_due_times(
-    app: App, tmp_path: Path
-) -> None:
+def test_class_based_scheduled_task_sees_its_current_and_previous_due_times(app: App, tmp_path: Path) -> None:
     CleanUp.seen.clear()
     KeepUp.made.clear()
     clean_up = app.routine(CleanUp)
@@ -345,7 +338,7 @@ def test_class_based_scheduled_task_runs_on_schedule_and_sees_its_current_and_pr
     assert (job.queue, job.priority) == ("house", 2)
 
 
-def test_class_based_scheduled_task_gets_no_due_time_when_it_is_run_by_hand() -> None:
+def test_scheduled_time_is_none_when_a_periodic_task_is_run_manually() -> None:
     app = App("sqlite://")
     clean_up = app.routine(name="tidy", every="5m")(CleanUp)
     assert app.schedules_of_code["tidy"].rule is not None
@@ -440,7 +433,7 @@ def test_class_based_scheduled_task_inherits_the_options_that_it_does_not_overri
     assert (job.queue, job.priority) == ("house", 7)
 
 
-def test_misspelt_option_is_also_rejected_in_the_base_class_of_a_scheduled_task(lite: App) -> None:
+def test_periodic_task_class_is_rejected_if_it_inherits_a_misspelt_option(lite: App) -> None:
     class Derived(Misspelt):
         every = "5m"
 
@@ -461,9 +454,7 @@ def test_class_based_scheduled_tasks_support_every_option_of_the_routine_decorat
         (InitWithArgument, r"constructor of InitWithArgument must take no arguments"),
     ],
 )
-def test_class_based_scheduled_task_with_a_misspelled_option_or_an_invalid_method_is_rejected(
-    kind: type[Routine], message: str
-) -> None:
+def test_invalid_class_based_scheduled_task_is_rejected(kind: type[Routine], message: str) -> None:
     with pytest.raises(DefinitionError, match=message):
         App("sqlite://").routine(kind)
 

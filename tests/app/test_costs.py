@@ -147,3 +147,14 @@ def test_reporting_a_negative_or_otherwise_invalid_cost_or_usage_amount_raises_a
             report(ctx)
 
     assert says.run_now().usage == ()
+
+
+def test_llm_cache_reads_cost_less_than_normal_tokens_and_cache_writes_cost_more(app: App) -> None:
+    @app.task
+    def ask(ctx: Context, cached: dict[str, int]) -> None:
+        ctx.llm("claude-3-haiku-20240307", provider="anthropic", input_tokens=1000, **cached)
+
+    jobs = [ask.enqueue(cached) for cached in ({"cache_read_tokens": 800}, {}, {"cache_write_tokens": 800})]
+    work_off(app)
+    read, uncached, written = (job.cost["USD"] for job in jobs)
+    assert read < uncached < written

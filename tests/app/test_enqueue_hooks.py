@@ -95,7 +95,7 @@ def test_job_keeps_its_original_headers_when_it_is_retried_or_enqueued_again_by_
 
 
 @pytest.mark.parametrize(("options", "expected"), [({}, "first 1"), ({"debounce": "5s"}, "second 2")])
-def test_deduplicated_job_keeps_the_headers_of_the_enqueue_call_whose_arguments_it_uses(
+def test_duplicate_enqueue_never_mixes_old_headers_with_new_arguments(
     app: App, t: Harness, options: dict[str, Any], expected: str
 ) -> None:
     carry_tenant(app)
@@ -106,7 +106,7 @@ def test_deduplicated_job_keeps_the_headers_of_the_enqueue_call_whose_arguments_
     assert job.result() == expected
 
 
-def test_headers_of_a_workflow_reach_its_steps_child_jobs_and_undo_tasks(app: App, t: Harness) -> None:
+def test_flow_headers_propagate_to_steps_children_and_undo_actions(app: App, t: Harness) -> None:
     carry_tenant(app)
     seen: dict[str, str] = {}
 
@@ -241,3 +241,26 @@ def test_changing_the_tracer_keeps_the_other_enqueue_hooks(app: App, t: Harness)
     t.run_until_idle()
 
     assert job.result(0) == "acme 0"
+
+
+def test_enqueue_fails_if_a_hook_returns_without_yielding(app: App) -> None:
+    @app.around_enqueue
+    def skip():
+        yield from ()
+
+    with pytest.raises(UsageError, match="nothing was enqueued"):
+        app.task(name="report")(lambda: None).enqueue()
+    assert app.jobs.list() == []
+
+
+def test_enqueue_hook_may_have_optional_parameters(app: App) -> None:
+    seen = []
+
+    @app.around_enqueue
+    def audit(enqueue, label="audit", *args, **kwargs):
+        seen.append((label, len(enqueue.jobs)))
+        yield
+
+    app.task(name="report")(lambda: None).enqueue()
+    app.enqueue_many([])
+    assert seen == [("audit", 1)]

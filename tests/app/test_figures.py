@@ -1,6 +1,6 @@
 """Test the run statistics of `app.figures` after real runs."""
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -24,18 +24,19 @@ def app(shared_url: str) -> App:
 
 
 def test_run_statistics_are_reported_by_queue_task_and_time(app: App) -> None:
+    began = datetime.now(UTC)
     app.enqueue_by_name("bad", {})
     jobs = [app.enqueue_by_name("good", {}) for _ in range(3)]
     with app.worker(poll="50ms"):
         for job in jobs:
             job.result("45s")
-        until(lambda: sum(one.run.count for one in app.figures.totals()) == 4, 10)
-        until(lambda: len(app.figures.depths()) > 0, 10)
+        until(lambda: sum(one.run.count for one in app.figures.totals()) == 4)
+        until(lambda: len(app.figures.depths()) > 0)
     bad, good = app.figures.totals(since="10m")
     assert (bad.queue, bad.task, bad.dead, bad.failure_rate) == ("default", "bad", 1, 1.0)
     assert (good.queue, good.task, good.succeeded, good.failure_rate) == ("mail", "good", 3, 0.0)
     assert good.run.p95 is not None
-    assert timedelta(0) < good.run.p95 < timedelta(seconds=5)
+    assert timedelta(0) < good.run.p95 < 2 * (datetime.now(UTC) - began), "a percentile is rounded to its bucket"
     assert [one.task for one in app.figures.totals(queue="mail")] == ["good"]
     points = app.figures.series(step="5m", task="good")
     assert sum(point.succeeded for point in points) == 3

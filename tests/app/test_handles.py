@@ -26,6 +26,20 @@ def test_result_of_dead_job_raises_with_error_and_stack(app: App) -> None:
         asyncio.run(job.aresult())
 
 
+def test_error_message_does_not_end_a_sentence_with_two_periods(app: App) -> None:
+    @app.task(name="fails", retry=1)
+    def fails() -> None:
+        raise ValueError("No such card.")
+
+    failed, cancelled = fails.enqueue(), fails.enqueue()
+    cancelled.cancel("Not needed.")
+    work_off(app)
+    with pytest.raises(JobFailed, match=r"No such card\. It stays"):
+        failed.result()
+    with pytest.raises(JobCancelled, match=r"Not needed\.$"):
+        cancelled.result()
+
+
 def test_result_of_cancelled_job_raises_with_reason(app: App) -> None:
     @app.task(name="noop")
     def noop() -> None: ...
@@ -120,7 +134,7 @@ def test_job_handle_exposes_the_logs_usage_and_attempts_of_its_job(app: App) -> 
     assert (attempt.claim, attempt.outcome, attempt.error) == (1, "failure", "ValueError: first time")
 
 
-def test_explanation_of_why_a_job_is_waiting_says_that_its_queue_is_paused_and_by_whom(app: App) -> None:
+def test_app_why_names_the_user_who_paused_the_queue(app: App) -> None:
     @app.task(name="noop", queue="q")
     def noop() -> None: ...
 
@@ -136,7 +150,7 @@ def collect(job: object, after: str = "") -> list:
     return asyncio.run(asyncio.wait_for(main(), 10))
 
 
-def test_event_stream_of_a_job_yields_its_logs_and_final_state_and_can_resume_from_a_cursor(app: App) -> None:
+def test_job_event_stream_can_resume_from_a_cursor(app: App) -> None:
     @app.task(name="talks")
     def talks(ctx: Context) -> None:
         for n in range(3):

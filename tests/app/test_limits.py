@@ -47,6 +47,7 @@ def test_per_customer_concurrency_limit_is_shared_by_all_tasks_that_use_it(app: 
 
     def work(customer_id: int) -> None:
         with inside[customer_id]:
+            until(lambda: inside[customer_id].most >= 2)  # The first job stays until a second one joins it.
             wait.wait(0.02)
 
     @app.task(limits=[stripe], queue="a")
@@ -104,7 +105,7 @@ def test_limit_can_be_paused_changed_and_removed_while_workers_run(app: App, tmp
         assert mail.status().rule == ""
 
 
-def test_running_job_can_pause_a_per_tenant_limit_for_its_own_tenant_only(app: App, tmp_path: Path) -> None:
+def test_job_that_pauses_a_per_tenant_limit_pauses_only_its_own_tenant(app: App, tmp_path: Path) -> None:
     tries: list[str] = []
 
     @app.task(limits=[Limit("api", concurrency=1, per="{tenant}")])
@@ -289,7 +290,7 @@ def test_per_key_limit_that_was_paused_for_a_duration_resumes_when_the_time_is_u
         assert (over.paused, over.paused_until) == (False, None)
 
 
-def test_running_job_can_list_its_own_limits_and_gets_an_error_for_an_unknown_limit_name() -> None:
+def test_running_job_can_list_its_own_concurrency_limits() -> None:
     app = App("sqlite:///:memory:")
 
     @app.task(limits=[Limit("a", concurrency=1)])

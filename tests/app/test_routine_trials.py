@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import Any
@@ -11,7 +10,12 @@ import pytest
 
 from relet import App, Context
 from relet.errors import Refused
-from relet.testing import Harness, relet_test
+from relet.testing import Harness
+from tests.store.beds import Bed
+from tests.work.flows.conftest import BedHarness, bed, flows_postgres, postgres_in_ci
+
+__all__ = ["bed", "flows_postgres"]
+pytestmark = postgres_in_ci
 
 
 class Partner:
@@ -38,9 +42,8 @@ class Partner:
 
 
 @pytest.fixture
-def app(shared_url: str) -> Iterator[App]:
-    with App(shared_url) as made:
-        yield made
+def app() -> App:
+    return App("sqlite:///:memory:")
 
 
 def play_until_disabled(t: Harness, partner: Partner, step: str) -> None:
@@ -48,9 +51,11 @@ def play_until_disabled(t: Harness, partner: Partner, step: str) -> None:
         t.play(step)
 
 
-def test_failing_scheduled_task_is_retried_at_growing_intervals_of_up_to_an_hour_until_it_succeeds(app: App) -> None:
+def test_failing_scheduled_task_is_retried_at_growing_intervals_of_up_to_an_hour_until_it_succeeds(
+    app: App, bed: Bed
+) -> None:
     partner = Partner(app, cron="* * * * *")
-    with relet_test(app) as t:
+    with BedHarness(app, bed) as t:
         t.play("200m")
         assert partner.gaps() == [1, 1, 1, 1, 1, 2, 4, 8, 16, 32, 60, 60]
         assert partner.causes == ["due"] * 5 + ["trial after failures"] * 8
@@ -64,9 +69,10 @@ def test_failing_scheduled_task_is_retried_at_growing_intervals_of_up_to_an_hour
     assert set(partner.gaps()[13:]) == {1}
 
 
-def test_daily_task_disabled_by_failures_is_retried_hourly_and_resumes_its_schedule_after_a_success(app: App) -> None:
+def test_failing_daily_task_is_retried_hourly_until_it_succeeds(app: App, bed: Bed) -> None:
+    """It then returns to its schedule."""
     partner = Partner(app, cron="0 3 * * *")
-    with relet_test(app) as t:
+    with BedHarness(app, bed) as t:
         play_until_disabled(t, partner, "50m")
         t.play("2h")
         partner.is_broken = False
@@ -75,11 +81,9 @@ def test_daily_task_disabled_by_failures_is_retried_hourly_and_resumes_its_sched
 
 
 @pytest.mark.parametrize("limit", [2, 5])
-def test_scheduled_task_with_an_explicit_failure_limit_is_not_retried_automatically_once_disabled(
-    app: App, limit: int
-) -> None:
+def test_periodic_task_stays_disabled_after_reaching_max_consecutive_failures(app: App, bed: Bed, limit: int) -> None:
     partner = Partner(app, every="1m", max_consecutive_failures=limit)
-    with relet_test(app) as t:
+    with BedHarness(app, bed) as t:
         t.play("10m")
         partner.is_broken = False
         t.play("3h")
@@ -90,18 +94,18 @@ def test_scheduled_task_with_an_explicit_failure_limit_is_not_retried_automatica
 
 
 @pytest.mark.parametrize("by", ["ada", "relet"])
-def test_failing_scheduled_task_is_no_longer_retried_after_an_operator_disables_it(app: App, by: str) -> None:
+def test_failing_scheduled_task_is_no_longer_retried_after_an_operator_disables_it(app: App, bed: Bed, by: str) -> None:
     partner = Partner(app, every="1m")
-    with relet_test(app) as t:
+    with BedHarness(app, bed) as t:
         play_until_disabled(t, partner, "30s")
         partner.routine.disable("broken for good", by=by)
         t.play("3h")
     assert len(partner.calls) == 5
 
 
-def test_failing_scheduled_task_is_not_retried_while_it_is_paused(app: App) -> None:
+def test_failing_scheduled_task_is_not_retried_while_it_is_paused(app: App, bed: Bed) -> None:
     partner = Partner(app, cron="0 3 * * *")
-    with relet_test(app) as t:
+    with BedHarness(app, bed) as t:
         play_until_disabled(t, partner, "50m")
         partner.routine.pause()
         t.play("3h")
@@ -111,9 +115,9 @@ def test_failing_scheduled_task_is_not_retried_while_it_is_paused(app: App) -> N
     assert len(partner.calls) == 6
 
 
-def test_failing_scheduled_task_is_not_retried_while_its_queue_is_closed(app: App) -> None:
+def test_failing_scheduled_task_is_not_retried_while_its_queue_is_closed(app: App, bed: Bed) -> None:
     partner = Partner(app, every="1m", queue="partners")
-    with relet_test(app) as t:
+    with BedHarness(app, bed) as t:
         play_until_disabled(t, partner, "30s")
         app.queues["partners"].drain()
         t.play("10m")
@@ -123,9 +127,9 @@ def test_failing_scheduled_task_is_not_retried_while_its_queue_is_closed(app: Ap
     assert len(partner.calls) == 6
 
 
-def test_trigger_only_task_that_was_disabled_by_failures_can_be_triggered_again_after_a_cooldown(app: App) -> None:
+def test_manually_triggered_task_is_disabled_for_a_while_after_repeated_failures(app: App, bed: Bed) -> None:
     partner = Partner(app)
-    with relet_test(app) as t:
+    with BedHarness(app, bed) as t:
         for _ in range(5):
             partner.routine.trigger()
             t.play("1s")
@@ -139,9 +143,9 @@ def test_trigger_only_task_that_was_disabled_by_failures_can_be_triggered_again_
         assert partner.routine.status().enabled
 
 
-def test_always_running_task_disabled_by_failures_restarts_all_its_replicas_once_it_succeeds(app: App) -> None:
+def test_all_replicas_of_a_continuous_task_restart_when_it_recovers_from_failures(app: App, bed: Bed) -> None:
     partner = Partner(app, continuous=True, replicas=2, idle="10s")
-    with relet_test(app) as t:
+    with BedHarness(app, bed) as t:
         play_until_disabled(t, partner, "1s")
         failed = len(partner.calls)
         t.play("150s")  # The sixth failure, that of the other replica, has doubled the wait.
@@ -152,9 +156,9 @@ def test_always_running_task_disabled_by_failures_restarts_all_its_replicas_once
     assert partner.calls[-1] - partner.calls[-2] == timedelta(microseconds=1)  # Both replicas were started together.
 
 
-def test_failing_scheduled_task_gets_no_new_trial_run_while_the_previous_one_is_unfinished(app: App) -> None:
+def test_disabled_schedule_has_only_one_recovery_job_pending_at_a_time(app: App, bed: Bed) -> None:
     partner = Partner(app, every="1m", queue="partners")
-    with relet_test(app) as t:
+    with BedHarness(app, bed) as t:
         play_until_disabled(t, partner, "30s")
         app.queues["partners"].pause()
         t.play("10m")

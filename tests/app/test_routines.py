@@ -8,7 +8,9 @@ from typing import Any
 import pytest
 
 from relet import App, Context, Retry
+from relet.clock import HOUR
 from relet.errors import DefinitionError, NotFound, Refused
+from relet.maintain.schedules import FireSchedules
 from tests.support.waiting import until
 
 
@@ -53,9 +55,7 @@ def test_scheduled_task_runs_at_its_interval_with_its_configured_queue_and_prior
     assert (job.queue, job.priority, job.task) == ("data", 2, fetch_data.name)
 
 
-def test_scheduled_task_that_keeps_failing_is_disabled_and_cannot_be_triggered_until_it_is_enabled(
-    app: App, tmp_path: Path
-) -> None:
+def test_repeated_failures_disable_a_scheduled_task_until_it_is_enabled_again(app: App, tmp_path: Path) -> None:
     broken = True
 
     @app.routine(retry=Retry(1), max_consecutive_failures=2)
@@ -191,7 +191,12 @@ def test_two_scheduled_tasks_cannot_have_the_same_name() -> None:
     assert app.schedules_of_code["same"].task == one.name
 
 
-def test_scheduled_task_starts_as_soon_as_the_task_that_it_depends_on_succeeds(app: App, tmp_path: Path) -> None:
+def test_scheduled_task_starts_as_soon_as_the_task_that_it_depends_on_succeeds(
+    app: App, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Without the periodic check, only the end of one task can start the next.
+    monkeypatch.setattr(FireSchedules, "every_us", HOUR)
+    monkeypatch.setattr(FireSchedules, "runs_when", None)
     ends: list[str] = []
 
     def step(name: str, before: str) -> None:
@@ -209,8 +214,7 @@ def test_scheduled_task_starts_as_soon_as_the_task_that_it_depends_on_succeeds(a
     for name, before in zip(names, ["", *names], strict=False):
         step(name, before)
     with worker(app, tmp_path):
-        until(lambda: ends or None)
-        until(lambda: len(ends) == 8, 6.0)  # Polling once per second would take seven seconds.
+        until(lambda: len(ends) == 8)
     assert ends == names
 
 

@@ -110,7 +110,7 @@ def test_invalid_schedule_is_rejected_with_helpful_message(t: Harness) -> None:
             DefinitionError,
             "'fetsch', which is not in the store.*Did you mean 'fetch'",
         ),
-        (lambda: schedules.upsert("fetch", report_of(t), every="1h"), Refused, "'fetch', a periodic task"),
+        (lambda: schedules.upsert("fetch", report_of(t), every="1h"), Refused, "a routine named 'fetch'"),
     ]
     for put, kind, message in refused:
         with pytest.raises(kind, match=message):
@@ -127,7 +127,7 @@ def test_cyclic_schedule_dependencies_are_rejected(t: Harness) -> None:
     assert schedules["a"].status().waits_for == ("fetch",)
 
 
-def test_schedules_defined_in_code_and_schedules_added_at_run_time_are_managed_through_separate_apis(
+def test_schedules_defined_in_code_and_at_run_time_have_separate_apis(
     t: Harness,
 ) -> None:
     t.app.schedules.upsert("theirs", report_of(t), every="1h")

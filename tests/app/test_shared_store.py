@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import psycopg
 import pytest
 
 from relet import App
@@ -20,6 +21,7 @@ from relet.job.job import NewJob, Options
 from relet.store.connections import group_commit as shared_module
 from relet.store.open import open_store
 from relet.store.port.store import Enqueued, Store
+from relet.store.postgres.connection import TIMEOUTS
 from relet.store.shared import SharedStore
 
 IDS = Ids()
@@ -105,6 +107,23 @@ def test_rejected_enqueue_does_not_affect_other_enqueues_in_the_same_commit(
     assert stored(faulty) == 3
 
 
+@pytest.mark.parametrize("duplicates", [1, shared_module.MAX_LOCK_TIMEOUTS + 1])
+def test_duplicates_of_an_uncommitted_job_do_not_fail_other_enqueues(
+    migrated_pg_url: str, monkeypatch: pytest.MonkeyPatch, duplicates: int
+) -> None:
+    monkeypatch.setitem(TIMEOUTS, "lock_timeout", "5")
+    monkeypatch.setattr("relet.store.db.contention.RETRY_DELAYS_US", ())
+    with App(migrated_pg_url) as app, psycopg.connect(migrated_pg_url) as open_transaction:
+        app.enqueue_by_name("t", {}, unique="held", tx=open_transaction)
+        with app.shared.use():
+            calls = [app.shared.leave([new], ()) for new in [job("free"), *map(job, ["held"] * duplicates), job()]]
+
+        for call in calls[1:-1]:
+            with pytest.raises(Contended):
+                call.wait_for_commit()
+        assert [call.wait_for_commit()[0].created for call in (calls[0], calls[-1])] == [True, True]
+
+
 def test_each_concurrent_enqueue_gets_its_own_error_when_the_database_is_unavailable(
     shared: SharedStore, faulty: FaultyStore
 ) -> None:
@@ -126,7 +145,7 @@ def test_enqueue_retried_after_a_lost_database_reply_creates_no_duplicate_job(
     assert (len(faulty.sizes), stored(faulty)) == (3, 1)
 
 
-def test_enqueue_raises_outcome_unknown_when_the_database_reply_is_lost_on_every_retry(
+def test_enqueue_reports_an_unknown_outcome_when_every_database_reply_is_lost(
     shared: SharedStore, faulty: FaultyStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shared_module, "RETRY_DELAYS_US", (1, 1))
@@ -138,7 +157,7 @@ def test_enqueue_raises_outcome_unknown_when_the_database_reply_is_lost_on_every
 
 @pytest.mark.slow
 @pytest.mark.parametrize("error", [Contended("busy"), StoreFull("full"), StoreUnavailable("away")])
-def test_enqueue_raises_outcome_unknown_when_the_database_reply_is_lost_and_the_retries_fail(
+def test_enqueue_reports_an_unknown_outcome_if_the_store_never_confirms_it(
     shared: SharedStore, faulty: FaultyStore, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     monkeypatch.setattr(shared_module, "RETRY_DELAYS_US", (1, 1))
@@ -148,9 +167,10 @@ def test_enqueue_raises_outcome_unknown_when_the_database_reply_is_lost_and_the_
     assert stored(faulty) == 1
 
 
-def test_enqueue_raises_outcome_unknown_if_its_reply_is_lost_and_the_queue_closes_before_the_retry(
+def test_enqueue_is_not_reported_as_refused_if_its_first_try_may_have_succeeded(
     shared: SharedStore, faulty: FaultyStore
 ) -> None:
+    """The reply to the first try is lost, and the queue is closed before the second try."""
     faulty.lost_answers, faulty.then = 1, [Refused("closed. Nothing was enqueued.")]
     with pytest.raises(OutcomeUnknown) as caught:
         shared.enqueue([job()])
@@ -158,16 +178,14 @@ def test_enqueue_raises_outcome_unknown_if_its_reply_is_lost_and_the_queue_close
     assert stored(faulty) == 1
 
 
-def test_enqueue_retried_after_a_lost_reply_succeeds_despite_lock_contention(
-    shared: SharedStore, faulty: FaultyStore
-) -> None:
+def test_enqueue_survives_a_lost_reply_followed_by_a_lock_conflict(shared: SharedStore, faulty: FaultyStore) -> None:
     faulty.lost_answers, faulty.then = 1, [Contended("these jobs are being enqueued by another call")]
     mine = job()
     assert shared.enqueue([mine]) == [Enqueued(mine.id, True)]
     assert stored(faulty) == 1
 
 
-def test_retried_enqueue_raises_an_error_when_the_database_replica_does_not_confirm_the_commit(
+def test_retried_enqueue_raises_if_the_replica_does_not_confirm_the_commit(
     shared: SharedStore, faulty: FaultyStore
 ) -> None:
     faulty.lost_answers, faulty.then = 1, [Unconfirmed("not confirmed")]
@@ -175,9 +193,7 @@ def test_retried_enqueue_raises_an_error_when_the_database_replica_does_not_conf
         shared.enqueue([job()])
 
 
-def test_job_whose_enqueue_was_stopped_by_a_keyboard_interrupt_is_not_saved_by_the_next_enqueue(
-    shared: SharedStore, faulty: FaultyStore
-) -> None:
+def test_job_is_not_saved_later_if_ctrl_c_interrupted_its_enqueue(shared: SharedStore, faulty: FaultyStore) -> None:
     faulty.enqueue = interrupted  # type: ignore[method-assign]
     with pytest.raises(KeyboardInterrupt):
         shared.enqueue([job()])
@@ -190,9 +206,7 @@ def interrupted(jobs: Sequence[NewJob]) -> list[Enqueued]:
     raise KeyboardInterrupt
 
 
-def test_large_concurrent_enqueues_each_get_a_single_commit_of_their_own(
-    shared: SharedStore, faulty: FaultyStore
-) -> None:
+def test_large_concurrent_enqueues_are_committed_separately(shared: SharedStore, faulty: FaultyStore) -> None:
     batches = [[job() for _ in range(1_500)], [job() for _ in range(900)], [job() for _ in range(5_000)]]
     answers = together(shared, batches)
     assert sorted(len(answer) for answer in answers) == [900, 1_500, 5_000]

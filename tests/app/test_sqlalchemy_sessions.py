@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterator
+from contextlib import suppress
+from contextvars import copy_context
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +21,7 @@ from relet import App
 from relet.app.handles import Job
 from relet.errors import JobFailed
 from relet.testing import relet_test
-from relet.work.cleanup.sqlalchemy_sessions import UntrackedSessions
+from relet.work.cleanup.sqlalchemy_sessions import SessionTracker, UntrackedSessions
 
 
 class Base(DeclarativeBase): ...
@@ -185,7 +187,7 @@ def test_inline_job_does_not_roll_back_callers_session(
 
 
 @pytest.mark.parametrize("mode", ["conditional_savepoint", "create_savepoint"])
-def test_job_run_by_the_test_harness_does_not_roll_back_the_transaction_around_the_test(
+def test_running_jobs_in_a_test_leaves_the_outer_sqlalchemy_transaction_intact(
     app: App, engine: Engine, mode: Any
 ) -> None:
     event.listen(engine, "connect", lambda connection, _: setattr(connection, "isolation_level", None))
@@ -213,7 +215,7 @@ def test_job_run_by_the_test_harness_does_not_roll_back_the_transaction_around_t
     assert names(engine) == []
 
 
-def test_sqlalchemy_session_opened_before_relet_started_tracking_sessions_is_rolled_back_only_once(
+def test_repeated_session_cleanup_does_not_discard_new_changes(
     engine: Engine, session: scoped_session[Session]
 ) -> None:
     session.add_all([User(name="red"), User(name="red")])
@@ -225,3 +227,72 @@ def test_sqlalchemy_session_opened_before_relet_started_tracking_sessions_is_rol
     earlier.roll_back()  # The second call must keep the new pending changes.
     session.commit()
     assert names(engine) == ["green"]
+
+
+@pytest.mark.parametrize("change", ["update", "delete"])
+@pytest.mark.parametrize("fails", [False, True])
+def test_changes_that_a_task_leaves_uncommitted_are_rolled_back(
+    engine: Engine, session: scoped_session[Session], caplog: pytest.LogCaptureFixture, change: str, fails: bool
+) -> None:
+    session.add(User(name="red"))
+    session.commit()
+    app = App("sqlite:///:memory:")
+
+    @app.task(name="edit", retry=1)
+    def edit() -> None:
+        user = session.get_one(User, "red")
+        if change == "update":
+            user.name = "green"
+        else:
+            session.delete(user)
+        if fails:
+            raise OSError("no route")
+
+    with relet_test(app) as t:
+        edit.enqueue()
+        t.run_until_idle()
+    session.commit()
+    assert (names(engine), "Call session.commit()" in caplog.text) == (["red"], not fails)
+
+
+@pytest.mark.parametrize(("error", "is_left_open"), [(None, False), (OSError, False), (asyncio.CancelledError, True)])
+def test_interrupted_job_does_not_close_the_sqlalchemy_session_of_another_thread(
+    engine: Engine, error: type[BaseException] | None, is_left_open: bool
+) -> None:
+    """After an interruption, the other thread may still be using its session."""
+
+    async def run() -> None:
+        with suppress(OSError, asyncio.CancelledError):
+            async with SessionTracker():
+                own.add(User(name="red"))
+                await asyncio.to_thread(other.add, User(name="green"))
+                if error:
+                    raise error
+
+    with Session(engine) as own, Session(engine) as other:
+        asyncio.run(run())
+        assert (own.in_transaction(), other.in_transaction()) == (False, is_left_open)
+
+
+def test_sqlalchemy_transaction_opened_before_a_job_stays_open_after_it(
+    engine: Engine, session: scoped_session[Session]
+) -> None:
+    """The job flushes its own changes into that transaction."""
+    session.add(User(name="red"))
+    with SessionTracker():
+        session.add(User(name="green"))
+        session.flush()
+    session.commit()
+    assert names(engine) == ["green", "red"]
+
+
+def test_session_cleanup_leaves_transactions_from_outside_the_job_alone(
+    engine: Engine, session: scoped_session[Session]
+) -> None:
+    outside = copy_context()
+    with SessionTracker():
+        transaction = session.begin()
+        outside.run(transaction.commit)
+        outside.run(session.add, User(name="red"))
+    session.commit()
+    assert names(engine) == ["red"]

@@ -3,12 +3,13 @@
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import closing, nullcontext
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from relet import App, State, Task, chain
+from relet import App, Flow, State, Task, chain
 from relet.clock import SECOND, ManualClock
 from relet.errors import DefinitionError, UniqueConflict, UsageError
 from relet.testing import Harness, relet_test
@@ -60,7 +61,7 @@ def test_debounced_task_called_several_times_while_it_is_running_runs_once_more_
 
 
 @pytest.mark.slow
-def test_debounced_task_that_is_called_nonstop_still_runs_each_time_its_maximum_wait_elapses(
+def test_constant_enqueues_cannot_delay_a_debounced_job_beyond_its_maximum_wait(
     t: Harness, ran: list[Any], save: Any
 ) -> None:
     for second in range(150):
@@ -71,9 +72,7 @@ def test_debounced_task_that_is_called_nonstop_still_runs_each_time_its_maximum_
     assert ran == ["59", "119"]
 
 
-def test_rerun_and_max_wait_options_default_to_those_of_the_task_and_can_be_overridden_per_enqueue(
-    app: App, t: Harness
-) -> None:
+def test_enqueue_can_override_the_deduplication_options_of_the_task(app: App, t: Harness) -> None:
     def kind(task: Any) -> tuple[bool, int]:
         job = task.new_job(bytes(16), (7, "x"), {})
         return job.rerun, job.max_wait_us
@@ -112,9 +111,7 @@ def test_max_wait_option_is_rejected_without_the_debounce_option(app: App) -> No
         task.options(max_wait="1m")
 
 
-def test_chain_with_a_step_that_duplicates_an_existing_unique_job_waits_for_that_job(
-    app: App, t: Harness, ran: list[Any]
-) -> None:
+def test_chain_reuses_an_existing_unique_job_and_waits_for_it(app: App, t: Harness, ran: list[Any]) -> None:
     @app.task
     def load(file: str) -> None:
         ran.append(file)
@@ -134,7 +131,7 @@ def test_chain_with_a_step_that_duplicates_an_existing_unique_job_waits_for_that
     assert ran == ["late", "total", "tell"]
 
 
-def test_explanation_of_why_a_job_is_waiting_names_the_running_job_with_the_same_unique_key(app: App) -> None:
+def test_why_names_the_running_duplicate_that_blocks_a_job(app: App) -> None:
     task = app.task(name="t", unique="t", rerun=True)(lambda: None)
     first = task.enqueue()
     with app.shared.use() as store:
@@ -162,7 +159,7 @@ def own(tmp_path: Path, clock: ManualClock) -> Iterator[App]:
 @pytest.mark.slow
 @pytest.mark.parametrize("inside", [True, False])
 @pytest.mark.parametrize("many", [True, False])
-def test_unique_key_of_an_expired_job_can_be_reused_by_single_bulk_and_transactional_enqueues(
+def test_new_job_can_reuse_the_unique_key_of_an_expired_job(
     own: App, clock: ManualClock, tmp_path: Path, inside: bool, many: bool
 ) -> None:
     task = own.task(name="t", unique="t", expires="10m")(lambda: None)
@@ -187,3 +184,72 @@ def test_duplicate_unique_key_error_says_that_the_existing_job_is_already_runnin
 
     with pytest.raises(UniqueConflict, match=r"is already running.*Use rerun=True"):
         task.options(after=parent).enqueue()
+
+
+def test_debounced_job_waits_for_both_the_debounce_delay_and_its_scheduled_time(
+    t: Harness, save, ran: list[Any]
+) -> None:
+    now = datetime.fromtimestamp(t.clock.now() / SECOND, UTC)
+    for number, seconds in enumerate((2, 30)):
+        save.enqueue(number, "replaced")
+        save.options(at=now + timedelta(seconds=seconds)).enqueue(number, f"at {seconds}")
+    t.play("9s")
+    assert ran == []
+    t.play("20s")
+    assert ran == ["at 2"]
+    t.play("2s")
+    assert ran == ["at 2", "at 30"]
+
+
+@pytest.mark.parametrize("bound", ["expires", "deadline"])
+def test_enqueuing_a_duplicate_does_not_make_the_existing_job_expire_sooner(app: App, t: Harness, bound: str) -> None:
+    sync = app.task(name="sync", unique="sync")(lambda: "done")
+    job = sync.options(**{bound: "1h"}).enqueue()
+    assert sync.options(**{bound: "1m"}).enqueue() == job
+    t.advance("30m")
+    t.run_until_idle()
+    assert job.result(0) == "done"
+
+
+def test_unique_task_gets_a_new_job_if_the_existing_job_has_passed_its_deadline(app: App, t: Harness) -> None:
+    sync = app.task(name="sync", unique="sync", deadline="1m")(lambda: "done")
+    overdue = sync.enqueue()
+    t.advance("2m")
+    job = sync.enqueue()
+    t.run_until_idle()
+    assert job != overdue
+    assert job.result(0) == "done"
+
+
+def test_enqueuing_a_unique_job_again_can_add_a_dependency_to_it(app: App, t: Harness, ran: list[Any]) -> None:
+    load = app.task(name="load")(lambda: ran.append("load"))
+    index = app.task(name="index", unique="index")(lambda: ran.append("index"))
+    job = index.enqueue()
+    assert index.options(after=[load.options(delay="1m").enqueue()]).enqueue() == job
+    t.run_until_idle(skip_ahead=True)
+    assert ran == ["load", "index"]
+
+
+def test_flow_step_cannot_enqueue_a_duplicate_of_a_waiting_unique_job(app: App, t: Harness, ran: list[Any]) -> None:
+    @app.task(unique="mail")
+    def mail(text: str) -> None:
+        ran.append(text)
+
+    @app.task(unique="order")
+    def order(flow: Flow) -> bool:
+        return flow.step(lambda: mail.enqueue("second").created, name="mail")
+
+    mail.options(delay="1m").enqueue("first")
+    job = order.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert job.result(0) is False
+    assert ran == ["first"]
+
+
+def test_unique_key_is_built_for_a_task_with_variable_arguments(app: App, t: Harness) -> None:
+    @app.task(unique="{user}")
+    def notify(*lines: str, user: int, **headers: str) -> None: ...
+
+    first = notify.enqueue("a", "b", user=1)
+    assert notify.enqueue("c", user=1, subject="x") == first
+    assert notify.enqueue("a", "b", user=2) != first

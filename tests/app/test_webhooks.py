@@ -79,7 +79,7 @@ def test_job_enqueued_with_a_notify_url_creates_a_webhook_delivery_when_it_ends(
     ]
 
 
-def test_concurrency_limit_for_webhook_receivers_can_be_set_before_any_webhook_is_sent(app: App) -> None:
+def test_webhook_concurrency_can_be_limited_before_any_webhook_is_sent(app: App) -> None:
     app.limits["webhooks:receiver"].set(concurrency=10)
     assert [limit.name for limit in app.limits.list()] == ["webhooks:receiver"]
 
@@ -91,3 +91,16 @@ def test_each_distinct_url_on_same_host_gets_its_own_webhook_name(app: App) -> N
     ]
     assert names == ["hooks.example.com", "hooks.example.com-2", "hooks.example.com", "hooks.example.com-3"]
     assert len(app.webhooks.list()) == 3
+
+
+@pytest.mark.parametrize("merge", [{"rerun": True}, {"debounce": "1h"}])
+@pytest.mark.parametrize("urls", [(URL, None), (None, URL)])
+def test_merged_job_notifies_if_either_call_gave_a_url(app: App, merge: dict, urls: tuple) -> None:
+    @app.task(unique="one", **merge)
+    def work(n: int) -> None: ...
+
+    job, _ = (work.options(notify=url).enqueue(n) for n, url in enumerate(urls))
+    job.cancel("no")
+    with app.shared.use() as store:
+        store.create_deliveries(app.ids.jobs, 10)
+    assert [sent.event for sent in app.webhooks.deliveries(job=job.id)] == ["job.cancelled"]

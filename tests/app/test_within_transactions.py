@@ -102,9 +102,7 @@ def test_job_can_be_read_and_cancelled_inside_the_transaction_that_enqueued_it(
 
 
 @pytest.mark.slow
-def test_nested_transaction_can_roll_back_alone_and_is_also_undone_when_the_outer_one_rolls_back(
-    app: App, ship: Task[[int], int]
-) -> None:
+def test_nested_transaction_behaves_like_a_savepoint(app: App, ship: Task[[int], int]) -> None:
     with app.transaction():
         kept = ship.enqueue(1)
         run_and_roll_back(app, lambda: ship.enqueue(2))
@@ -154,9 +152,7 @@ def test_asyncio_task_started_inside_a_transaction_can_still_enqueue_after_the_t
     assert len(app.jobs.list()) == 1
 
 
-def test_job_enqueued_by_a_second_app_on_the_same_database_rolls_back_with_the_first_apps_transaction(
-    app: App, ship: Task[[int], int]
-) -> None:
+def test_rollback_also_discards_a_job_enqueued_through_a_second_app(app: App, ship: Task[[int], int]) -> None:
     if ":memory:" in app.url:
         pytest.skip("the second app would close what the first one needs")
     with App(app.url) as other:
@@ -245,9 +241,7 @@ def test_concurrent_nested_transactions_roll_back_only_their_own_jobs(app: App, 
     assert sorted(job.args["number"] for job in app.jobs.list()) == [0, 2, 10, 12]
 
 
-def test_rolling_back_a_nested_transaction_keeps_the_job_that_another_coroutine_enqueued_meanwhile(
-    app: App, ship: Task[[int], int]
-) -> None:
+def test_nested_rollback_keeps_a_job_enqueued_by_another_coroutine(app: App, ship: Task[[int], int]) -> None:
     is_open, has_asked = asyncio.Event(), asyncio.Event()
 
     async def fail() -> None:
@@ -261,7 +255,7 @@ def test_rolling_back_a_nested_transaction_keeps_the_job_that_another_coroutine_
     async def beside() -> None:
         await is_open.wait()
         has_asked.set()
-        with pytest.raises(UsageError, match="blocks the thread that both run on"):
+        with pytest.raises(UsageError, match="synchronous call would deadlock"):
             app.jobs.list()
         await ship.aenqueue(2)
 
@@ -274,7 +268,7 @@ def test_rolling_back_a_nested_transaction_keeps_the_job_that_another_coroutine_
 
 
 @pytest.mark.parametrize("earlier", [False, True])
-def test_job_log_warns_when_an_error_in_one_ctx_transaction_block_also_rolls_back_earlier_blocks(
+def test_job_is_warned_when_a_rollback_also_discards_its_earlier_transaction_blocks(
     app: App, ship: Task[[int], int], earlier: bool
 ) -> None:
     @app.task(name="pay")

@@ -3,8 +3,10 @@
 import os
 import re
 import subprocess
+import time
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from uuid import uuid4
 
 import psycopg
@@ -45,7 +47,7 @@ def test_backup_contains_all_jobs(
 
 
 @pytest.mark.slow
-def test_backup_works_with_the_documented_worker_role_and_names_any_missing_grant(
+def test_documented_database_privileges_are_enough_for_a_backup(
     cli: Cli, migrated_pg_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", f"{find_binaries()}{os.pathsep}{os.environ['PATH']}")
@@ -102,3 +104,37 @@ def test_unwritable_folder_is_named_in_error(cli: Cli, shop: SampleStore, tmp_pa
     ran = cli("backup", str(tmp_path / "file"), "--url", shop.url)
     assert ran.status == 4
     assert "file cannot be written" in ran.err
+
+
+@pytest.mark.parametrize(
+    ("ages_in_days", "waits_in_days", "written"), [((), [7], 1), ((20, 2), [5], 0), ((20, 9), [0, 7], 1)]
+)
+def test_periodic_backup_is_due_one_interval_after_the_newest_backup_file(
+    cli: Cli,
+    shop: SampleStore,
+    monkeypatch: pytest.MonkeyPatch,
+    ages_in_days: tuple[int, ...],
+    waits_in_days: list[int],
+    written: int,
+) -> None:
+    day_s = 86_400
+    waits: list[int] = []
+
+    def interrupt_long_sleep(seconds: float) -> None:
+        waits.append(round(seconds / day_s))
+        if seconds > 0 or len(waits) > 2:
+            raise KeyboardInterrupt
+
+    for n, age in enumerate(ages_in_days, 1):
+        file = Path(f"relet-2025010{n}T000000Z.db")
+        file.touch()
+        os.utime(file, (0, file.stat().st_mtime - age * day_s))
+    monkeypatch.setattr("relet.runtime.clock.time", SimpleNamespace(**vars(time) | {"sleep": interrupt_long_sleep}))
+    cli("backup", ".", "--every", "7d", "--url", shop.url)
+    assert (waits, len(list(Path().glob("relet-*Z.db")))) == (waits_in_days, len(ages_in_days) + written)
+
+
+@pytest.mark.parametrize("flag", ["--every=often", "--every=-1h", "--keep=-1"])
+def test_backup_with_an_invalid_interval_or_count_writes_nothing(cli: Cli, shop: SampleStore, flag: str) -> None:
+    assert cli("backup", "copies", flag, "--url", shop.url).status == 2
+    assert not Path("copies").exists()

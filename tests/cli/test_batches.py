@@ -31,3 +31,11 @@ def test_ls_command_lists_batches_and_show_command_prints_the_progress_of_one(cl
 
 def test_listing_batches_prints_a_message_when_there_are_none(cli: Cli, shop: SampleStore) -> None:
     assert "no batches match" in cli("batches", "ls").err
+
+
+def test_ls_prints_the_flag_that_leads_to_the_next_page(cli: Cli, shop: SampleStore) -> None:
+    ids = [text(shop.batch(label, 1)[0]) for label in "abc"]
+    first = cli("batches", "ls", "--limit", "2")
+    second = cli("batches", "ls", "--limit", "2", *first.err.split()[-2:])
+    assert [row[0] for row in first.rows + second.rows] == ids[::-1]
+    assert "--before" not in second.err

@@ -152,3 +152,28 @@ def test_monthly_check_warns_about_missed_uptime_objective(tmp_path: Path) -> No
         assert found() == {"uptime": "ok"}
         clock.advance(HOUR)  # The objective allows 43 minutes of downtime.
         assert found() == {"uptime": "warning"}
+
+
+def test_daily_health_check_reports_a_queue_whose_jobs_keep_failing(shop: SampleStore) -> None:
+    shop.store.evaluate_health(Rules())
+    assert [finding.level for finding in check_health(doctor_input(shop))] == ["ok"]
+    count(shop, "sms", failed=9)
+    shop.store.evaluate_health(Rules())
+    findings = list(check_health(doctor_input(shop)))
+    assert {finding.level for finding in findings} == {"bad"}
+    assert any(finding.found.startswith("sms: ") for finding in findings)
+
+
+def test_monthly_check_does_not_warn_about_a_queue_that_uses_half_of_its_rate_limit(shop: SampleStore) -> None:
+    """Queues without a rate limit are ignored."""
+    shop.add(queue="unlimited")
+    shop.store.limit_queue("reports", rule_of(1), "ann")
+    shop.store.limit_queue("mail", rule_of(rate="100/h"), "ann")
+    count(shop, "mail", succeeded=50)
+    assert [finding.level for finding in check_rate_limits(doctor_input(shop))] == ["ok"]
+
+
+def test_warning_fails_a_checklist_only_with_strict(cli: Cli, shop: SampleStore) -> None:
+    count(shop, dead=10)
+    assert cli("doctor", "--checklist", "monthly").status == 0
+    assert cli("doctor", "--checklist", "monthly", "--strict").status == 6

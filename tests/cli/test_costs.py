@@ -50,3 +50,11 @@ def test_jobs_show_includes_job_cost(cli: Cli, shop: SampleStore) -> None:
     (job,) = cli("jobs", "ls", "--json").json["jobs"]
 
     assert "cost      2,500 tokens | $0.0125" in cli("jobs", "show", job["id"]).out
+
+
+def test_costs_table_shows_the_day_or_hour_and_a_dash_for_a_missing_tenant(cli: Cli, shop: SampleStore) -> None:
+    consume(shop)
+    at = cli("costs", "--by", "hour", "--json").json["costs"][0]["at"]
+
+    assert cli("costs", "--by", "day,tenant").rows[0] == [at[:10], "-", "$0.0125"]
+    assert cli("costs", "--by", "hour").rows[0] == [f"{at[:13]}Z", "$0.0125"]

@@ -151,3 +151,70 @@ def test_muting_a_group_of_similar_failures_resolves_its_dead_letters(cli: Cli, 
     assert cli("dead", "unmute", first["key"]).status == 0
     assert cli("dead", "unmute", first["key"]).status == 3
     assert cli("dead", "mute", first["key"]).status == 3
+
+
+def test_ls_prints_the_flag_that_leads_to_the_next_page(cli: Cli, shop: SampleStore) -> None:
+    ids = [text(shop.die()) for _ in range(3)]
+    first = cli("dead", "ls", "--limit", "2")
+    second = cli("dead", "ls", "--limit", "2", *first.err.split()[-2:])
+    assert [row[0] for row in first.rows + second.rows] == ids[::-1]
+    assert "--before" not in second.err + cli("dead", "ls", "--limit", "3").err
+
+
+def test_retry_can_set_or_unset_one_argument_and_keeps_the_others(cli: Cli, shop: SampleStore) -> None:
+    for flags, expected in (("--unset cc", {"to": "ann"}), ("--set cc:=[1]", {"to": "ann", "cc": [1]})):
+        job_id = text(shop.die(args='{"to":"ann","cc":"bob"}'))
+        assert cli("dead", "retry", job_id, *flags.split()).status == 0
+        assert [job["args"] for job in cli("jobs", "ls", "--state", "ready", "--json").json["jobs"]] == [expected]
+        shop.die_next()
+
+
+def test_retry_with_conflicting_or_malformed_flags_changes_nothing(cli: Cli, shop: SampleStore) -> None:
+    job_id = shop.die()
+    for flags, message in (
+        ("--set to", "not NAME=VALUE"),
+        ("--set =ann", "not NAME=VALUE"),
+        ("--set n=1 --set n:=2", "twice"),
+        ("--set n:=1 --set n=2", "twice"),
+        ("--args {} --set n=1", "cannot be combined"),
+        ("--args {} --unset n", "cannot be combined"),
+        ("--from pay --all", "exactly one dead flow"),
+        ("--from pay --set n=1", "exactly one dead flow"),
+        ("--from pay --queue other", "exactly one dead flow"),
+    ):
+        ran = cli("dead", "retry", text(job_id), *flags.split())
+        assert (ran.status, shop.state(job_id)) == (2, State.DEAD), flags
+        assert message in ran.err
+
+
+def test_reopen_with_a_filter_changes_only_the_matching_resolved_dead_letters(cli: Cli, shop: SampleStore) -> None:
+    matching, other = shop.die(queue="sms"), shop.die()
+    for job_id in (matching, other):
+        shop.store.resolve_dead(job_id, True, "ann", "")
+    assert cli("dead", "resolve", "--reopen", "--queue", "sms", "--yes").status == 0
+    assert [row[0] for row in cli("dead", "ls").rows] == [text(matching)]
+
+
+def test_unmuting_a_group_of_similar_failures_reopens_only_the_dead_letters_of_that_group(
+    cli: Cli, shop: SampleStore
+) -> None:
+    """The groups are found by queue and by task."""
+    reopened = shop.die(queue="sms")
+    shop.die(task="report")
+    (of_queue,) = (row[0] for row in cli("dead", "causes", "--queue", "sms").rows)
+    (of_task,) = (row[0] for row in cli("dead", "causes", "--task", "report").rows)
+    for cause in (of_queue, of_task):
+        assert [row[0] for row in cli("dead", "mute", cause).rows] == [cause]
+    assert "1 dead letter reopened" in cli("dead", "unmute", of_queue, "--reopen").err
+    assert [row[0] for row in cli("dead", "ls").rows] == [text(reopened)]
+
+
+def test_why_command_does_not_describe_a_retried_parent_job_as_dead(cli: Cli, shop: SampleStore) -> None:
+    parent, child = map(text, shop.chain(2))
+    shop.die_next()
+    assert cli("dead", "retry", parent).status == 0
+    explanation = cli("why", child).out
+    assert "is dead" not in explanation
+    assert f"its dependency {parent} had failed" in explanation
+    assert "enqueue this job or its chain again" in explanation
+    assert f"skipped: its dependency {parent} is dead" in cli("jobs", "show", child).out

@@ -185,7 +185,7 @@ def test_waiting_for_the_result_times_out_with_status_124_when_no_worker_is_runn
     assert "relet jobs why" in ran.err
 
 
-def test_timeout_for_waiting_on_the_result_is_not_stored_as_the_timeout_of_the_job(cli: Cli, shop: SampleStore) -> None:
+def test_wait_timeout_does_not_become_the_timeout_of_the_job(cli: Cli, shop: SampleStore) -> None:
     assert cli("enqueue", "greet", "x", "--max-attempts", "2", "--wait", "--timeout", "0.01").status == 124
     (job,) = shop.store.insights.jobs(JobFilter())
     assert job.options == '{"max_attempts":2}'
@@ -210,3 +210,8 @@ def test_run_of_failing_task_exits_with_1_and_prints_traceback(cli: Cli, shop: S
 def test_run_command_requires_either_a_task_name_or_the_once_flag_but_not_both(cli: Cli, shop: SampleStore) -> None:
     assert cli("run").status == 2
     assert cli("run", "greet", "--once").status == 2
+
+
+def test_number_on_the_command_line_is_stored_with_all_its_digits(cli: Cli, shop: SampleStore) -> None:
+    job_id = cli("enqueue", "--by-name", "pay", "amount=12345678901234567.89", "--json").json["id"]
+    assert args_of(shop, job_id) == '{"amount":12345678901234567.89}'

@@ -144,3 +144,37 @@ def test_csv_rows_from_stdin_can_be_enqueued_by_task_name_without_importing_the_
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"sep=;\nid;code\n7;007\n")))
     assert project.cli("enqueue", "--by-name", "other", "--file", "-", "--url", project.app.url).status == 0
     assert project.arguments() == [{"id": 7, "code": "007"}]
+
+
+def test_ignore_flag_leaves_a_json_field_out_of_the_job_arguments(project: Project) -> None:
+    assert project.enqueue('{"order_id": 1, "postcode": null, "paid": true}', "--ignore", "paid").status == 0
+    assert project.arguments() == [{"order_id": 1, "postcode": None}]
+
+
+def test_single_column_csv_may_contain_a_value_equal_to_its_header(project: Project) -> None:
+    assert project.enqueue("postcode\nN1\npostcode\n", "order_id=1").status == 0
+    assert [arguments["postcode"] for arguments in project.arguments()] == ["N1", "postcode"]
+
+
+def test_csv_number_is_rejected_if_its_comma_could_be_a_thousands_separator(project: Project) -> None:
+    """A point before three digits is read as a decimal point."""
+    assert "thousands separator" in project.enqueue(HEADER + '1,,"1,234",\n').err
+    assert project.enqueue(HEADER + "1,,1.234,\n").status == 0
+    assert [arguments["total"] for arguments in project.arguments()] == ["1.234"]
+
+
+def test_csv_cells_are_converted_according_to_annotated_and_literal_type_hints(project: Project) -> None:
+    """An empty cell for a `str` parameter stays an empty string."""
+    Path("billing.py").write_text(
+        "from typing import Annotated, Literal\nfrom relet import App\napp = App()\n@app.task\n"
+        "def bill(paid: Annotated[bool, 'a flag'], plan: Literal[1, 2], note: str) -> None: ...\n"
+    )
+    assert project.enqueue("paid,plan,note\nyes,02,\n").status == 0
+    assert project.arguments() == [{"paid": True, "plan": 2, "note": ""}]
+
+
+def test_flag_that_would_have_no_effect_is_rejected(project: Project) -> None:
+    assert project.enqueue(PLAIN, "--wait").status == 2
+    for flag in ("--ignore", "--start-line"):
+        assert project.cli("enqueue", "--by-name", "other", flag, "2", "--url", project.app.url).status == 2
+    assert project.arguments() == []

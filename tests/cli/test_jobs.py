@@ -63,6 +63,22 @@ def test_ls_with_the_stuck_flag_shows_only_long_running_jobs(cli: Cli, shop: Sam
     assert [row[0] for row in cli("jobs", "ls", "--stuck", "0").rows] == [text(claim.job_id)]
 
 
+@pytest.mark.parametrize(
+    "command", ["jobs ls", "jobs retry --dry-run", "dead ls", "dead causes", "dead retry --dry-run", "flows ls"]
+)
+def test_task_filter_suggests_the_full_name_for_a_short_name(cli: Cli, shop: SampleStore, command: str) -> None:
+    shop.die(task="shop.charge")
+    assert "Did you mean shop.charge?" in cli(*command.split(), "--task", "charge").err
+    assert "Did you mean" not in cli(*command.split(), "--task", "shop.charge").err
+
+
+def test_task_filter_suggests_nothing_if_a_task_has_exactly_that_name(cli: Cli, shop: SampleStore) -> None:
+    shop.die(task="shop.charge")
+    shop.die(task="charge")
+    ran = cli("jobs", "ls", "--task", "charge")
+    assert (len(ran.rows), ran.err) == (1, "")
+
+
 def test_ls_prints_a_notice_to_stderr_when_no_jobs_match(cli: Cli, shop: SampleStore) -> None:
     ran = cli("jobs", "ls")
     assert (ran.status, ran.out) == (0, "")
@@ -246,9 +262,7 @@ def test_pending_job_can_be_postponed_or_given_a_higher_priority(cli: Cli, shop:
     assert cli("jobs", "snooze", text(claim.job_id), "--due", "now").status == 4
 
 
-def test_release_command_puts_a_running_job_back_in_the_queue_and_refuses_one_that_is_not_running(
-    cli: Cli, shop: SampleStore
-) -> None:
+def test_release_command_requeues_only_running_jobs(cli: Cli, shop: SampleStore) -> None:
     running, waiting = shop.run()[0].job_id, shop.add()[0]
     assert cli("jobs", "release", text(running)).status == 0
     assert shop.state(running) is State.READY

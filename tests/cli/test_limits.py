@@ -20,7 +20,7 @@ def test_ls_and_show_print_the_concurrency_and_rate_of_a_limit_in_readable_form(
     assert "1 at once, 3/5s" in cli("limits", "show", "stripe").out
 
 
-def test_set_pause_resume_and_forget_can_each_change_several_limits_at_once(cli: Cli, shop: SampleStore) -> None:
+def test_limits_commands_accept_several_limit_names_at_once(cli: Cli, shop: SampleStore) -> None:
     for argv, said in (
         (("set", "--rate", "9/min"), "set 2 limits"),
         (("pause", "--for", "5m"), "paused 2 limits"),
@@ -49,3 +49,11 @@ def test_creating_a_limit_with_a_name_close_to_an_existing_one_prints_a_typo_hin
     assert "did you mean stripe? To undo this: relet limits forget strype" in slip
     assert "did you mean" not in cli("limits", "set", "elsewhere", "--concurrency", "2").err
     assert "is new" not in cli("limits", "set", "strype", "stripe", "--concurrency", "3").err
+
+
+def test_ls_and_show_mark_which_limits_are_paused(cli: Cli) -> None:
+    cli("limits", "pause", "stripe", "--for", "5m")
+    cli("limits", "pause", "mailer", "--key", "acme")
+    assert [row[0] for row in cli("limits", "ls").rows if "resumes" in row] == ["stripe"]
+    lines = cli("limits", "show", "mailer").out.splitlines()
+    assert [line.split()[0] for line in lines if "paused" in line] == ["acme"]

@@ -16,6 +16,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.cli.conftest import SampleStore
 from tests.support import warm
 from tests.support.waiting import until
 
@@ -24,7 +25,7 @@ TIMEOUT = 30.0
 
 TASKS = """
 from relet import App, Context
-import time
+import os, time
 
 app = App()
 
@@ -38,7 +39,7 @@ async def greet(name: str) -> str:
 def slow(ctx: Context, seconds: float) -> str:
     open("started", "w").close()
     end = time.monotonic() + seconds
-    while time.monotonic() < end:
+    while time.monotonic() < end or os.path.exists("hold"):
         time.sleep(0.01)
         ctx.raise_if_cancelled()
     return "done"
@@ -145,12 +146,13 @@ def test_same_project_runs_on_postgres_by_changing_only_the_database_url(project
 @pytest.mark.slow
 def test_worker_finishes_its_running_job_and_exits_cleanly_after_the_first_sigterm(project: Project) -> None:
     worker = project.start("worker")
+    (project.folder / "hold").touch()
     job_id = project.run("enqueue", "slow", "1").stdout.strip()
     project.wait_for("started")
     worker.send_signal(signal.SIGTERM)
-    status, said = ended(worker)
-    assert status == 0
-    assert "draining" in said
+    read_until(worker, "draining")
+    (project.folder / "hold").unlink()
+    assert ended(worker)[0] == 0
     job = json.loads(project.run("jobs", "show", job_id, "--json").stdout)["job"]
     assert (job["state"], job["result"]) == ("succeeded", "done")
 
@@ -220,10 +222,13 @@ def test_sigquit_dumps_stack_traces_and_exits(project: Project) -> None:
 @pytest.mark.slow
 def test_sigtstp_pauses_worker_and_sigcont_resumes(project: Project) -> None:
     worker = project.start("worker", "--grace", "100ms")
+    (project.folder / "hold").touch()
     job_id = project.run("enqueue", "slow", "1").stdout.strip()
     project.wait_for("started")
     for number in (signal.SIGUSR1, signal.SIGTTIN, signal.SIGTTOU, signal.SIGTSTP):
         worker.send_signal(number)
+    read_until(worker, "paused: no new jobs")
+    (project.folder / "hold").unlink()
     read_until(worker, "has stopped")  # The running job was allowed to finish, despite the short grace period.
     assert json.loads(project.run("jobs", "show", job_id, "--json").stdout)["job"]["state"] == "succeeded"
     assert json.loads(project.run("workers", "ls", "--json").stdout)["workers"] == []
@@ -279,6 +284,7 @@ def test_burst_worker_prints_a_summary_and_exits_with_status_1_if_a_job_failed_p
     done = project.run("worker", "--burst")
     assert done.returncode == 1
     assert "0 jobs succeeded, 1 failed permanently\njobs left: 1 due later\nnext due: " in done.stdout
+    assert "jobs left: none\nnext due in any queue: " in project.run("worker", "--burst", "-q", "labels").stdout
 
 
 def test_burst_worker_exits_with_status_75_when_a_signal_interrupts_it(project: Project) -> None:
@@ -375,3 +381,19 @@ def test_invalid_utf8_name_is_rejected_without_traceback(project: Project) -> No
     assert raw.returncode in (2, 5)
     assert b"Traceback" not in raw.stderr
     assert project.run("worker", "-A", "a\x1b[2J").returncode in (2, 3)
+
+
+def test_summary_of_a_burst_worker_covers_only_its_own_queues(project: Project, shop: SampleStore) -> None:
+    for queue in ("mine", "paused", "other"):
+        shop.add(task="tasks.greet", args='{"name":"Ada"}', queue=queue)
+    for queue in ("paused", "empty"):
+        shop.store.pause_queue(queue, "ann", "", None)
+    done = project.run("worker", "--burst", "--json", "-q", "mine", "-q", "paused", "-q", "empty")
+    summary = json.loads(done.stdout)
+    assert (summary["succeeded"], summary["ready"], summary["paused_queues"]) == (1, 1, ["paused"])
+
+
+def test_run_once_leaves_the_jobs_of_other_queues(project: Project, shop: SampleStore) -> None:
+    jobs = [shop.add(task="tasks.greet", args='{"name":"Ada"}', queue=queue)[0] for queue in ("mine", "other")]
+    assert project.run("run", "--once", "-q", "mine").returncode == 0
+    assert [shop.state(job_id) for job_id in jobs] == ["succeeded", "ready"]

@@ -50,7 +50,7 @@ def test_upsert_rejects_an_invalid_schedule_and_explains_what_is_wrong(cli: Cli,
         in cli("schedules", "upsert", "x", *call, "--every", "1h", "--catchup", "all").err
     )
     refused = cli("schedules", "upsert", "fetch", *call, "--every", "1h")
-    assert (refused.status, "'fetch', a periodic task" in refused.err) == (4, True)
+    assert (refused.status, "a routine named 'fetch'" in refused.err) == (4, True)
     assert cli("schedules", "ls", "--json").json["schedules"] == []
 
 
@@ -166,3 +166,11 @@ def test_top_command_lists_all_scheduled_tasks_with_their_state(cli: Cli, shop: 
         ["hourly", "idle"],
         ["process", "idle"],
     ]
+
+
+def test_schedule_created_as_disabled_stays_disabled_when_it_is_changed(cli: Cli, shop: SampleStore) -> None:
+    put(cli, "--disabled", "--catchup", "skip")
+    put(cli, "--catchup", "latest", every="2h")
+    found = shop.store.insights.schedule("hourly")
+    assert found is not None
+    assert found.state == "disabled"

@@ -29,7 +29,19 @@ def test_why_command_prints_the_url_of_the_database_that_it_reads(cli: Cli, shop
         assert f"store {shop.url}" in cli(*words).err
 
 
-def test_only_scheduled_tasks_without_a_timeout_are_listed_as_lacking_one() -> None:
+@pytest.mark.usefixtures("fresh_modules")
+@pytest.mark.parametrize("source", ["default", "code", "environment"])
+def test_relet_why_prints_the_database_url_only_once(
+    cli: Cli, shop: SampleStore, monkeypatch: pytest.MonkeyPatch, source: str
+) -> None:
+    url = shop.url if source == "code" else None
+    Path("shop_tasks.py").write_text(f"from relet import App\napp = App({url!r})\n")
+    if source == "environment":
+        monkeypatch.setenv("RELET_URL", shop.url)
+    assert cli("why", text(shop.add()[0]), "-A", "shop_tasks").err.count(f"store {shop.url}") == 1
+
+
+def test_missing_timeout_check_lists_the_scheduled_tasks_that_have_none() -> None:
     app = App("sqlite:///:memory:")
 
     @app.routine(every="1h")
@@ -41,7 +53,7 @@ def test_only_scheduled_tasks_without_a_timeout_are_listed_as_lacking_one() -> N
     assert routines_without_timeout(app) == ["endless"]
 
 
-def test_only_trigger_only_tasks_are_listed_as_having_no_schedule() -> None:
+def test_only_on_demand_tasks_are_listed_as_having_no_schedule() -> None:
     app = App("sqlite:///:memory:")
 
     @app.routine(every="1h")

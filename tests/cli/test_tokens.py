@@ -32,9 +32,7 @@ def test_adding_a_token_prints_the_secret_to_stdout_and_the_notice_to_stderr(cli
     assert "forever" in cli("tokens", "ls").out
 
 
-def test_token_id_starting_with_a_hyphen_is_never_generated_but_can_still_be_revoked(
-    cli: Cli, shop: SampleStore
-) -> None:
+def test_token_can_be_revoked_even_if_its_id_starts_with_a_hyphen(cli: Cli, shop: SampleStore) -> None:
     assert not any(secret(6).startswith("-") for _ in range(2_000))
     shop.store.add_token("-EKTr1VI", "ci", "token", hash_of("old"), "viewer", ("*",), "ann", None)
     assert main(["tokens", "revoke", "--url", shop.url, "--", "-EKTr1VI"]) == 0
@@ -49,3 +47,9 @@ def test_revoked_token_is_no_longer_valid(cli: Cli, shop: SampleStore) -> None:
     assert (again.status, "relet tokens ls" in again.err) == (3, True)
     assert cli("tokens", "add", "ci", "--lasts", "soon").status == 2
     assert cli("tokens", "add", "ci", "--scope", "").status == 2
+
+
+def test_scope_with_invisible_or_lookalike_characters_is_rejected(cli: Cli, shop: SampleStore) -> None:
+    for scope in ("jobs.*\n", "j\N{CYRILLIC SMALL LETTER O}bs.*"):
+        assert cli("tokens", "add", "ci", "--scope", scope, "--url", shop.url).status == 2
+    assert cli("tokens", "ls", "--json").json["tokens"] == []

@@ -93,9 +93,7 @@ def test_status_lists_problems_with_commands_to_fix_them(cli: Cli, shop: SampleS
     assert told["the lease of worker gone has lapsed, which held 1 job"] == "relet recover"
 
 
-def test_status_reports_a_paused_queue_as_critical_unless_the_pause_has_an_end_time(
-    cli: Cli, shop: SampleStore
-) -> None:
+def test_status_reports_an_indefinitely_paused_queue_as_critical(cli: Cli, shop: SampleStore) -> None:
     shop.add(1, queue="reports")
     shop.store.pause_queue("reports", "ann", "", shop.store.now() + 600 * SECOND)
     status = cli("status")
@@ -124,9 +122,7 @@ def test_status_text_shows_jobs_queues_workers_and_problems(cli: Cli, shop: Samp
         assert word in ran.out
 
 
-def test_standby_worker_is_listed_as_standby_and_can_be_promoted_to_replace_the_active_worker(
-    cli: Cli, shop: SampleStore
-) -> None:
+def test_promote_command_makes_a_standby_the_successor_of_the_active_worker(cli: Cli, shop: SampleStore) -> None:
     from relet.store.port.values import SessionInfo
 
     first, second = shop.ids.session(), shop.ids.session()
@@ -142,3 +138,26 @@ def test_standby_worker_is_listed_as_standby_and_can_be_promoted_to_replace_the_
     ran = cli("workers", "promote", "green")
     assert (ran.status, "blue finishes its running jobs" in ran.err) == (0, True)
     assert shop.store.seat("mail").heir == second
+
+
+def test_leases_command_with_the_expired_flag_lists_only_expired_leases(cli: Cli, shop: SampleStore) -> None:
+    shop.run()
+    assert "no lapsed lease" in cli("leases", "--expired").err
+    lost = lapse(shop)
+    lapse(shop)
+    assert "relet recover" in cli("leases").err
+    (row,) = cli("leases", "--expired", "--limit", "1").rows
+    assert (row[0], row[-1]) == (text(lost), "lapsed")
+
+
+def test_draining_all_workers_skips_a_worker_whose_lease_has_expired(cli: Cli, shop: SampleStore) -> None:
+    lapse(shop)
+    assert cli("workers", "drain", "gone").status == 3
+    ran = cli("workers", "drain", "--all")
+    assert (ran.status, [row[0] for row in ran.rows]) == (0, ["worker-1"])
+
+
+def test_workers_that_have_exited_are_listed_only_on_request(cli: Cli, shop: SampleStore) -> None:
+    shop.store.end_session(shop.open_session("exited"), "drained")
+    assert {row[0] for row in cli("workers", "ls").rows} == {"worker-1"}
+    assert {row[0] for row in cli("workers", "ls", "--ended", "1h").rows} == {"worker-1", "exited"}

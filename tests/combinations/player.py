@@ -11,12 +11,14 @@ from math import inf
 from typing import Any, Concatenate, ParamSpec
 from uuid import UUID
 
+from msgspec.structs import replace
 from psycopg.errors import DeadlockDetected
 
 from relet import Job, State
 from relet.app.task import Call
 from relet.errors import Contended, NotFound, Refused, UsageError
 from relet.job.settlement import SettleAnswer
+from relet.records import JobInfo
 from relet.runtime.clock import MS, SECOND
 from tests.combinations import checks
 from tests.combinations.calls import Spec, options_of, unique_key_of
@@ -197,6 +199,10 @@ class Player:
             if not self.model.is_recovering or (run := self._start_next()) is None:
                 self.harness.maintain()
                 run = self._start_next()
+            if run is None and self.harness.cancel_deadlocked_children():
+                if self.model.is_sequential:
+                    raise Violation("a flow and its child job were deadlocked, although no enqueues were concurrent")
+                continue
             if run is None:
                 self.harness.check_nothing_to_repair()
                 if self.model.is_sequential and not self.model.is_recovering:
@@ -434,7 +440,7 @@ class Player:
     def _note_undone(self, action: str, original: KnownJob, job: KnownJob) -> None:
         match self._bulk_verbs[action]:
             case "cancel" if job is not original:
-                _check_copy(original.info, job.info)
+                _check_copy(self._source_of_copy(original, job), job.info)
                 job.expires_at = inf if original.has_started else original.expires_at
                 job.deadline_at = original.deadline_at
                 self.model.note_merges([job])
@@ -446,6 +452,18 @@ class Player:
                     job.expires_at, job.deadline_at = self._limits_before[action][job.info.id]
             case _:
                 pass
+
+    def _source_of_copy(self, original: KnownJob, copy: KnownJob) -> JobInfo:
+        """Return what a restored job should look like.
+
+        If an undo restores two jobs with one unique key, they become one job with the arguments and tags of the newer.
+        """
+        key = unique_key_of(original.spec)
+        if key is not None and copy.info.args != original.info.args:
+            for other in self.model.known_jobs():
+                if other is not copy and (unique_key_of(other.spec), other.info.args) == (key, copy.info.args):
+                    return replace(original.info, tags=other.info.tags)
+        return original.info
 
 
 def _check_copy(original: Any, copy: Any) -> None:

@@ -1,10 +1,13 @@
 """Short sequences that once broke an invariant. Leaving the block also checks that every job ends."""
 
+import pytest
+
+from relet.errors import Refused, UniqueConflict
 from tests.combinations.calls import call
 from tests.combinations.sequences import Stage
 
 
-def test_limited_job_still_runs_after_a_duplicate_with_a_tenant_is_merged_into_it(stage: Stage):
+def test_job_still_runs_after_a_duplicate_enqueue_assigns_it_a_tenant(stage: Stage):
     with stage.players() as (play,):
         play.enqueue(call("first", task="limited", unique="key1"))
         play.enqueue(call("second", task="limited", unique="key1", rerun=True, fair_by="{customer}"))
@@ -13,7 +16,7 @@ def test_limited_job_still_runs_after_a_duplicate_with_a_tenant_is_merged_into_i
         assert [job.info.result for job in play.model.known_jobs()] == ["second"]
 
 
-def test_test_harness_runs_later_ordered_jobs_after_the_first_is_replaced_by_a_duplicate(stage: Stage):
+def test_replacing_a_job_does_not_block_later_jobs_with_its_order_key(stage: Stage):
     with stage.players() as (play,):
         play.enqueue(call("head", unique="key1", order="line1"), call("next", order="line1"))
         play.enqueue(call("replacement", unique="key1", on_conflict="replace"))
@@ -22,7 +25,7 @@ def test_test_harness_runs_later_ordered_jobs_after_the_first_is_replaced_by_a_d
         assert play.model.unfinished() == []
 
 
-def test_ordered_job_with_a_cancelled_parent_does_not_stay_unfinished_in_the_test_harness(stage: Stage):
+def test_ordered_job_is_not_left_waiting_for_an_already_cancelled_parent(stage: Stage):
     with stage.players() as (play,):
         play.enqueue(call("parent"))
         play.cancel("parent")
@@ -32,7 +35,7 @@ def test_ordered_job_with_a_cancelled_parent_does_not_stay_unfinished_in_the_tes
         assert play.model.unfinished() == []
 
 
-def test_job_takes_a_slot_under_its_new_limit_key_after_a_duplicate_changes_its_arguments(stage: Stage):
+def test_job_reassigned_to_another_customer_uses_the_limit_of_that_customer(stage: Stage):
     with stage.players() as (play,):
         play.enqueue(call("first", task="limited", unique="key1"))
         play.enqueue(call("merged", task="limited", customer="bob", unique="key1", rerun=True))
@@ -41,7 +44,8 @@ def test_job_takes_a_slot_under_its_new_limit_key_after_a_duplicate_changes_its_
         assert [job.info.state for job in play.model.known_jobs()] == ["ready", "waiting"]
 
 
-def test_one_of_two_workflows_fails_when_each_waits_for_the_unique_key_of_the_other(stage: Stage):
+def test_deadlock_between_two_flows_is_broken_by_failing_one_job(stage: Stage):
+    """The child of each flow needs the unique key of the other flow."""
     with stage.players() as (play,):
         play.enqueue(
             call("first", task="flow", unique="key1", children=[call("child1", task="flow", unique="key2")]),
@@ -52,7 +56,8 @@ def test_one_of_two_workflows_fails_when_each_waits_for_the_unique_key_of_the_ot
         assert sum("neither would finish" in (job.info.error or "") for job in play.model.known_jobs()) == 1
 
 
-def test_retry_is_refused_if_the_job_would_run_after_a_flow_that_waits_for_it(stage: Stage):
+def test_retrying_a_dead_job_is_refused_if_it_would_deadlock_with_a_flow(stage: Stage):
+    """The job would be queued behind a flow that has the same order key and waits for the job."""
     with stage.players() as (play,):
         play.enqueue(call("failed", does="reject", order="line1", order_on_dead="continue"))
         child = call("child", after=["failed"], on_dep_failure="hold")
@@ -63,7 +68,7 @@ def test_retry_is_refused_if_the_job_would_run_after_a_flow_that_waits_for_it(st
         assert "relet lines release line1" in str(play.refusal)
 
 
-def test_bulk_retry_does_not_make_two_flows_wait_for_each_other(stage: Stage):
+def test_bulk_retry_does_not_create_a_deadlock_between_two_flows(stage: Stage):
     with stage.players() as (play,):
         play.enqueue(*(call(key, does="reject", order=key, order_on_dead="continue") for key in ("line1", "line2")))
         for key, other in (("line1", "line2"), ("line2", "line1")):
@@ -75,7 +80,7 @@ def test_bulk_retry_does_not_make_two_flows_wait_for_each_other(stage: Stage):
         assert sum(job.is_dead for job in play.model.known_jobs()) == 1
 
 
-def test_flow_is_not_retried_if_its_child_has_begun_to_wait_for_it(stage: Stage):
+def test_flow_retry_is_refused_if_it_would_deadlock_with_its_child_job(stage: Stage):
     with stage.players() as (play,):
         grandchild = call("grandchild", order="line1")
         play.enqueue(
@@ -91,7 +96,7 @@ def test_flow_is_not_retried_if_its_child_has_begun_to_wait_for_it(stage: Stage)
         assert "cannot be retried: it would wait for job" in str(play.refusal)
 
 
-def test_harness_continues_ordered_jobs_after_the_first_is_cancelled_while_it_runs(stage: Stage):
+def test_cancelled_job_does_not_block_the_next_job_in_line(stage: Stage):
     with stage.players() as (play,):
         play.enqueue(call("parent", queue="other"))
         play.enqueue(call("head", does="snooze", order="line1"))
@@ -100,7 +105,8 @@ def test_harness_continues_ordered_jobs_after_the_first_is_cancelled_while_it_ru
         play.enqueue(call("next", order="line1", after=["parent"]))
 
 
-def test_flow_whose_undo_waits_for_its_order_key_is_reported_as_being_undone(stage: Stage):
+def test_flow_cannot_be_deleted_while_its_undo_job_is_waiting_to_start(stage: Stage):
+    """The undo job waits for another job with the same order key."""
     with stage.players() as (play,):
         play.enqueue(call("flow", task="flow", order="line1", order_on_dead="continue", does="fail", max_attempts=1))
         play.enqueue(call("next", order="line1", delay=20))
@@ -111,7 +117,8 @@ def test_flow_whose_undo_waits_for_its_order_key_is_reported_as_being_undone(sta
         assert "because it is being undone" in str(play.refusal)
 
 
-def test_job_in_a_fair_queue_waits_for_the_parent_of_a_duplicate_in_the_same_call(stage: Stage):
+def test_duplicate_enqueue_adds_its_dependencies_to_the_existing_job(stage: Stage):
+    """The queue is shared fairly between tenants."""
     with stage.players() as (play,):
         play.enqueue(call("tenant", fair_by="{customer}"), call("parent"))
         play.enqueue(call("first", unique="key1"), call("duplicate", unique="key1", after=["parent"]))
@@ -119,7 +126,8 @@ def test_job_in_a_fair_queue_waits_for_the_parent_of_a_duplicate_in_the_same_cal
         assert play.model.jobs[play.model.ids["first"]].info.state == "waiting"
 
 
-def test_plain_job_can_be_enqueued_behind_a_job_that_was_merged_from_a_fair_queue(stage: Stage):
+def test_duplicate_that_moves_a_job_to_another_queue_leaves_no_job_stuck(stage: Stage):
+    """The other queue is shared fairly between tenants."""
     with stage.players() as (play,):
         play.enqueue(call("tenant", queue="other", fair_by="{customer}"))
         play.enqueue(call("first", unique="key1"), call("plain"))
@@ -128,3 +136,113 @@ def test_plain_job_can_be_enqueued_behind_a_job_that_was_merged_from_a_fair_queu
         play.work()
 
         assert play.model.unfinished() == []
+
+
+def test_job_of_a_paused_customer_runs_once_it_is_moved_to_another_customer(stage: Stage):
+    """Both calls use the same unique key, so the second updates the existing job."""
+    with stage.players() as (play,):
+        play.enqueue(call("first", unique="key1"))
+        play.hold_customer("ann")
+        play.enqueue(call("same customer", unique="key1", rerun=True))
+        assert [job.info.state for job in play.model.known_jobs()] == ["scheduled"]
+
+        play.enqueue(call("other customer", customer="bob", unique="key1", rerun=True), tx="own")
+        play.work()
+
+        assert [job.info.result for job in play.model.known_jobs()] == ["other customer"]
+
+
+def test_undoing_a_bulk_cancel_merges_jobs_that_share_a_unique_key(stage: Stage):
+    """The merged job has the tags of the newer job."""
+    with stage.players() as (play,):
+        newer = call("newer", unique="key1", tags={"colour": "red"}, after=["older"], on_dep_failure="run")
+        play.enqueue(call("older", unique="key1"), newer)
+        play.bulk("action", "cancel", queue="default")
+        play.undo_bulk("action")
+
+        assert [job.info.tags for job in play.model.unfinished()] == [{"colour": "red"}]
+
+
+@pytest.mark.parametrize("has_child", [False, True])
+def test_cancelling_a_job_does_not_hide_a_deadlock(stage: Stage, has_child: bool):
+    """The first job is a flow whose child would have to run after the third job, so the child must be refused."""
+    duplicate = {"task": "flow", "unique": "key1", "on_dep_failure": "run"}
+    with stage.players() as (play,):
+        play.enqueue(call("first", children=[call("child", order="line1")], **duplicate))
+        play.enqueue(call("head", order="line1", delay=20), call("second", after=["first"], **duplicate))
+        play.enqueue(call("third", after=["second"], order="line1", **duplicate))
+        if has_child:
+            play.enqueue(call("dependent", after=["second"]))
+        play.cancel("second")
+        play.work()
+
+        assert "neither would finish" in play.model.jobs[play.model.ids["first"]].info.error
+
+
+def test_retry_is_refused_when_a_dependent_job_holds_the_same_unique_key(stage: Stage):
+    """The dependent job now waits only for an earlier job with its order key."""
+    after_first = {"order": "line1", "after": ["first"], "on_dep_failure": "run"}
+    with stage.players() as (play,):
+        play.enqueue(call("first", does="reject", unique="key1"))
+        play.enqueue(call("head", **after_first), call("duplicate", unique="key1", **after_first))
+        play.work(1)
+        play.retry("first")
+
+        assert isinstance(play.refusal, UniqueConflict)
+
+
+def test_batch_counts_a_job_that_is_cancelled_while_being_enqueued(stage: Stage):
+    """The batch's other job replaces a job on which the skipped job indirectly depends."""
+    with stage.players() as (play,):
+        play.batch("first", call("replaced", task="limited", unique="key1"))
+        play.batch("second", call("between", after=["first"]))
+        replacement = call("replacement", task="limited", unique="key1", on_conflict="replace")
+        play.batch("third", call("skipped", after=["second"]), replacement)
+        play.work()
+
+        assert play.app.batches[play.model.ids["third"]].progress().cancelled == 1
+
+
+@pytest.mark.parametrize("behind_another_job", [False, True])
+def test_dead_flow_can_be_undone_and_retried_while_another_job_waits_for_it(stage: Stage, behind_another_job: bool):
+    """The waiting job has the same order key as the flow, so it must not get ahead of the undo."""
+    with stage.players() as (play,):
+        play.enqueue(call("flow", task="flow", does="fail", order="line1", order_on_dead="continue"))
+        flow = play.app.job(play.model.ids["flow"])
+        while flow.state != "dead":
+            play.work()
+            play.advance(60)
+        if behind_another_job:
+            play.enqueue(call("head", order="line1"))
+        play.enqueue(call("dependent", order="line1", after=["flow"], on_dep_failure="hold"))
+        play.undo_flow("flow")
+        assert play.refusal is None
+        play.work()
+
+        play.retry("flow")
+
+        assert play.refusal is None
+
+
+@pytest.mark.parametrize("does", ["sleep", "reject"])
+def test_rerunning_the_undo_job_of_a_flow_is_refused(stage: Stage, does: str):
+    with stage.players() as (play,):
+        play.enqueue(call("flow", task="flow", does=does))
+        play.work()
+        play.again("undo")
+
+        assert isinstance(play.refusal, Refused)
+        assert play.app.bulk.start("again", task="flow.undo").done == 0
+
+
+@pytest.mark.parametrize("parent", ["member", "batch"])
+def test_undoing_the_deletion_of_a_dead_job_also_restores_its_pruned_parent(stage: Stage, parent: str):
+    with stage.players() as (play,):
+        play.batch("batch", call("member"))
+        play.enqueue(call("child", does="reject", after=[parent]))
+        play.work()
+        play.bulk("deletion", "delete", state="dead")
+        play.prune()
+        play.undo_bulk("deletion")
+
+        assert play.app.job(play.model.ids["member"]).result() == "member"

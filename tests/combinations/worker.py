@@ -1,5 +1,6 @@
 """A test harness on a test bed, which can keep several jobs running and does the remaining maintenance of a worker."""
 
+from collections.abc import Sequence
 from typing import NamedTuple
 from uuid import UUID
 
@@ -11,6 +12,7 @@ from relet.job.settlement import SettleAnswer
 from relet.maintain.tasks import BATCH
 from relet.records import JobInfo
 from relet.runtime.clock import DAY
+from relet.store.db.db_connection import Deadlocked
 from relet.store.port.page import FIRST_ID
 from relet.store.port.rows import JobFilter, JobRow
 from relet.testing.harness import Harness
@@ -32,7 +34,11 @@ class OpenRun(NamedTuple):
         return UUID(bytes=self.run.claim.job_id)
 
     def settle(self) -> SettleAnswer:
-        return self.worker.settle(self.run, self.outcome)
+        """Store the outcome. If PostgreSQL rolls the write back to end a deadlock, repeat it as a real worker does."""
+        try:
+            return self.worker.settle(self.run, self.outcome)
+        except Deadlocked:
+            return self.worker.settle(self.run, self.outcome)
 
 
 class SteppedHarness(Harness):
@@ -80,15 +86,20 @@ class SteppedHarness(Harness):
         """Remove all that has ended and is not needed, as if the retention period were zero."""
         self._store.prune(0, 0, BATCH)
 
+    def cancel_deadlocked_children(self) -> bool:
+        """Cancel the child jobs that wait for their own flow, and return whether there were any."""
+        return bool(self._store.cancel_deadlocked_children(FIRST_ID, BATCH).repaired)
+
     def check_nothing_to_repair(self) -> None:
         """Run the repair sweep over all jobs, batches and slots. Raises Violation if it repairs any."""
-        repaired = [
-            *self._store.verify_waiting(FIRST_ID, BATCH).repaired,
-            *self._store.verify_slots(FIRST_ID, BATCH).repaired,
-        ]
+        _expect_no_repair("the waiting job", self._store.verify_waiting(FIRST_ID, BATCH).repaired)
+        _expect_no_repair("the slot of job", self._store.verify_slots(FIRST_ID, BATCH).repaired)
         after: bytes | None = FIRST_ID
         while after is not None:
             batches, after = self._store.verify_batch(after)
-            repaired += batches
-        if repaired:
-            raise Violation(f"the repair sweep has repaired {UUID(bytes=repaired[0])}")
+            _expect_no_repair("the batch", batches)
+
+
+def _expect_no_repair(subject: str, repaired: Sequence[bytes]) -> None:
+    if repaired:
+        raise Violation(f"the repair sweep has repaired {subject} {UUID(bytes=repaired[0])}")

@@ -16,7 +16,7 @@ from alembic.operations import Operations
 from alembic.runtime.environment import EnvironmentContext
 from alembic.runtime.migration import MigrationContext
 from alembic.script import ScriptDirectory
-from sqlalchemy import Column, Integer, MetaData, Table, event
+from sqlalchemy import Column, Integer, MetaData, Table, create_engine, event
 
 from relet import App
 from relet.contrib.alembic import include_name
@@ -205,7 +205,7 @@ def test_alembic_name_filter_needs_a_connection_argument_when_used_outside_env_p
 
 
 @sqlite_only
-def test_alembic_batch_mode_rebuilds_an_application_table_without_breaking_relet_views_or_triggers(
+def test_rebuilding_a_table_with_alembic_leaves_relet_views_and_triggers_intact(
     database: SharedDatabase,
 ) -> None:
     database.execute("create table orders (id integer, cents integer)", "insert into orders values (1, 5)")
@@ -244,3 +244,24 @@ def test_doctor_in_strict_mode_fails_on_any_warning_except_the_one_about_alembic
     alembic = warning(ALEMBIC_CHECK, "found", "next")
     assert not has_fixable_warning([alembic])
     assert has_fixable_warning([alembic, warning("clock", "found", "next")])
+
+
+def test_alembic_still_sees_application_tables_after_a_newer_relet_migrates_the_database(
+    database: SharedDatabase,
+) -> None:
+    """The table is in Relet's schema or has Relet's prefix."""
+    database.execute(
+        f"insert into {database.prefix}schema_version values ({newest(database.engine_name) + 1}, 1, 0)",
+        f"create table {database.prefix}notes (id integer)",
+    )
+    schema, _, name = f"{database.prefix}notes".rpartition(".")
+    notes = MetaData(schema or None)
+    Table(name, notes, Column("id", Integer))
+    assert changes(database, [models("orders"), notes]) == {("add_table", "orders")}
+
+
+def test_alembic_filter_hides_nothing_in_a_database_without_relet() -> None:
+    engine = create_engine("sqlite://")
+    with engine.connect() as connection:
+        assert include_name("relet_notes", "table", {}, connection=connection)
+    engine.dispose()

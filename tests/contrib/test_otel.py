@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextvars import Context
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
@@ -18,9 +19,10 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace import SpanKind, StatusCode
 from starlette.testclient import TestClient
 
-from relet import App, AsyncFlow, Reject, Retry, Snooze
+from relet import App, AsyncFlow, Flow, Reject, Retry, Snooze
 from relet.contrib.otel import instrument
 from relet.errors import Refused
+from relet.testing import relet_test
 from relet.web.site import make_site
 from tests.support.waiting import until
 
@@ -142,7 +144,7 @@ def test_span_of_a_job_run_belongs_to_the_trace_of_the_code_that_enqueued_the_jo
     }
 
 
-def test_span_opened_inside_an_async_task_is_a_child_of_the_span_of_the_job_run(traced: Traced) -> None:
+def test_span_inside_an_async_task_is_nested_under_the_job_span(traced: Traced) -> None:
     job = traced.on_loop.enqueue()
     with traced.app.worker(poll="20ms"):
         job.result("45s")
@@ -150,7 +152,7 @@ def test_span_opened_inside_an_async_task_is_a_child_of_the_span_of_the_job_run(
     assert parent_of(inside) == id_of(process)
 
 
-def test_failed_attempt_is_recorded_as_an_error_and_its_retry_starts_a_new_linked_trace(traced: Traced) -> None:
+def test_retry_starts_a_new_trace_that_links_to_the_enqueue_span(traced: Traced) -> None:
     job = traced.flaky.enqueue()
     with traced.app.worker(poll="20ms"):
         job.result("45s")
@@ -263,7 +265,7 @@ def test_sent_messages_metric_does_not_count_deduplicated_enqueues(traced: Trace
     assert tuple(took.explicit_bounds[:3]) == (0.005, 0.01, 0.025)
 
 
-def test_span_of_each_workflow_step_is_a_child_of_the_span_of_the_workflow_run(traced: Traced) -> None:
+def test_span_of_each_flow_step_is_a_child_of_the_span_of_the_flow_run(traced: Traced) -> None:
     @traced.app.task(queue="flows")
     async def order(flow: AsyncFlow) -> None:
         await flow.step(partial(traced.plain.fn, 1), name="plain")
@@ -274,3 +276,49 @@ def test_span_of_each_workflow_step_is_a_child_of_the_span_of_the_workflow_run(t
     steps = [*traced.spans("step plain"), *traced.spans("step async")]
     assert [parent_of(step) for step in steps] == [id_of(*traced.spans("process flows"))] * 2
     assert [parent_of(inside) for inside in traced.spans("inside", 2)] == [id_of(step) for step in steps]
+
+
+def test_enqueue_span_omits_the_queue_name_when_there_are_several_queues() -> None:
+    traced = Traced("sqlite:///:memory:")
+    with traced.app:
+        traced.app.enqueue_many([traced.plain.call(), traced.flaky.call()])
+    (span,) = traced.exporter.get_finished_spans()
+    assert span.name == "submit"
+    assert "messaging.destination.name" not in span.attributes
+
+
+def test_delayed_job_starts_a_new_trace_that_links_to_the_enqueue_span() -> None:
+    traced = Traced("sqlite:///:memory:")
+    with relet_test(traced.app) as t:
+        traced.plain.options(at=datetime.fromtimestamp(t.clock.now() / 1e6, UTC) + timedelta(hours=1)).enqueue()
+        t.run_until_idle(skip_ahead=True)
+    (submit,), (process,) = traced.spans("submit mail"), traced.spans("process mail")
+    assert parent_of(process) is None
+    assert [link.context.span_id for link in process.links] == [id_of(submit)]
+
+
+def test_span_of_a_snoozed_step_is_not_marked_as_failed() -> None:
+    traced = Traced("sqlite:///:memory:")
+
+    @traced.app.task
+    def order(flow: Flow) -> None:
+        flow.step(traced.patient.call(), name="poll")
+
+    with relet_test(traced.app) as t:
+        order.enqueue()
+        t.run_until_idle(skip_ahead=True)
+    assert {span.status.status_code for span in traced.spans("step poll", 2)} == {StatusCode.UNSET}
+
+
+def test_instrumenting_an_app_keeps_the_hooks_that_it_already_has() -> None:
+    seen = []
+    with App("sqlite:///:memory:") as app:
+
+        @app.around_enqueue
+        def audit(enqueue):
+            seen.extend(job.task for job in enqueue.jobs)
+            yield
+
+        instrument(app, tracer_provider=TracerProvider())
+        app.enqueue_by_name("send", {})
+    assert seen == ["send"]

@@ -11,7 +11,9 @@ import pytest
 import sentry_sdk
 
 from relet import App
-from relet.contrib.sentry import _sends_arguments
+from relet.contrib.sentry import _sends_arguments, instrument
+from relet.errors import UsageError
+from relet.settings import Settings
 from tests.contrib.programs import TIMEOUT_S, Folder
 from tests.support.waiting import until
 
@@ -104,3 +106,17 @@ def test_job_arguments_are_sent_by_default_only_with_sentry_sdk_3_or_later(tmp_p
     with App(f"sqlite:///{tmp_path}/jobs.db") as app, sentry_sdk.new_scope() as scope:
         scope.set_client(sentry_sdk.Client(dsn="", default_integrations=False))
         assert _sends_arguments(app) is (sentry_sdk.VERSION >= "3")
+
+
+@pytest.mark.parametrize("encrypted", [False, True])
+def test_encrypted_arguments_are_not_sent_even_if_sentry_may_collect_personal_data(encrypted: bool) -> None:
+    privacy = {"send_default_pii": True} if sentry_sdk.VERSION < "3" else {"data_collection": {"queues": True}}
+    settings = Settings.load(env={"RELET_URL": "sqlite:///:memory:", "RELET_KEYS": "k" * 43 if encrypted else ""})
+    with App(settings=settings) as app, sentry_sdk.new_scope() as scope:
+        scope.set_client(sentry_sdk.Client(dsn="", default_integrations=False, **privacy))
+        assert _sends_arguments(app) is not encrypted
+
+
+def test_unknown_choice_of_errors_to_report_is_refused() -> None:
+    with App("sqlite:///:memory:") as app, pytest.raises(UsageError, match="when='always'"):
+        instrument(app, when="always")

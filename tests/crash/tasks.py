@@ -36,6 +36,10 @@ def mark(path: str, word: str) -> None:
     os.close(file)
 
 
+def _may_finish(path: str) -> bool:
+    return Path(f"{path}.go").exists()
+
+
 def die() -> None:
     os.kill(os.getpid(), signal.SIGKILL)
 
@@ -165,7 +169,7 @@ def _do(conn: Any, sql: str, how: str) -> None:
 def pay_when_told(ctx: Context, path: str) -> str:
     """Wait until the file `<path>.go` exists, then write in a transaction."""
     mark(path, "began")
-    while not Path(f"{path}.go").exists():
+    while not _may_finish(path):
         time.sleep(0.01)
     try:
         with ctx.transaction() as conn:
@@ -185,9 +189,11 @@ async def rest(path: str, seconds: float) -> str:
 
 
 @app.task
-async def fetch(path: str, seconds: float, size: int) -> str:
+async def fetch(path: str, size: int) -> str:
+    """Wait until the file `<path>.go` exists, then return a result of `size` characters."""
     mark(path, "began")
-    await asyncio.sleep(seconds)
+    while not _may_finish(path):  # noqa: ASYNC110  the signal is a file
+        await asyncio.sleep(0.01)
     mark(path, "ended")
     return "x" * size
 
@@ -216,11 +222,10 @@ def compute(path: str, seconds: float) -> str:
 
 
 @app.task
-async def swallow(path: str, seconds: float) -> str:
-    """Ignore cancellation and run for the full `seconds`."""
+async def swallow(path: str) -> str:
+    """Ignore cancellation and run until the file `<path>.go` exists."""
     mark(path, "began")
-    end = time.monotonic() + seconds
-    while time.monotonic() < end:
+    while not _may_finish(path):
         try:
             await asyncio.sleep(0.05)
         except BaseException:

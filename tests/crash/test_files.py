@@ -166,12 +166,13 @@ def test_worker_keeps_running_while_another_process_vacuums_and_copies_the_datab
 
 @pytest.mark.slow
 def test_enqueue_and_worker_wait_while_another_connection_holds_the_sqlite_write_lock(sqlite_harness: Harness) -> None:
-    sqlite_harness.worker(lease="2s")
-    job = tasks.rest.enqueue(sqlite_harness.marks_path, 0.2)
+    sqlite_harness.worker(heartbeat="500ms")
+    job = tasks.fetch.enqueue(sqlite_harness.marks_path, 1)
     until(lambda: sqlite_harness.marks("began"))
     with closing(apsw.Connection(sqlite_harness.url.removeprefix("sqlite:///"))) as other:
         other.set_busy_timeout(5000)
         other.execute("begin immediate")
+        Path(f"{sqlite_harness.marks_path}.go").touch()
         answered = threading.Event()
         enqueue = threading.Thread(target=lambda: (tasks.add.enqueue(1, 1), answered.set()))
         enqueue.start()
@@ -196,7 +197,7 @@ def test_worker_and_producer_use_the_new_database_file_after_it_is_deleted_and_r
     mine = tasks.add.enqueue(2, 2)
     until(lambda: sqlite_harness.rows("select count(*) from relet.finished") == [(len(made) + 1,)])
     assert sqlite_harness.ended(mine).state is State.SUCCEEDED
-    assert worker.status().jobs_completed == 5
+    until(lambda: worker.status().jobs_completed == 5)
 
 
 # ── read-only file ──
@@ -250,12 +251,13 @@ def test_full_database_rejects_new_jobs_and_the_worker_saves_its_results_once_sp
 ) -> None:
     capped_app = SizeLimitedApp()
     sqlite_harness.worker(capped_app, lease="10s")
-    waiting = [tasks.fetch.enqueue(sqlite_harness.marks_path, 0.5, 100_000) for _ in range(5)]
+    waiting = [tasks.fetch.enqueue(sqlite_harness.marks_path, 100_000) for _ in range(5)]
     until(lambda: len(sqlite_harness.marks("began")) == 5)
     capped_app.pages = 1  # SQLite raises this to the current size, so the file cannot grow
     with closing(capped_app.open_store()) as store, pytest.raises(StoreFull, match="Free disk space"):
         any(store.enqueue([_job(n)]) is None for n in range(5000))
     before = sqlite_harness.rows("select count(*) from relet.job")
+    Path(f"{sqlite_harness.marks_path}.go").touch()
     until(lambda: len(sqlite_harness.marks("ended")) == 5)
     until(lambda: sqlite_harness.events_named("store.full"))
     capped_app.pages = 2**30

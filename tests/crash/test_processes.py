@@ -129,13 +129,14 @@ def test_job_that_ignores_cancellation_is_marked_cancelled_and_its_late_result_i
     sqlite_harness: Harness,
 ) -> None:
     worker = sqlite_harness.worker()
-    job = tasks.swallow.enqueue(sqlite_harness.marks_path, 2.0)
+    job = tasks.swallow.enqueue(sqlite_harness.marks_path)
     until(lambda: sqlite_harness.marks("began"))
     job.cancel("enough", grace=0.2)
     row = sqlite_harness.ended(job)
     assert (row.state, row.result) == (State.CANCELLED, None)
-    assert sqlite_harness.marks("swallowed")
+    until(lambda: sqlite_harness.marks("swallowed"))
     assert not sqlite_harness.marks("ended")
+    Path(f"{sqlite_harness.marks_path}.go").touch()
     until(lambda: sqlite_harness.marks("ended"))
     assert worker.status().abandoned == 1
     assert sqlite_harness.row(job).state is State.CANCELLED
@@ -153,7 +154,7 @@ def test_child_process_holding_gil_is_killed_on_timeout(sqlite_harness: Harness)
 
 
 @pytest.mark.slow
-def test_task_that_holds_the_gil_until_the_workers_lease_expires_is_not_counted_as_failed(harness: Harness) -> None:
+def test_job_still_succeeds_after_holding_the_gil_for_longer_than_the_lease(harness: Harness) -> None:
     process = harness.process(lease="1s").ready()
     job = tasks.hold_the_lock.enqueue(harness.marks_path, 2500)
     row = harness.ended(job)

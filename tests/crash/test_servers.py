@@ -68,7 +68,7 @@ def test_enqueue_creates_only_one_job_when_it_retries_after_the_database_reply_i
 
 
 @pytest.mark.slow
-def test_enqueue_that_raised_outcome_unknown_can_be_repeated_without_duplicating_the_job(
+def test_retrying_an_enqueue_after_a_lost_reply_does_not_duplicate_the_job(
     pg_harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(group_commit, "RETRY_DELAYS_US", (10_000, 20_000))
@@ -157,7 +157,7 @@ def _all_ended(harness: Harness) -> bool:
 
 
 @pytest.mark.slow
-def test_task_that_opens_a_transaction_after_a_database_restart_succeeds_without_a_failed_attempt(
+def test_transactional_task_succeeds_on_its_first_attempt_after_a_database_restart(
     own_server_harness: Harness, own_pg: PostgresServer
 ) -> None:
     """Connections for task transactions are pooled, and the pooled connection is dead after the restart."""
@@ -174,7 +174,7 @@ def test_task_that_opens_a_transaction_after_a_database_restart_succeeds_without
 
 
 @pytest.mark.slow
-def test_attempt_is_not_counted_as_failed_if_the_database_is_down_when_the_task_opens_a_transaction(
+def test_database_outage_when_a_task_opens_a_transaction_costs_no_attempt(
     own_server_harness: Harness, own_pg: PostgresServer
 ) -> None:
     own_server_harness.rows("create table effect (job text, epoch integer)")
@@ -214,8 +214,9 @@ def test_worker_waits_until_a_read_only_database_is_writable_again_without_flood
         tasks.work.enqueue(pg_harness.marks_path)
     with pytest.raises(StoreUnavailable, match="read-only"):
         tasks.work.enqueue(pg_harness.marks_path)
-    seconds, lines = time.monotonic() - began, worker.stderr_lines()[said:]
-    assert any("read-only" in line for line in lines), "the log names the cause"
+    until(lambda: any("read-only" in line for line in worker.stderr_lines()[said:]))  # The log names the cause.
+    lines = worker.stderr_lines()[said:]
+    seconds = time.monotonic() - began
     assert len(lines) <= 3 * seconds + 5, "\n".join(lines)
     assert worker.is_alive
     _alter(pg_harness, "reset default_transaction_read_only")
@@ -258,11 +259,12 @@ def test_sql_statement_that_times_out_is_retried_without_failing_the_job(
 ) -> None:
     settings_sql = pg_connection._SET_SESSION_SETTINGS + f"; set {limit} = 150".encode()
     monkeypatch.setattr(pg_connection, "_SET_SESSION_SETTINGS", settings_sql)
-    job = tasks.rest.enqueue(pg_harness.marks_path, 0.3)
+    job = tasks.fetch.enqueue(pg_harness.marks_path, 1)
     worker = pg_harness.worker(lease="5s")
     until(lambda: pg_harness.marks("began"))
     with psycopg.connect(pg_harness.url) as blocker:
         blocker.execute("lock table relet.running, relet.ready in access exclusive mode")
+        Path(f"{pg_harness.marks_path}.go").touch()
         with closing(open_store(pg_harness.url)) as store, pytest.raises(StoreError, match="Nothing was written"):
             store.enqueue([NewJob(IDS.job(), tasks.add.name, args='{"a":1,"b":2}')])
         until(lambda: pg_harness.events_named("store.unavailable"))

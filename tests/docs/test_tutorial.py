@@ -13,7 +13,6 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from time import monotonic
 from typing import Any
 
 import pytest
@@ -136,10 +135,9 @@ def test_output_shown_in_the_tutorial_matches_what_the_commands_really_print(tmp
         assert worker_output(first, tmp_path) == (page["relet worker --worker first"][0], [*first_run, first_run[0]])
 
     with worker(tmp_path, "second") as second:
-        began = monotonic()
         (lease,) = until(lambda: leases(tmp_path, "second"), SECONDS)
         assert lease["claim"] == 2
-        assert monotonic() - began < 30, "it did not wait for the lease of 90 seconds"
+        assert f"its process {first.pid} is gone" in relet(tmp_path, "jobs", "show", job_id), "the lease did not expire"
         held.append(shape(relet(tmp_path, "leases")))
         (tmp_path / "hold").unlink()
         until(lambda: '"succeeded"' in relet(tmp_path, "jobs", "show", job_id, "--json", talk=False), SECONDS)

@@ -2,7 +2,8 @@
 
 import pytest
 
-from relet.job.alert_destination import Destination
+from relet.errors import UsageError
+from relet.job.alert_destination import Destination, destination_of
 
 KEY = "R0uting" * 4 + "Key1"
 
@@ -17,5 +18,26 @@ KEY = "R0uting" * 4 + "Key1"
     ],
     ids=["encoded password", "routing key", "path", "query"],
 )
-def test_secret_that_a_reply_quotes_is_masked(destination: Destination, secret: str) -> None:
+def test_secret_is_masked_in_the_response_of_an_alert_service(destination: Destination, secret: str) -> None:
     assert destination.without_secrets(f"refused {secret} in a request") == "refused *** in a request"
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "https://mail.invalid",
+        "smtp://",
+        "smtp://mail.invalid:0",
+        "smtp://mail.invalid/inbox",
+        "smtp://mail.invalid?tls=0",
+        "smtp://mail.invalid#a",
+    ],
+)
+def test_unusable_mail_server_url_is_refused(url: str) -> None:
+    with pytest.raises(UsageError, match="mail server's URL"):
+        destination_of("email", url, ["ann@example.com"], "", "")
+
+
+def test_only_an_email_alert_channel_accepts_a_sender_address() -> None:
+    with pytest.raises(UsageError, match="sender"):
+        destination_of("slack", "https://hooks.invalid/in", [], "ann@example.com", "")

@@ -22,6 +22,7 @@ from relet.job.breaker import (
     force_open,
     record_outcomes,
     record_probe,
+    wait_us,
 )
 
 NOW = 1_700_000_000_000_000
@@ -66,7 +67,7 @@ def test_breaker_opens_after_the_configured_number_of_consecutive_failures():
 
 @pytest.mark.slow
 @given(RUNS, st.integers(1, 6))
-def test_breaker_counts_consecutive_failures_the_same_however_the_results_are_batched(
+def test_batching_results_does_not_change_how_a_breaker_counts_consecutive_failures(
     runs: list[tuple[int, int]], n: int
 ):
     rule, flat = BreakerRule(failures=n), [run > 0 for run, _ in runs for _ in range(abs(run))]
@@ -113,18 +114,18 @@ def test_breaker_state_stays_small_and_is_unchanged_after_encoding_and_decoding(
     assert status.trips == (status.opened_at is not None)
 
 
-def test_breaker_forgets_old_consecutive_failures_only_if_a_time_window_is_set():
+def test_circuit_breaker_ignores_failures_older_than_its_time_window():
     spread = [(-1, 50 * SECOND)] * 3
     assert after_outcomes(BreakerRule(failures=3), spread)[0].opened_at is not None
     assert after_outcomes(BreakerRule(failures=3, within_us=MINUTE), spread)[0].opened_at is None
     assert after_outcomes(BreakerRule(failures=3, within_us=200 * SECOND), spread)[0].opened_at is not None
 
 
-def test_success_resets_the_count_of_consecutive_failures_even_when_a_time_window_is_set():
+def test_success_resets_the_failure_count_of_a_breaker_with_a_time_window():
     assert after_outcomes(BreakerRule(failures=3, within_us=MINUTE), [(-2, 0), (1, 0), (-2, 0)])[0].opened_at is None
 
 
-def test_breaker_keeps_its_failure_count_after_a_small_backward_clock_jump_but_not_a_large_one():
+def test_circuit_breaker_forgets_failures_only_if_the_clock_jumps_far_back():
     rule = BreakerRule(failures=None, rate=1, minimum=2)
     before = record_outcomes(rule, BreakerFacts(), (-1,), NOW)
     assert record_outcomes(rule, before, (-1,), NOW - 2 * SECOND).opened_at is not None
@@ -177,7 +178,7 @@ def test_manually_opened_breaker_never_becomes_half_open():
     assert status.state(NOW + 10**15) is BreakerState.OPEN
 
 
-def test_breaker_does_not_count_an_ignored_exception_even_if_its_base_class_is_set_to_count():
+def test_breaker_can_ignore_a_subclass_of_an_exception_that_it_counts():
     breaker = Breaker(only=(OSError,), ignore=(FileNotFoundError,))
     assert [breaker.counts(error) for error in (OSError(), FileNotFoundError(), ValueError())] == [True, False, False]
     assert Breaker().counts(ValueError())
@@ -203,3 +204,23 @@ def test_breaker_does_not_count_an_ignored_exception_even_if_its_base_class_is_s
 def test_invalid_breaker_rule_is_refused(given):
     with pytest.raises(UsageError):
         Breaker(**given)
+
+
+@pytest.mark.parametrize(("cool", "seconds"), [("1m", 6), ("5s", 1), ("500ms", 0.5)])
+def test_delay_imposed_by_a_half_open_breaker_depends_on_its_cooldown(cool: str, seconds: float) -> None:
+    half_open = BreakerFacts(opened_at=0, probe_at=SECOND)
+    assert wait_us(Breaker(cool=cool).rule, half_open, 2 * SECOND) == seconds * SECOND
+
+
+@pytest.mark.parametrize(
+    ("failures", "rate", "text"),
+    [
+        (3, None, "3 failures in a row within 5m"),
+        (None, 0.5, "50% of at least 20 within 5m"),
+        (3, 0.5, "3 failures in a row within 5m or 50% of at least 20 within 5m"),
+    ],
+)
+def test_breaker_description_states_the_failure_thresholds_and_the_cooldown(
+    failures: int | None, rate: float | None, text: str
+) -> None:
+    assert str(Breaker(failures=failures, rate=rate, within="5m").rule) == f"{text}; tries again after 1m"

@@ -13,7 +13,7 @@ from urllib.error import HTTPError, URLError
 
 import pytest
 
-from relet.job.error_matching import is_outage
+from relet.job.error_matching import chain_contains, error_matches, is_defect, is_outage
 
 
 class ReadTimeout(Exception): ...
@@ -103,3 +103,26 @@ def test_programming_errors_and_unknown_errors_do_not_count_as_a_service_outage(
 def test_outage_check_terminates_on_cyclic_exception_chain() -> None:
     error = ValueError()
     assert not is_outage(raised_from(error, raised_from(KeyError(), error)))
+
+
+@pytest.mark.parametrize("link", ["__cause__", "__context__"])
+def test_error_matching_follows_chained_exceptions_inside_an_exception_group(link: str) -> None:
+    outage, wrapper = OSError("down"), RuntimeError("query failed")
+    setattr(wrapper, link, outage)
+    errors = ExceptionGroup("tasks", [ValueError(), wrapper])
+    assert chain_contains(errors, outage)
+    assert not chain_contains(errors, OSError("down"))
+
+
+def test_error_matching_terminates_on_a_cyclic_exception_chain() -> None:
+    first, second = OSError(), OSError()
+    first.__cause__, second.__cause__ = second, first
+    assert not chain_contains(first, OSError())
+    assert not is_defect(first)
+
+
+def test_single_exception_class_is_accepted_in_place_of_a_tuple() -> None:
+    assert error_matches(ConnectionError(), OSError, (), one_is_enough=True)
+    assert not error_matches(ValueError(), OSError, (), one_is_enough=True)
+    assert is_defect(TypeError(), OSError)
+    assert not is_defect(TypeError(), TypeError)

@@ -29,7 +29,7 @@ def plan_late_check(every: int, catchup: Any, overlap: Any, late_us: int, live: 
 
 @pytest.mark.slow
 @given(seconds, catchups, overlaps, st.integers(ON_TIME_US + 1, 10_000 * SECOND), st.integers(0, 40))
-def test_schedule_catches_up_after_downtime_even_if_one_earlier_run_is_still_unfinished(
+def test_unfinished_run_does_not_prevent_catching_up_after_downtime(
     every: int, catchup: Any, overlap: Any, late_us: int, live: int
 ) -> None:
     alone = plan_late_check(every, catchup, overlap, late_us, 0).fire
@@ -40,8 +40,22 @@ def test_schedule_catches_up_after_downtime_even_if_one_earlier_run_is_still_unf
 
 
 @given(seconds, catchups, overlaps, st.integers(0, ON_TIME_US), st.integers(1, 40))
-def test_run_that_is_due_during_an_unfinished_run_is_queued_only_in_overlap_queue_mode_and_only_once(
+def test_schedule_queues_at_most_one_run_behind_an_unfinished_run(
     every: int, catchup: Any, overlap: Any, late_us: int, live: int
 ) -> None:
     plan = plan_late_check(every, catchup, overlap, late_us, live)
     assert len(plan.fire) == (1 if overlap == "queue" and live == 1 else 0)
+
+
+def test_future_run_does_not_count_as_missed_after_the_clock_is_set_back() -> None:
+    rule = Recurrence.of(every=60, anchor_at=START)
+    schedule = Schedule(name="tick", kind=ScheduleKind.ROUTINE, mode=Mode.SCHEDULED, task="t", rule=rule)
+    for pending_at, missed in ((START + 600 * SECOND, 0), (START - 60 * SECOND, 1)):
+        plan = plan_firings(schedule, ScheduleProgress(START - 1, START, pending_at), ScheduleFacts(START))
+        assert (plan.fire, plan.missed) == ((START,), missed)
+
+
+def test_always_running_task_gets_no_new_job_if_it_already_has_too_many() -> None:
+    schedule = Schedule(name="listen", kind=ScheduleKind.ROUTINE, mode=Mode.CONTINUOUS, task="t", replicas=2)
+    plan = plan_firings(schedule, ScheduleProgress(START, START), ScheduleFacts(START, live=3))
+    assert (plan.fire, plan.progress.next_at) == ((), None)

@@ -27,7 +27,7 @@ def test_new_job_does_not_overtake_an_older_job_that_is_waiting_for_the_same_lim
     assert one.more, "and the line is looked at again at once"
 
 
-def test_job_that_needs_two_limits_and_waits_for_one_does_not_block_jobs_that_need_only_the_other() -> None:
+def test_job_waiting_for_one_limit_does_not_use_capacity_of_its_other_limits() -> None:
     a, b = gate("a", 1), gate("b", 1, slots=1)
     both, only = comer(1, ("a", "", 1), ("b", "", 1)), comer(2, ("a", "", 1))
     found = decide([both, only], {("a", ""): a, ("b", ""): b})
@@ -35,7 +35,7 @@ def test_job_that_needs_two_limits_and_waits_for_one_does_not_block_jobs_that_ne
     assert found.requeued == [(both, ("b", ""))]
 
 
-def test_exhausted_rate_limit_is_checked_again_when_the_oldest_start_leaves_its_time_window() -> None:
+def test_exhausted_rate_limit_is_checked_again_when_it_next_has_capacity() -> None:
     rate = Rate(2, MINUTE)
     one = gate("a", None, rate, tallies=[LimitTally(MINUTE, rate.step(NOW - MINUTE // 2), 2)])
     decide([comer(1, ("a", "", 1))], {("a", ""): one})
@@ -43,7 +43,7 @@ def test_exhausted_rate_limit_is_checked_again_when_the_oldest_start_leaves_its_
     assert NOW + MINUTE // 2 <= one.next_at <= NOW + MINUTE // 2 + 2 * MINUTE // 60
 
 
-def test_job_that_names_the_same_limit_twice_uses_it_once_with_the_larger_weight() -> None:
+def test_limit_listed_twice_on_a_job_counts_once_with_the_larger_weight() -> None:
     assert in_lock_order([("b", "", 1), ("a", "x", 2), ("a", "x", 5)]) == (("a", "x", 5), ("b", "", 1))
 
 
@@ -55,7 +55,7 @@ ASKED = st.lists(st.tuples(st.sampled_from("abc"), st.just(""), st.integers(1, 4
     st.lists(st.tuples(ASKED, st.integers(-2, 2)), max_size=20),
     st.dictionaries(st.sampled_from("abc"), st.tuples(st.integers(1, 5), st.integers(1, 8), st.integers(0, 5))),
 )
-def test_shared_limits_are_never_exceeded_and_no_job_waits_without_a_reason(
+def test_concurrency_and_rate_limits_block_jobs_exactly_when_necessary(
     wanted: list[tuple[list[tuple[str, str, int]], int]], rules: dict[str, tuple[int, int, int]]
 ) -> None:
     comers = [comer(n, *asked, rank=rank) for n, (asked, rank) in enumerate(wanted)]
@@ -79,3 +79,9 @@ def test_shared_limits_are_never_exceeded_and_no_job_waits_without_a_reason(
     for each, key in found.requeued:
         stands_behind = any(other.order < each.order for other, at in found.requeued if at == key)
         assert stands_behind or not gates[key].fits(each.units_at(key)), "the first of a line waits for nothing"
+
+
+def test_job_released_by_one_concurrency_limit_still_waits_for_another() -> None:
+    job = comer(1, ("a", "", 1), at=("b", ""))
+    found = decide([job], {("a", ""): gate("a", 1, slots=1)})
+    assert (found.passed, found.requeued) == ([], [(job, ("a", ""))])

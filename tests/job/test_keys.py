@@ -128,7 +128,7 @@ def test_invalid_template_is_refused_at_task_definition(text: str, flaw: str) ->
         ("日本", "日本"),
     ],
 )
-def test_each_supported_value_type_is_written_into_a_key_in_a_normalized_form(value: object, text: str) -> None:
+def test_key_template_formats_each_supported_argument_type(value: object, text: str) -> None:
     assert template("{note}").render({"note": value}) == text
 
 
@@ -137,36 +137,36 @@ def test_each_supported_value_type_is_written_into_a_key_in_a_normalized_form(va
     [
         (None, "is None, and all calls without it would share one key"),
         ("", "is '', and all calls"),
-        (1.5, "is a float"),
-        ([1], "is a list"),
-        (object(), "is a object"),
+        (1.5, "has the type float"),
+        ([1], "has the type list"),
+        (object(), "has the type object"),
         (datetime(2030, 1, 1), "without a time zone"),  # noqa: DTZ001
         (Decimal("NaN"), "not finite"),
         (Decimal("1E+100000"), "too large"),
         (10**400, "more than 64 bits"),
     ],
 )
-def test_values_such_as_none_floats_and_lists_are_refused_as_part_of_a_key(value: object, flaw: str) -> None:
+def test_key_template_rejects_arguments_such_as_none_floats_and_lists(value: object, flaw: str) -> None:
     with pytest.raises(UsageError, match=r"task 'billing\.charge'") as refusal:
         template("{note}").render({"note": value})
     assert flaw in str(refusal.value)
-    assert "because {note} is" in str(refusal.value)
+    assert "{note} in the template '{note}' cannot be filled in, because the value " in str(refusal.value)
     assert "Nothing was written" in str(refusal.value)
 
 
 def test_key_template_raises_when_an_argument_it_uses_is_missing_and_has_no_default() -> None:
-    with pytest.raises(UsageError, match=r"\{order_id\} is missing"):
+    with pytest.raises(UsageError, match=r"\{order_id\} in the template .* the value is missing"):
         template("{order_id}").render({})
-    with pytest.raises(UsageError, match=r"\{rest.tenant\} is missing"):
+    with pytest.raises(UsageError, match=r"\{rest.tenant\} in the template .* the value is missing"):
         template("{rest.tenant}").render({"rest": {}})
 
 
-def test_dotted_template_field_on_a_dictionary_looks_up_a_key_and_never_an_attribute() -> None:
+def test_key_template_cannot_read_the_python_attributes_of_a_dictionary() -> None:
     with pytest.raises(UsageError, match="is missing"):
         template("{note.keys}").render({"note": {}})
 
 
-def test_separator_of_a_key_template_is_escaped_inside_a_value_so_that_keys_do_not_collide() -> None:
+def test_key_template_escapes_separators_in_arguments_to_prevent_collisions() -> None:
     pair = template("{a}:{b}", two)
     assert pair.render({"a": "1:2", "b": "3"}) == "1\\x3a2:3"
     assert pair.render({"a": "1", "b": "2:3"}) == "1:2:3"

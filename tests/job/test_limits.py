@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from relet.clock import DAY, SECOND
 from relet.errors import UsageError
 from relet.job.limits import (
+    MAX_RATES,
     STEPS,
     LimitTally,
     QueueRule,
@@ -155,7 +156,7 @@ def test_rate_limit_allows_the_next_job_exactly_at_the_time_it_predicted(
         now += pause_us
 
 
-def test_limit_of_one_job_per_minute_allows_the_next_job_a_minute_later_or_slightly_after():
+def test_limit_of_one_job_per_minute_spaces_jobs_about_a_minute_apart():
     rate = Rate(1, MINUTE)
     at = next_at(rate, [LimitTally(MINUTE, rate.step(NOON), 1)], NOON)
     assert at is not None
@@ -175,3 +176,10 @@ def test_strictest_of_several_limits_decides_how_many_more_jobs_may_start():
     assert remaining_capacity(QueueRule(5, 2), 4, 0, [], NOON).free == 1
     assert remaining_capacity(QueueRule(5, 2), 9, 0, [], NOON).free == 0
     assert remaining_capacity(QueueRule(5, None, (Rate(3, MINUTE),)), 0, 0, [], NOON).free == 3
+
+
+def test_number_of_rates_in_one_limit_is_bounded() -> None:
+    rates = [f"5/{seconds}s" for seconds in range(1, MAX_RATES + 2)]
+    assert len(parse_rates(";".join(rates[:-1]))) == MAX_RATES
+    with pytest.raises(UsageError, match=f"up to {MAX_RATES} rates"):
+        parse_rates(";".join(rates))

@@ -87,7 +87,7 @@ def test_catchup_policy_decides_which_missed_runs_are_made_up(
     assert rule.due(NOON, PASSED[-1] + late, catchup) == Due(fire, 5 - len(fire), NOON + 6 * HOUR)
 
 
-def test_catchup_policy_passed_as_an_argument_overrides_the_policy_of_the_schedule() -> None:
+def test_caller_can_override_how_a_schedule_catches_up_on_missed_runs() -> None:
     rule = Recurrence.of(every="1h", anchor_at=NOON, catchup=2)
     assert rule.due(NOON, PASSED[-1]).fire == PASSED[-2:]
     assert rule.due(NOON, PASSED[-1], "latest").fire == PASSED[-1:]
@@ -101,7 +101,7 @@ def test_missed_runs_of_a_once_per_second_schedule_are_counted_after_three_years
 
 
 @pytest.mark.parametrize("zone", ["UTC", "Europe/Oslo"])
-def test_missed_runs_of_a_once_per_minute_cron_schedule_are_counted_after_thirty_years_of_downtime(zone: str) -> None:
+def test_missed_cron_runs_are_counted_correctly_after_thirty_years_of_downtime(zone: str) -> None:
     until = NOON + 30 * YEAR
     due = Recurrence.of(cron="* * * * *", tz=zone).due(NOON, until, 2)
     assert due == Due((until - MINUTE, until), 30 * YEAR // MINUTE - 2, until + MINUTE)
@@ -155,7 +155,7 @@ def test_unknown_fields_that_a_newer_version_wrote_into_a_stored_schedule_are_ig
     assert Recurrence.from_text(text) == Recurrence(every_us=5 * SECOND, anchor_at=7)
 
 
-def test_interval_schedule_keeps_firing_when_its_reference_time_is_slightly_in_the_future() -> None:
+def test_interval_schedule_also_fires_before_its_reference_time() -> None:
     ahead = Recurrence(every_us=5 * SECOND, anchor_at=NOON + 7 * SECOND)
     assert ahead.next_after(NOON) == NOON + 2 * SECOND
     assert ahead.due(NOON - 60 * SECOND, NOON).fire == (NOON - 3 * SECOND,)
@@ -190,7 +190,7 @@ def test_differently_written_schedules_with_the_same_due_times_are_recognized_as
         ("", "truncated"),
     ],
 )
-def test_unreadable_stored_rule_is_refused(text: str, said: str) -> None:
+def test_loading_an_unreadable_stored_schedule_raises_a_usage_error(text: str, said: str) -> None:
     with pytest.raises(
         UsageError, match=rf"A stored schedule cannot be read. A newer version may have written it: .*{said}"
     ):
@@ -201,7 +201,7 @@ def test_unreadable_stored_rule_is_refused(text: str, said: str) -> None:
 def test_schedule_with_an_unknown_time_zone_can_be_described_but_computing_its_next_run_raises() -> None:
     rule = Recurrence.from_text('{"cron":"@daily","tz":"Mars/Olympus"}')
     assert rule.describe() == "at 00:00 every day, Mars/Olympus"
-    with pytest.raises(UsageError, match="tz 'Mars/Olympus': there is no such time zone on this host"):
+    with pytest.raises(UsageError, match="'Mars/Olympus' cannot be used: there is no such time zone on this host"):
         rule.next_after(NOON)
 
 
@@ -216,8 +216,8 @@ def test_schedule_with_an_unknown_time_zone_can_be_described_but_computing_its_n
         ({"cron": ""}, "it has 0 fields"),
         ({"cron": "0 25 * * *"}, "hour '25' at character 3"),
         ({"every": 5, "anchor_at": -1}, "outside of the years"),
-        ({"every": "5m", "jitter": "6m"}, "jitter=6m is not between 0 and the interval, which is 5m"),
-        ({"cron": "@daily", "jitter": "25h"}, "jitter=1d1h is not between 0 and a day, which is 1d"),
+        ({"every": "5m", "jitter": "6m"}, "jitter=6m is out of range.* the interval. Use a value from 0 to 5m"),
+        ({"cron": "@daily", "jitter": "25h"}, "jitter=1d1h is out of range.* a day. Use a value from 0 to 1d"),
         *(({"every": 5, "catchup": bad}, "catchup=.* is not") for bad in ("all", 0, -1, True, None, 1_001, 2.0, [])),
     ],
 )

@@ -286,3 +286,11 @@ def test_auth_option_is_not_redacted_when_its_value_is_on_off_or_auto(text: str)
 def test_auth_option_is_redacted_when_its_value_is_anything_but_on_off_or_auto(value: str):
     assert Redactor().text(f"http --auth {value}") == "http --auth [redacted]"
     assert Redactor().command(["http", "--auth", value]) == ["http", "--auth", "[redacted]"]
+
+
+def test_redaction_hides_secret_tokens_but_keeps_token_counts() -> None:
+    assert REDACTOR.text(f"max_tokens=50 input_tokens={SECRET}") == f"max_tokens=50 input_tokens={HIDDEN}"
+
+
+def test_empty_string_in_the_list_of_secret_names_is_ignored() -> None:
+    assert Redactor(["", "iban"]).text("city=Oslo iban=NO93") == f"city=Oslo iban={HIDDEN}"

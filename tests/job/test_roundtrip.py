@@ -173,7 +173,7 @@ def test_value_that_serialization_would_change_is_refused_with_an_error_that_nam
 
 
 @pytest.mark.parametrize("given", [{"user": "ann", "password": "open sesame"}])
-def test_argument_given_as_plain_json_is_also_refused_if_serialization_would_change_it(given: dict[str, Any]) -> None:
+def test_json_argument_is_refused_if_the_task_would_receive_a_different_value(given: dict[str, Any]) -> None:
     with pytest.raises(PayloadError, match="SecretStr hides its value") as refusal:
         taking(Login).encode_named({"value": given})
     assert "sesame" not in str(refusal.value)
@@ -181,7 +181,7 @@ def test_argument_given_as_plain_json_is_also_refused_if_serialization_would_cha
         taking(Taxed).encode_named({"value": {"cents": 1000}})
 
 
-def test_enqueue_by_name_refuses_a_pydantic_secret_whether_or_not_the_task_is_imported() -> None:
+def test_enqueue_by_task_name_refuses_a_pydantic_secret() -> None:
     login = Login(user="ann", password=pydantic.SecretStr("open sesame"))
     for encode in (taking(Login).encode_named, lambda given: encode_by_name(given, task="shop.task")):
         for given in ({"value": login}, {"value": [{"deep": login}]}):
@@ -190,7 +190,7 @@ def test_enqueue_by_name_refuses_a_pydantic_secret_whether_or_not_the_task_is_im
     assert encode_by_name({"value": Cat("Tom"), "n": 1}, task="t") == '{"value":{"name":"Tom","lives":9},"n":1}'
 
 
-def test_pydantic_model_with_different_input_and_output_aliases_is_refused_with_a_hint_to_use_one() -> None:
+def test_pydantic_model_with_different_input_and_output_aliases_is_refused() -> None:
     with pytest.raises(PayloadError, match=r"Renamed writes and reads its fields under different names. Use one alias"):
         taking(Renamed).encode_args((Renamed.model_validate({"in": 1}),), {})
 
@@ -351,8 +351,52 @@ def test_result_is_refused_if_conversion_would_drop_a_field() -> None:
 def beside(count: int, loose: Any) -> None: ...
 
 
-def test_argument_for_an_untyped_parameter_is_still_checked_when_another_parameter_has_a_type_hint() -> None:
+def test_untyped_argument_of_a_partly_annotated_task_is_still_validated() -> None:
     codec = Codec.for_function(beside)
     with pytest.raises(PayloadError, match="a set needs a type hint"):
         codec.encode_args((1, {1, 2}), {})
     assert codec.encode_args((1, {"1": 2}), {}) == '{"count":1,"loose":{"1":2}}'
+
+
+@dataclass
+class Reversing:
+    items: list[int]
+
+    def __post_init__(self) -> None:
+        self.items = self.items[::-1]
+
+
+@dataclass
+class Appending:
+    items: list[int]
+
+    def __post_init__(self) -> None:
+        self.items = [*self.items, 0]
+
+
+@dataclass
+class Halving:
+    price: Decimal
+
+    def __post_init__(self) -> None:
+        self.price /= 2
+
+
+@pytest.mark.parametrize(
+    ("value", "path"),
+    [(Reversing([1, 2]), "value.items[0]"), (Appending([1]), "value.items"), (Halving(Decimal(8)), "value.price")],
+)
+def test_argument_is_refused_if_a_json_round_trip_would_change_a_field(value: Any, path: str) -> None:
+    with pytest.raises(PayloadError) as refusal:
+        taking(type(value)).encode_args((value,), {})
+    assert refusal.value.path == path
+
+
+def test_dataclass_is_refused_for_a_parameter_that_takes_a_dict() -> None:
+    with pytest.raises(PayloadError, match="would arrive as a dict"):
+        taking(dict[str, int]).encode_args((Taxed(1),), {})
+
+
+def test_set_of_floats_accepts_an_integer_that_converts_exactly() -> None:
+    codec = taking(set[float])
+    assert codec.decode_args(codec.encode_args(({1, 2.5},), {}))[0][0] == {1.0, 2.5}

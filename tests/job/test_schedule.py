@@ -4,8 +4,9 @@ from typing import Any
 
 import pytest
 
-from relet.errors import DefinitionError
-from relet.job.schedule import Mode, Schedule, ScheduleKind, check_references
+from relet.errors import DefinitionError, UsageError
+from relet.job.limits import ROUTINES
+from relet.job.schedule import Mode, Schedule, ScheduleKind, check_references, with_keyed_limits
 
 
 def routines(**depends_on: list[str]) -> dict[str, Schedule]:
@@ -40,3 +41,25 @@ def test_cycle_of_ten_thousand_schedules_is_refused_without_stack_overflow() -> 
     check_references(routines(**long))
     with pytest.raises(DefinitionError, match="r0"):
         check_references(routines(**long | {"r10000": ["r0"]}))
+
+
+def routine(name: str, mode: Mode = Mode.TRIGGERED, blocks: tuple[str, ...] = ()) -> Schedule:
+    return Schedule(name=name, kind=ScheduleKind.ROUTINE, mode=mode, task="t", blocks=blocks)
+
+
+def test_scheduled_task_cannot_be_mutually_exclusive_with_itself() -> None:
+    with pytest.raises(UsageError, match="cannot block itself"):
+        routine("a", blocks=("a",))
+
+
+@pytest.mark.parametrize("continuous", ["a", "b"])
+def test_always_running_task_cannot_be_mutually_exclusive_with_another_task(continuous: str) -> None:
+    modes = {"a": Mode.TRIGGERED, "b": Mode.TRIGGERED, continuous: Mode.CONTINUOUS}
+    with pytest.raises(DefinitionError, match=f"'{continuous}' has continuous=True"):
+        check_references({"a": routine("a", modes["a"], blocks=("b",)), "b": routine("b", modes["b"])})
+
+
+def test_continuous_task_is_exempt_from_the_concurrency_limit_for_periodic_tasks() -> None:
+    limited = with_keyed_limits({"a": routine("a"), "b": routine("b", Mode.CONTINUOUS)}, counted=True)
+    assert limited["a"].options.gates == ((ROUTINES, "", 1),)
+    assert limited["b"].options.gates == ()

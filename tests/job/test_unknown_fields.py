@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NotRequired, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 
 import attrs
 import msgspec
@@ -120,9 +120,7 @@ class Migrating(pydantic.BaseModel):
         (Migrating, {"title": "a", "new": 1}, ".new"),
     ],
 )
-def test_stored_argument_with_an_unknown_field_raises_instead_of_losing_the_field(
-    hint: Any, stored: Any, path: str
-) -> None:
+def test_decoding_an_argument_with_an_unknown_field_raises_an_error(hint: Any, stored: Any, path: str) -> None:
     codec = taking(hint)
     text = json.dumps({"value": stored})
     assert codec.unknown_argument(text) == f"value{path}"
@@ -144,7 +142,7 @@ def test_stored_argument_with_an_unknown_field_raises_instead_of_losing_the_fiel
         (Migrating, {"title": "a"}),
     ],
 )
-def test_stored_key_is_not_reported_as_unknown_if_the_target_class_can_handle_it(hint: Any, stored: Any) -> None:
+def test_extra_json_field_is_accepted_if_the_argument_type_can_handle_it(hint: Any, stored: Any) -> None:
     codec = taking(hint)
     assert codec.unknown_argument(json.dumps({"value": stored})) == ""
     assert codec.decode_args(codec.encode_named({"value": stored}))
@@ -155,7 +153,23 @@ def test_unknown_parameter_is_detected_even_when_another_argument_is_invalid() -
     assert taking(int).unknown_argument('{"value": "x"}') == ""
 
 
-def test_extra_key_in_a_result_is_reported_only_if_newer_code_stored_it_as_a_field() -> None:
+def test_unknown_field_in_a_stored_job_result_is_reported() -> None:
     codec = taking(Cat)
     assert codec.unknown_result_field('{"kind":"cat","new":1}') == "new"
     assert codec.unknown_result_field(codec.encode_result({"kind": "cat", "new": 1})) == ""
+
+
+Bounded = TypeVar("Bounded", bound=Data)
+
+
+@dataclass
+class BoundedBox(Generic[Bounded]):
+    item: Bounded
+
+
+@pytest.mark.parametrize("hint", [Box[NewType("Order", Data)], Box[Annotated[Data, "note"]], BoundedBox])
+def test_unknown_field_is_rejected_inside_a_newtype_annotated_or_generic_type(hint: Any) -> None:
+    codec = taking(hint)
+    assert codec.decode_args('{"value": {"item": {"a": 1}}}')[0][0].item == Data(1)
+    with pytest.raises(PayloadError, match=r"item\.new"):
+        codec.decode_args('{"value": {"item": {"a": 1, "new": 2}}}')

@@ -27,6 +27,8 @@ from relet.job.webhook import (
     rotate_secrets,
     secret_of,
     signature,
+    url_problem,
+    webhook_of,
 )
 from relet.job.webhook_address import is_allowed_address, parse_networks
 
@@ -56,7 +58,7 @@ def test_short_or_invalid_secret_is_refused_without_revealing_it(text: str) -> N
     assert not text.removeprefix("whsec_") or text not in str(refused.value)
 
 
-def test_replaced_signing_secret_expires_on_time_even_if_the_secret_is_rotated_again() -> None:
+def test_old_signing_secret_keeps_its_expiry_when_secrets_are_rotated_again() -> None:
     one, two, three = (secret_of(bytes([n]) * 24) for n in range(3))
     first = rotate_secrets((Secret(one),), two, 0, HOUR)
     second = rotate_secrets(first, three, HOUR // 2, 10 * HOUR)
@@ -170,7 +172,7 @@ def test_private_address_embedded_in_ipv6_is_blocked(inner: IPv4Address) -> None
 
 
 @given(st.ip_addresses())
-def test_webhook_addresses_that_relet_allows_are_public_according_to_the_ipaddress_module(
+def test_every_allowed_webhook_address_is_a_public_ip_address(
     address: IPv4Address | IPv6Address,
 ) -> None:
     if is_allowed_address(str(address)):
@@ -217,9 +219,23 @@ def test_standard_and_cloudevents_bodies_have_required_fields() -> None:
     assert event["id"] == f"msg_{'0' * 32}"
 
 
-def test_webhook_retries_span_more_than_a_weekend_but_end_before_the_delivery_deadline() -> None:
+def test_webhook_is_retried_long_enough_to_outlast_a_weekend_outage() -> None:
     waits = [RETRY.wait_us(failed, Random(1)) for failed in range(1, RETRY.max)]
     friday_evening_to_monday_noon = 66 * HOUR
     assert friday_evening_to_monday_noon < sum(waits) < GIVE_UP_US
     assert waits == sorted(waits)
     assert max(waits) <= 12 * HOUR
+
+
+def test_webhook_url_with_a_backslash_is_refused() -> None:
+    assert "backslash" in url_problem("https://hooks.invalid/in\\orders")
+
+
+def test_unknown_webhook_format_is_refused() -> None:
+    with pytest.raises(UsageError, match="not a webhook format"):
+        webhook_of("shop", "https://hooks.invalid/in", ["job.dead"], form="xml")
+
+
+def test_rotating_to_the_same_webhook_secret_twice_is_idempotent() -> None:
+    rotated = rotate_secrets([Secret("old")], "new", now=0, keep_us=100)
+    assert rotate_secrets(rotated, "new", now=10, keep_us=100) == (Secret("new"), Secret("old", 100))

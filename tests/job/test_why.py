@@ -7,13 +7,15 @@ from msgspec.structs import replace
 
 from relet.clock import SECOND
 from relet.job import breaker
+from relet.job.envelope import NEED
 from relet.job.limits import QueueLimit, QueueRule, Rate
 from relet.job.outcome import Ended
+from relet.job.requirements import CURRENT_FLOWS
 from relet.job.run_conditions import ClaimLease, Closed, LiveWorker, Pause
 from relet.job.settlement import DeadReason
 from relet.job.state import State
 from relet.job.why.jobs import JobSituation, explain
-from relet.job.why.limited import TrippedBreaker
+from relet.job.why.limited import LimitWait, TrippedBreaker, explain_breakers, explain_keyed_limit
 
 ID = UUID("01890a5d-ac96-774b-bcce-b302099a8057")
 NOW = 1_700_000_000 * SECOND  # 2023-11-14 22:13:20 UTC
@@ -131,12 +133,12 @@ def test_explanation_of_a_job_waiting_to_be_retried_gives_the_attempt_number_and
     assert ": attempt 2, after the last one failed (ValueError: no)." in only(replace(job, max_attempts=None))
 
 
-def test_snoozed_job_is_explained_as_postponed_by_its_task() -> None:
+def test_explanation_of_a_snoozed_job_says_that_the_task_postponed_it() -> None:
     job = replace(SCHEDULED, last_ended=Ended.SNOOZE, error="api is busy")
     assert ": its task postponed it (api is busy)." in only(job)
 
 
-def test_explanation_of_a_job_postponed_by_a_circuit_breaker_states_whether_the_breaker_is_open() -> None:
+def test_explanation_of_a_postponed_job_shows_the_state_of_its_circuit_breaker() -> None:
     status = breaker.BreakerFacts(
         opened_at=NOW - MINUTE, probe_at=NOW + MINUTE, because="5 failures in a row", error="OSError: down"
     )
@@ -154,7 +156,7 @@ def test_explanation_of_a_job_postponed_by_a_circuit_breaker_states_whether_the_
     )
 
 
-def test_explanation_of_an_overdue_job_states_that_it_waits_for_a_worker_to_check_for_due_jobs() -> None:
+def test_overdue_job_is_explained_as_waiting_for_the_next_worker_poll() -> None:
     job = replace(SCHEDULED, run_at=NOW - 3 * SECOND)
     assert only(job).startswith("It was due 3s ago and becomes ready when a worker next checks for due jobs: ")
 
@@ -166,7 +168,7 @@ def test_explanation_of_a_job_that_is_not_yet_due_also_mentions_a_paused_queue_a
     assert nobody.startswith("No worker is running")
 
 
-def test_explanation_of_a_job_that_is_not_yet_due_does_not_mention_that_the_workers_are_busy() -> None:
+def test_explanation_of_a_delayed_job_does_not_blame_busy_workers() -> None:
     assert only(replace(SCHEDULED, workers=(replace(FREE, held=10),))).startswith("It is due in 30s")
 
 
@@ -205,7 +207,7 @@ def test_explanation_suggests_starting_worker_if_none_is_running() -> None:
     assert only(replace(READY, workers=())) == "No worker is running. Start one: relet worker -q mail"
 
 
-def test_explanation_names_the_active_worker_when_only_standby_workers_could_run_the_job() -> None:
+def test_job_explanation_says_when_all_suitable_workers_are_on_standby() -> None:
     standby = replace(FREE, standby=True, seat="post", holder="w0")
     assert only(replace(READY, workers=(standby,))) == (
         "Every worker that could take it is a standby (w1), because w0 has the active role (seat post). "
@@ -231,7 +233,7 @@ def test_worker_that_serves_all_queues_counts_as_able_to_run_the_job(queues: fro
     assert only(replace(READY, workers=(replace(FREE, queues=queues),))).startswith("Nothing is in its way")
 
 
-def test_explanation_lists_the_registered_tasks_when_no_worker_has_the_task_of_the_job() -> None:
+def test_explanation_of_a_job_with_an_unknown_task_lists_the_known_tasks() -> None:
     worker = replace(FREE, tasks=frozenset({"app.b", "app.a"}))
     assert only(replace(READY, workers=(worker,))) == (
         "No live worker of queue mail knows task app.send: w1 knows app.a, app.b. "
@@ -261,12 +263,12 @@ def test_explanation_notes_that_no_single_worker_has_all_the_required_capabiliti
     assert "(w1, w2) no single one offers all of that." in only(job)
 
 
-def test_explanation_ignores_a_worker_that_has_the_required_capability_but_serves_another_queue() -> None:
+def test_explanation_ignores_the_capabilities_of_workers_on_other_queues() -> None:
     workers = (FREE, replace(FREE, name="w2", queues=frozenset({"web"}), offers=frozenset({"gpu=a100"})))
     assert "(w1) none offers gpu=a100" in only(replace(READY, needs=("gpu=a100",), workers=workers))
 
 
-def test_explanation_shows_the_used_slots_when_every_worker_that_could_run_the_job_is_busy() -> None:
+def test_diagnosis_of_a_waiting_job_reports_that_all_workers_are_busy() -> None:
     workers = (replace(FREE, held=10), replace(FREE, name="w2", held=0, verb="drain"))
     assert only(replace(READY, workers=workers)) == (
         "Every worker that could take it is busy: w1 (10 of 10 slots). Wait, or start another: relet worker -q mail"
@@ -310,7 +312,7 @@ def test_explanation_states_that_a_job_suspected_of_crashing_workers_will_run_in
     assert len(explain(replace(READY, suspicions=1))) == 1
 
 
-def test_explanation_of_a_queued_job_mentions_a_requested_cancellation_before_anything_else() -> None:
+def test_explanation_mentions_a_requested_cancellation_first() -> None:
     first, second = explain(replace(READY, cancel_asked="user asked", ahead=2))
     assert first == ("Its cancellation was requested (user asked): it ends as cancelled instead of running again.")
     assert second.startswith("2 jobs are ahead")
@@ -371,7 +373,7 @@ def test_explanation_states_when_the_next_job_may_start_if_the_queue_is_at_its_r
     )
 
 
-def test_explanation_names_the_workers_when_all_of_them_are_at_the_per_worker_limit_of_the_queue() -> None:
+def test_explanation_says_when_every_worker_has_reached_its_concurrency_limit_for_the_queue() -> None:
     limit = QueueLimit(QueueRule(None, 2), 2, {}, (), None, "person", "ann", NOW)
     full = replace(READY, limit=limit, workers=(replace(FREE, held=2, of_queue=2),))
     assert only(full) == f"Queue mail allows 2 per worker, and every worker is at that limit (w1). {CHANGE}"
@@ -381,3 +383,63 @@ def test_explanation_names_the_workers_when_all_of_them_are_at_the_per_worker_li
 
 def test_explanation_does_not_mention_a_concurrency_limit_that_has_not_been_reached() -> None:
     assert "limit" not in only(replace(READY, limit=FIVE._replace(running=4)))
+
+
+def test_explanation_says_that_cancellation_is_delayed_when_the_worker_is_lost() -> None:
+    lapsed = ClaimLease("w2", NOW - 10 * MINUTE, NOW - 2 * MINUTE, 90 * SECOND, False)
+    assert "cancelled when it is reclaimed" in explain(replace(RUNNING, lease=lapsed, cancel_asked=""))[-1]
+
+
+def test_explanation_of_a_ready_job_leaves_out_busy_and_draining_workers() -> None:
+    workers = (FREE, replace(FREE, name="busy", held=10), replace(FREE, name="leaving", verb="drain"))
+    assert only(replace(READY, workers=workers)) == only(READY)
+
+
+def test_explanation_suggests_an_upgrade_when_the_workers_are_too_old_for_a_flow() -> None:
+    assert "Upgrade Relet" in only(replace(READY, needs=(CURRENT_FLOWS,)))
+
+
+def test_suggested_command_to_start_a_worker_omits_internal_requirements() -> None:
+    internal = (CURRENT_FLOWS, f"{NEED}k1")
+    job = replace(READY, needs=(*internal, "gpu=a100"), workers=(replace(FREE, offers=frozenset(internal)),))
+    assert only(job).endswith("--offers gpu=a100")
+
+
+def test_explanation_names_only_the_rate_limit_that_is_used_up() -> None:
+    rule = QueueRule(rates=(Rate(5, SECOND), Rate(50, MINUTE)))
+    limit = QueueLimit(rule, 0, {}, (1, 50), NOW + SECOND, "code", "", 0)
+    assert "rate limit (50/min)" in only(replace(READY, limit=limit))
+
+
+def test_job_explanation_does_not_count_a_draining_worker_as_free() -> None:
+    job = replace(READY, limit=QueueLimit(QueueRule(per_worker=1), 1, {}, (), None, "code", "", 0))
+    workers = (replace(FREE, held=1, of_queue=1), replace(FREE, name="leaving", verb="drain"))
+    assert "every worker is at that limit (w1)" in only(replace(job, workers=workers))
+    assert "per worker" not in only(replace(job, workers=()))
+
+
+@pytest.mark.parametrize(
+    ("running", "words"), [(0, "the next job will run as a trial"), (1, "1 of 1 trial run is in progress")]
+)
+def test_explanation_of_a_half_open_circuit_breaker_states_whether_a_trial_job_is_running(
+    running: int, words: str
+) -> None:
+    status = breaker.BreakerFacts(opened_at=NOW - MINUTE, probe_at=NOW - SECOND)
+    (sentence,) = explain_breakers([TrippedBreaker("smtp", breaker.BreakerRule(), status, "relet", running)], NOW)
+    assert "half-open" in sentence
+    assert words in sentence
+
+
+@pytest.mark.parametrize(
+    ("facts", "words"),
+    [
+        ({}, "has capacity"),
+        ({"paused_until": NOW - SECOND}, "has capacity"),
+        ({"passed": 3}, f"3 of 3 slots are in use (app.send {ID} and 2 more)"),
+        ({"used": (1, 50), "opens_at": NOW + SECOND}, "50 of 50/min are used"),
+    ],
+)
+def test_explanation_says_whether_a_concurrency_or_rate_limit_blocks_the_job(facts: dict, words: str) -> None:
+    rule = QueueRule(concurrency=3, rates=(Rate(5, SECOND), Rate(50, MINUTE)))
+    wait = LimitWait("smtp", "", rule, 0, False, 1, (1, 1), None, "", None, True, ((ID, "app.send"),))
+    assert words in explain_keyed_limit(wait._replace(**facts), NOW)

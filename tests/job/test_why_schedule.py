@@ -53,7 +53,7 @@ def test_explanation_gives_the_next_due_time_when_nothing_blocks_the_schedule() 
     assert "has no future due time (every 5 minutes)" in explain_schedule(never)[0]
 
 
-def test_explanation_of_a_schedule_without_due_times_states_how_its_runs_are_started() -> None:
+def test_schedule_without_due_times_explains_how_its_jobs_are_started() -> None:
     triggered = explain_schedule(of(mode=Mode.TRIGGERED, rule=None, kind=ScheduleKind.SCHEDULE, name="a b"))
     assert triggered == [
         "Schedule a b has no due times: it runs only when triggered. Run it now: relet schedules trigger 'a b'"
@@ -144,7 +144,7 @@ def test_explanation_lists_the_earlier_runs_of_the_schedule_that_have_not_finish
     assert "and 2 more" in explain_schedule(many)[0]
 
 
-def test_explanation_treats_a_running_job_of_an_always_running_task_as_normal() -> None:
+def test_explanation_says_that_a_continuous_task_runs_continuously() -> None:
     runs = replace(of(mode=Mode.CONTINUOUS, rule=None), live=((ID.bytes, "running"),))
     assert explain_schedule(runs) == [
         f"Routine fetch runs continuously; currently: {ID} (running). See its progress: relet why {ID}"
@@ -167,10 +167,11 @@ def test_explanation_notes_that_the_queue_of_the_schedule_is_closed_paused_or_at
     assert explain_schedule(full)[0].startswith("Queue data is at its concurrency limit (1 of 1 running)")
 
 
-def test_explanation_names_the_time_zone_of_the_schedule_when_this_host_does_not_know_it() -> None:
+def test_explanation_reports_that_a_schedule_has_an_unknown_time_zone() -> None:
     (said,) = explain_schedule(of(rule=Recurrence(cron="0 0 * * *", tz="Mars/One")))
     assert said.startswith(
-        "This host cannot compute the due times of fetch, and leaves it to other hosts: tz 'Mars/One': there is no such"
+        "This host cannot compute the due times of fetch, and leaves it to other hosts: "
+        "tz 'Mars/One' cannot be used: there is no such"
     )
 
 
@@ -197,3 +198,27 @@ def test_explanation_of_a_job_names_the_schedule_that_created_it(cause: str, mis
         f"Schedule fetch created it {said} See the schedule: relet why fetch"
     ]
     assert [*explain_origin(None)] == []
+
+
+def test_explanation_states_that_a_disabled_schedule_can_be_triggered_after_its_cooldown() -> None:
+    situation = replace(of(mode=Mode.TRIGGERED, rule=None), disabled=HOLD, trial_at=NOW)
+    assert "can be triggered again now" in explain_schedule(situation)[0]
+
+
+def test_schedule_explanation_does_not_warn_of_skipped_runs_during_a_backfill() -> None:
+    text = " ".join(explain_schedule(replace(IDLE, live=((ID.bytes, "running"),), making_up=1)))
+    assert "these are backfills" in text
+    assert "skipped" not in text
+
+
+def test_explanation_warns_that_more_failures_will_disable_a_periodic_task() -> None:
+    failing = replace(of(max_failures=3), failures=1)
+    assert "Its last run is dead; 3 in a row disable it" in " ".join(explain_schedule(failing))
+    assert "in a row disable it" not in " ".join(explain_schedule(replace(failing, disabled=HOLD)))
+
+
+def test_explanation_names_only_the_requirements_that_the_workers_lack() -> None:
+    situation = of(needs=("gpu", "ssd"))
+    gpu, ssd = (replace(FREE, offers=frozenset({need})) for need in ("gpu", "ssd"))
+    assert "offers ssd (" in explain_schedule(replace(situation, workers=(gpu,)))[0]
+    assert "offers all of gpu" in explain_schedule(replace(situation, workers=(gpu, ssd)))[0]

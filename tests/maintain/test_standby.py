@@ -45,7 +45,7 @@ def store() -> Iterator[Store]:
         yield store
 
 
-def test_first_worker_becomes_active_once_and_the_second_worker_stays_on_standby(store: Store) -> None:
+def test_first_worker_becomes_active_and_the_second_stays_on_standby(store: Store) -> None:
     first, second = Candidate(store, "a"), Candidate(store, "b")
     assert (first.poll(), second.poll(), first.poll(), second.poll()) == ([True], [], [True], [])
     assert (first.events, second.events) == (["seat.taken"], ["seat.standby"])
@@ -69,7 +69,7 @@ def test_standby_worker_promoted_by_an_operator_becomes_active_and_stays_active(
     assert first.poll() == [True, False], "a person decides, unless its settings say otherwise"
 
 
-def test_previous_worker_becomes_active_again_when_the_promoted_standby_worker_never_responds(store: Store) -> None:
+def test_old_worker_takes_over_again_if_the_promoted_standby_never_responds(store: Store) -> None:
     """The lease of the unresponsive worker may stay valid for a long time."""
     first, second = Candidate(store, "a"), Candidate(store, "b")
     first.poll()
@@ -89,7 +89,7 @@ def test_primary_worker_with_failback_enabled_takes_over_from_the_active_backup_
     assert backup.poll() == [True, False]
 
 
-def test_backup_worker_takes_over_only_if_no_higher_ranked_standby_worker_responds(store: Store) -> None:
+def test_standby_worker_lets_a_higher_priority_standby_take_over_first(store: Store) -> None:
     first, backup = Candidate(store, "a"), Candidate(store, "backup", 1)
     first.poll()
     relief = Candidate(store, "relief")
@@ -102,3 +102,12 @@ def test_backup_worker_takes_over_only_if_no_higher_ranked_standby_worker_respon
     Candidate(store, "stuck")
     counts = [len(backup.poll()) for _ in range(5)]
     assert counts == [0, 0, 0, 1, 1]
+
+
+def test_returning_primary_worker_does_not_interrupt_the_promotion_of_a_standby(store: Store) -> None:
+    active, promoted = Candidate(store, "a", 1), Candidate(store, "b", 2)
+    store.take_seat(SEAT, active.worker.id)
+    active.poll()
+    primary = Candidate(store, "primary", 0, returns=True)
+    assert store.promise_seat(SEAT, promoted.worker.id)
+    assert (primary.poll(), active.poll(), primary.poll(), promoted.poll()) == ([], [True, False], [], [True])

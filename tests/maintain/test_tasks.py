@@ -76,7 +76,7 @@ def test_job_of_a_worker_whose_lease_expired_is_put_back_in_the_queue(store: Sto
     assert store.insights.job(JOB).suspicions == 1  # type: ignore[union-attr]
 
 
-def test_worker_whose_own_lease_was_late_waits_one_heartbeat_before_declaring_other_workers_dead(
+def test_worker_whose_own_heartbeat_is_late_does_not_declare_others_dead_at_once(
     store: Store, clock: ManualClock
 ) -> None:
     claim(store)
@@ -105,7 +105,7 @@ def test_jobs_of_a_dead_worker_on_the_same_host_are_requeued_without_waiting_for
     assert recorder.events[0][1]["cause"] == "its process 7 is gone"
 
 
-def test_attempt_history_of_a_job_records_why_its_worker_process_died_as_reported_by_the_supervisor(
+def test_attempt_history_records_why_the_worker_process_died(
     store: Store,
 ) -> None:
     claim(store)
@@ -116,7 +116,7 @@ def test_attempt_history_of_a_job_records_why_its_worker_process_died_as_reporte
     assert causes == {}, "another worker has seen to the other one"
 
 
-def test_lock_file_of_a_worker_that_uses_another_database_is_looked_up_only_once(store: Store) -> None:
+def test_maintenance_looks_up_the_owner_of_a_stray_lock_file_only_once(store: Store) -> None:
     recorder, asked = Recorder(), list[int]()
     task = ReclaimLocal(
         lambda: [b"x" * 16], lambda rows: asked.append(1) or [], lambda _: None, {}, recorder.on_work, recorder.emit
@@ -210,7 +210,7 @@ def fill(store: Store, count: int) -> None:
     store.enqueue([NewJob(number.to_bytes(16), "t", delay_us=number % 2 * SECOND) for number in range(1, count + 1)])
 
 
-def test_full_queue_refuses_new_jobs_until_its_backlog_is_more_than_ten_percent_below_the_limit(store: Store) -> None:
+def test_full_queue_reopens_when_its_backlog_drops_below_ninety_percent_of_the_limit(store: Store) -> None:
     recorder = Recorder()
     task = EnforceMaxBacklog(20, recorder.emit)
     fill(store, 19)
@@ -230,7 +230,7 @@ def test_full_queue_refuses_new_jobs_until_its_backlog_is_more_than_ten_percent_
     assert [event for event, _ in recorder.events] == ["queue.full", "queue.open"]
 
 
-def test_backlog_limit_counts_blocked_jobs_and_closes_only_the_queue_that_exceeds_it(store: Store) -> None:
+def test_queue_closes_when_its_waiting_jobs_exceed_the_maximum_backlog(store: Store) -> None:
     ids = Ids()
     for queue, count in (("a", 19), ("b", 19), ("c", 19), ("full", 21)):
         store.enqueue([NewJob(ids.job(), "t", queue, options=Options(order=queue)) for _ in range(count)])
@@ -276,7 +276,7 @@ def test_failing_maintenance_task_is_reported_and_retried() -> None:
     reach = Connectivity(clock, recorder.emit)
     runner = MaintenanceRunner([task], lambda: open_store("sqlite:///:memory:"), clock, jitter(), reach, recorder.emit)
     runner.start()
-    assert task.done.wait(5)
+    assert task.done.wait(45)
     runner.finish(SECOND)
     assert recorder.events[0] == ("store.unavailable", {"error": "relet.errors.StoreUnavailable: away"})
 

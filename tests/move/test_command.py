@@ -1,7 +1,8 @@
 """`relet move` as a user sees it, and the warnings about stores that no worker reads."""
 
-from contextlib import closing
+from contextlib import closing, redirect_stderr
 from datetime import datetime
+from io import StringIO
 from pathlib import Path
 
 import pytest
@@ -32,7 +33,7 @@ def test_dry_run_of_a_move_shows_the_plan_and_changes_nothing(cli: Cli, source: 
     with_jobs(source)
 
 
-def test_move_copies_relet_tables_to_a_new_database_and_leaves_application_tables_in_the_old_one(cli: Cli, source: str):
+def test_move_copies_relet_tables_but_not_application_tables(cli: Cli, source: str):
     target = "sqlite:///ann's relet.db"
     moved = cli("move", source, target, "--yes")
     assert (moved.status, "orders" in moved.out, "the new store is open" in moved.err) == (Exit.OK, True, True)
@@ -120,7 +121,7 @@ def problems(cli: Cli, url: str, kind: str) -> list[tuple[str, datetime]]:
 
 
 @pytest.mark.parametrize("engine", ["sqlite", POSTGRES])
-def test_old_database_with_unfinished_jobs_is_reported_as_a_problem_until_it_is_moved(
+def test_unfinished_jobs_left_in_an_old_database_are_reported_as_a_problem(
     cli: Cli, source: str, new_store: NewStore, engine: str
 ):
     target = new_store(engine)
@@ -135,3 +136,50 @@ def test_old_database_with_unfinished_jobs_is_reported_as_a_problem_until_it_is_
     assert datetime.fromisoformat(job["created_at"]) <= abandoned_at < move_started_at
     move(source, target)
     assert problems(cli, target, "old_store") == problems(cli, target, "move_unfinished") == []
+
+
+@pytest.mark.parametrize("stage", ["copying", "opened"])
+def test_interrupted_database_move_resumes_without_asking_for_confirmation(cli: Cli, source: str, stage: str):
+    move_until(stage, source, NEW)
+    before = dump(NEW)
+    assert "started earlier; nothing was changed" in cli("move", source, NEW, "--dry-run").err
+    assert dump(NEW) == before
+    assert cli("move", source, NEW, "--no-input").status == Exit.OK
+    assert sorted(job["state"] for job in cli("jobs", "ls", "--url", NEW, "--json").json["jobs"]) == [
+        "cancelled",
+        "ready",
+    ]
+
+
+def test_move_warns_about_application_tables_only_if_there_are_any(cli: Cli, source: str):
+    assert "tables stay behind" in cli("move", source, NEW, "--dry-run").err
+    run_sql(source, "drop table orders")
+    ran = cli("move", source, NEW, "--dry-run")
+    assert ("1 unfinished job " in ran.err, "tables stay behind" in ran.err) == (True, False)
+
+
+def test_database_move_can_be_aborted_even_if_the_new_database_is_damaged(cli: Cli, source: str):
+    move_until("copying", source, NEW)
+    Path("new.db").write_text("This is not a database." * 100)
+    ran = cli("move", source, NEW, "--rollback")
+    assert (ran.status, "the target keeps its incomplete copy" in ran.err) == (Exit.OK, True), ran.err
+    with_jobs(source)
+
+
+@pytest.mark.parametrize(
+    ("milestone", "advice", "rollback_status"),
+    [("old store is closed", "add --rollback", Exit.OK), ("new store is open", "cannot be rolled back", Exit.REFUSED)],
+)
+def test_interrupted_database_move_suggests_a_rollback_unless_it_is_too_late(
+    cli: Cli, source: str, milestone: str, advice: str, rollback_status: Exit
+):
+    class InterruptingTerminal(StringIO):
+        def write(self, text: str) -> int:
+            if milestone in text:
+                raise KeyboardInterrupt
+            return super().write(text)
+
+    with redirect_stderr(InterruptingTerminal()) as terminal:
+        assert cli("move", source, NEW, "--yes").status == Exit.FORCED
+    assert advice in " ".join(terminal.getvalue().split())
+    assert cli("move", source, NEW, "--rollback").status == rollback_status

@@ -44,7 +44,7 @@ def skip_reasons(app: App, action: UUID, outcome: str = "skipped") -> list[str]:
 
 
 @pytest.mark.parametrize(("as_of", "until", "expected"), [(3, 1, [0]), (1, 3, [0, 1])], ids=["until", "as_of"])
-def test_bulk_action_given_two_cutoff_times_selects_jobs_only_up_to_the_earlier_one(
+def test_bulk_cancel_selects_only_jobs_that_satisfy_both_time_filters(
     app: App, t: Harness, as_of: int, until: int, expected: list[int]
 ):
     times = enqueue_hourly(app, t, 4)
@@ -54,7 +54,7 @@ def test_bulk_action_given_two_cutoff_times_selects_jobs_only_up_to_the_earlier_
     assert cancelled(app) == expected
 
 
-def test_relative_time_filter_counts_back_from_the_given_reference_time_instead_of_from_now(app: App, t: Harness):
+def test_bulk_action_measures_the_since_filter_from_a_given_reference_time(app: App, t: Harness):
     times = enqueue_hourly(app, t, 4)
     run_operation(app, bulk_actions.start, verb="cancel", customer="acme", as_of=times[2], since="90m")
     assert cancelled(app) == [1, 2]
@@ -70,7 +70,7 @@ def test_job_enqueued_after_a_bulk_action_was_started_is_not_affected_by_it(app:
     assert states(app, "acme") == ["cancelled", "ready"]
 
 
-def test_relative_time_filters_count_from_when_the_bulk_action_was_started_even_if_it_runs_later(app: App, t: Harness):
+def test_bulk_action_measures_job_age_from_when_the_action_was_requested(app: App, t: Harness):
     enqueue_hourly(app, t, 3)
     action = start_in_background(app, "cancel", customer="acme", since="150m", until="90m")
     t.advance("1d")
@@ -95,9 +95,7 @@ def test_filter_on_finish_time_includes_its_lower_bound_and_excludes_its_upper_b
 
 
 @pytest.mark.parametrize("verb", ["delete", "resolve", "retry"])
-def test_bulk_action_skips_a_selected_dead_job_that_has_since_been_retried_and_failed_again(
-    app: App, t: Harness, verb: str
-):
+def test_bulk_action_skips_a_job_that_ran_again_after_being_selected(app: App, t: Harness, verb: str):
     charges(app, "acme", 2, "declined")
     t.run_until_idle()
     action = select_only(app, verb, customer="acme", state="dead")
@@ -144,9 +142,7 @@ def test_bulk_rerun_skips_a_job_that_was_deleted_after_being_selected(app: App, 
     assert (app.bulk.get(action).skipped, states(app, "acme")) == (1, [])
 
 
-def test_stopping_a_bulk_action_prevents_the_batch_in_progress_from_changing_any_jobs(
-    app: App, monkeypatch: pytest.MonkeyPatch
-):
+def test_bulk_action_does_not_change_any_more_jobs_once_it_is_stopped(app: App, monkeypatch: pytest.MonkeyPatch):
     charges(app, "acme", 2)
     action = select_only(app, "cancel", customer="acme")
     fence = BulkMethods.fence_bulk
@@ -208,7 +204,7 @@ def test_undoing_a_bulk_retry_does_not_change_a_job_that_was_cancelled_in_the_me
     assert (app.bulk.undo(action.id).kept, states(app, "acme")) == (1, ["cancelled"])
 
 
-def test_undoing_a_bulk_reopen_does_not_resolve_a_job_that_has_failed_again_since(app: App, t: Harness):
+def test_undoing_a_bulk_reopen_does_not_resolve_a_job_that_failed_again(app: App, t: Harness):
     charges(app, "acme", 1, "declined")
     t.run_until_idle()
     app.bulk.start("resolve", customer="acme")
@@ -232,3 +228,19 @@ def test_bulk_resolve_replaces_the_note_on_a_dead_letter_only_when_a_new_note_is
         stored = store.insights.dead_letter(letter.id.bytes)
     assert stored is not None
     assert stored.notes == expected
+
+
+@pytest.mark.parametrize(
+    ("verb", "filters"),
+    [("delete", {"state": "ready"}), ("resolve", {"resolved": True}), ("reopen", {"resolved": False})],
+)
+def test_bulk_action_does_not_select_jobs_that_it_cannot_change(
+    app: App, t: Harness, verb: Any, filters: dict[str, Any]
+):
+    charges(app, "acme", 2, "declined")
+    charges(app, "acme")
+    t.run_until_idle()
+    charges(app, "acme")
+    app.dead.resolve(app.dead.list()[0].id, by="ann")
+    assert app.bulk.start(verb, **filters).selected == 0
+    assert (states(app, "acme"), app.dead.count()) == (["dead", "dead", "succeeded", "ready"], 1)

@@ -8,6 +8,7 @@ from msgspec.structs import fields
 
 from relet import App, Reject
 from relet.errors import Refused
+from relet.job.customer import hold_name
 from relet.job.job import Options
 from relet.operations import bulk, bulk_changes, bulk_steps
 from relet.operations.job_copy import NOT_COPIED
@@ -30,7 +31,7 @@ def app() -> App:
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_rerun_or_restored_job_keeps_the_options_it_was_enqueued_with(app: App, way: str):
+def test_copy_of_a_cancelled_job_keeps_the_original_options(app: App, way: str):
     @app.task(name="export")
     def export(n: int) -> None: ...
 
@@ -43,7 +44,40 @@ def test_rerun_or_restored_job_keeps_the_options_it_was_enqueued_with(app: App, 
     assert (copy.order, copy.tags, copy.needs, copy.queue) == ("a:7", {"k": "v"}, ["region=eu"], "q")
 
 
-def test_options_that_a_rerun_does_not_copy_are_reset_to_their_defaults():
+@pytest.mark.parametrize("limit", ["expires", "deadline"])
+@pytest.mark.parametrize("action", ["snooze", "retry", "retry and restore"])
+@pytest.mark.parametrize(("age", "runs"), [("50s", True), ("70s", False)])
+def test_copy_of_a_job_expires_like_a_newly_enqueued_job(
+    app: App, t: Harness, limit: str, action: str, age: str, runs: bool
+):
+    """Snoozing or retrying the original lifts its time limit, but the copy gets the limit again."""
+    started: list[int] = []
+
+    @app.task(name="send")
+    def send(n: int) -> None:
+        started.append(n)
+        raise Reject("no address")
+
+    job = send.options(**{limit: "1m"}).enqueue(1)
+    if action == "snooze":
+        app.jobs.snooze(job.id, "1h")
+    else:
+        t.run_until_idle()
+        app.dead.retry(job.id)
+    if action == "retry and restore":
+        app.bulk.undo(app.bulk.start("cancel", task="send").id)
+    (original,) = app.jobs.list(pending=True)
+
+    app.queues["default"].pause()
+    app.jobs.again(original.id, patch={"n": 2})
+    t.advance(age)
+    app.queues["default"].resume()
+    t.run_until_idle()
+
+    assert (2 in started) is runs
+
+
+def test_options_left_out_of_a_job_copy_get_their_default_values():
     assert {field.name: field.default for field in fields(Options) if field.name in NOT_COPIED} == NOT_COPIED
 
 
@@ -61,7 +95,7 @@ def test_rerun_with_new_arguments_recomputes_the_unique_key_and_the_tenant(app: 
 @pytest.mark.parametrize("verb", ["cancel", "snooze"])
 @pytest.mark.parametrize("declared", [True, False], ids=["task's expiry", "call's expiry"])
 @pytest.mark.parametrize(("age", "runs"), [("50s", 1), ("70s", 0)])
-def test_job_restored_by_undo_keeps_its_original_expiry_time(
+def test_job_keeps_its_original_expiry_when_a_bulk_action_is_undone(
     app: App, t: Harness, verb: str, declared: bool, age: str, runs: int
 ):
     sent: list[int] = []
@@ -78,7 +112,7 @@ def test_job_restored_by_undo_keeps_its_original_expiry_time(
     assert (len(sent), app.jobs.list(pending=True)) == (runs, [])
 
 
-def test_job_restored_by_undo_does_not_expire_if_it_had_already_started_once(app: App, t: Harness):
+def test_restored_job_does_not_expire_if_it_ran_before_being_cancelled(app: App, t: Harness):
     runs: list[int] = []
 
     @app.task(name="send", expires="1m")
@@ -98,7 +132,7 @@ def test_job_restored_by_undo_does_not_expire_if_it_had_already_started_once(app
 
 
 @pytest.mark.parametrize(("overlap", "restored"), [("skip", 0), ("queue", 0), ("allow", 1)])
-def test_undo_restores_a_cancelled_scheduled_run_only_if_the_schedule_allows_overlapping_runs(
+def test_undoing_a_cancel_restores_a_scheduled_job_only_if_runs_may_overlap(
     app: App, t: Harness, overlap: str, restored: int
 ):
     report = app.task(name="report")(lambda: None)
@@ -110,7 +144,7 @@ def test_undo_restores_a_cancelled_scheduled_run_only_if_the_schedule_allows_ove
     assert (action.undone, action.kept) == (restored, 1 - restored)
 
 
-def test_undo_is_refused_while_the_queue_is_closed_and_works_once_it_is_reopened(app: App):
+def test_undoing_a_bulk_cancel_is_refused_while_the_queue_is_closed(app: App):
     app.task(name="send")(lambda: None).enqueue()
     action = app.bulk.start("cancel", task="send")
     app.queues["default"].close()
@@ -122,9 +156,7 @@ def test_undo_is_refused_while_the_queue_is_closed_and_works_once_it_is_reopened
     assert app.bulk.undo(action.id).undone == 1
 
 
-def test_undo_stops_when_it_reaches_a_closed_queue_and_can_be_continued_later(
-    app: App, monkeypatch: pytest.MonkeyPatch
-):
+def test_restoring_cancelled_jobs_can_continue_after_their_queue_reopens(app: App, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(bulk, "BATCH_SIZE", 1)
     for queue in ("open", "closed", "open"):
         app.enqueue_by_name("send", {}, queue=queue)
@@ -140,7 +172,7 @@ def test_undo_stops_when_it_reaches_a_closed_queue_and_can_be_continued_later(
 
 
 @pytest.mark.parametrize("tie", ["order", "after"])
-def test_bulk_cancel_of_dependent_or_ordered_jobs_lets_none_of_them_start_midway(
+def test_no_job_of_a_sequence_starts_while_the_sequence_is_being_cancelled(
     app: App, t: Harness, tie: str, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(bulk_steps, "STEP_SIZE", 2)
@@ -162,7 +194,7 @@ def test_bulk_cancel_of_dependent_or_ordered_jobs_lets_none_of_them_start_midway
 
 
 @pytest.mark.parametrize("action", ["retry", "again", "prioritize"])
-def test_bulk_retry_rerun_and_priority_change_keep_the_order_of_the_jobs(app: App, t: Harness, action: str):
+def test_jobs_run_in_their_original_order_after_a_bulk_action(app: App, t: Harness, action: str):
     seen: list[int] = []
 
     @app.task(name="send")
@@ -183,7 +215,7 @@ def test_bulk_retry_rerun_and_priority_change_keep_the_order_of_the_jobs(app: Ap
     assert seen == [0, 1, 2, 3]
 
 
-def test_undoing_a_bulk_resolve_does_not_reopen_a_job_that_was_retried_and_resolved_again(app: App, t: Harness):
+def test_undoing_a_bulk_resolve_keeps_a_later_resolution(app: App, t: Harness):
     @app.task(name="send")
     def send() -> None:
         raise Reject
@@ -197,3 +229,41 @@ def test_undoing_a_bulk_resolve_does_not_reopen_a_job_that_was_retried_and_resol
 
     assert app.bulk.undo(action.id).kept == 1
     assert app.dead.get(job.id).resolved
+
+
+def test_restored_job_runs_if_its_customer_is_no_longer_paused(app: App, t: Harness, monkeypatch: pytest.MonkeyPatch):
+    """The pause ends after the bulk action selects the job and before it cancels the job."""
+
+    @app.task(name="send")
+    def send(customer: str) -> None: ...
+
+    send.enqueue("ann")
+    app.queues["default"].pause()
+    app.customers.hold("ann")
+    select = bulk_steps._select_next_jobs
+
+    def select_and_resume(store, *args):
+        selected = select(store, *args)
+        store.end_hold(hold_name("customer", "ann"))
+        store.wake_held(10)
+        return selected
+
+    monkeypatch.setattr(bulk_steps, "_select_next_jobs", select_and_resume)
+    app.bulk.undo(app.bulk.start("cancel", task="send", state="scheduled").id)
+    app.queues["default"].resume()
+
+    assert t.run_until_idle() == 1
+
+
+def test_copy_of_a_job_expires_like_its_most_recent_enqueue(app: App, t: Harness):
+    send = app.task(name="send", unique="key", rerun=True)(lambda: None).options(expires="1m")
+    job = send.enqueue()
+    app.jobs.snooze(job.id, "1h")
+    send.enqueue()
+    job.cancel()
+
+    copy = app.jobs.again(job.id)
+    t.advance("70s")
+    t.run_until_idle()
+
+    assert "expired" in copy.info().error

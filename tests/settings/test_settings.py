@@ -86,7 +86,7 @@ def test_pyproject_without_relet_table_is_ignored(tmp_path: Path) -> None:
     assert load(tmp_path).slots == 10
 
 
-def test_generic_environment_variables_such_as_worker_id_and_max_concurrent_jobs_are_accepted(tmp_path: Path) -> None:
+def test_environment_variable_aliases_without_the_relet_prefix_are_accepted(tmp_path: Path) -> None:
     settings = load(tmp_path, env={"WORKER_ID": "worker-1", "MAX_CONCURRENT_JOBS": "3"})
     assert (settings.worker, settings.slots) == ("worker-1", 3)
     assert load(tmp_path, env={"WORKER_MAX_JOBS": "4", "MAX_CONCURRENT_JOBS": "3"}).slots == 4
@@ -221,3 +221,53 @@ def test_queue_limits_are_read_from_toml_and_environment(tmp_path: Path) -> None
 @pytest.mark.parametrize("text", ["lead", "lead=fast", "lead=0", "=5", "lead=5 6"])
 def test_invalid_queue_limits_are_rejected(tmp_path: Path, text: str) -> None:
     assert "RELET_QUEUE_LIMITS" in load_error(tmp_path, env={"RELET_QUEUE_LIMITS": text})
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("max_backlog", 999),
+        ("max_backlog", -1),
+        ("trace_url", "traces.invalid/{trace_id}"),
+        ("url", "sqlite"),
+        ("offers", 5),
+        ("queue_limits", 5),
+        ("queue_limits", {"mail": 5}),
+        ("queue_limits", {"mail": {"concurrency": 5, "rates": "5/s"}}),
+    ],
+)
+def test_setting_with_an_unusable_value_is_named_in_the_error(tmp_path: Path, name: str, value: Any) -> None:
+    assert name in load_error(tmp_path, code={name: value})
+
+
+def test_secret_of_the_wrong_type_is_refused_without_showing_it(tmp_path: Path) -> None:
+    error = load_error(tmp_path, code={"webhook_secret": 9081726354})
+    assert "not a string" in error
+    assert "9081726354" not in error
+
+
+def test_worker_capabilities_can_be_a_toml_table(tmp_path: Path) -> None:
+    (tmp_path / "relet.toml").write_text('offers = { region = "eu", gpu = "a100" }')
+    assert load(tmp_path).offers == load(tmp_path, flags={"offers": "gpu=a100,region=eu"}).offers
+
+
+@pytest.mark.parametrize("url", ["postgresql:///jobs", "sqlite:////var/lib/jobs.db", "sqlite:///:memory:"])
+def test_absolute_store_url_does_not_depend_on_the_working_directory(tmp_path: Path, url: str) -> None:
+    (tmp_path / "relet.toml").write_text(f'url = "{url}"')
+    (tmp_path / "src").mkdir()
+    assert load(tmp_path / "src").url == url
+
+
+def test_invalid_pyproject_is_ignored_if_it_does_not_mention_relet(tmp_path: Path) -> None:
+    (tmp_path / "pyproject.toml").write_text("[project")
+    (tmp_path / "relet.toml").write_text('lease = "11s"')
+    assert load(tmp_path).lease_us == 11 * SECOND
+
+
+def test_relet_section_of_pyproject_must_be_a_table(tmp_path: Path) -> None:
+    (tmp_path / "pyproject.toml").write_text('[[tool.relet]]\nlease = "11s"')
+    assert "not a table" in load_error(tmp_path)
+
+
+def test_mock_mode_is_refused_for_a_cluster(tmp_path: Path) -> None:
+    assert "mock" in load_error(tmp_path, env={"RELET_URL": "cluster:///data", "RELET_MOCK": "1"})

@@ -199,6 +199,8 @@ class PostgresBed(Bed):
             "alert_channel",
             "bulk_action",
             "bulk_item",
+            "deployment",
+            "saved_view",
         )  # These extra tables are not part of a snapshot.
         resets = (
             f"update relet.test_clock set wall = {BEGINNING}, lease = 0",

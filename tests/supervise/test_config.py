@@ -95,7 +95,7 @@ def test_kill_timeout_of_a_worker_is_extended_by_its_shutdown_grace_period(tmp_p
     assert found["mailer"].kill_timeout_us == 2 * MINUTE + 10 * SECOND
 
 
-def test_hang_timeout_of_a_worker_is_at_least_as_long_as_its_lease_may_be_extended(tmp_path: Path) -> None:
+def test_worker_allowed_to_hold_its_lease_longer_also_gets_a_longer_hang_timeout(tmp_path: Path) -> None:
     found = read(tmp_path, '[up.a]\nhold_lease = "20m"\n[up.b]\nhold_lease = "1m"\n')
     assert [found[name].bounds.hang_us for name in "ab"] == [20 * MINUTE, 5 * MINUTE]
 
@@ -116,7 +116,7 @@ def test_supervisor_section_does_not_affect_the_other_settings_in_the_same_file(
     assert Settings.load(env={}, cwd=tmp_path).slots == 7
 
 
-def test_misspelled_top_level_setting_is_not_reported_as_an_error_in_the_supervisor_section(
+def test_error_for_a_misspelled_top_level_setting_ends_with_a_suggestion(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -163,3 +163,45 @@ def test_invalid_config_error_names_problem_and_file(tmp_path: Path, text: str, 
     message = refusal(tmp_path, text)
     assert words in message
     assert str(tmp_path / "relet.toml") in message
+
+
+@pytest.mark.parametrize(
+    ("address", "host"), [("8000", "127.0.0.1"), ('":8000"', "127.0.0.1"), ('"[::1]:8000"', "::1")]
+)
+def test_listen_address_defaults_to_loopback_and_accepts_ipv6(tmp_path: Path, address: str, host: str) -> None:
+    assert read(tmp_path, f'[up.shop]\ncommand = "shop"\nlisten = {address}\n')["shop"].listens == (host, 8000)
+
+
+@pytest.mark.parametrize("port", [0, 65_536])
+def test_listen_port_outside_the_valid_range_is_rejected(tmp_path: Path, port: int) -> None:
+    assert "is not an address" in refusal(tmp_path, f'[up.shop]\ncommand = "shop"\nlisten = {port}\n')
+
+
+def test_autoscaling_is_rejected_for_a_program_that_is_not_a_worker(tmp_path: Path) -> None:
+    assert "only to workers" in refusal(tmp_path, '[up.shop]\ncommand = "shop"\nmax_instances = 4\n')
+
+
+def test_negative_instance_count_is_subtracted_from_the_number_of_cpus(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "cpu_count", lambda: 8)
+    found = read(tmp_path, "[up.a]\ninstances = -2\n[up.b]\ninstances = -9\n")
+    assert [found[name].instances for name in "ab"] == [6, 1]
+
+
+def test_program_can_turn_off_restart_rules_that_it_inherits(tmp_path: Path) -> None:
+    found = read(
+        tmp_path,
+        '[up]\nhang_timeout = "1h"\nmax_memory_restart = "1G"\ncron_restart = "0 3 * * *"\n[up.a]\n'
+        '[up.b]\nhang_timeout = 0\nmax_memory_restart = 0\ncron_restart = ""\n',
+    )
+    rules = [
+        (program.bounds.hang_us, program.bounds.max_memory_bytes, program.cron_restart) for program in found.values()
+    ]
+    assert rules == [(60 * MINUTE, 2**30, "0 3 * * *"), (0, 0, "")]
+
+
+def test_port_and_grace_flags_may_be_written_with_an_equals_sign(tmp_path: Path) -> None:
+    found = read(tmp_path, '[up.web]\nargs = "--port=9001"\n[up.mail]\nargs = "--grace=9m"\nkill_timeout = "1m"\n')
+    assert found["web"].listens == ("127.0.0.1", 9001)
+    assert found["mail"].kill_timeout_us == 10 * MINUTE

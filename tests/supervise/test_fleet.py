@@ -13,7 +13,7 @@ import psutil
 import pytest
 from msgspec.structs import replace
 
-from relet.runtime.clock import MINUTE, SECOND, SystemClock, jitter
+from relet.runtime.clock import MINUTE, SECOND, ManualClock, SystemClock, jitter
 from relet.runtime.events import silent
 from relet.supervise import memory
 from relet.supervise.control import Answer, AskStatus, Reload, Scale, Stop
@@ -70,7 +70,7 @@ def test_programs_start_even_if_state_directory_is_missing(tmp_path: Path) -> No
         assert harness.events == ["up.unrecorded", "slot.started", "slot.started"]
 
 
-def test_orphan_cleanup_process_is_restarted_even_after_one_restart_attempt_fails(
+def test_supervisor_tries_again_if_its_cleanup_process_fails_to_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """When memory runs out, the kernel kills the watcher and refuses new processes.
@@ -118,7 +118,7 @@ def test_stop_during_reload_is_not_an_error_and_starts_no_replacement(tmp_path: 
         assert "up.not_reloaded" not in harness.events
 
 
-def test_process_removed_by_scaling_down_is_still_listed_and_can_be_stopped_until_it_exits(tmp_path: Path) -> None:
+def test_status_lists_a_scaled_down_process_until_it_exits(tmp_path: Path) -> None:
     with FleetHarness(tmp_path) as harness:
         handler, answers = (
             harness.start_handler([Program("mute", ProgramKind.OTHER, tuple(python(CLOSES_OUTPUT)), instances=2)]),
@@ -139,14 +139,16 @@ def test_process_removed_by_scaling_down_is_still_listed_and_can_be_stopped_unti
         assert "no program or slot 'mute-2'" in answers[-1].said
 
 
-def test_displayed_age_of_a_workers_lease_keeps_growing_while_the_worker_sends_no_status(tmp_path: Path) -> None:
+def test_displayed_lease_age_keeps_growing_while_the_worker_is_silent(tmp_path: Path) -> None:
     with FleetHarness(tmp_path) as harness:
         harness.fleet.add(Program("mail", ProgramKind.WORKER, tuple(python(CLOSES_OUTPUT))))
         slot = harness.fleet.slots["mail"]
         assert slot_info(harness.fleet, slot).lease_age_seconds is None
         report = Report(Phase.READY, b"s" * 16, lease_age_seconds=20.0)
-        slot.on_report(1, report, harness.fleet.clock.steady() - 30 * SECOND)
-        assert 50 <= (slot_info(harness.fleet, slot).lease_age_seconds or 0) < 60
+        harness.fleet.clock = clock = ManualClock()
+        slot.on_report(1, report, clock.steady())
+        clock.advance(30 * SECOND)
+        assert slot_info(harness.fleet, slot).lease_age_seconds == 50
 
 
 def test_disabling_autoscaling_restores_configured_instance_count(tmp_path: Path) -> None:
@@ -160,7 +162,7 @@ def test_disabling_autoscaling_restores_configured_instance_count(tmp_path: Path
         assert [*harness.fleet.slots] == ["mail"]
 
 
-def test_nonexistent_command_with_no_restart_delay_is_retried_only_once_per_supervisor_loop(tmp_path: Path) -> None:
+def test_missing_executable_does_not_trap_the_supervisor_in_a_restart_loop(tmp_path: Path) -> None:
     with FleetHarness(tmp_path) as harness:
         harness.fleet.add(
             Program(
@@ -201,7 +203,7 @@ def test_restart_on_a_cron_schedule_replaces_processes_one_at_a_time(tmp_path: P
         assert harness.events.count("slot.relieving") == 1
 
 
-def test_restart_on_a_cron_schedule_runs_a_program_again_after_it_has_exited(tmp_path: Path) -> None:
+def test_cron_restart_option_also_starts_a_program_that_has_exited(tmp_path: Path) -> None:
     with FleetHarness(tmp_path) as harness:
         once = Program(
             "once",
@@ -250,7 +252,7 @@ def test_out_of_memory_kill_is_distinguished_from_other_kills(
         assert fleet.slots["mute"].cause == cause
 
 
-def test_cleanup_after_a_program_exits_does_not_close_a_file_descriptor_that_was_reused(tmp_path: Path) -> None:
+def test_cleaning_up_a_dead_process_does_not_touch_a_reused_file_descriptor(tmp_path: Path) -> None:
     with DefaultSelector() as selector:
         fleet = Fleet(selector, ProcessRecord(tmp_path), NullOutput(), silent, SystemClock(), jitter())
         fleet.add(Program("mute", ProgramKind.OTHER, tuple(python(CLOSES_OUTPUT))))

@@ -1,12 +1,15 @@
 """The output of supervised programs is kept in rotated files of limited size, and is read as one stream."""
 
 import gzip
+import os
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from relet.clock import DAY, SECOND, ManualClock
+from relet.supervise.child import MAX_LINE_BYTES, ProcessOutput
 from relet.supervise.logfiles import LogFile, Logs, archives, flush
 from tests.support.waiting import until
 
@@ -128,3 +131,21 @@ def test_following_logs_misses_no_line_when_files_are_rotated_emptied_or_added(
         file.write("lf\n")
     assert [(line.slot, line.text) for line in logs.more()] == [("new-1", "half")]
     logs.close()
+
+
+def test_text_filter_applies_to_archived_and_new_lines(log: LogFile, tmp_path: Path, clock: ManualClock) -> None:
+    path = tmp_path / "web-1.log"
+    for day in range(3):
+        clock.advance(DAY)
+        write_lines(log, path, clock, f"ERROR {day}", f"fine {day}")
+    with closing(Logs(tmp_path)) as logs:
+        assert [line.text for line in logs.last(2, str.isupper)] == ["ERROR 1", "ERROR 2"]
+        write_lines(log, path, clock, "ERROR 3", "fine 3")
+        assert [line.text for line in logs.more(str.isupper)] == ["ERROR 3"]
+
+
+def test_output_without_line_ends_is_split_and_nothing_is_lost(tmp_path: Path) -> None:
+    path = tmp_path / "output"
+    path.write_bytes(b"x" * MAX_LINE_BYTES + b"last words")
+    output = ProcessOutput(os.open(path, os.O_RDONLY))
+    assert [*iter(output.read, None), output.close()] == [[b"x" * MAX_LINE_BYTES], [], [b"last words"]]

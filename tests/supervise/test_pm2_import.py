@@ -133,7 +133,8 @@ def test_yaml_values_have_the_types_that_pm2_gives_them() -> None:
     assert (second.name, second.section) == ("no", first.section)
 
 
-def test_unknown_pm2_environment_is_rejected_and_an_app_that_lacks_the_chosen_one_gets_a_note() -> None:
+def test_unknown_pm2_environment_is_rejected() -> None:
+    """If only some apps lack the environment, they get a note."""
     with pytest.raises(UsageError, match=r"no app in the file has env_stage\. .* one of: staging"):
         from_ecosystem(FILE, "stage")
     _, other = from_ecosystem('[{"script": "a.py", "env_live": {}}, {"script": "b.py"}]', "live")
@@ -221,3 +222,19 @@ def test_import_command_reports_a_file_that_is_missing_or_cannot_be_parsed(cli: 
     refused = cli("up", "import", "ecosystem.config.js")
     assert (refused.status, refused.out) == (2, "")
     assert "JSON.stringify" in refused.err
+
+
+@pytest.mark.parametrize(
+    ("interpreter", "command"), [("venv/bin/python", "venv/bin/python a.py 7"), ("none", "a.py 7")]
+)
+def test_explicit_interpreter_overrides_the_one_for_the_file_extension(interpreter: str, command: str) -> None:
+    (app,) = from_ecosystem(json.dumps({"script": "a.py", "interpreter": interpreter, "args": 7}))
+    assert app.section["command"] == command
+
+
+@pytest.mark.parametrize(
+    ("apps", "message"), [([], "no apps"), ([{"script": " "}], "needs a `script`"), ([{"script": "a\0.py"}], "NUL")]
+)
+def test_ecosystem_file_without_a_usable_script_is_rejected(apps: list[object], message: str) -> None:
+    with pytest.raises(UsageError, match=message):
+        from_ecosystem(json.dumps({"apps": apps}))

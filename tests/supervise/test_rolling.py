@@ -39,7 +39,7 @@ def test_rolling_reload_proceeds_in_parallel_once_the_first_process_has_reloaded
     assert [*begun(reload)] == ["d"]
 
 
-def test_rolling_reload_stops_at_the_first_failure_but_waits_for_processes_already_reloading() -> None:
+def test_rolling_reload_starts_no_more_processes_after_one_fails() -> None:
     reload = rolling(a=2, b=2, c=2, d=2)
     reload.finish_slot("".join(begun(reload)), "")
     assert [*begun(reload)] == ["b", "c"]
@@ -49,3 +49,17 @@ def test_rolling_reload_stops_at_the_first_failure_but_waits_for_processes_alrea
     reload.finish_slot("b", "")
     assert reload.is_over
     assert reload.error == "c: it exited with status 1; d not reloaded"
+
+
+def test_rolling_reload_reports_the_first_of_several_failures() -> None:
+    reload = rolling(a=2, b=2, c=2)
+    reload.finish_slot("".join(begun(reload)), "")
+    for name in [*begun(reload)]:
+        reload.finish_slot(name, "it exited")
+    assert reload.error == "b: it exited"
+
+
+def test_rolling_reload_continues_when_an_unrelated_process_fails() -> None:
+    reload = rolling(a=2, b=2)
+    reload.finish_slot("other", "it exited")
+    assert ([*begun(reload)], reload.error) == (["a"], "")

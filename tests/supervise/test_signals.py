@@ -19,9 +19,11 @@ from relet.supervise.control import Reload
 from tests.support.up import Up, alive, python
 from tests.support.waiting import WAIT_SECONDS, until
 
-IGNORES_SIGTERM = "import signal, time; signal.signal(signal.SIGTERM, signal.SIG_IGN); time.sleep(600)"
+READY = "open('ready', 'w').close(); time.sleep(600)"
+"""Shows that the signal handler is installed. The supervisor calls a program online after a second in any case."""
+IGNORES_SIGTERM = f"import signal, time; signal.signal(signal.SIGTERM, signal.SIG_IGN); {READY}"
 SLEEPS = "import time; time.sleep(600)"
-SLOW = "import signal, sys, time; signal.signal(15, lambda *_: (time.sleep(1), sys.exit(0))); time.sleep(600)"
+SLOW = f"import signal, sys, time; signal.signal(15, lambda *_: (time.sleep(1), sys.exit(0))); {READY}"
 CHATTY = "import time\nwhile True:\n  print('x' * 1000, flush=True); open('beat', 'w').write(str(time.time())); time.sleep(0.001)"
 IDLE = "from relet import App\napp = App()\n"
 HANGS = "import time\nfrom relet import App\ntime.sleep(600)\napp = App()\n"
@@ -32,41 +34,73 @@ open("part", "w").write(f"{os.getpid()} {sleepers[0]} {sleepers[1]}")
 os.rename("part", "pids")
 time.sleep(600)
 """
-ORPHANS = "import os, time\nif os.fork() == 0:\n  if os.fork() == 0: time.sleep(0.2)\n  os._exit(0)\nos.wait(); time.sleep(600)"
+ORPHANS = """
+import os, time
+if os.fork() == 0:
+    if orphan := os.fork():
+        with open("part", "w") as file:
+            file.write(str(orphan))
+    else:
+        time.sleep(0.2)
+    os._exit(0)
+os.wait()
+os.rename("part", "orphan")
+time.sleep(600)
+"""
+UP_WITH_ENDLESS_FAST_STOP = """
+from relet.supervise import lifecycle
+lifecycle.FAST_STOP_US *= 1000
+from relet.cli import main
+raise SystemExit(main(["up"]))
+"""
 
 
 def started(folder: Path, code: str, **section: object) -> Up:
     """Start a supervisor with one program, and wait until the program is online."""
     up = Up(folder, {"one": {"command": python(code), **section}})
     up.until("one", "online")
+    if READY in code:
+        until((folder / "ready").exists)
     return up
+
+
+def send_separate_stop_signals(up: Up, number: int, count: int) -> None:
+    """Send each signal long enough after the previous one was handled that the supervisor counts both."""
+    up.signal(number)
+    for sent in range(1, count):
+        until(lambda sent=sent: up.said.count("up.ending") == sent)
+        time.sleep(1)  # Closer signals may count as one, and the event is logged at most once a second.
+        up.signal(number)
 
 
 @pytest.mark.slow
 def test_first_stop_signal_shuts_down_gracefully(tmp_path: Path) -> None:
     with started(tmp_path, SLOW) as up:
-        up.signal(signal.SIGTERM)
-        up.signal(signal.SIGINT)  # a terminal and a wrapper program may each send a signal
-        assert up.popen.wait(10) == 0
+        # A terminal and a wrapper program may each send a signal. Freeze the supervisor so that both arrive together.
+        up.signal(signal.SIGSTOP)
+        until(lambda: psutil.Process(up.popen.pid).status() == psutil.STATUS_STOPPED)
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGCONT):
+            up.signal(number)
+        assert up.popen.wait(WAIT_SECONDS) == 0
         assert "exit status 0" in str(up.events("one"))
 
 
 @pytest.mark.slow
 def test_second_stop_signal_forces_fast_shutdown_with_status_75(tmp_path: Path) -> None:
     with started(tmp_path, IGNORES_SIGTERM, kill_timeout="10m") as up:
-        up.signal(signal.SIGTERM)
-        time.sleep(0.3)
-        up.signal(signal.SIGTERM)
+        send_separate_stop_signals(up, signal.SIGTERM, 2)
         assert up.popen.wait(WAIT_SECONDS) == 75
 
 
 @pytest.mark.slow
-def test_third_stop_signal_exits_immediately(tmp_path: Path) -> None:
-    with started(tmp_path, IGNORES_SIGTERM) as up:
-        for _ in range(3):
-            up.signal(signal.SIGINT)
-            time.sleep(0.3)
-        assert up.popen.wait(1) == 75
+def test_third_stop_signal_exits_immediately(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The timeouts of the first two signals are so long that only the third can end the program."""
+    monkeypatch.setattr(
+        Up, "starter", lambda _up, _command, **how: subprocess.Popen(python(UP_WITH_ENDLESS_FAST_STOP), **how)
+    )
+    with started(tmp_path, IGNORES_SIGTERM, kill_timeout="10m") as up:
+        send_separate_stop_signals(up, signal.SIGINT, 3)
+        assert up.popen.wait(WAIT_SECONDS) == 75
 
 
 @pytest.mark.slow
@@ -86,17 +120,17 @@ def test_supervisor_exits_when_no_program_is_left_to_run(
 
 
 def test_shutdown_does_not_wait_for_worker_still_starting(tmp_path: Path) -> None:
-    with Up(tmp_path, {"one": {}}, tasks=HANGS) as up:
+    with Up(tmp_path, {"one": {"listen_timeout": "10m", "kill_timeout": "10m"}}, tasks=HANGS) as up:
         up.until("one", "launching")
         up.signal(signal.SIGTERM)
-        assert up.popen.wait(10) == 0
+        assert up.popen.wait(WAIT_SECONDS) == 0
 
 
 @pytest.mark.slow
 def test_sigquit_forces_fast_shutdown(tmp_path: Path) -> None:
     with started(tmp_path, SLEEPS) as up:
         up.signal(signal.SIGQUIT)
-        assert up.popen.wait(10) == 131
+        assert up.popen.wait(WAIT_SECONDS) == 131
 
 
 @pytest.mark.slow
@@ -194,7 +228,7 @@ def test_systemd_is_notified_of_start_reload_and_stop(tmp_path: Path, systemd: s
         up.signal(signal.SIGTERM)
         wait_for_message("STOPPING=1")
         wait_for_message("EXTEND_TIMEOUT_USEC=")
-        assert up.popen.wait(10) == 0
+        assert up.popen.wait(WAIT_SECONDS) == 0
 
 
 @pytest.mark.slow
@@ -223,11 +257,12 @@ def test_orphaned_processes_are_reaped(tmp_path: Path) -> None:
     """The supervisor must do this when it is PID 1 in a container."""
     with started(tmp_path, ORPHANS) as up:
         children = Path(f"/proc/{up.popen.pid}/task/{up.popen.pid}/children")
-        until(lambda: len(children.read_text().split()) == 2)  # the program and the orphan watcher
-        time.sleep(0.5)
+        until((tmp_path / "orphan").exists)
+        orphan = int((tmp_path / "orphan").read_text())
+        until(lambda: not psutil.pid_exists(orphan))  # A zombie exists until it is reaped.
         pids = [int(pid) for pid in children.read_text().split()]
         assert alive(pids) == {*pids}
-        assert len(pids) == 2
+        assert len(pids) == 2  # the program and the orphan watcher
 
 
 @pytest.mark.slow
@@ -264,7 +299,7 @@ def test_orphan_cleanup_does_not_kill_an_unrelated_process_that_reuses_a_recorde
             subprocess.run([*command, tmp_path / name], stdin=subprocess.DEVNULL, check=True)
             assert alive([stranger.pid])
         subprocess.run([*command, tmp_path / "c"], stdin=subprocess.DEVNULL, check=True)
-        assert stranger.wait(5) < 0
+        assert stranger.wait(WAIT_SECONDS) < 0
 
 
 @pytest.mark.slow
@@ -272,4 +307,4 @@ def test_worker_hanging_at_startup_is_replaced(tmp_path: Path) -> None:
     with Up(tmp_path, {"one": {"listen_timeout": "2s"}}, tasks=HANGS) as up:
         until(lambda: sum(event["event"] == "slot.started" for event in up.events("one")) > 1)
         assert "not ready within 2 s" in str(up.events("one"))
-        assert up.slots()["one"].state in ("launching", "waiting")
+        up.until("one", "launching", "waiting")

@@ -78,7 +78,7 @@ def test_worker_is_online_only_after_reporting_ready() -> None:
     assert driver.slot.state is SlotState.ONLINE
 
 
-def test_running_worker_counts_as_online_without_reporting_ready_when_wait_ready_is_off() -> None:
+def test_worker_goes_online_without_reporting_ready_if_readiness_checks_are_off() -> None:
     driver = SlotDriver(Program("mail", ProgramKind.WORKER, (), wait_ready=False))
     driver.wait(SECOND)
     assert driver.slot.state is SlotState.ONLINE
@@ -250,7 +250,7 @@ def test_worker_drained_by_operator_is_not_restarted() -> None:
     assert driver.alive == [2]
 
 
-def test_fast_stop_orders_the_worker_to_stop_and_kills_it_within_seconds() -> None:
+def test_fast_shutdown_kills_a_worker_that_does_not_exit_within_seconds() -> None:
     driver = SlotDriver()
     driver.ready(1)
     driver.do(driver.slot.stop(driver.now))
@@ -259,7 +259,8 @@ def test_fast_stop_orders_the_worker_to_stop_and_kills_it_within_seconds() -> No
     assert driver.signals(1)[:2] == [signal.SIGTERM, signal.SIGKILL]
 
 
-def test_restart_revives_an_errored_worker_and_never_runs_two_processes_at_once() -> None:
+def test_restart_revives_a_failed_worker() -> None:
+    """A restart never runs two processes at once."""
     driver = SlotDriver(Program("mail", ProgramKind.WORKER, (), restarts=Restarts(max_restarts=0)))
     driver.end(1, 1)
     assert driver.slot.state is SlotState.ERRORED
@@ -271,7 +272,7 @@ def test_restart_revives_an_errored_worker_and_never_runs_two_processes_at_once(
     assert driver.alive == [3]
 
 
-def test_starting_a_worker_that_is_still_draining_launches_a_second_process() -> None:
+def test_new_worker_process_can_start_while_the_old_one_finishes_its_jobs() -> None:
     driver = SlotDriver()
     driver.ready(1)
     assert driver.do(driver.slot.drain(driver.now)) == [SendOrder(1, Drain())]
@@ -280,7 +281,7 @@ def test_starting_a_worker_that_is_still_draining_launches_a_second_process() ->
     assert driver.alive == [1, 2]
 
 
-def test_draining_a_worker_during_a_reload_terminates_its_replacement_process() -> None:
+def test_draining_a_worker_during_a_reload_also_stops_the_newly_started_process() -> None:
     """If a slot is scaled down during a reload, nothing else would ever stop the replacement process."""
     driver = SlotDriver()
     driver.ready(1)
@@ -289,7 +290,7 @@ def test_draining_a_worker_during_a_reload_terminates_its_replacement_process() 
     assert driver.signals(2) == [signal.SIGTERM]
 
 
-def test_resuming_restarts_a_paused_worker_unless_it_was_stopped_in_the_meantime() -> None:
+def test_resume_restarts_a_paused_worker_but_not_a_stopped_one() -> None:
     driver = SlotDriver()
     for stops, pids in ((False, [2]), (True, [])):
         driver.ready(driver.alive[0])
@@ -302,7 +303,7 @@ def test_resuming_restarts_a_paused_worker_unless_it_was_stopped_in_the_meantime
         assert driver.alive == pids
 
 
-def test_starting_a_worker_that_is_stopping_launches_a_new_process_once_the_old_one_exits() -> None:
+def test_start_command_waits_for_a_stopping_worker_and_then_restarts_it() -> None:
     driver = SlotDriver(Program("mail", ProgramKind.WORKER, (), restarts=Restarts(autorestart=False)))
     driver.ready(1)
     driver.do(driver.slot.stop(driver.now))
@@ -429,8 +430,6 @@ TestSlotInvariants = SlotMachine.TestCase
 TestSlotInvariants.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
 
 
-def test_event_for_a_worker_that_crashed_too_often_states_how_often_it_exited() -> None:
+def test_supervisor_reports_the_crash_count_when_it_gives_up_on_a_worker() -> None:
     driver = SlotDriver(Program("mail", ProgramKind.WORKER, (), restarts=Restarts(max_restarts=0)))
-    assert driver.end(1, 1)[-1] == EmitEvent(
-        "slot.errored", {"slot": "mail", "reason": "it exited 1 times within 60 s"}
-    )
+    assert driver.end(1, 1)[-1] == EmitEvent("slot.errored", {"slot": "mail", "reason": "it exited once within 60 s"})

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -24,10 +23,12 @@ from relet import App
 app = App()
 
 @app.task
-def nap(seconds: float) -> int:
+def nap(seconds: float, hold: str = "") -> int:
     with open("runs", "a") as runs:
-        runs.write(f"{os.getpid()} {time.time()}\\n")
+        runs.write(f"{os.getpid()}\\n")
     time.sleep(seconds)
+    while hold and os.path.exists(hold):
+        time.sleep(0.01)
     return os.getpid()
 """
 WORKER_CONFIG = {"seat": "jobs", "slots": 4, "lease": "4s", "heartbeat": "1s"}
@@ -47,26 +48,25 @@ def app(shared_url: str) -> Iterator[App]:
         yield app
 
 
-def runs(up: Up) -> list[tuple[int, float]]:
-    """Return the PID and start time of each run."""
+def runs(up: Up) -> list[int]:
+    """Return the PID of each run."""
     lines = (up.folder / "runs").read_text().splitlines() if (up.folder / "runs").exists() else []
-    return [(int(pid), float(at)) for pid, at in map(str.split, lines)]
+    return [int(pid) for pid in lines]
 
 
 def test_standby_takes_over_when_active_worker_is_killed(up: Up, app: App) -> None:
     holder, standby = sorted(up.slots().values(), key=lambda slot: slot.state)
-    job = app.enqueue_by_name("tasks.nap", {"seconds": 1})
-    assert until(lambda: runs(up))[0][0] == holder.pid
+    (up.folder / "hold").touch()
+    job = app.enqueue_by_name("tasks.nap", {"seconds": 0, "hold": "hold"})
+    assert until(lambda: runs(up))[0] == holder.pid
     until(
         lambda: "seat.standby" in up.said
     )  # until it has seen an active worker, a standby waits 2 s before taking over
 
-    killed_at = time.time()
     os.kill(holder.pid or 0, signal.SIGKILL)
-    again, at = until(lambda: runs(up)[1:])[0]
-    print(f"the standby ran the job again {(at - killed_at) * 1000:.0f} ms after the kill")
+    again = until(lambda: runs(up)[1:])[0]
     assert again == standby.pid
-    assert at - killed_at < 3, "long before the lease could lapse"
+    (up.folder / "hold").unlink()
     assert job.result("45s") == standby.pid
     assert job.attempts[0].error == f"its process {holder.pid} is gone: killed by SIGKILL"
 
@@ -77,9 +77,7 @@ def test_standby_takes_over_when_active_worker_is_killed(up: Up, app: App) -> No
     assert app.enqueue_by_name("tasks.nap", {"seconds": 0}).result("45s") == up.slots()[holder.name].pid
 
 
-def test_active_worker_that_froze_and_was_replaced_wakes_up_as_a_standby_and_takes_no_jobs(
-    up: Up, app: App, shared_url: str
-) -> None:
+def test_frozen_worker_wakes_up_as_a_standby_after_a_failover(up: Up, app: App, shared_url: str) -> None:
     """This simulates a disconnected host. No exit is observed, so only the lease expiry triggers the takeover."""
     holder, standby = sorted(up.slots().values(), key=lambda slot: slot.state)
     freeze_process(holder.pid or 0, shared_url)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import socket
 from pathlib import Path
 
+import pytest
+
 from relet.clock import SECOND
 from relet.supervise.systemd import SupervisorState, SystemdNotifier
 
@@ -23,3 +25,16 @@ def test_systemd_watchdog_ping_is_scheduled_only_while_the_supervisor_is_healthy
         messages = [systemd.recv(100) for _ in range(4)]
         assert messages[-1] == b"WATCHDOG=1"
         notify.close()
+
+
+@pytest.mark.parametrize("watchdog", [{}, {"WATCHDOG_USEC": "2000000", "WATCHDOG_PID": "0"}])
+def test_systemd_watchdog_is_pinged_only_if_enabled_for_this_process(tmp_path: Path, watchdog: dict[str, str]) -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(str(tmp_path / "notify"))
+        notify = SystemdNotifier({"NOTIFY_SOCKET": str(tmp_path / "notify"), **watchdog})
+        notify.update(UNHEALTHY._replace(online=1, is_healthy=True), 60 * SECOND)
+        notify.close()
+        systemd.setblocking(False)
+        assert [systemd.recv(100) for _ in range(2)] == [b"READY=1", b"STATUS=1 of 1 slots are online"]
+        with pytest.raises(BlockingIOError):
+            systemd.recv(100)

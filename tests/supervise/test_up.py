@@ -38,10 +38,16 @@ def end(*_):
     open("slow", "w").write("all done")
     raise SystemExit(0)
 signal.signal(signal.SIGTERM, end)
+open("slow.ready", "w").close()
 while True: time.sleep(1)
 """
 PRINTS_INSTANCE = "import os; print('I am', os.environ['WORKER_INSTANCE'], 'in slot', os.environ['SLOT'])"
-STUBBORN = "import signal, time; signal.signal(signal.SIGTERM, signal.SIG_IGN); time.sleep(600)"
+STUBBORN = """
+import signal, time
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+open("stubborn.ready", "w").close()
+time.sleep(600)
+"""
 FORKS = """
 import subprocess, time
 subprocess.Popen(["sleep", "600"], start_new_session=True)
@@ -120,6 +126,7 @@ def test_program_far_over_memory_limit_is_replaced(up: Up) -> None:
 @pytest.mark.slow
 def test_stop_command_waits_for_a_program_that_is_slow_to_shut_down(up: Up) -> None:
     up.until("slow", "online")
+    until((up.folder / "slow.ready").exists)
     assert up.ask(Stop(("slow",))).slots[0].state == "stopped"
     assert (up.folder / "slow").read_text() == "all done"
 
@@ -127,9 +134,10 @@ def test_stop_command_waits_for_a_program_that_is_slow_to_shut_down(up: Up) -> N
 @pytest.mark.slow
 def test_program_ignoring_sigterm_is_killed(up: Up) -> None:
     pid = up.until("stubborn", "online").pid
+    until((up.folder / "stubborn.ready").exists)
     assert up.ask(Restart(("stubborn",))).slots[0].pid not in (None, pid)
     assert not alive([pid])
-    assert "killed by SIGQUIT" in str(up.events("stubborn"))
+    until(lambda: "killed by SIGQUIT" in str(up.events("stubborn")))
 
 
 def test_stopping_a_program_also_kills_the_processes_that_it_started(up: Up) -> None:
@@ -170,7 +178,7 @@ def test_missing_executable_is_named_in_error(up: Up) -> None:
     assert "no-such-program cannot be started: No such file" in up.until("missing", "errored").trouble
 
 
-def test_program_that_exits_with_a_configuration_error_is_not_restarted_until_a_user_starts_it(up: Up) -> None:
+def test_program_must_be_restarted_manually_after_a_configuration_error(up: Up) -> None:
     assert "reported a configuration error" in up.until("wrong", "errored").trouble
     assert starts(up, "wrong") == 1
     up.ask(Start(("wrong",)))
@@ -211,6 +219,7 @@ def test_socket_activated_server_reloads_without_refusing_connections(up: Up, po
     visitor = Thread(target=visit)
     visitor.start()
     try:
+        until(lambda: served)
         new = up.ask(Reload(("serves",))).slots[0].pid
         until(lambda: served and served[-1] == new)
     finally:

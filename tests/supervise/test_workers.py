@@ -26,10 +26,12 @@ from relet import App
 app = App("sqlite:///jobs.db")
 
 @app.task
-def nap(seconds: float) -> int:
+def nap(seconds: float, hold: str = "") -> int:
     with open("runs", "a") as runs:
-        runs.write(f"{os.getpid()} {time.time()}\\n")
+        runs.write(f"{os.getpid()}\\n")
     time.sleep(seconds)
+    while hold and os.path.exists(hold):
+        time.sleep(0.01)
     return os.getpid()
 
 @app.task
@@ -95,36 +97,32 @@ def app(up: Up) -> Iterator[App]:
         yield app
 
 
-def runs(up: Up) -> list[tuple[int, float]]:
-    """Return the PID and start time of each run."""
+def runs(up: Up) -> list[int]:
+    """Return the PID of each run."""
     lines = (up.folder / "runs").read_text().splitlines() if (up.folder / "runs").exists() else []
-    return [(int(pid), float(at)) for pid, at in map(str.split, lines)]
+    return [int(pid) for pid in lines]
 
 
-def nap(app: App, up: Up, seconds: float) -> tuple[str, int]:
-    """Enqueue a sleeping job and wait until it starts. Return its id and its worker's PID."""
+def start_held_job(app: App, up: Up, seconds: float = 0) -> tuple[str, int]:
+    """Start a job that sleeps, then runs until the file `hold` is deleted. Return its id and its worker's PID."""
     before = len(runs(up))
-    job = app.enqueue_by_name("tasks.nap", {"seconds": seconds})
-    return str(job.id), until(lambda: runs(up)[before:])[0][0]
+    (up.folder / "hold").touch()
+    job = app.enqueue_by_name("tasks.nap", {"seconds": seconds, "hold": "hold"})
+    return str(job.id), until(lambda: runs(up)[before:])[0]
 
 
 @pytest.mark.slow
-def test_job_of_a_killed_worker_runs_again_on_another_worker_within_one_second(up: Up, app: App) -> None:
-    """One success in three tries is enough, because the machine may be busy."""
-    assert any(seconds_to_run_again(up, app) < 1 for _ in range(3))
-
-
-def seconds_to_run_again(up: Up, app: App) -> float:
+def test_job_of_a_killed_worker_runs_again_without_waiting_for_the_lease_to_expire(up: Up, app: App) -> None:
     before = len(runs(up))
-    job_id, pid = nap(app, up, 0.5)
+    job_id, pid = start_held_job(app, up)
     name = next(name for name, slot in up.slots().items() if slot.pid == pid)
-    killed_at = time.time()
     os.kill(pid, signal.SIGKILL)
-    again, at = until(lambda: runs(up)[before + 1 :])[0]
+    again = until(lambda: runs(up)[before + 1 :])[0]
+    (up.folder / "hold").unlink()
     assert again != pid
     assert app.job(job_id).result("45s") == again
-    assert up.until(name, "online").pid != pid
-    return at - killed_at
+    until(lambda: up.until(name, "online").pid != pid)
+    assert f"its process {pid} is gone" in (app.job(job_id).attempts[0].error or "")
 
 
 def exit_causes(up: Up, slot: str) -> list[str]:
@@ -150,7 +148,7 @@ def test_reload_loses_no_job_repeats_no_job_and_drops_no_request(up: Up, app: Ap
     for name in ("primary", "backup", "web"):
         up.until(name, "online")
     before = {name: slot.pid for name, slot in up.slots().items()}
-    job_id, pid = nap(app, up, 6)
+    job_id, pid = start_held_job(app, up)
     answers: list[int] = []
     jobs: list[Job[object]] = []
     over = Event()
@@ -165,7 +163,10 @@ def test_reload_loses_no_job_repeats_no_job_and_drops_no_request(up: Up, app: Ap
     visitor.start()
     try:
         answer = up.ask(Reload())
+        until(lambda: len(answers) > 20)
+        assert visitor.is_alive(), "no request has failed"
     finally:
+        (up.folder / "hold").unlink()
         over.set()
         visitor.join()
     assert answer.good, answer.said
@@ -174,7 +175,6 @@ def test_reload_loses_no_job_repeats_no_job_and_drops_no_request(up: Up, app: Ap
     for job in jobs:
         job.result("60s")
     assert [[one.outcome for one in job.attempts] for job in jobs] == [["success"]] * len(jobs)
-    assert len(answers) > 20
     assert set(answers) == {200}
     assert app.job(job_id).result("45s") == pid  # the old process has finished it
 
@@ -187,8 +187,7 @@ def test_reload_stops_at_first_worker_that_fails_to_start(up: Up, app: App, prog
     assert not answer.good
     assert "backup not reloaded" in answer.said
     assert {name: slot.pid for name, slot in up.slots().items()} == before
-    job_id, _ = nap(app, up, 0)
-    assert app.job(job_id).result("45s")
+    assert app.enqueue_by_name("tasks.nap", {"seconds": 0}).result("45s")
 
 
 def test_reload_with_invalid_config_changes_nothing(up: Up, programs: dict[str, Any]) -> None:
@@ -230,16 +229,17 @@ def test_second_supervisor_in_same_folder_refuses_to_start(up: Up) -> None:
 
 
 @pytest.mark.slow
-def test_killing_the_supervisor_ends_its_workers_and_a_new_supervisor_finishes_the_interrupted_job(
+def test_job_interrupted_by_killing_the_supervisor_finishes_under_a_new_supervisor(
     tmp_path: Path,
 ) -> None:
     programs = {"primary": WORKER, "backup": WORKER, "web": {"args": f"--port {free_port()}"}}
     with App(f"sqlite:///{tmp_path}/jobs.db") as app:
         with Up(tmp_path, programs, tasks=TASKS) as up:
             pids = [up.until(name, "online").pid for name in programs]
-            job_id, _ = nap(app, up, 2.5)
+            job_id, _ = start_held_job(app, up, 2.5)
             up.popen.kill()
             up.popen.wait()
+            (tmp_path / "hold").unlink()
             until(lambda: not alive(pids))
         with Up(tmp_path, {"primary": WORKER}, tasks=TASKS) as successor:
             assert app.job(job_id).result("45s")

@@ -8,6 +8,7 @@ import psycopg
 import pytest
 
 from tests.support.proxy import BACKEND, FRONTEND, PostgresProxy
+from tests.support.waiting import WAIT_SECONDS
 
 COMMIT_DONE = {"kind": b"C", "containing": b"COMMIT"}
 
@@ -51,9 +52,7 @@ def test_proxy_records_the_type_and_direction_of_each_postgres_message(proxy: Po
         assert proxy.kinds(BACKEND)[-2:] == [b"C", b"Z"]
 
 
-def test_client_sees_an_error_but_data_is_saved_when_the_connection_is_cut_before_the_commit_reply(
-    proxy: PostgresProxy, pg_url: str
-) -> None:
+def test_lost_commit_reply_raises_an_error_although_the_data_is_saved(proxy: PostgresProxy, pg_url: str) -> None:
     trap = proxy.trap(BACKEND, **COMMIT_DONE)
     with pytest.raises(psycopg.OperationalError):
         _insert(proxy, 1)
@@ -61,12 +60,12 @@ def test_client_sees_an_error_but_data_is_saved_when_the_connection_is_cut_befor
     assert _marks(pg_url) == [1]
 
 
-def test_commit_succeeds_for_the_client_when_the_connection_is_cut_after_the_commit_reply(proxy: PostgresProxy) -> None:
+def test_proxy_can_cut_the_connection_right_after_a_successful_commit(proxy: PostgresProxy) -> None:
     connection = psycopg.connect(proxy.url)
     connection.execute("insert into mark values (1)")
     trap = proxy.trap(BACKEND, kind=b"Z", when="after")
     connection.commit()
-    assert trap.sprung.wait(5)
+    assert trap.sprung.wait(WAIT_SECONDS)
     with pytest.raises(psycopg.OperationalError):
         connection.execute("select 1")
     connection.close()
@@ -108,11 +107,11 @@ def test_connection_can_be_cut_after_any_message(proxy: PostgresProxy, pg_url: s
             _insert(proxy, nth)
         except psycopg.OperationalError:
             failed = True
-        assert trap.sprung.wait(5)
+        assert trap.sprung.wait(WAIT_SECONDS)
         assert failed or nth in _marks(pg_url)
 
 
-def test_fault_on_the_nth_message_counts_only_messages_sent_after_it_was_set(proxy: PostgresProxy, pg_url: str) -> None:
+def test_proxy_does_not_count_messages_sent_before_a_fault_was_set_up(proxy: PostgresProxy, pg_url: str) -> None:
     _insert(proxy, 1)
     proxy.trap(BACKEND, 2, **COMMIT_DONE)
     _insert(proxy, 2)
@@ -122,17 +121,15 @@ def test_fault_on_the_nth_message_counts_only_messages_sent_after_it_was_set(pro
     assert _marks(pg_url) == [1, 2, 3, 4]
 
 
-def test_client_waits_for_its_commit_reply_until_the_stalled_proxy_is_restored(
-    proxy: PostgresProxy, pg_url: str
-) -> None:
+def test_proxy_can_hold_back_a_commit_reply_and_deliver_it_later(proxy: PostgresProxy, pg_url: str) -> None:
     trap = proxy.trap(BACKEND, **COMMIT_DONE, action="blackhole")
     thread = threading.Thread(target=_insert, args=(proxy, 1))
     thread.start()
-    assert trap.sprung.wait(5)
+    assert trap.sprung.wait(WAIT_SECONDS)
     assert _marks(pg_url) == [1]
     assert thread.is_alive()
     proxy.restore()
-    thread.join(5)
+    thread.join(WAIT_SECONDS)
     assert not thread.is_alive()
 
 

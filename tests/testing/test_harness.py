@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from relet import App, Cancel, Context, Reject, Retry, RetryLater, Snooze, State, current
-from relet.errors import JobFailed, LeaseLost, PayloadError
+from relet.errors import JobFailed, LeaseLost, PayloadError, ResultTimeout
 from relet.testing import Harness, relet_test
 
 
@@ -68,7 +68,7 @@ def test_assert_enqueued_helper_can_match_on_a_subset_of_the_arguments(t: Harnes
         t.assert_enqueued(charge, order=9)
 
 
-def test_run_until_idle_runs_jobs_in_priority_order(t: Harness, charge, runs: list) -> None:
+def test_harness_runs_jobs_in_priority_order(t: Harness, charge, runs: list) -> None:
     charge.enqueue(1)
     charge.options(priority="high").enqueue(2)
     with pytest.raises(AssertionError, match="is ready"):
@@ -158,9 +158,7 @@ def test_unserializable_result_fails_job(app: App, t: Harness) -> None:
     assert "result not serialisable" in t.result(bad).error
 
 
-def test_job_fails_when_serializing_its_result_would_drop_fields_and_the_error_keeps_the_result(
-    app: App, t: Harness
-) -> None:
+def test_job_fails_if_its_result_would_lose_fields_when_serialized(app: App, t: Harness) -> None:
     @app.task(name="adopt")
     def adopt() -> Pet:
         return Cat("Tom", 7)
@@ -233,9 +231,9 @@ def test_job_runs_again_after_a_simulated_crash_only_if_its_result_was_not_yet_s
     assert job.info().attempts == 0
 
 
-def test_simulated_mid_run_crash_stops_the_task_at_its_first_call_to_a_ctx_method(
-    app: App, t: Harness, runs: list
-) -> None:
+def test_simulated_crash_can_interrupt_a_task_midway(app: App, t: Harness, runs: list) -> None:
+    """The task stops at its first call to a method of its context."""
+
     @app.task(name="two_steps")
     def two_steps(ctx: Context) -> None:
         runs.append("first")
@@ -254,9 +252,7 @@ def test_late_result_from_a_simulated_worker_that_lost_its_lease_is_rejected(t: 
     assert [attempt.outcome for attempt in job.attempts] == ["lost", "success"]
 
 
-def test_task_that_checks_its_lease_stops_before_its_side_effect_when_the_lease_was_lost(
-    app: App, t: Harness, runs: list
-) -> None:
+def test_lease_check_stops_a_task_that_has_lost_its_lease(app: App, t: Harness, runs: list) -> None:
     @app.task(name="careful")
     def careful(ctx: Context) -> None:
         try:
@@ -271,13 +267,13 @@ def test_task_that_checks_its_lease_stops_before_its_side_effect_when_the_lease_
     assert runs == ["paid", "lost"]
 
 
-def test_simulating_a_lost_lease_raises_an_assertion_error_if_the_outdated_result_is_accepted(
+def test_harness_fails_the_test_if_the_store_accepts_a_result_from_a_zombie_worker(
     t: Harness, charge, monkeypatch
 ) -> None:
     charge.enqueue(7)
     monkeypatch.setattr(Harness, "_run_due_jobs", lambda *_: 0)  # No other worker takes the job.
     monkeypatch.setattr(Harness, "advance", lambda *_: None)  # The lease does not expire.
-    with pytest.raises(AssertionError, match="was accepted, but should have been refused"):
+    with pytest.raises(AssertionError, match=r"should have refused .* was accepted instead"):
         t.zombie(charge)
 
 
@@ -311,7 +307,7 @@ def test_harness_enqueues_a_job_normally_and_ignores_the_transaction_passed_by_t
     t.assert_enqueued(charge, order_id=7)
 
 
-def test_harness_runs_tasks_that_require_worker_capabilities_such_as_a_gpu_by_default(app: App) -> None:
+def test_harness_by_default_runs_a_task_that_requires_a_gpu(app: App) -> None:
     @app.task(name="render", requires={"gpu": "a100"})
     def render() -> None: ...
 
@@ -417,7 +413,7 @@ def test_harness_enqueues_a_scheduled_task_only_when_the_test_fires_it(app: App,
 
 
 @pytest.mark.slow
-def test_play_method_simulates_a_whole_day_of_scheduled_runs_and_their_retries(app: App, runs: list) -> None:
+def test_harness_simulates_a_whole_day_of_scheduled_runs_and_their_retries(app: App, runs: list) -> None:
     @app.routine(every="1h", retry=Retry(2, first="10m", jitter=False))
     def fetch(ctx: Context) -> None:
         runs.append(ctx.attempt)
@@ -433,7 +429,7 @@ def test_play_method_simulates_a_whole_day_of_scheduled_runs_and_their_retries(a
 
 
 @pytest.mark.slow
-def test_simulating_time_with_play_does_not_hang_on_a_schedule_with_an_invalid_time_zone(app: App) -> None:
+def test_harness_does_not_hang_on_a_schedule_with_an_invalid_time_zone(app: App) -> None:
     @app.routine(cron="0 * * * *", tz="Europe/Oslo")
     def digest() -> None: ...
 
@@ -462,3 +458,11 @@ def test_harness_runs_rate_limited_jobs_as_its_clock_advances(app: App, pass_tim
         assert t.run_until_idle() == 3
         assert pass_time(t) == 4
         assert all(job.state == "succeeded" for job in jobs)
+
+
+def test_waiting_for_a_result_before_running_the_job_names_the_missing_call(app: App):
+    @app.task
+    def greet() -> None: ...
+
+    with relet_test(app), pytest.raises(ResultTimeout, match=r"call t\.run_until_idle\(\) first"):
+        greet.enqueue().result("1ms")

@@ -168,9 +168,10 @@ def signed_in(site: TestClient, made: IssuedToken) -> None:
         ({"x-forwarded-proto": "http", "x-forwarded-for": "testclient"}, False, False),
     ],
 )
-def test_cookie_is_marked_secure_behind_an_https_proxy_and_an_untrusted_proxy_is_logged(
+def test_cookie_is_marked_secure_behind_an_https_proxy(
     app: App, token: Callable[..., IssuedToken], sent: dict[str, str], secure: bool, strange: bool
 ) -> None:
+    """An untrusted proxy is logged."""
     told: list[tuple[str, Any]] = []
 
     def emit(event: str, /, **fields: Any) -> None:
@@ -337,7 +338,7 @@ def test_user_of_an_embedded_dashboard_has_only_the_scopes_that_the_application_
         assert [client.get(f"{API}/{path}").status_code for path in ("jobs", "tokens")] == [200, 403]
 
 
-def test_user_unknown_to_the_application_that_embeds_the_dashboard_can_sign_in_with_a_token(app: App, bearer: Bearer):
+def test_embedded_dashboard_also_allows_signing_in_with_a_token(app: App, bearer: Bearer):
     """A user whom the host application authenticated gets no sign-out button, and signs out in that application."""
 
     def identify(request: Request) -> Visitor | None:
@@ -412,7 +413,7 @@ def test_audit_log_records_previous_value_of_changed_setting(
 
 
 @pytest.mark.slow
-def test_audit_log_records_the_real_user_when_a_dead_letter_is_resolved_under_another_name(
+def test_audit_log_records_the_authenticated_user_even_if_the_request_names_another(
     app: App, closed_site: TestClient, bearer: Bearer
 ):
     job = app.enqueue_by_name("mail.send", {"to": "bad"})
@@ -454,10 +455,34 @@ def test_audit_log_redacts_secrets_before_it_stores_them(app: App, open_site: Te
     assert "hunter2" not in repr(row)
 
 
-def test_repeating_a_create_token_request_with_the_same_idempotency_key_does_not_reveal_the_secret(
-    app: App, open_site: TestClient
-):
+def test_retried_request_to_create_a_token_does_not_show_the_secret_again(app: App, open_site: TestClient):
     key = {"idempotency-key": "k"}
     first, again = (open_site.post(f"{API}/tokens", json={"name": "ci"}, headers=key).json() for _ in range(2))
     assert first["token"].startswith("relet_")
     assert (again["id"], again["token"]) == (first["id"], HIDDEN)
+
+
+def test_identify_callback_may_be_async(app: App):
+    async def identify(request: Request) -> Visitor | None:
+        return Visitor("ann", Role.VIEWER, "browser") if "x-user" in request.headers else None
+
+    with TestClient(make_site(app, identify=identify).asgi) as client:
+        assert client.get(f"{API}/queues").status_code == 401
+        assert client.get(f"{API}/queues", headers={"x-user": "ann"}).status_code == 200
+        assert client.get(f"{API}/tokens", headers={"x-user": "ann"}).status_code == 403
+
+
+def test_post_with_a_cookie_needs_a_csrf_token_even_when_authentication_is_off(app: App, open_site: TestClient):
+    assert open_site.post(f"{API}/queues/email/pause", headers={"cookie": "theme=dark"}).status_code == 403
+    assert app.queues["email"].status().paused_at is None
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_sign_in_cookie_is_secure_on_https(app: App, token: Callable[..., IssuedToken], scheme: str):
+    with TestClient(make_site(app).asgi, base_url=f"{scheme}://testserver", follow_redirects=False) as client:
+        cookie = client.post("/sign-in", data={"token": token().text}).headers["set-cookie"]
+    assert ("; Secure" in cookie) is (scheme == "https")
+
+
+def test_sign_out_requires_a_browser_session(closed_site: TestClient, bearer: Bearer):
+    assert [closed_site.post("/sign-out", headers=headers).status_code for headers in ({}, bearer())] == [401, 403]

@@ -55,7 +55,7 @@ def test_job_pagination_has_no_gaps(open_site: TestClient):
     assert seen == ids[::-1]
 
 
-def test_enqueuing_an_unknown_task_returns_404_unless_the_by_name_option_is_set(app: App, open_site: TestClient):
+def test_enqueuing_an_unknown_task_returns_404_unless_explicitly_allowed(app: App, open_site: TestClient):
     assert open_site.post(f"{API}/jobs", json={"task": "send", "args": {"to": "ann"}}).json()["task"] == "mail.send"
     refused = open_site.post(f"{API}/jobs", json={"task": "mail.sent", "args": {"to": "ann"}})
     assert refused.status_code == 404
@@ -107,7 +107,8 @@ def test_triggering_a_schedule_concurrently_with_the_same_idempotency_key_create
     assert [str(job.id) for job in app.jobs.list()] == [job_id]
 
 
-def test_enqueue_request_succeeds_even_if_its_audit_entry_and_idempotency_key_cannot_be_updated(tmp_path: Path):
+def test_enqueue_request_succeeds_even_if_its_audit_entry_cannot_be_completed(tmp_path: Path):
+    """Saving the response for the idempotency key fails too."""
     with make_app(f"sqlite:///{tmp_path}/jobs.db") as app:
         for table in ("audit", "once"):  # Simulate a store that fails after the job was written.
             execute_sql(
@@ -223,9 +224,7 @@ def test_schedule_can_be_created_triggered_paused_and_deleted(app: App, open_sit
 
 
 @pytest.mark.slow
-def test_api_can_set_pause_and_delete_a_shared_limit_and_open_and_close_a_circuit_breaker(
-    app: App, open_site: TestClient
-):
+def test_api_can_manage_shared_limits_and_circuit_breakers(app: App, open_site: TestClient):
     limit = f"{API}/limits/stripe"
     assert open_site.put(limit, json={"rate": "100/min", "concurrency": 3}).json()["concurrency"] == 3
     assert open_site.post(f"{limit}/pause", json={"until": "5m"}).json()["paused"]
@@ -374,3 +373,27 @@ def test_pending_job_can_be_postponed_made_due_now_or_given_another_priority(ope
     open_site.post(f"{API}/jobs/{other}/cancel")
     refused = open_site.post(f"{API}/jobs/prioritize", json={"priority": 0, "ids": [job_id, other]}).json()
     assert (refused["done"], refused["refused"][0]["why"]) == (1, "it is cancelled, so it is no longer pending")
+
+
+def test_field_in_both_the_query_and_the_body_is_refused(app: App, open_site: TestClient):
+    response = open_site.post(f"{API}/jobs?queue=a", json={"task": "mail.send", "args": {"to": "ann"}, "queue": "b"})
+    assert (response.status_code, len(app.jobs.list())) == (400, 0)
+
+
+def test_overlong_or_unprintable_idempotency_key_is_refused(app: App, open_site: TestClient):
+    body = {"task": "mail.send", "args": {"to": "ann"}}
+    for key in ("k" * 1000, "a\tb"):
+        assert open_site.post(f"{API}/jobs", json=body, headers={"idempotency-key": key}).status_code == 400
+    assert len(app.jobs.list()) == 0
+
+
+def test_head_request_tells_whether_a_job_exists(open_site: TestClient):
+    assert [open_site.head(f"{API}/jobs/{job}").status_code for job in (enqueue(open_site), uuid4())] == [200, 404]
+
+
+def test_draining_server_is_alive_but_not_ready(app: App):
+    site = make_site(app)
+    with TestClient(site.asgi) as client:
+        assert client.get("/readyz").status_code == 200
+        site.probes.drain()
+        assert [client.get(path).status_code for path in ("/livez", "/readyz")] == [200, 503]

@@ -12,6 +12,7 @@ from relet.cli import main
 from relet.operations.registry import OPERATIONS
 from relet.operations.tokens import IssuedToken, make_link
 from relet.operations.visitor import Role
+from relet.web.forwarding import is_local
 from relet.web.remote.operations import TURNS
 from relet.web.serve import LOOPBACK
 
@@ -80,9 +81,7 @@ def test_browser_behind_a_proxy_is_redirected_to_a_page_that_explains_why_it_mus
     assert "--auth on" not in site.get("/sign-in").text
 
 
-def test_health_and_webhook_routes_treat_proxied_requests_as_if_authentication_were_enabled(
-    site: TestClient, closed_site: TestClient
-):
+def test_public_routes_treat_a_proxied_request_as_not_signed_in(site: TestClient, closed_site: TestClient):
     headers = {**FORWARDED, "host": "jobs.example"}
     routes = [("GET", path) for path in ("/livez", "/readyz", "/startupz", "/health", "/cluster/health")]
     for method, path in [*routes, ("POST", "/hooks/unknown")]:
@@ -134,10 +133,18 @@ def test_request_with_an_unknown_host_header_is_refused_with_advice_to_turn_auth
     assert (answer.status_code, "--auth on" in answer.text) == (421, True)
 
 
-def test_proxied_request_gets_admin_access_when_the_site_is_configured_as_open_to_all(open_site: TestClient):
+def test_proxied_request_gets_admin_access_when_sign_in_is_disabled(open_site: TestClient):
     assert open_site.get(f"{API}/whoami", headers=FORWARDED).json()["role"] == "admin"
 
 
 def test_help_of_the_web_command_recommends_turning_auth_on_behind_a_proxy(capsys: pytest.CaptureFixture[str]):
     main(["web", "--help"])
     assert "behind a proxy, use --auth on" in " ".join(capsys.readouterr().out.split())
+
+
+@pytest.mark.parametrize(
+    ("difference", "expected"), [({}, True), ({"http_version": "1.0"}, False), ({"client": None}, False)]
+)
+def test_request_is_not_local_if_it_may_have_come_through_a_proxy(difference: dict[str, object], expected: bool):
+    """HTTP/1.0 and a missing client address both count as signs of a proxy."""
+    assert is_local({"client": ("127.0.0.1", 4711), "http_version": "1.1", "headers": [], **difference}) is expected

@@ -5,7 +5,9 @@ from uuid import uuid4
 from starlette.testclient import TestClient
 
 from relet import App, Flow
+from relet.clock import SECOND
 from tests.app.work import work_off
+from tests.store.helpers import Worker
 from tests.support.waiting import until
 
 LETTERS = "/api/admin/dead-letter-queue"
@@ -41,7 +43,7 @@ def test_new_job_endpoint_accepts_json_and_requires_a_task_name(app: App, open_s
     assert len(app.jobs.list()) == 1
 
 
-def test_new_job_endpoint_needs_no_task_name_if_the_app_has_only_one_workflow(app: App, open_site: TestClient):
+def test_legacy_enqueue_endpoint_defaults_to_the_only_flow_in_the_app(app: App, open_site: TestClient):
     def crawl(flow: Flow, url: str) -> None: ...
 
     app.task(name="crawl")(crawl)
@@ -123,3 +125,23 @@ def test_internal_worker_that_only_delivers_webhooks_is_left_out_of_the_worker_s
         assert open_site.get("/health").status_code == 503
         assert open_site.get("/worker/stats").json() == {"worker_id": None, "workers": []}
         assert open_site.get("/distributed/stats").json()["workers"]["total"] == 0
+
+
+def test_worker_with_an_expired_lease_counts_as_stale_and_unhealthy(app: App, open_site: TestClient):
+    with app.shared.use() as store:
+        Worker(store, lease_us=-SECOND)
+    assert open_site.get("/health").status_code == 503
+    assert open_site.get("/distributed/stats").json()["workers"] == {"total": 1, "active": 0, "stale": 1}
+
+
+def test_worker_stats_describe_the_requested_worker(app: App, open_site: TestClient):
+    with app.shared.use() as store:
+        Worker(store, "a")
+        Worker(store, "b")
+    assert [open_site.get(f"/worker/stats?worker={name}").json()["worker_id"] for name in "ab"] == ["a", "b"]
+    assert open_site.get("/worker/stats?worker=c").status_code == 404
+
+
+def test_dead_letter_limit_must_be_between_1_and_500(open_site: TestClient):
+    expected = {"0": 400, "1": 200, "500": 200, "501": 400, "many": 400}
+    assert {limit: open_site.get(LETTERS, params={"limit": limit}).status_code for limit in expected} == expected

@@ -18,7 +18,8 @@ from prometheus_client.parser import text_string_to_metric_families as read_plai
 from starlette.testclient import TestClient
 
 from relet import App, __version__
-from relet.clock import ManualClock
+from relet.clock import SECOND, ManualClock
+from relet.job import webhook
 from relet.job.health import Rules
 from relet.job.run_stats import COLUMNS
 from relet.operations.tokens import IssuedToken
@@ -28,6 +29,7 @@ from relet.store.port.store import Store
 from relet.web import metrics
 from relet.web.metrics import exposition
 from relet.web.rising import Rising
+from tests.store.helpers import Worker
 
 Read = Callable[[str], Iterable[Metric]]
 read_open = cast("Read", getattr(openmetrics, "text_string_to_metric_families"))  # noqa: B009  it has no types of its own
@@ -84,7 +86,7 @@ def test_metrics_output_gives_the_expected_values_when_read_by_the_prometheus_pa
     assert sampled(found, "relet_queue_jobs", queue=AWKWARD, state="ready") == 0
 
 
-def test_metrics_output_over_the_sample_limit_drops_whole_histograms_and_never_part_of_one(
+def test_truncated_metrics_output_never_contains_a_partial_histogram(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store.add_run_stats(PendingStats({(f"q{n}", "t"): [1] * len(COLUMNS) for n in range(20)}, {}))
@@ -157,3 +159,21 @@ def test_counter_never_decreases_when_a_database_failover_loses_recent_writes(st
         behind.add_run_stats(PendingStats({}, {"job.fenced": 3}))
         assert fenced(behind) == 5
     assert fenced(store) == 5
+
+
+def test_workers_are_counted_by_state(app: App, store: Store) -> None:
+    Worker(store, "busy")
+    Worker(store, "leaving")
+    Worker(store, "spare", seat="main")
+    Worker(store, "gone", lease_us=-SECOND)
+    app.workers.drain("leaving")
+    found = families(store)
+    assert [sampled(found, "relet_workers", state=state) for state in ("live", "draining", "standby", "lapsed")] == [
+        1
+    ] * 4
+
+
+def test_webhook_delivery_counter_leaves_out_other_jobs(store: Store) -> None:
+    row = dict.fromkeys(COLUMNS, 0) | {"succeeded": 7}
+    store.add_run_stats(PendingStats({(webhook.QUEUE, webhook.TASK): list(row.values())}, {}))
+    assert sampled(families(store), "relet_webhook_deliveries_total", outcome="succeeded") == 7

@@ -68,7 +68,7 @@ def test_idempotency_keys_of_different_callers_do_not_collide(pool: RequestPool)
         for _ in range(2):
             answers = [await perform(pool, act, who, Input(), key="1") for who in (ANN, BOB, ANN_IN_BROWSER)]
             assert len(set(answers)) == 3
-        with pytest.raises(HttpProblem, match="another request"):
+        with pytest.raises(HttpProblem, match="already used for a request"):
             await perform(pool, Operation("things.undo", "POST", "/un", Role.OPERATOR, note), BOB, Input(), key="1")
 
     asyncio.run(ask())

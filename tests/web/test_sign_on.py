@@ -58,7 +58,7 @@ def test_proxy_is_trusted_by_its_connection_address_and_never_by_a_forwarded_for
         assert proxy.get(WHOAMI, headers={**ANN, "x-forwarded-for": "10.2.0.9"}).status_code == 200
 
 
-def test_bearer_token_from_the_sign_on_proxy_is_ignored_but_a_relet_token_takes_precedence(app: App):
+def test_relet_api_token_overrides_single_sign_on_but_other_bearer_tokens_do_not(app: App):
     with client_of(app) as client:
         assert client.get(WHOAMI, headers=ANN | ID_TOKEN).json()["name"] == "ann"
         assert client.get(WHOAMI, headers=ID_TOKEN).status_code == 401
@@ -152,3 +152,22 @@ def test_single_sign_on_works_under_a_url_prefix_with_the_documented_nginx_confi
         with browser.stream("GET", re.findall(r'data-events="([^"]+)"', page)[0]) as stream:
             assert "event: patch" in stream.iter_lines()
     assert app.queues["email"].status().paused_by == "ann@example.com"
+
+
+def test_single_sign_on_requires_sign_in_even_on_loopback():
+    sign_on = parse_sign_on([PROXY], ["ops=admin"], USER, GROUPS)
+    assert [server_options("127.0.0.1", 0, "auto", sign_on=given).sign_in for given in (None, sign_on)] == [False, True]
+
+
+def test_overlong_or_unprintable_user_name_is_refused(app: App):
+    with client_of(app) as client:
+        for name in ("a" * 1000, "ann\tbob"):
+            assert client.get(WHOAMI, headers={**ANN, USER: name}).status_code == 403
+
+
+@pytest.mark.parametrize(
+    ("role", "header", "message"), [("ops,dev=admin", USER, "one group"), ("ops=admin", "X-User:", "not a header name")]
+)
+def test_single_sign_on_setup_rejects_a_malformed_group_or_header_name(role: str, header: str, message: str):
+    with pytest.raises(UsageError, match=message):
+        parse_sign_on([PROXY], [role], header, GROUPS)

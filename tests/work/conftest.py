@@ -14,7 +14,7 @@ from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 from relet.work.worker import Worker
 from tests.support.sqlite import put_database
-from tests.support.waiting import until
+from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
 
 
@@ -42,7 +42,7 @@ class Sandbox:
     @staticmethod
     def _end(worker: Worker) -> None:
         worker.stop()
-        assert worker.wait(20), "the worker did not end"
+        assert worker.wait(WAIT_SECONDS), "the worker did not end"
 
     def _emit(self, event: str, /, **fields: Any) -> None:
         self.events.append((event, fields))
@@ -61,13 +61,30 @@ class Sandbox:
         assert row is not None
         return row
 
-    def ended(self, job: Any, seconds: float = 10) -> JobRow:
+    def ended(self, job: Any, seconds: float = WAIT_SECONDS) -> JobRow:
         """Wait until the job has finished, and return its row."""
         until(lambda: self.row(job).state.ended, seconds)
         return self.row(job)
 
+    def let_jobs_finish(self) -> None:
+        """Send the signal that `tasks.wait_for_signal` and the `stubborn` tasks wait for."""
+        tasks.signal_file(self.ledger).touch()
+
+    def run_until_time_limit(self, task: Any, option: str, *, lines: int) -> JobRow:
+        """Run a task until its "timeout" or "deadline" ends it, after it has written this many ledger lines.
+
+        On a busy machine, the limit can pass before the task gets that far. It then runs again with a longer limit.
+        """
+        for seconds in (1, 5, 30):
+            self.path.unlink(missing_ok=True)
+            row = self.ended(task.options(**{option: seconds}).enqueue(self.ledger), seconds + WAIT_SECONDS)
+            if len(self.lines()) >= lines:
+                return row
+        raise AssertionError(f"{task.name} wrote only {self.lines()}")
+
     def close(self) -> None:
         """Stop the workers and close the store."""
+        self.let_jobs_finish()
         self._stack.close()
         self.store.close()
         tasks.app.close()

@@ -18,7 +18,7 @@ def print_event(event: str, /, **fields: Any) -> None:
 
 if __name__ == "__main__":
     url, folder, lease, slots = sys.argv[1:]
-    code = {"url": url, "lease": lease, "slots": slots, "poll": "50ms", "cancel_grace": "300ms", "grace": "5s"}
+    code = {"url": url, "lease": lease, "slots": slots, "poll": "50ms", "cancel_grace": "300ms", "grace": "1h"}
     code["webhook_allow"] = "127.0.0.0/8"
     app.settings = Settings.load(code={**code, "lock_dir": f"{folder}/locks"}, env={}, cwd=folder)
     app.worker(emit=print_event).run()

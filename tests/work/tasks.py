@@ -44,6 +44,11 @@ def write(path: str, text: str) -> None:
         file.write(f"{text}\n")
 
 
+def signal_file(path: str) -> Path:
+    """Return the file that `Sandbox.let_jobs_finish` creates beside this ledger file."""
+    return Path(f"{path}.finish")
+
+
 @app.task
 async def add(a: int, b: int) -> int:
     return a + b
@@ -119,7 +124,7 @@ async def sleep_async(path: str) -> None:
 
 @app.task(timeout=0.2, retry=ONCE)
 async def stubborn_async(path: str) -> None:
-    for _ in range(40):
+    while not signal_file(path).exists():
         try:
             await asyncio.sleep(0.05)
         except BaseException:
@@ -128,21 +133,12 @@ async def stubborn_async(path: str) -> None:
 
 
 @app.task(timeout=0.2, retry=ONCE)
-def stubborn(path: str, seconds: float = 1.0) -> str:
+def stubborn(path: str) -> str:
     write(path, "begun")
-    until = time.monotonic() + seconds
-    while time.monotonic() < until:
+    while not signal_file(path).exists():
         time.sleep(0.01)
     write(path, "late")
     return "late"
-
-
-@app.task(retry=ONCE)
-def stubborn_until_file_exists(path: str, signal_path: str) -> None:
-    write(path, "begun")
-    while not Path(signal_path).exists():
-        time.sleep(0.01)
-    write(path, "late")
 
 
 @app.task(timeout=0.2, retry=ONCE)
@@ -170,11 +166,11 @@ def tidy_apart(path: str) -> None:
 def breed(path: str) -> None:
     """Ignore SIGTERM, and start a subprocess that leaves the process group."""
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    code = "import os, time; os.setsid(); time.sleep(60)"
+    code = "import os, time; os.setsid(); time.sleep(300)"
     grandchild = subprocess.Popen([sys.executable, "-c", code])
     write(path, str(grandchild.pid))
     write(path, str(os.getpid()))
-    time.sleep(60)
+    time.sleep(300)
 
 
 @app.task(timeout=1.0, retry=ONCE, executor="process")
@@ -185,7 +181,7 @@ def swarm(path: str) -> None:
         if os.fork() == 0:
             os.setsid()
         write(path, str(os.getpid()))
-    time.sleep(60)
+    time.sleep(300)
 
 
 @app.task
@@ -252,6 +248,15 @@ def wait_apart(path: str) -> None:
         time.sleep(60)
     finally:
         write(path, "ended")
+
+
+@app.task
+async def wait_for_signal(path: str) -> str:
+    """Keep running, in every run of the job, until the test calls `Sandbox.let_jobs_finish`."""
+    write(path, "started")
+    while not signal_file(path).exists():  # noqa: ASYNC110  the signal may come from another process
+        await asyncio.sleep(0.01)
+    return "finished"
 
 
 @app.task

@@ -59,7 +59,7 @@ def test_burst_worker_also_runs_the_jobs_that_its_jobs_enqueue(app: App) -> None
 
 
 @pytest.mark.slow
-def test_burst_worker_empties_all_queues_even_if_one_request_cannot_scan_them_all(app: App) -> None:
+def test_burst_worker_empties_a_large_number_of_queues(app: App) -> None:
     task = app.task(nothing)
     jobs = app.enqueue_many(task.options(queue=f"q{n}").call() for n in range(80))
     for n in range(40):
@@ -144,7 +144,7 @@ def test_burst_worker_gives_up_if_the_database_stays_unreachable(app: App, monke
 
 
 def test_standby_worker_cannot_run_in_burst_mode(app: App) -> None:
-    with pytest.raises(UsageError, match="Remove the settings seat and tier"):
+    with pytest.raises(UsageError, match="the settings `seat` and `tier`"):
         app.worker(burst=Burst(SECOND), seat="main")
 
 
@@ -157,7 +157,7 @@ def test_burst_worker_delivers_the_webhooks_of_its_jobs_before_it_exits(app: App
         assert len(receiver.received) == 12
 
 
-def test_burst_worker_processes_inbox_rows_except_those_of_unknown_tasks(app: App) -> None:
+def test_burst_worker_runs_jobs_that_were_inserted_with_plain_sql(app: App) -> None:
     ran: list[int] = []
 
     @app.task(name="note")
@@ -174,7 +174,9 @@ def test_burst_worker_processes_inbox_rows_except_those_of_unknown_tasks(app: Ap
 
 
 @pytest.mark.slow
-def test_burst_worker_finds_a_due_job_behind_many_delayed_inbox_rows(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_burst_worker_finds_the_only_due_job_among_many_inserted_by_sql(
+    app: App, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("relet.maintain.inbox.BATCH", 1)
     app.task(name="note")(nothing)
     inbox = "relet.inbox" if app.url.startswith("postgres") else "relet_inbox"
@@ -211,3 +213,22 @@ def test_burst_worker_does_not_mistake_a_long_job_for_an_unresponsive_database(a
         BurstMonitor(burst, worker, app.open_store, JobClock()).run()
         release.set()
     assert (burst.store_failed, burst.is_complete) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("settings", "sent"), [({"webhook_slots": 0}, 0), ({"worker": "w" * 128}, 1)], ids=["no slots", "longest name"]
+)
+def test_burst_worker_sends_webhooks_unless_webhook_concurrency_is_zero(
+    app: App, settings: dict[str, Any], sent: int
+) -> None:
+    with Receiver() as receiver:
+        job = app.task(nothing).options(notify=receiver.url).enqueue()
+        assert run_burst(app, webhook_allow="127.0.0.1/32", **settings).is_complete
+        assert (job.state, len(receiver.received)) == (State.SUCCEEDED, sent)
+
+
+def test_burst_worker_exits_once_its_rate_limited_queue_is_empty(app: App) -> None:
+    app.queue("default", rate="1/min")
+    job = app.task(nothing).enqueue()
+    assert run_burst(app).is_complete
+    assert job.state is State.SUCCEEDED

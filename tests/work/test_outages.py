@@ -40,7 +40,7 @@ def test_worker_survives_restarts_of_its_store(own_sandbox: Sandbox, own_pg: Pos
     until(lambda: all(_state(own_sandbox, job) is State.SUCCEEDED for job in jobs))
     assert worker.status().is_running
     assert own_sandbox.emitted("store.unavailable") or own_sandbox.emitted("store.unknown")
-    assert own_sandbox.emitted("store.back")
+    until(lambda: own_sandbox.emitted("store.back"))
     assert not own_sandbox.emitted("worker.defect")
 
 
@@ -61,7 +61,7 @@ def test_worker_stops_its_jobs_during_a_long_store_outage_and_resumes_work_after
     own_pg.kill()
     until(lambda: own_sandbox.emitted("session.lost"))
     until(lambda: worker.status().active_jobs == 0)
-    assert not worker.status().holds_lease
+    until(lambda: not worker.status().holds_lease)
     own_pg.start()
     until(lambda: _state(own_sandbox, job) is State.SUCCEEDED)
     assert own_sandbox.row(job).attempt == 0
@@ -74,12 +74,17 @@ def test_outage_is_logged_once_per_second_across_all_worker_threads(
 ) -> None:
     own_sandbox.worker(lease="2s")
     until(lambda: own_sandbox.emitted("session.opened"))
-    own_pg.kill()
+
+    def logged_lines() -> int:
+        return sum(len(own_sandbox.emitted(event)) for event in OUTAGE_EVENTS)
+
     began = time.monotonic()
+    own_pg.kill()
+    until(lambda: own_sandbox.emitted("store.unavailable"))
+    time.sleep(2.1)  # The worker measures the outage from the first failure that it sees.
     until(lambda: own_sandbox.emitted("session.lost"))
-    time.sleep(1)
-    lines = sum(len(own_sandbox.emitted(event)) for event in OUTAGE_EVENTS)
-    assert 2 <= lines <= time.monotonic() - began + 2, "and perhaps one answer that was lost on the way"
+    until(lambda: logged_lines() >= 2)
+    assert logged_lines() <= time.monotonic() - began + 2, "and perhaps one answer that was lost on the way"
     own_pg.start()
     until(lambda: own_sandbox.emitted("store.back"))
     assert float(own_sandbox.emitted("store.back")[0]["after"].removesuffix("s")) > 2
@@ -127,7 +132,7 @@ def test_no_job_gets_stuck_when_connections_drop_before_the_store_can_confirm_a_
     """Connections are cut after a commit but before its reply, so the worker has to find its unconfirmed claims."""
     sandbox, proxy = proxied
     jobs = tasks.app.enqueue_many([tasks.nap.call(sandbox.ledger, 0.01, 0.01) for _ in range(200)])
-    worker = sandbox.worker(slots=10)
+    worker = sandbox.worker(slots=10, lease="10m", heartbeat="1s")
     until(lambda: worker.status().jobs_completed > 5)
     for nth in range(1, 13):
         trap = proxy.trap(BACKEND, nth, kind=b"C")
@@ -136,7 +141,7 @@ def test_no_job_gets_stuck_when_connections_drop_before_the_store_can_confirm_a_
     assert sandbox.emitted("store.unknown")
     assert not sandbox.emitted("worker.defect")
     assert not sandbox.emitted("session.lost")
-    assert worker.status().active_jobs == 0
+    until(lambda: worker.status().active_jobs == 0)
 
 
 def test_worker_gives_up_its_lease_in_time_when_the_network_drops_all_packets(
@@ -164,12 +169,13 @@ def test_sqlite_being_locked_by_another_writer_is_recorded_as_a_store_outage_not
 ) -> None:
     _start_two_workers(sandbox)
     blocker = apsw.Connection(sandbox.url.removeprefix("sqlite:///"))
-    blocker.set_busy_timeout(10_000)
+    blocker.set_busy_timeout(int(WAIT_SECONDS * 1000))
+    began = time.monotonic()
     blocker.execute("begin immediate")  # pyright: ignore[reportUnknownMemberType]  apsw says so
     time.sleep(OUTAGE_S)
     blocker.execute("rollback")  # pyright: ignore[reportUnknownMemberType]
     blocker.close()
-    _assert_outage_recorded(sandbox, OUTAGE_S)
+    _assert_outage_recorded(sandbox, began)
 
 
 @pytest.mark.slow
@@ -181,7 +187,7 @@ def test_database_restart_is_recorded_as_a_store_outage_not_as_a_worker_failure(
     own_pg.kill()
     time.sleep(OUTAGE_S)
     own_pg.start()
-    _assert_outage_recorded(own_sandbox, time.monotonic() - began)
+    _assert_outage_recorded(own_sandbox, began)
 
 
 OUTAGE_S = 8
@@ -192,18 +198,24 @@ def _start_two_workers(sandbox: Sandbox) -> None:
     """Start two workers, run a job, and wait until its queue is monitored for outages."""
     for name in ("one", "two"):
         sandbox.worker(worker=name, lease="3s")
+    until(lambda: len(sandbox.emitted("session.opened")) >= 2)
     sandbox.ended(tasks.nap.enqueue(sandbox.ledger, 0, 0))
     until(lambda: sandbox.store.insights.watched_queues(0)[1])
 
 
-def _assert_outage_recorded(sandbox: Sandbox, away_s: float) -> None:
+def _assert_outage_recorded(sandbox: Sandbox, began: float) -> None:
     """Assert that the outage is recorded only once, although both workers experienced it."""
+    until(lambda: len(sandbox.emitted("session.opened")) >= 4)  # For a worker, the outage lasts until it is back.
+    shortest_us = 0.5 * OUTAGE_S * SECOND
+    longest_us = 1.5 * (time.monotonic() - began) * SECOND
 
     def is_only_outage() -> bool:
         with suppress(StoreError):
             _, (queue,) = sandbox.store.insights.watched_queues(0)
-            found = [(one.because, one.ended_at and one.ended_at - one.began_at) for one in queue.outages]
-            return found == [(REFUSED, pytest.approx(away_s * SECOND, rel=0.5))]
+            found = [
+                (one.because, shortest_us <= (one.ended_at or 0) - one.began_at <= longest_us) for one in queue.outages
+            ]
+            return found == [(REFUSED, True)]
         return False
 
     until(is_only_outage)

@@ -16,7 +16,7 @@ from relet.job.state import State
 from relet.store.port.rows import DeadFilter
 from tests.support import warm
 from tests.support.freezing import freeze_process
-from tests.support.waiting import until
+from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks, untidy
 from tests.work.conftest import Sandbox
 
@@ -37,7 +37,7 @@ class Process:
 
     def emitted(self, event: str) -> list[dict[str, Any]]:
         """Return the events with this name that the worker has printed so far."""
-        lines = [json.loads(line) for line in self.out.read_text().splitlines() if line.startswith("{")]
+        lines = [json.loads(line) for line in self.out.read_text().split("\n")[:-1] if line.startswith("{")]
         return [line for line in lines if line["event"] == event]
 
     def ready(self) -> "Process":
@@ -95,28 +95,25 @@ def test_job_of_a_worker_killed_on_another_host_runs_again_once_the_lease_expire
 
 
 @pytest.mark.slow
-def test_result_from_a_worker_that_was_paused_past_its_lease_is_rejected_when_it_resumes(
-    any_sandbox: Sandbox, start: Start
-) -> None:
+def test_frozen_worker_cannot_save_its_result_after_its_lease_expires(any_sandbox: Sandbox, start: Start) -> None:
     zombie = start(lease="1s")
-    job = tasks.nap.enqueue(any_sandbox.ledger, 1)
+    job = tasks.wait_for_signal.enqueue(any_sandbox.ledger)
     until(any_sandbox.lines)
     freeze_process(zombie.pid, any_sandbox.url)
+    any_sandbox.let_jobs_finish()
     start(lease="1s")
-    assert job.result("45s") == "rested"
+    assert job.result("45s") == "finished"
     os.kill(zombie.pid, signal.SIGCONT)
     until(lambda: zombie.emitted("job.fenced"))
     until(lambda: zombie.emitted("session.lost"))  # Another thread reports this, so it may come second.
     row = any_sandbox.row(job)
     assert (row.state, row.epoch) == (State.SUCCEEDED, 2)
-    until(lambda: len(zombie.emitted("session.opened")) == 2)
+    until(lambda: len(zombie.emitted("session.opened")) >= 2)
     assert tasks.add.enqueue(1, 2).result("45s") == 3
 
 
 @pytest.mark.slow
-def test_job_is_no_longer_suspected_of_crashing_its_worker_once_the_frozen_worker_resumes(
-    any_sandbox: Sandbox, start: Start
-) -> None:
+def test_frozen_worker_that_resumes_is_no_longer_counted_as_a_crash(any_sandbox: Sandbox, start: Start) -> None:
     frozen = start(lease="1s")
     job = tasks.nap.enqueue(any_sandbox.ledger, 60, 60)
     until(any_sandbox.lines)
@@ -130,37 +127,35 @@ def test_job_is_no_longer_suspected_of_crashing_its_worker_once_the_frozen_worke
 
 @pytest.mark.slow
 def test_first_sigterm_drains_and_exits_with_status_0(any_sandbox: Sandbox, start: Start) -> None:
-    process = start()
-    job = tasks.nap.enqueue(any_sandbox.ledger, 0.5)
+    process = start(lease="10m")
+    job = tasks.wait_for_signal.enqueue(any_sandbox.ledger)
     until(any_sandbox.lines)
     process.popen.terminate()
-    assert process.popen.wait(10) == 0
+    until(lambda: process.emitted("worker.draining"))
+    any_sandbox.let_jobs_finish()
+    assert process.popen.wait(WAIT_SECONDS) == 0
     assert any_sandbox.row(job).state is State.SUCCEEDED
     assert not any_sandbox.store.insights.sessions()
 
 
 def test_second_sigterm_requeues_running_jobs(any_sandbox: Sandbox, start: Start) -> None:
-    process = start()
-    job = tasks.nap.enqueue(any_sandbox.ledger, 60)
+    process = start(lease="10m")
+    job = tasks.wait_for_signal.enqueue(any_sandbox.ledger)
     until(any_sandbox.lines)
     process.popen.terminate()
     until(lambda: process.emitted("worker.draining"))
     process.popen.terminate()
-    assert process.popen.wait(10) == 0
+    assert process.popen.wait(WAIT_SECONDS) == 0
     row = any_sandbox.row(job)
     assert (row.state, row.attempt, row.releases) == (State.READY, 0, 1)
 
 
 @pytest.mark.slow
-def test_job_that_keeps_crashing_workers_is_dead_lettered_without_costing_other_jobs_an_attempt(
-    any_sandbox: Sandbox, start: Start
-) -> None:
+def test_only_the_job_that_keeps_crashing_workers_becomes_a_dead_letter(any_sandbox: Sandbox, start: Start) -> None:
     poison = tasks.poison.enqueue(any_sandbox.ledger)
     bystanders = [tasks.nap.enqueue(any_sandbox.ledger, 0.3) for _ in range(8)]
     process, deaths = start(), 0
-    limit = time.monotonic() + 60
     while not any_sandbox.row(poison).state.ended:
-        assert time.monotonic() < limit
         if process.popen.poll() is not None:
             deaths += 1
             process = start()
@@ -181,7 +176,7 @@ def test_child_processes_die_with_worker(any_sandbox: Sandbox, start: Start) -> 
     until(lambda: len(any_sandbox.lines()) >= 2)
     family = [*psutil.Process(process.pid).children(recursive=True), psutil.Process(int(any_sandbox.lines()[0]))]
     process.kill()
-    until(lambda: not any(one.is_running() for one in family), 15)
+    until(lambda: not any(one.is_running() for one in family))
 
 
 @pytest.mark.slow
@@ -193,17 +188,17 @@ def test_worker_death_is_detected_even_if_a_task_forked_a_process_pool(any_sandb
     start(lease="60s")
     victim.kill()
     assert job.result("45s") == "taken over"
-    until(lambda: not any(one.is_running() for one in pool), 15)
+    until(lambda: not any(one.is_running() for one in pool))
 
 
 @pytest.mark.slow
 def test_all_forked_descendants_are_killed_at_job_timeout(any_sandbox: Sandbox, start: Start) -> None:
     start()
-    row = any_sandbox.ended(tasks.swarm.enqueue(any_sandbox.ledger))
+    row = any_sandbox.run_until_time_limit(tasks.swarm, "timeout", lines=2 + 4 + 8 + 16 + 32)
     assert row.error == "ran into its timeout"
     swarm = {int(line) for line in any_sandbox.lines()}
     assert len(swarm) == 32
-    until(lambda: not any(map(psutil.pid_exists, swarm)), 15)
+    until(lambda: not any(map(psutil.pid_exists, swarm)))
     assert tasks.add.enqueue(1, 2).result("45s") == 3
 
 

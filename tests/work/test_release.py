@@ -13,9 +13,7 @@ from tests.work.conftest import Sandbox
 
 @pytest.mark.slow
 @pytest.mark.parametrize("task", [tasks.wait_async, tasks.wait_plainly], ids=lambda task: task.name)
-def test_job_taken_from_its_worker_by_an_operator_runs_again_after_its_first_run_is_stopped(
-    sandbox: Sandbox, task: Any
-) -> None:
+def test_running_job_stops_and_runs_again_when_an_operator_requeues_it(sandbox: Sandbox, task: Any) -> None:
     sandbox.worker(slots=1)
     job = task.enqueue(sandbox.ledger)
     until(lambda: sandbox.lines() == ["started"])
@@ -24,9 +22,9 @@ def test_job_taken_from_its_worker_by_an_operator_runs_again_after_its_first_run
     row = sandbox.row(job)
     assert (row.state, row.epoch, row.attempt, row.releases) == (State.RUNNING, 2, 0, 1)
     assert "by ann" in job.attempts[0].error
-    assert "ended" in sandbox.lines(), "the first run was told to end"
+    until(lambda: "ended" in sandbox.lines())  # The first run was asked to stop.
     job.cancel()
-    sandbox.ended(job, 20)
+    sandbox.ended(job)
 
 
 def test_operator_can_take_a_job_from_its_worker_only_while_it_is_running(sandbox: Sandbox) -> None:

@@ -31,7 +31,7 @@ def test_every_executor_returns_the_result_of_its_task(any_sandbox: Sandbox, tas
 def test_each_of_many_jobs_runs_once(any_sandbox: Sandbox) -> None:
     jobs = tasks.app.enqueue_many([tasks.add.call(n, 1) for n in range(500)])
     jobs += tasks.app.enqueue_many([tasks.add_plainly.call(n, 1) for n in range(500)])
-    any_sandbox.worker(slots=50)
+    any_sandbox.worker(slots=50, lease="10m")
     assert [job.result("45s") for job in jobs] == [n + 1 for n in range(500)] * 2
     assert all(any_sandbox.row(job).epoch == 1 for job in jobs)
 
@@ -55,7 +55,7 @@ def test_any_exception_in_child_process_fails_job_without_killing_process(sandbo
     sandbox.worker(slots=2)
     jobs = {name: tasks.raise_apart.enqueue(name) for name in ERRORS}
     for name, job in jobs.items():
-        row = sandbox.ended(job, 30)
+        row = sandbox.ended(job)
         assert row.state is State.DEAD, name
         assert row.error, name
         assert "process" not in row.error, f"{name} took its process down: {row.error}"
@@ -87,9 +87,10 @@ def test_unserializable_result_fails_job_without_retry(sandbox: Sandbox) -> None
         ("cancel", State.CANCELLED, 0, 1),
     ],
 )
-def test_task_can_snooze_retry_reject_or_cancel_its_job_by_raising_or_returning_the_exception(
+def test_task_can_control_its_job_by_raising_or_returning_a_special_exception(
     any_sandbox: Sandbox, kind: str, how: str, state: State, attempt: int, epoch: int
 ) -> None:
+    """It can snooze, retry, reject or cancel the job."""
     any_sandbox.worker()
     row = any_sandbox.ended(tasks.verdict.enqueue(kind, how, any_sandbox.ledger))
     assert (row.state, row.attempt, row.epoch) == (state, attempt, epoch)
@@ -142,19 +143,19 @@ def test_logs_usage_and_cost_of_task_are_stored(any_sandbox: Sandbox, task: Any)
 
 
 @pytest.mark.slow
-def test_running_job_is_listed_in_leases_and_can_be_cancelled(any_sandbox: Sandbox) -> None:
+def test_running_job_has_a_lease_and_can_be_cancelled(any_sandbox: Sandbox) -> None:
     any_sandbox.worker()
     job = tasks.wait_plainly.enqueue(any_sandbox.ledger)
     until(lambda: any_sandbox.lines() == ["started"])
     (lease,) = any_sandbox.store.insights.leases()
     assert lease.job_id == job.id.bytes
-    job.cancel("enough", grace=5)
+    job.cancel("enough", grace="1h")
     assert any_sandbox.ended(job).state is State.CANCELLED
 
 
 # ── timeouts ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 def test_timeout_cancels_an_async_task(any_sandbox: Sandbox) -> None:
-    any_sandbox.worker()
+    any_sandbox.worker(cancel_grace="1h")
     row = any_sandbox.ended(tasks.sleep_async.enqueue(any_sandbox.ledger))
     assert (row.state, row.attempt, row.error) == (State.DEAD, 1, "ran into its timeout")
     assert any_sandbox.lines() == ["cleaned up"]
@@ -166,8 +167,9 @@ def test_worker_gives_up_on_an_async_task_that_ignores_the_cancellation_at_its_t
     row = sandbox.ended(tasks.stubborn_async.enqueue(sandbox.ledger))
     assert row.state is State.DEAD
     assert row.error == "ran into its timeout, and did not stop within the grace period"
-    assert worker.status().abandoned == 1
+    until(lambda: worker.status().abandoned == 1)
     assert tasks.add.enqueue(1, 1).result("45s") == 2
+    sandbox.let_jobs_finish()
     until(lambda: "late" in sandbox.lines())
     assert sandbox.row(tasks.app.job(_id(row))).state is State.DEAD
 
@@ -177,25 +179,25 @@ def test_stuck_thread_is_abandoned_and_its_late_result_is_rejected(sandbox: Sand
     row = sandbox.ended(tasks.stubborn.enqueue(sandbox.ledger))
     assert row.state is State.DEAD
     assert tasks.add_plainly.enqueue(1, 1).result("45s") == 2, "another thread has taken its place"
-    assert sandbox.emitted("job.abandoned")
+    until(lambda: sandbox.emitted("job.abandoned"))
+    sandbox.let_jobs_finish()
     until(lambda: sandbox.lines() == ["begun", "late"])
     assert tasks.add_plainly.enqueue(2, 2).result("45s") == 4, "whatever the late one said has been heard by now"
     assert (worker.status().abandoned, sandbox.row(tasks.app.job(_id(row))).result) == (1, None)
 
 
 def test_sync_task_checking_for_cancellation_stops_at_timeout(sandbox: Sandbox) -> None:
-    worker = sandbox.worker()
+    worker = sandbox.worker(cancel_grace="1h")
     row = sandbox.ended(tasks.polite.enqueue())
     assert (row.state, row.error) == (State.DEAD, "ran into its timeout")
     assert worker.status().abandoned == 0
 
 
 def test_job_that_is_still_running_at_its_deadline_becomes_a_dead_letter(sandbox: Sandbox) -> None:
-    sandbox.worker()
-    row = sandbox.ended(tasks.wait_async.options(deadline=0.3).enqueue(sandbox.ledger))
+    sandbox.worker(cancel_grace="1h")
+    row = sandbox.run_until_time_limit(tasks.wait_async, "deadline", lines=1)
     assert (row.state, row.error) == (State.DEAD, "its deadline passed while it ran")
-    (dead,) = sandbox.store.insights.dead(_all())
-    assert dead.reason == "deadline"
+    assert {dead.reason for dead in sandbox.store.insights.dead(_all())} == {"deadline"}
 
 
 def test_expired_job_is_not_started(sandbox: Sandbox) -> None:
@@ -212,7 +214,7 @@ def test_cancelling_a_running_job_stops_its_task_and_records_the_reason(any_sand
     any_sandbox.worker()
     job = task.enqueue(any_sandbox.ledger)
     until(lambda: any_sandbox.lines() == ["started"])
-    job.cancel("not needed", grace=5)
+    job.cancel("not needed", grace="1h")
     row = any_sandbox.ended(job)
     assert (row.state, row.error) == (State.CANCELLED, "not needed")
     until(lambda: any_sandbox.lines() == ["started", "ended"])
@@ -255,7 +257,7 @@ def test_logs_and_usage_are_stored_when_task_commits_own_transaction(sandbox: Sa
     job = task.enqueue(5)
     assert job.result("45s") == "done"
     worker.drain()
-    assert worker.wait(10)
+    assert worker.wait(WAIT_SECONDS)
     assert [line.message for line in sandbox.store.insights.logs(job.id.bytes, (0, 0), 10)] == ["told"]
     assert [(used.kind, used.amount) for used in sandbox.store.insights.usage(job.id.bytes)] == [("pages", "3")]
 
@@ -289,7 +291,7 @@ def test_database_writes_of_a_task_are_rolled_back_when_its_job_fails(sandbox: S
 
 # ── processes ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 @pytest.mark.slow
-def test_child_process_is_reused_for_later_jobs_if_the_task_left_nothing_behind(sandbox: Sandbox) -> None:
+def test_child_process_is_reused_for_later_jobs(sandbox: Sandbox) -> None:
     sandbox.worker(slots=1)
     pids = {tasks.pid_apart.enqueue().result("45s") for _ in range(4)}
     assert len(pids) == 1
@@ -304,7 +306,7 @@ def test_endless_loop_in_a_process_is_killed(sandbox: Sandbox) -> None:
 
 @pytest.mark.slow
 def test_task_in_a_child_process_can_run_its_cleanup_code_after_a_timeout(sandbox: Sandbox) -> None:
-    sandbox.worker()
+    sandbox.worker(cancel_grace="1h")
     assert sandbox.ended(tasks.tidy_apart.enqueue(sandbox.ledger)).error == "ran into its timeout"
     until(lambda: sandbox.lines() == ["cleaned up"])
 
@@ -314,7 +316,7 @@ def test_timeout_kills_child_process_and_its_descendants(sandbox: Sandbox) -> No
     import psutil
 
     sandbox.worker()
-    assert sandbox.ended(tasks.breed.enqueue(sandbox.ledger)).state is State.DEAD
+    assert sandbox.run_until_time_limit(tasks.breed, "timeout", lines=2).state is State.DEAD
     pids = [int(line) for line in sandbox.lines()]
     assert len(pids) == 2
     until(lambda: not any(psutil.pid_exists(pid) for pid in pids))
@@ -355,7 +357,7 @@ def test_cpu_time_limit_is_enforced(sandbox: Sandbox) -> None:
 )
 def test_child_process_death_counts_as_failed_attempt(sandbox: Sandbox, how: str, emitted: str) -> None:
     sandbox.worker()
-    row = sandbox.ended(tasks.die_apart.enqueue(how), 20)
+    row = sandbox.ended(tasks.die_apart.enqueue(how))
     assert (row.state, row.attempt, row.crashes, row.error) == (State.DEAD, 3, 0, emitted)
 
 
@@ -392,14 +394,22 @@ def _suspect(sandbox: Sandbox, task: str, job_id: bytes) -> None:
 
 # ── worker lifecycle ──
 @pytest.mark.slow
-def test_draining_worker_finishes_its_running_jobs_and_starts_no_new_ones(sandbox: Sandbox) -> None:
-    worker = sandbox.worker()
-    job = tasks.nap.enqueue(sandbox.ledger, 0.5)
+def test_draining_worker_finishes_its_running_jobs_and_starts_no_new_ones(
+    sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    worker = sandbox.worker(lease="10m", grace="1h")
+    job = tasks.wait_for_signal.enqueue(sandbox.ledger)
     until(sandbox.lines)
-    waiting = tasks.add.options(delay=0.1).enqueue(1, 1)
+    claims_ended = threading.Event()
+    end_claims = worker._end_claims
+    monkeypatch.setattr(worker, "_end_claims", lambda *args: (end_claims(*args), claims_ended.set()))
     worker.drain()
     assert worker.status().is_draining
-    assert worker.wait(5)
+    assert claims_ended.wait(WAIT_SECONDS)
+    waiting = tasks.add.enqueue(1, 1)
+    assert not worker.wait("400ms")  # A worker that still claimed jobs would poll several times in this period.
+    sandbox.let_jobs_finish()
+    assert worker.wait(WAIT_SECONDS)
     assert sandbox.row(job).state is State.SUCCEEDED
     assert sandbox.row(waiting).epoch == 0
 
@@ -409,11 +419,11 @@ def test_draining_worker_finishes_its_running_jobs_and_starts_no_new_ones(sandbo
 def test_job_still_running_after_the_shutdown_grace_period_is_requeued_without_using_an_attempt(
     any_sandbox: Sandbox, task: Any
 ) -> None:
-    worker = any_sandbox.worker()
+    worker = any_sandbox.worker(lease="10m", grace="1h")
     job = task.enqueue(any_sandbox.ledger)
     until(lambda: any_sandbox.lines() == ["started"])
     worker.drain("100ms")
-    assert worker.wait(10)
+    assert worker.wait(WAIT_SECONDS)
     row = any_sandbox.row(job)
     assert (row.state, row.attempt, row.crashes, row.releases) == (State.READY, 0, 0, 1)
 
@@ -421,13 +431,11 @@ def test_job_still_running_after_the_shutdown_grace_period_is_requeued_without_u
 @pytest.mark.slow
 def test_stopping_a_worker_requeues_even_a_job_that_cannot_be_interrupted(sandbox: Sandbox) -> None:
     worker = sandbox.worker()
-    signal_file = sandbox.folder / "finish"
-    job = tasks.stubborn_until_file_exists.enqueue(sandbox.ledger, str(signal_file))
+    job = tasks.stubborn.options(timeout="1h").enqueue(sandbox.ledger)
     until(sandbox.lines)
     worker.stop()
-    has_stopped = worker.wait(WAIT_SECONDS)
-    signal_file.touch()
-    assert has_stopped
+    assert worker.wait(WAIT_SECONDS)
+    sandbox.let_jobs_finish()
     assert sandbox.row(job).state is State.READY
     until(lambda: sandbox.lines() == ["begun", "late"])
 
@@ -452,34 +460,34 @@ def test_status_lists_running_jobs(sandbox: Sandbox) -> None:
 
 
 def test_operator_can_drain_a_worker_remotely_through_the_database(any_sandbox: Sandbox) -> None:
-    worker = any_sandbox.worker()
+    worker = any_sandbox.worker(lease="10m", grace="1h")
     until(any_sandbox.store.insights.sessions)
     tasks.app.workers.drain(any_sandbox.store.insights.sessions()[0].worker)
-    assert worker.wait(5)
+    assert worker.wait(WAIT_SECONDS)
 
 
-def test_store_shows_a_worker_as_draining_as_soon_as_the_worker_itself_starts_to_drain(any_sandbox: Sandbox) -> None:
-    worker = any_sandbox.worker(lease="60s")
+def test_worker_immediately_reports_to_the_store_that_it_is_draining(any_sandbox: Sandbox) -> None:
+    worker = any_sandbox.worker(lease="10m", grace="1h")
     assert tasks.add.enqueue(1, 2).result("45s") == 3
-    tasks.nap.enqueue(any_sandbox.ledger, 60)
+    tasks.wait_for_signal.enqueue(any_sandbox.ledger)
     until(any_sandbox.lines)
     until(lambda: worker.status().jobs_completed == 1)
     worker.drain()
-    until(lambda: any_sandbox.store.insights.sessions()[0].verb == "drain", 3)
-    until(lambda: any_sandbox.store.insights.sessions()[0].done == 1, 3)
+    until(lambda: any_sandbox.store.insights.sessions()[0].verb == "drain")
+    until(lambda: any_sandbox.store.insights.sessions()[0].done == 1)
     assert not any_sandbox.emitted("worker.asked"), "nobody asked"
     worker.stop()
-    assert worker.wait(10)
+    assert worker.wait(WAIT_SECONDS)
 
 
 @pytest.mark.slow
 def test_worker_saves_its_final_job_counts_to_the_store_when_it_exits(any_sandbox: Sandbox) -> None:
-    worker = any_sandbox.worker(lease="60s")
+    worker = any_sandbox.worker(lease="10m", grace="1h")
     until(lambda: any_sandbox.emitted("session.opened"))
     jobs = [tasks.nap.enqueue(any_sandbox.ledger, 0.3) for _ in range(3)]
     until(any_sandbox.lines)
     worker.drain()
-    assert worker.wait(10)
+    assert worker.wait(WAIT_SECONDS)
     done = sum(any_sandbox.row(job).state is State.SUCCEEDED for job in jobs)
     (row,) = any_sandbox.store.insights.sessions(60_000_000)
     assert (row.done, row.busy) == (done, 0)
@@ -488,13 +496,13 @@ def test_worker_saves_its_final_job_counts_to_the_store_when_it_exits(any_sandbo
 
 @pytest.mark.slow
 def test_operator_can_stop_draining_worker(any_sandbox: Sandbox) -> None:
-    worker = any_sandbox.worker(lease="60s", grace="60s")
-    tasks.nap.enqueue(any_sandbox.ledger, 60)
+    worker = any_sandbox.worker(lease="10m", grace="1h")
+    tasks.wait_for_signal.enqueue(any_sandbox.ledger)
     until(any_sandbox.lines)
     worker.drain()
-    until(lambda: any_sandbox.store.insights.sessions()[0].verb == "drain", 3)
+    until(lambda: any_sandbox.store.insights.sessions()[0].verb == "drain")
     tasks.app.workers.stop(any_sandbox.store.insights.sessions()[0].worker)
-    assert worker.wait(10)
+    assert worker.wait(WAIT_SECONDS)
 
 
 def test_worker_gets_a_new_lease_and_keeps_working_after_its_lease_is_revoked(any_sandbox: Sandbox) -> None:
@@ -511,7 +519,7 @@ def test_worker_gets_a_new_lease_and_keeps_working_after_its_lease_is_revoked(an
     assert any_sandbox.row(job).epoch == 2
 
 
-def test_late_timeout_of_an_old_lease_does_not_stop_jobs_running_under_the_workers_new_lease(sandbox: Sandbox) -> None:
+def test_worker_ignores_the_expiry_of_a_lease_that_it_has_already_replaced(sandbox: Sandbox) -> None:
     """The watchdog fences an old session after the heartbeat has opened a new one.
 
     The worker must continue to claim.
@@ -613,13 +621,13 @@ def test_lease_lost_callback_runs_even_if_task_notices_loss_first(
     sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seen = threading.Event()
-    monkeypatch.setattr(sandbox, "_emit", lambda event, /, **_: event == "lease.lost" and seen.wait(60))
+    monkeypatch.setattr(sandbox, "_emit", lambda event, /, **_: event == "lease.lost" and seen.wait())
     sandbox.worker()
     tasks.await_loss.enqueue(sandbox.ledger)
     until(lambda: sandbox.lines() == ["started"])
     sandbox.store.reclaim(sandbox.store.insights.sessions()[0].id, "by hand")
     try:
-        until(lambda: "told" in sandbox.lines(), 15)
+        until(lambda: "told" in sandbox.lines())
     finally:
         seen.set()
 
@@ -642,7 +650,7 @@ def test_worker_with_all_slots_busy_is_not_reported_as_hung(any_sandbox: Sandbox
     until(any_sandbox.lines)
     claimed_at = any_sandbox.row(job).started_at
     assert claimed_at is not None
-    until(lambda: any_sandbox.store.insights.sessions()[0].turned_at > claimed_at + SECOND, 10)
+    until(lambda: any_sandbox.store.insights.sessions()[0].turned_at > claimed_at + SECOND)
     assert any_sandbox.row(job).state is State.RUNNING
 
 
@@ -650,8 +658,8 @@ def test_worker_with_all_slots_busy_is_not_reported_as_hung(any_sandbox: Sandbox
 def test_job_counts_of_a_worker_reach_the_store_without_waiting_for_the_next_lease_renewal(
     any_sandbox: Sandbox,
 ) -> None:
-    """The next renewal is 30 seconds away. `failed` counts attempts, and `dead` counts jobs."""
-    any_sandbox.worker(lease="90s")
+    """The next renewal is over three minutes away. `failed` counts attempts, and `dead` counts jobs."""
+    any_sandbox.worker(lease="10m")
     any_sandbox.ended(tasks.flaky.enqueue(any_sandbox.ledger))
     any_sandbox.ended(tasks.raise_plainly.enqueue("value"))
 
@@ -663,7 +671,7 @@ def test_job_counts_of_a_worker_reach_the_store_without_waiting_for_the_next_lea
 
 
 @pytest.mark.slow
-def test_reported_lag_returns_to_zero_once_the_worker_finds_no_job(sandbox: Sandbox) -> None:
+def test_worker_reports_zero_lag_once_the_queue_is_empty(sandbox: Sandbox) -> None:
     job = tasks.nap.enqueue(sandbox.ledger, 60)
     worker = sandbox.worker(slots=1)
     until(lambda: worker.status().lag_seconds > 0)

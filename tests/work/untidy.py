@@ -160,7 +160,7 @@ def share(path: str) -> None:
     """Create shared memory, and keep it until the process is killed."""
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     write(path, SharedMemory(create=True, size=4096).name)
-    time.sleep(60)
+    time.sleep(300)
 
 
 class Client:
@@ -226,7 +226,7 @@ def breed_copies(ctx: Context, path: str) -> str:
         return "taken over"
     with multiprocessing.get_context("fork").Pool(2) as pool:
         write(path, " ".join(str(child.pid) for child in multiprocessing.active_children()))
-        pool.map(time.sleep, [60, 60])
+        pool.map(time.sleep, [300, 300])
     return "first run"
 
 

@@ -93,9 +93,9 @@ async def await_result(value: Any) -> Any:
 
 
 def set_result_awaiter(wait: Awaiter) -> None:
-    """Choose how to wait when a synchronous task returns an awaitable: the function `wait` is called to get the result.
+    """Set the function that waits for the result when a synchronous task returns an awaitable, such as a coroutine.
 
-    The choice applies only to the current `contextvars` context.
+    The setting applies only to the current `contextvars` context.
     """
     _AWAITER.set(wait)
 
@@ -132,6 +132,6 @@ def _reject_generator(value: Any) -> Any:
     if inspect.isgenerator(value) or inspect.isasyncgen(value):
         raise Reject(
             f"the task's function returned {value.__name__!r}, a generator, so none of that generator's code has run. "
-            "Return a value, or a list of what it yields."
+            "Relet does not iterate over a task's result. Return a value, or a list of what it yields."
         )
     return value

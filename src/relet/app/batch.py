@@ -32,27 +32,29 @@ from relet.operations.python import iterate_items, run_operation
 from relet.records.jobs import BatchInfo
 
 _CALLBACK_TRIGGERS = {"on_complete": ParentEnd.END, "on_success": ParentEnd.SUCCESS, "on_failure": ParentEnd.FAILURE}
-_POINTLESS_OPTIONS = {"on_complete": "hold", "on_success": "run", "on_failure": "hold"}
-"""For each kind of batch callback, the value of the option `on_dep_failure` that the user may not set.
+_INVALID_ON_DEP_FAILURE = {"on_complete": "hold", "on_success": "run", "on_failure": "hold"}
+"""Maps each kind of batch callback to the `on_dep_failure` value that makes no sense for it.
 
-For example, `on_success` runs only if no job fails, so "run" (run even after a failure) would contradict it.
+That option says what a job does if a job that it waits for fails. For example, "run" means "run anyway", which
+contradicts an `on_success` callback.
 """
 
 
 def _trigger_of(name: str, call: Call[Any], batch_id: bytes) -> After:
-    """Return the dependency that makes a callback job wait for its batch. Raises UsageError if the callback has an
-    `on_dep_failure` option that could have no effect.
+    """Return the dependency that makes a callback job, such as `on_success`, wait for its batch.
+
+    Raises UsageError if the callback's options contradict its kind. An example is an `on_success` callback that asks to
+    run even after a failure (`on_dep_failure="run"`).
     """
     need = _CALLBACK_TRIGGERS[name]
     if not isinstance(call, Call):  # pyright: ignore[reportUnnecessaryIsInstance]  the enqueue reports the wrong type
         return After(batch_id, need)
     options = call.task.said
-    if options.on_dep_failure == _POINTLESS_OPTIONS[name] and not (call.parents or options.after):
+    if options.on_dep_failure == _INVALID_ON_DEP_FAILURE[name] and not (call.parents or options.after):
         raise UsageError(
-            f"on_dep_failure={options.on_dep_failure!r} has no meaning for the batch's {name} callback, because the "
-            "kind of callback already decides when it runs. Nothing was enqueued. Remove that option. To run a "
-            "callback even if jobs fail, pass it as on_complete. To make it wait until dead jobs are retried and "
-            "succeed, pass it as on_success with on_dep_failure='hold'."
+            f"on_dep_failure={options.on_dep_failure!r} has no meaning for the batch's {name} callback. Nothing was "
+            "enqueued. Remove that option. To run a callback even if jobs fail, use on_complete. To make it wait "
+            "until the failed jobs have been retried successfully, use on_success with on_dep_failure='hold'."
         )
     return After(batch_id, need, hold=need is ParentEnd.SUCCESS and options.on_dep_failure == "hold")
 

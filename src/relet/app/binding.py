@@ -62,8 +62,8 @@ Binding = ContextVar[BoundTransaction | None]
 def bind_transaction(binding: Binding, new: BoundTransaction) -> Generator[None]:
     """Make the enqueues inside this `with` block use the database transaction `new`.
 
-    The transaction is stored in the context variable `binding`. Raises UsageError if the enqueuing code would not see
-    that variable, because it runs in another thread or asyncio task.
+    Enqueues find the transaction in the context variable `binding`. Raises UsageError if the block's body runs in
+    another thread or asyncio task, where that variable is not set.
     """
     _raise_if_in_pooled_generator(sys._getframe())  # pyright: ignore[reportPrivateUsage]  the only way to inspect the caller
     token = binding.set(new)
@@ -89,10 +89,10 @@ _THREAD_POOL_PACKAGES = ("anyio", "asgiref", "concurrent", "threading")
 
 
 def _raise_if_in_pooled_generator(frame: FrameType | None) -> None:
-    """Raise UsageError if the caller is a generator that is running in a thread pool.
+    """Raise UsageError if `app.bind` or `app.transaction` is used in a generator that runs in a thread pool.
 
-    FastAPI runs a dependency that way if it is written with `def`. The request handler then has different context
-    variables. So if the dependency called `app.bind(tx)`, the handler's enqueues would not use that transaction.
+    The typical case is a FastAPI dependency written with `def` and `yield`. Relet keeps the transaction in a context
+    variable, which the request handler would not see. The handler would then enqueue its jobs outside the transaction.
     """
     in_generator = False
     while frame is not None and (_is_generator(frame) or frame.f_globals.get("__name__") == "contextlib"):
@@ -101,9 +101,9 @@ def _raise_if_in_pooled_generator(frame: FrameType | None) -> None:
     calling_package = "" if frame is None else str(frame.f_globals.get("__name__")).partition(".")[0]
     if in_generator and calling_package in _THREAD_POOL_PACKAGES:
         raise UsageError(
-            "This transaction is bound in a generator that runs in a thread pool, such as a FastAPI dependency written "
-            "with `def` instead of `async def`. The request itself would run outside the transaction. Nothing was "
-            f"bound or written. {_ADVICE}"
+            "This app.bind() or app.transaction() block is in a generator that runs in a thread pool, such as a "
+            "FastAPI dependency written with `def` instead of `async def`. The request itself would run outside the "
+            f"transaction. Nothing was bound or written. {_ADVICE}"
         )
 
 

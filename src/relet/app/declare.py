@@ -225,9 +225,9 @@ class TaskMixin(Producer):
             rule = rules.get(other_limit.name, other_limit.rule)
             if other_limit.rule != rule:
                 raise DefinitionError(
-                    f"task {task.name!r}: limit {other_limit.name!r} is {rule} here, and {other_limit.rule} for "
-                    "another task. Tasks that use the same limit name share one limit, so they must give it the same "
-                    "concurrency and rate. Create one Limit, and pass it to both tasks."
+                    f"task {task.name!r}: limit {other_limit.name!r} is {rule} for this task, but {other_limit.rule} "
+                    "for another task. Tasks that use the same limit name share one limit, so they must give it the "
+                    "same concurrency and rate. Create one Limit, and pass it to both tasks."
                 )
         return rules
 

@@ -50,7 +50,7 @@ from relet.store.port.values import Enqueued
 
 R = TypeVar("R")
 Callbacks = Sequence[tuple[Call[Any], After]]
-"""The callbacks of a batch. Each is a task call, paired with the condition on the batch that triggers the call."""
+"""The callbacks of a batch, as pairs of the task call to run and its trigger, such as "all jobs have succeeded"."""
 
 
 class EnqueueMixin(TaskMixin, StoreOverrideMixin):
@@ -240,16 +240,20 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
                 self.settings = self.settings.override({"url": url})
 
     def hash_key(self) -> str:
-        """Return the `hash_key` setting, the secret that hashes arguments in key templates such as
-        `unique="{email:hash}"`.
+        """Return the secret with which sensitive task arguments are hashed (the setting `hash_key`).
+
+        For example, the option `unique="{email:hash}"` deduplicates jobs by a hash of their `email` argument.
         """
         return self.settings.hash_key
 
     def left_by_parents(self, job_id: bytes) -> list[ParentResult]:
         """Return the results of the jobs that this job depends on. This implements `ctx.parents`."""
+        return [self.parent_result(row) for row in self.stored_parents(job_id)]
+
+    def stored_parents(self, job_id: bytes) -> Sequence[ParentRow]:
+        """Return the stored outcomes and results of the jobs and batches that this job depends on."""
         with self.shared.use() as store:
-            rows = store.insights.results(job_id)
-        return [self._parent_result(row) for row in rows]
+            return store.insights.results(job_id)
 
     def stored_parent_results(self, job_id: bytes) -> list[str]:
         """Return the JSON results of the jobs that this job depends on (its parents).
@@ -259,14 +263,14 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
 
         Raises Refused and StoreError.
         """
-        with self.shared.use() as store:
-            rows = store.insights.results(job_id)
+        rows = self.stored_parents(job_id)
         return [
             require_decrypted(row.result or "null", "The result") if row.state == State.SUCCEEDED else "null"
             for row in takewhile(lambda row: row.task is not None or row.outcome != "succeeded", rows)
         ]
 
-    def _parent_result(self, row: ParentRow) -> ParentResult:
+    def parent_result(self, row: ParentRow) -> ParentResult:
+        """Convert a parent's stored outcome to an item of `ctx.parents`."""
         decode = (
             partial(decode_stored_result, self.tasks.get(row.task or ""), row.result)
             if row.state == State.SUCCEEDED
@@ -312,8 +316,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         try:
             if tx is not None:
                 return await self.transactions.aenqueue(tx, jobs, batches)
-            # Add the jobs to the connection's write buffer before waiting for a pool thread. The first thread that
-            # becomes free can then write the buffered jobs of all concurrent callers in one commit.
+            # Buffer the jobs first, so that one pool thread can write all concurrent callers' jobs in one commit.
             pending = self.shared.leave(jobs, batches)
             try:
                 return self._after_write(await self.threads.run(pending.wait_for_commit))
@@ -325,10 +328,10 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             raise add_call_position(error, jobs) from None
 
     def _after_write(self, answers: list[Enqueued]) -> list[Enqueued]:
-        """Do the extra work that tests need after an enqueue, and return the enqueue's results (`answers`) unchanged.
+        """Apply Relet's testing features to newly enqueued jobs, and return `answers` unchanged.
 
-        If the app uses a test database, the new jobs are registered for removal in case Django's transaction is rolled
-        back. Under `app.inline()`, the new jobs are run immediately.
+        With a test database, arrange for the jobs to be deleted if Django rolls back its transaction. Inside
+        `app.inline()`, run the jobs immediately.
         """
         if self._is_overridden and answers:
             self.follow(answers)
@@ -346,7 +349,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         ]
 
     def _is_in_transaction(self, tx: object | None) -> bool:
-        """Return whether jobs written now become visible only when an enclosing transaction commits."""
+        """Return whether this enqueue is part of a larger transaction, which must commit before the jobs appear."""
         return tx is not None or self.shared.transaction is not None
 
     @property
@@ -379,9 +382,9 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             return given if kind_of(given) == "apsw" else None
         if given is not None:
             return given
-        # A Django connection with autocommit off normally counts as an open transaction, even outside atomic(). Relet's
-        # own CLI commands and HTTP handlers must not join it. They bring their own database connection, and nothing
-        # would commit Django's connection afterwards.
+        # With autocommit off, an enqueue normally joins Django's transaction even outside atomic().
+        # Relet's own CLI and HTTP handlers must not join it, because they would never commit it.
+        # Those handlers bring their own database connection, so `is_brought` identifies them.
         joined = find_django_transaction(lambda: self.transactions.location, manual=not self.shared.is_brought)
         if joined is None and store_tx is None and not self._warned_in_atomic and not self.shared.is_brought:
             self._warn_in_atomic_block()
@@ -418,8 +421,8 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         if (binding is not None and binding.is_active) or self.shared.is_brought:
             return False
         location = StoreLocation(self._program_url or self.url) if self._is_overridden else self.transactions.location
-        # Look in the ORM's thread even if jobs are stored in another database and cannot join Django's transaction.
-        # That lets Relet warn the user, which it does only once.
+        # Check Django's other databases too, to warn about an open transaction that the enqueue cannot join.
+        # The warning is given only once, so this check is skipped afterwards.
         may_warn = not (self._warned_in_atomic or self._is_overridden)
         return await has_orm_transaction(
             location, self._orm_connections, in_test=self._is_overridden, anywhere=may_warn

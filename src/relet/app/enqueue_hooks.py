@@ -56,7 +56,7 @@ class Enqueue:
 
     @property
     def jobs(self) -> list[OutgoingJob]:
-        """The jobs of this call, in order. Each has `id`, `task`, `queue` and `created`."""
+        """The jobs being enqueued, in order. Each has `id`, `task`, `queue` and `created`."""
         return [OutgoingJob(UUID(bytes=job.id), job.task, job.queue, job.id in self._created) for job in self._jobs]
 
 
@@ -82,9 +82,9 @@ def run_enqueue_hooks(hooks: Sequence[Hook], jobs: Sequence[NewJob]) -> Generato
 
 
 def set_tracing(around: Around, tracing: Tracing | None) -> None:
-    """Set or replace the app's tracer, and register its hooks in `around`, the app's collection of hooks.
+    """Set or replace the tracer in `around`, the app's collection of hooks.
 
-    The tracer's methods `around_enqueue` and `around_step` are registered as hooks, if the tracer has them.
+    The tracer's optional methods `around_enqueue` and `around_step` are registered as hooks.
     """
     around.tracing = tracing
     around.enqueues[:] = [hook for hook in around.enqueues if hook.name != _TRACING]
@@ -104,15 +104,16 @@ def set_tracing(around: Around, tracing: Tracing | None) -> None:
         around.steps[_TRACING] = around_step
 
 
-def _check_strings(attribute: str, fields: Mapping[str, str]) -> None:
+def _check_strings(headers_or_trace: str, fields: Mapping[str, str]) -> None:
     for name, value in cast("Mapping[object, object]", fields).items():
         for text in (name, value):
             if isinstance(text, str) and storable(text) == text:
                 continue
-            found = "a NUL character or a lone surrogate" if isinstance(text, str) else type(text).__name__
+            invalid_content = "a NUL character or a lone surrogate" if isinstance(text, str) else type(text).__name__
             raise UsageError(
-                f"An around_enqueue hook set enqueue.{attribute}[{name!r}], whose name and value must be plain strings, "
-                f"but Relet found {found}. Nothing was enqueued. Convert the value to text, or leave it out."
+                f"An around_enqueue hook set enqueue.{headers_or_trace}[{name!r}] to something that cannot be stored. "
+                f"The name and the value must be plain strings, but Relet found {invalid_content}. Nothing was "
+                "enqueued. Convert the value to text, or leave it out."
             )
 
 
@@ -127,7 +128,7 @@ def _check_size(headers: Mapping[str, str]) -> None:
 def _with_context(jobs: Sequence[NewJob], headers: dict[str, str], trace: Mapping[str, str]) -> Sequence[NewJob]:
     """Return copies of the jobs with these headers and this trace context added.
 
-    A job that is enqueued as a copy of an earlier job already has that job's headers, and keeps them.
+    A job that already has headers keeps them. That happens when an earlier job is enqueued again as a copy.
     """
     if not headers and not trace:
         return jobs

@@ -110,21 +110,21 @@ class FlowContext(Context):
         return from_at(self._created_at)
 
     def under(self, key: Key) -> Self:
-        """Return a copy of this `Flow` object whose steps are saved separately, so that you can repeat a group of
-        steps.
+        """Return a copy of this `Flow` object with its own namespace for steps, so that you can repeat the same steps.
 
-        A flow saves each step's result under the step's name and key, so it cannot use the same pair twice. The copy
-        adds the prefix `key` to the key of each of its steps. If a helper function contains steps, give each call of
-        the helper a different copy: `ship(flow.under(order.id), order)`.
+        A flow saves each step's result under the step's name and key, and each such pair may be used only once. The
+        copy puts `key` in front of the keys of its steps. For example, to call a helper function that contains steps
+        once for each order, write `ship(flow.under(order.id), order)`.
         """
         scoped = copy.copy(self)
         scoped._prefix = self._full_key(key)
         return scoped
 
-    def _turns(self, key: Key | None) -> Iterator[Self]:
-        """Yield one `Flow` object for each iteration of a `flow.each` loop: `flow.under(1)`, `flow.under(2)` and so on.
+    def _iterations(self, key: Key | None) -> Iterator[Self]:
+        """Yield a copy of this `Flow` object for each iteration of a `flow.each` loop.
 
-        The number prefixes the identifiers of that iteration's steps, so that each iteration saves its own results.
+        Every iteration runs steps with the same names. To keep their saved results apart, each copy stores them under
+        its iteration number.
         """
         return map((self if key is None else self.under(key)).under, count(1))
 
@@ -184,7 +184,7 @@ class Flow(FlowContext):
         - `key`: tells repeated calls in one flow apart, for example in a loop. Give each call its own key.
         - `name`: the name under which the result is saved. The default is the function's name.
         - `undo`: a task that reverses this step, such as a refund for a charge. Relet calls it with the step's result
-          if the flow is undone (rolled back), for example after a cancellation.
+          if the flow is undone, for example after a cancellation.
         - `retry`: a `Retry` policy, or the total number of tries. The default is the retry policy of the step's task.
 
         A step's result is always converted to JSON and back to the function's return type, even on the first run.
@@ -209,7 +209,7 @@ class Flow(FlowContext):
         - `call`: the task and its arguments, as `task.call(…)`. It is enqueued exactly once, even if the flow resumes.
         - `key`: tells repeated calls in one flow apart, for example in a loop. Give each call its own key.
         - `undo`: a task that reverses this step, such as a refund for a charge. Relet calls it with the step's result
-          if the flow is undone (rolled back), for example after a cancellation.
+          if the flow is undone, for example after a cancellation.
         - `share_events`: if the child is a flow too, also give it the events (`app.emit`) that this flow received
           before the child was enqueued.
 
@@ -324,7 +324,7 @@ class Flow(FlowContext):
         - `idle`: end the loop when no event arrives for this long. By default it waits forever.
         - `key`: tells two `flow.each` loops in one flow apart.
         """
-        for turn in self._turns(key):
+        for turn in self._iterations(key):
             if (message := run_synchronously(self._methods.next_message(event, type_, idle, turn._prefix))) is None:
                 return
             yield turn, message[1]
@@ -334,7 +334,7 @@ class Flow(FlowContext):
 
         Use `flow.again` in a flow that repeats forever, so that its history does not keep growing. Each pass is called
         a round. The job keeps its id, its deadline, and any unique key or order key. Steps of earlier rounds can no
-        longer be undone (rolled back).
+        longer be undone.
 
         Wait for the flow's child jobs and other asyncio tasks before you restart it. Otherwise the current attempt
         fails.
@@ -480,7 +480,9 @@ class AsyncFlow(FlowContext):
         self, event: str, type_: Any = Any, /, *, idle: Duration | None = None, key: Key | None = None
     ) -> AsyncIterator[tuple[Self, Any]]:
         """Yield every event of this name once, as `Flow.each` does. Use it with `async for`."""
-        return _Mailbox(self._turns(key), lambda turn: self._methods.next_message(event, type_, idle, turn._prefix))
+        return _EventIterator(
+            self._iterations(key), lambda turn: self._methods.next_message(event, type_, idle, turn._prefix)
+        )
 
     async def again(self, /, *args: Any, **kwargs: Any) -> NoReturn:
         """Restart the flow from its beginning with these arguments, as `Flow.again` does."""
@@ -492,21 +494,21 @@ class AsyncFlow(FlowContext):
         return await self._methods.now(self._full_key(key))
 
 
-class _Mailbox(AsyncIterator[tuple[R, Any]]):
+class _EventIterator(AsyncIterator[tuple[R, Any]]):
     """The async iterator over events that `AsyncFlow.each` returns.
 
-    This is a class and not an async generator. If the flow left its loop early, asyncio would start an extra task to
-    close a generator.
+    An async generator is avoided on purpose. If the flow broke out of its loop, asyncio would start an extra task just
+    to close the generator.
     """
 
     def __init__(self, turns: Iterator[R], receive: Callable[[R], Awaitable[tuple[str, Any] | None]]) -> None:
-        self._turns = turns
+        self._iterations = turns
         self._receive = receive
 
     async def __anext__(self) -> tuple[R, Any]:
-        turn = next(self._turns, None)
+        turn = next(self._iterations, None)
         if turn is None or (message := await self._receive(turn)) is None:
-            self._turns = iter(())
+            self._iterations = iter(())
             raise StopAsyncIteration
         return turn, message[1]
 
@@ -520,4 +522,6 @@ def run_synchronously(body: Coroutine[Any, Any, R]) -> R:
         body.send(None)
     except StopIteration as end:
         return end.value
-    raise AssertionError("A method of a synchronous flow suspended, but there is no event loop to resume it.")
+    raise AssertionError(
+        "Relet tried to await something inside a synchronous flow, which has no event loop. This is an internal error."
+    )

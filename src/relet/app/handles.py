@@ -25,7 +25,7 @@ from relet.operations import jobs
 from relet.operations.python import OperationApp, run_and_count
 from relet.records import AttemptInfo, BondInfo, JobInfo, LogEntry, UsageEntry
 from relet.records.formatting import plural
-from relet.runtime.clock import FAR_FUTURE, SECOND, Clock
+from relet.runtime.clock import FAR_FUTURE, SECOND, Clock, ManualClock
 from relet.store.connections.current import RUNNING, waiting_for
 from relet.store.connections.end_watcher import poll_interval_us
 from relet.store.port.rows import JobRow
@@ -41,9 +41,10 @@ REREAD_INTERVAL_US = 2 * SECOND
 This is a fallback. Normally one shared thread (`EndWatcher`) notices that the job has ended, and wakes the caller.
 """
 OWN_POLL_SLOWDOWN = 25
-"""Makes the polling interval grow this many times faster when a caller polls for a job's end by itself.
+"""How much faster polling for a job's result backs off on a database connection that the user supplied.
 
-Normally one shared thread (`EndWatcher`) polls for all callers.
+The pause between polls grows with the time already waited. On such a connection, that time is multiplied by this
+factor, so 1 second of waiting counts as 25.
 """
 MAX_DEPENDENCIES = 1_000
 
@@ -56,7 +57,7 @@ class Progress(NamedTuple):
 
 
 class AwaitedJob(NamedTuple):
-    """The job's database row, as read by one poll while a caller waits for the job's result.
+    """A snapshot of a job, which `job.result()` reads each time it polls.
 
     If the job has failed permanently, `stack` is the traceback of its last attempt.
     """
@@ -98,7 +99,7 @@ class HandleApp(OperationApp, Protocol):
 
     @property
     def when_enqueued(self) -> Callable[[], object] | None:
-        """The callback that runs due jobs under `app.inline()`, or None outside such a test."""
+        """A function that runs all due jobs at once. It is None except in tests that use `app.inline()`."""
         ...
 
     def warn_on_loop(self, said: str, better: str, level: int) -> None:
@@ -282,10 +283,9 @@ class Job(JobAdvice, Generic[R_co]):
         return AwaitedJob(row, attempts[-1].stack if attempts else "")
 
     def _read_all_pages(self, read: Callable[[Store, tuple[int, int]], Sequence[Numbered]]) -> list[Numbered]:
-        """Read all pages of the job's log lines or usage entries.
+        """Read all of the job's log lines or usage entries, page by page.
 
-        Each page starts after the last entry read, which is identified by the number of its run and its position in
-        that run.
+        The paging cursor is the last entry's (run number, entry number within that run).
         """
         entries: list[Numbered] = []
         while True:
@@ -305,10 +305,10 @@ class Job(JobAdvice, Generic[R_co]):
         def ended(polled: AwaitedJob) -> bool:
             if timeout is None and polled.waits_for_caller:
                 raise UsageError(
-                    "The calling job would wait for itself forever: it waits for the result of "
-                    f"{self._label(polled.row)}, which is either the calling job or a job that depends on it. "
-                    "An enqueue returns the calling job if both have the same unique key. In that case, give the new "
-                    "call another key, or use options(unique=False)."
+                    f"This job would wait for itself forever. It asked for the result of {self._label(polled.row)}, "
+                    "which cannot finish before this job does. Do not wait for the job itself or for a job that "
+                    "depends on it. If you have just enqueued that job, it may have been dropped as a duplicate of "
+                    "the running job. In that case, give the new job another unique key, or use options(unique=False)."
                 )
             return polled.row.state.ended
 
@@ -330,17 +330,18 @@ class Job(JobAdvice, Generic[R_co]):
     def _result_or_raise(self, polled: AwaitedJob) -> R_co:
         row = polled.row
         if row.state is State.DEAD:
+            error = row.error or ""
             raise JobFailed(
-                f"{self._label(row)} is dead after {plural(row.attempt, 'failed attempt')}: {row.error}. "
+                f"{self._label(row)} is dead after {plural(row.attempt, 'failed attempt')}: {error.removesuffix('.')}. "
                 "It stays in the dead letters; run it again with app.dead.retry(id).",
                 job_id=self.id,
-                error=row.error or "",
+                error=error,
                 stack=polled.stack,
                 attempts=row.attempt,
             )
         if row.state is State.CANCELLED:
             reason = row.error or ""
-            why = f": {reason}" if reason else ""
+            why = f": {reason.removesuffix('.')}" if reason else ""
             raise JobCancelled(f"{self._label(row)} was cancelled{why}.", job_id=self.id, reason=reason)
         return decode_stored_result(self.task, row.result)
 
@@ -360,10 +361,24 @@ class Job(JobAdvice, Generic[R_co]):
 
 
 def decode_stored_result(task: JobTask | None, stored: str | None) -> Any:
-    """Decode a stored result to the task's return type, or to plain JSON values if the task is unknown."""
+    """Decode a stored result to the task's return type, or to plain JSON values if the task is unknown.
+
+    If a running job reads a result with a field that its code does not know, a warning is added to that job's log. The
+    job cannot be left to a newer worker, because that would repeat what it has already done.
+    """
     if stored is None:
         return None
+    if task and (run := RUNNING.get(None)) is not None and (path := task.codec.unknown_result_field(stored)):
+        run.context.log(
+            f"The result of {task.name} has the field {path}, which this worker's code does not know. This job had "
+            "already started, so it continues without the field. Deploy a new field to all workers before a task "
+            "returns it.",
+            level="warning",
+        )
     return task.codec.decode_result(stored) if task else msgspec.json.decode(require_decrypted(stored, "The result"))
+
+
+_HARNESS_HINT = " Under the test harness, call t.run_until_idle() first, because jobs do not run by themselves."
 
 
 def poll_until_ended(
@@ -384,8 +399,8 @@ def poll_until_ended(
     deadline = FAR_FUTURE if timeout is None else began + to_us(timeout, name="timeout")
     polled = yield Pause()
     if not has_ended(polled) and app.when_enqueued is not None and app.shared.transaction is None:
-        # Tests under `app.inline()` have no worker, and run jobs only when something is enqueued. A job that was
-        # started another way, such as a manual trigger or retry, would never run. So run the due jobs now.
+        # Under `app.inline()` there is no worker, so run the due jobs now.
+        # Normally each enqueue runs them, but a job that was triggered or retried by hand would wait forever.
         app.when_enqueued()
         polled = yield Pause()
     if has_ended(polled):
@@ -395,9 +410,10 @@ def poll_until_ended(
         while not has_ended(polled):
             now = clock.steady()
             if now >= deadline:
-                raise ResultTimeout(timeout_message(polled, format_us(deadline - began)))
-            # Normally a shared thread watches for the job's end. Here the caller brought its own database connection,
-            # whose writes that thread may not see, so poll directly.
+                hint = _HARNESS_HINT if isinstance(app.clock, ManualClock) else ""
+                raise ResultTimeout(timeout_message(polled, format_us(deadline - began)) + hint)
+            # If the caller supplied its own database connection, poll for the result on it.
+            # The usual polling thread has another connection, and may not see the caller's writes.
             if app.shared.is_brought:
                 polled = yield Pause(min(deadline - now, poll_interval_us(OWN_POLL_SLOWDOWN * (now - began))))
             else:

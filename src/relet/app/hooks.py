@@ -84,17 +84,17 @@ class Hook:
         allowed = 0 if kind == "worker" else 1
         if len(required) > allowed or any(parameter.kind is parameter.KEYWORD_ONLY for parameter in required):
             raise DefinitionError(
-                f"hook {self.name!r} has required parameters that Relet cannot fill: {_ARGUMENTS[kind]}. "
-                "Remove the other parameters, or give them defaults."
+                f"hook {self.name!r} has required parameters that Relet cannot fill: {_ARGUMENTS[kind]}. Remove the "
+                "parameters that Relet does not pass, or give them defaults."
             )
         self._fn = fn
         self._takes_argument = bool(required)
         self.tasks = frozenset(tasks)
 
     def begin(self, argument: object = None) -> Any:
-        """Call the hook's function and return its generator.
+        """Call the hook, which is a generator function, and return the generator.
 
-        If the function takes a parameter, it gets `argument`, or the running job's `Context` if `argument` is None.
+        A hook that takes a parameter receives `argument`, which defaults to the running job's `Context`.
         """
         if not self._takes_argument:
             return self._fn()
@@ -147,18 +147,18 @@ class Around:
         self.enqueues: list[Hook] = []
         self.workers: list[Hook] = []
         self.steps: dict[str, StepHook] = {}
-        """The hooks around each try of a flow step, by the name of the integration that registered them."""
+        """The hooks that wrap each attempt of a flow step, by the name of their integration, such as Sentry."""
         self.tracing: Tracing | None = None
-        """The app's tracer, which wraps each job run and each request to the HTTP API.
+        """The app's tracer, which traces each job run and each request to the HTTP API.
 
-        The function `set_tracing` also registers it as a hook around enqueues.
+        It traces enqueues too, through a hook that `set_tracing` registers.
         """
 
     def integrate(self, name: str, enqueue: Callable[..., Any], run: Callable[..., Any], step: StepHook) -> None:
         """Register the hooks of an integration such as Sentry. They replace the hooks that it registered earlier.
 
-        An integration's hooks are placed outside the user's hooks. The integration therefore sees when a user's hook
-        fails, or turns an error into a `Snooze`.
+        The integration's hooks wrap the user's hooks. It therefore sees when a user's hook fails, or handles an error
+        by postponing the job (`Snooze`).
         """
         for hooks, hook in ((self.enqueues, Hook(enqueue, "enqueue")), (self.runs, Hook(run, "run"))):
             hooks[:] = [hook, *(other for other in hooks if other.name != hook.name)]
@@ -237,11 +237,11 @@ class HookScope:
 
 
 def _handle_hook_error(hook: Hook, error: BaseException | None, hook_error: BaseException) -> None:
-    """Handle `hook_error`, an exception that a hook raised after its `yield`.
+    """Ignore, raise or log the exception (`hook_error`) that a hook raised after its `yield`.
 
-    - If the hook only re-raised the wrapped code's exception (`error`), do nothing, because that propagates anyway.
-    - If `hook_error` controls the job (like `Snooze`) or is an interruption (like KeyboardInterrupt), raise it.
-    - Otherwise, only log it.
+    - Ignore it if it is `error`, the exception of the code that the hook wraps. That one propagates anyway.
+    - Raise it if it sets the job's outcome, like `Snooze`, or is an interruption, like KeyboardInterrupt.
+    - Log any other exception.
     """
     if hook_error is error or (
         isinstance(error, (StopIteration, StopAsyncIteration)) and hook_error.__cause__ is error

@@ -75,16 +75,16 @@ class InboundHook:
 def inbound_hook_factory(
     name: str, secret: str | Sequence[str], style: Style, header: str | None, known_by: KnownBy
 ) -> Callable[[Task[[Received], Any]], InboundHook]:
-    """Validate the options of `app.inbound`, and return a function that builds the `InboundHook` for a task.
+    """Validate the options of an incoming webhook (`app.inbound`), and return a function that connects it to a task.
 
     Raises DefinitionError for invalid options and for guessable secrets. The returned function raises DefinitionError
-    if the task has no parameter for the event.
+    if the task has no parameter to receive the webhook's event.
     """
     if known_by not in ("body", "delivery") or (known_by == "delivery" and style != "github"):
         raise DefinitionError(
-            f"known_by={known_by!r} is not valid for a webhook with style={style!r}. This option says how to "
-            'recognize an event that is sent twice. Use known_by="body". With style="github", you can also use '
-            'known_by="delivery".'
+            f'known_by={known_by!r} is not valid for a webhook with style={style!r}. Use known_by="body" to '
+            'recognize duplicate requests by their body. With style="github", you can also use known_by="delivery" '
+            "to recognize them by GitHub's delivery id."
         )
     if style not in STYLES:
         raise DefinitionError(f"The webhook's signature format style={style!r} is not one of {', '.join(STYLES)}.")

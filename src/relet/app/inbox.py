@@ -17,27 +17,28 @@ from relet.app.task import AnyTask
 from relet.errors import PayloadError, UsageError
 from relet.job.by_name import encode_by_name
 from relet.job.job import NewJob
-from relet.job.payload import MAX_INT, NOTHING_WRITTEN, parse_json
+from relet.job.payload import MAX_INT, NOTHING_WRITTEN, json_form, parse_json
 from relet.job.suggest import nearest
 from relet.job.textsafe import describe
 from relet.runtime.clock import Clock, Ids
 from relet.store.port.inbox import InboxRejection, InboxRow
 
 UNREADABLE_ARGS = "unreadable_args"
-"""The argument name under which Relet keeps the raw text of invalid arguments, for a job that was enqueued by SQL.
+"""The argument name under which a job's malformed arguments are kept, as `{"unreadable_args": raw_text}`.
 
-If the inserted `args` column is not a JSON object, the job fails permanently, and this is its only argument. No task
-has a parameter of this name. So a retry fails too, instead of silently running with default arguments.
+This happens if a program enqueues a job with a SQL INSERT, and the `args` column is not a JSON object. The job then
+fails permanently. A retry also fails, because no task accepts this argument. That is safer than silently running the
+task with default arguments.
 """
 _NOT_OPTIONS = ("task", "args", "by_name")
 _MAX_OPTIONS_SHOWN = 2000
 
 
 class InboxJobs:
-    """Builds jobs from the rows that programs insert with SQL to enqueue them, checking them as `app.enqueue_by_name`
-    does.
+    """Converts rows of the inbox table to jobs. Programs insert such rows to enqueue jobs with plain SQL.
 
-    This implements the protocol `InboxJobBuilder`.
+    Each row is validated in the same way as a call of `app.enqueue_by_name`. This class implements the protocol
+    `InboxJobBuilder`.
     """
 
     def __init__(self, tasks: Mapping[str, AnyTask], ids: Ids, clock: Clock) -> None:
@@ -63,7 +64,7 @@ class InboxJobs:
         return InboxRejection(self._build_dead_job(row), f"invalid inbox row: {problem}", details)
 
     def _build_dead_job(self, row: InboxRow) -> NewJob:
-        """Build a job from an invalid row that a program inserted with SQL to enqueue it.
+        """Build the job that is stored as a dead letter when a program enqueues an invalid row with plain SQL.
 
         The job keeps as much of the row's data as possible, so that an operator can correct and retry it.
         """
@@ -77,8 +78,8 @@ class InboxJobs:
             encoded = msgspec.json.encode(arguments).decode()
         with suppress(Exception):
             task = task.options(**_parse_options(row, self._clock.now()))
-        # `job_of` fills the arguments into templates such as the unique key. That fails if an argument is missing or
-        # invalid, and the job is then built without them.
+        # Filling in a template such as `unique="order:{order_id}"` fails if `order_id` is missing or invalid.
+        # In that case, build the job without such options.
         with suppress(Exception):
             return task.job_of(job_id, encoded, lambda: arguments)
         return NewJob(job_id, task.name, task.spec.queue, task.spec.priority, encoded, needs=task.spec.needs)
@@ -94,7 +95,7 @@ def _parse_object(text: str | bytes | None, column: str) -> dict[str, Any]:
 
 def _parse_options(row: InboxRow, now: int) -> CallOptions:
     """Parse the options of a job that was enqueued by SQL. They are the same as in the HTTP API. Raises UsageError."""
-    given = _parse_object(row.options, "options")
+    given = json_form(_parse_object(row.options, "options"))  # `msgspec.convert` needs plain floats.
     if not given:
         return {}
     from relet.operations.jobs import EnqueueJob, enqueue_options  # Imported here because most workers never need it.
@@ -103,7 +104,10 @@ def _parse_options(row: InboxRow, now: int) -> CallOptions:
     if unknown := [name for name in given if name not in known]:
         closest = nearest(unknown[0], known)
         advice = f"Did you mean {closest!r}?" if closest else f"The options are {', '.join(known)}."
-        raise UsageError(f"there is no option {unknown[0]!r} for a job that is enqueued by SQL. {advice}")
+        raise UsageError(
+            "A job that was inserted by SQL into Relet's inbox table cannot be enqueued. Its column `options` is not "
+            f"valid: there is no option {unknown[0]!r}. {advice}"
+        )
     # SQLite has no booleans, so its JSON functions write them as numbers.
     if given.get("rerun") in (0, 1):
         given["rerun"] = bool(given["rerun"])
@@ -115,6 +119,6 @@ def _parse_options(row: InboxRow, now: int) -> CallOptions:
 
 
 def _readable(column: str | bytes | None) -> str:
-    """Return a column's value as text that every store accepts."""
+    """Convert a column's value to text that any database can store, by replacing NUL characters and invalid UTF-8."""
     text = column.decode(errors="replace") if isinstance(column, bytes) else column or ""
     return text.replace("\0", "\ufffd")

@@ -295,8 +295,8 @@ def _parse_cancel_arguments(
     if isinstance(which, str) and has_filter and not _is_id(which):
         if reason:
             raise UsageError(
-                f"{method}: {which!r} is not a job id. With filters, the first argument may instead be the reason for "
-                f"cancelling, but reason={reason!r} was given too. Nothing was done. Give the reason only once."
+                f"{method} got two reasons for cancelling. Its first argument {which!r} is not a job id, so it counts "
+                f"as a reason, and reason={reason!r} was given too. Nothing was done. Give the reason only once."
             )
         return None, which
     if which is not None and has_filter:

@@ -43,8 +43,8 @@ _JOB_ADVICE = {
 }
 _CHAIN_ADVICE = {"delay apply_async": ".enqueue(), which returns a list of the jobs"}
 _OPTION_ADVICE = (
-    # Each row is (an option's names in other job queues, the equivalent Relet option, the advice to show). The advice
-    # is shown only if the function that the user called accepts that Relet option.
+    # Each row has an option's names in libraries such as Celery, its name in Relet, and a hint for the user.
+    # The hint is shown only if the function that the user called has that Relet option.
     ("countdown _defer_by", "delay", "delay=…"),
     ("eta _defer_until", "at", "at=…"),
     ("queue_name _queue_name routing_key", "queue", "queue=…"),
@@ -83,9 +83,9 @@ def advice_for_option(name: str, known: Container[str]) -> str | None:
 
 
 class _Missing:
-    """A descriptor that raises AttributeError with advice on what to use instead.
+    """A stand-in for a method of another job queue, such as `delay`. It raises AttributeError with Relet's equivalent.
 
-    A `__getattr__` method would slow down access to every other attribute of the class.
+    This is a descriptor because a `__getattr__` method would slow down access to every other attribute of the class.
     """
 
     def __init__(self, name: str, advice: str) -> None:
@@ -93,15 +93,15 @@ class _Missing:
         self._advice = advice
 
     def __get__(self, instance: object, owner: type) -> NoReturn:
-        advice = self._advice.format(task=getattr(instance, "__name__", "task"))
-        raise AttributeError(f"{owner.__name__} has no {self._name!r}. In Relet, write {advice}", name="")
+        relet_equivalent = self._advice.format(task=getattr(instance, "__name__", "task"))
+        raise AttributeError(f"{owner.__name__} has no {self._name!r}. In Relet, write {relet_equivalent}", name="")
 
 
 class _AdviceBase:
-    """A base class that makes method names from other job queues raise an AttributeError with advice.
+    """A base class that helps users who call a method from another job queue, such as Celery.
 
-    A subclass passes `table`, which maps those names to the advice. Type checkers, `hasattr` and `dir` do not see the
-    names.
+    The call raises an AttributeError that says what to use in Relet. A subclass passes `table`, which maps each method
+    name to that hint. Type checkers, `hasattr` and `dir` do not see these methods.
     """
 
     __slots__ = ()
@@ -129,12 +129,17 @@ class AppAdvice(_AdviceBase, table=_APP_ADVICE):
 
 
 class ChainAdvice(_AdviceBase, table=_CHAIN_ADVICE):
-    """Makes Celery's ways to start a chain or a group, such as `delay`, raise an error that shows the Relet way."""
+    """Helps users coming from Celery: a call such as `chain(...).delay()` raises an error that says what to use
+    instead.
+    """
 
     __slots__ = ()
 
 
 class JobAdvice(_AdviceBase, table=_JOB_ADVICE):
-    """Makes the result methods of other job queues, such as Celery's `get`, raise an error that shows the Relet way."""
+    """A mixin for users who come from other job queues.
+
+    Using a method such as Celery's `get` on a job raises an error that names Relet's equivalent.
+    """
 
     __slots__ = ()

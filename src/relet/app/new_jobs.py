@@ -21,6 +21,7 @@ from relet.job.job import After, NewBatch, NewJob, Options
 from relet.job.keys import HashKey
 from relet.job.names import task_name
 from relet.job.requirements import CURRENT_FLOWS
+from relet.job.shapes import Shape
 
 R = TypeVar("R")
 _CALL_TYPES: tuple[type[object], ...] = (Call, PartialCall)
@@ -34,8 +35,12 @@ def build_jobs(calls: Sequence[Call[Any]], ids: Sequence[bytes]) -> list[NewJob]
     add = jobs.append
     try:
         for call, job_id in zip(calls, ids, strict=True):
-            build = call.task.new_job_with_input if takes_input(call) else call.task.new_job
-            add(build(job_id, call.args, call.kwargs))
+            if takes_input(call):
+                job = call.task.new_job_with_input(job_id, call.args, call.kwargs)
+                call.task.codec.check_input(_result_shape(call.input))
+                add(job)
+            else:
+                add(call.task.new_job(job_id, call.args, call.kwargs))
     except UsageError as error:
         _raise_with_call_position(error, len(jobs))
     return link_dependencies(calls, jobs) if any(call.parents or takes_input(call) for call in calls) else jobs
@@ -44,6 +49,15 @@ def build_jobs(calls: Sequence[Call[Any]], ids: Sequence[bytes]) -> list[NewJob]
 def takes_input(call: Call[Any]) -> TypeGuard[PartialCall[Any]]:
     """Return whether this call is a step of a chain that gets the previous step's result as its first argument."""
     return isinstance(call, PartialCall) and call.input is not None
+
+
+def _result_shape(source: CallResults | None) -> Shape:
+    """Return the JSON structure of the result of a chain's step, which is a list if the step is a group."""
+    if isinstance(source, Call):
+        return source.task.codec.result_shape
+    results = Shape(list)
+    results.members = dict(enumerate(map(_result_shape, source or ())))
+    return results
 
 
 def link_dependencies(calls: Sequence[Call[Any]], jobs: Sequence[NewJob]) -> list[NewJob]:
@@ -67,9 +81,10 @@ def link_dependencies(calls: Sequence[Call[Any]], jobs: Sequence[NewJob]) -> lis
 
 
 def _with_input(job: NewJob, source: CallResults | None, by_call: Mapping[int, NewJob]) -> NewJob:
-    """Return a copy of a chain's job that will receive the previous step's results as its first argument.
+    """Return a copy of `job` whose first argument will be the result of `source`, the previous step of its chain.
 
-    `source` holds the calls of that previous step. Their jobs are moved to the front of this job's dependencies.
+    `source` is one task call or a group of calls. The copy's dependencies are sorted so that the jobs of `source` come
+    first.
     """
     positions: dict[bytes, int] = {}
     unique_keys: dict[tuple[str, str], bytes] = {}
@@ -88,7 +103,7 @@ def _with_input(job: NewJob, source: CallResults | None, by_call: Mapping[int, N
 
     options = replace(job.options, input=shape_of(source))
     after = sorted(job.after, key=lambda dependency: positions.get(dependency.parent_id, len(positions)))
-    # Require a worker that supports chain results. An older worker would run the job without its first argument.
+    # Keep older workers from taking this job, because they would not pass it the result of the chain's previous step.
     return replace(job, options=options, after=tuple(after), needs=tuple(sorted({*job.needs, CURRENT_FLOWS})))
 
 
@@ -149,10 +164,10 @@ def build_job_by_name(
 
 
 def link_to_batch(jobs: Sequence[NewJob], batch: NewBatch, triggers: Sequence[After]) -> list[NewJob]:
-    """Return copies of the jobs that are linked to the batch.
+    """Add the jobs to a batch, and make its callback jobs wait for the batch. Returns updated copies of the jobs.
 
-    `jobs` lists the batch's members first and its callbacks last. `triggers` has one entry for each callback: the
-    condition on the batch that makes the callback run.
+    `jobs` lists the batch's members first and its callbacks last. `triggers` says when each callback runs, for example
+    when all members have succeeded.
     """
     member_count = len(jobs) - len(triggers)
     name = batch.id.hex()

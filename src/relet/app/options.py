@@ -102,9 +102,7 @@ class TaskSpec(msgspec.Struct, frozen=True):
     Otherwise None.
     """
     flow: Literal["", "flow", "undo"] = ""
-    """The kind of task: "flow" for a durable workflow, "undo" for the task that rolls back a workflow's steps, or else
-    "".
-    """
+    """The kind of task: "flow" for a flow, "undo" for the task that undoes a flow's steps, or else ""."""
     order: KeyTemplate | None = None
     order_on_dead: OrderOnDead = "hold"
     searchable: tuple[str, ...] = ()
@@ -396,9 +394,9 @@ def apply_call_options(before: CallSpec, task: str, signature: inspect.Signature
 
 
 def _apply_order_options(spec: Spec, task: str, signature: inspect.Signature, given: Mapping[str, object]) -> Spec:
-    """Return a copy of `spec`, the options of a task or call, with `order` and `order_on_dead` taken from `given`.
+    """Apply the options that make jobs run one after another (`order` and `order_on_dead`). Raises UsageError.
 
-    These two options make jobs with the same key run one after another. Raises UsageError.
+    `given` holds the user's keyword arguments, and `spec` the options parsed so far. Returns an updated copy of `spec`.
     """
     order = given.get("order")
     on_dead = given.get("order_on_dead")
@@ -456,14 +454,14 @@ def _check_on_dep_failure(given: OnDepFailure | None) -> OnDepFailure | None:
 
 
 def _apply_job_options(before: Options, delay_us: int, given: CallOptions) -> Options:
-    """Merge the arguments of `task.options(…)` (`given`) into a job's stored options (`before`), and return the result.
+    """Apply the arguments of `task.options(…)` that are stored in a job's `Options`, such as `timeout` and `tags`.
 
-    Only arguments that have a field in `Options`, such as `timeout` and `tags`, are handled here. Raises UsageError.
+    Returns a copy of `before`, updated with the values in `given`. Raises UsageError.
     """
     max_attempts = given.get("max_attempts")
     notify = given.get("notify")
     if max_attempts is not None and max_attempts < 1:
-        raise UsageError(f"max_attempts={max_attempts}: a job needs at least 1 attempt.")
+        raise UsageError(f"max_attempts={max_attempts} is too low, because a job needs at least 1 attempt.")
     tags = {label_name(key): label_name(value) for key, value in (given.get("tags") or {}).items()}
     options = replace(
         before,

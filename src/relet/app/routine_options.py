@@ -96,7 +96,7 @@ def build_schedule(job: NewJob, name: str, kind: ScheduleKind, mode: Mode, given
 
 
 def with_default_zone(schedule: Schedule, given: WhenOptions, zone_for: Callable[[ScheduleKind, str], str]) -> Schedule:
-    """Return the schedule in the app's default time zone, if its options have a cron rule and no `tz`."""
+    """Apply the app's default time zone to a cron schedule without `tz`. Return other schedules unchanged."""
     if schedule.rule is None or not schedule.rule.cron or "tz" in given:
         return schedule
     return replace(schedule, rule=replace(schedule.rule, tz=zone_for(schedule.kind, schedule.name)))
@@ -180,8 +180,13 @@ def build_routine_definition(task: Task[..., Any], name: str | None, given: Rout
         task.spec = replace(task.spec, idle_us=idle_us(given))
         if task.spec.idle_us is not None and task.spec.executor == "remote":
             raise UsageError(
-                "a remote worker cannot run a continuous routine (continuous=True), which loops endlessly. Schedule "
-                "the routine with every= or cron= instead."
+                "continuous=True cannot be combined with executor='remote', because a remote worker cannot run a "
+                "continuous routine. Schedule the routine with every= or cron= instead."
+            )
+        if task.spec.idle_us is not None and task.spec.flow:
+            raise UsageError(
+                "a flow cannot have continuous=True. To run the flow repeatedly, enqueue it from a separate "
+                "@app.routine function, and set continuous=True on that function."
             )
         return _build_routine_schedule(task, routine_name, given)
     except DefinitionError:
@@ -191,12 +196,12 @@ def build_routine_definition(task: Task[..., Any], name: str | None, given: Rout
 
 
 def _build_routine_schedule(task: Task[..., Any], name: str, given: RoutineOptions) -> Schedule:
-    when = rule_options(given)
-    has_rule = "every" in when or "cron" in when
-    if when and not has_rule:
+    timing_options = rule_options(given)
+    has_rule = "every" in timing_options or "cron" in timing_options
+    if timing_options and not has_rule:
         raise UsageError(
-            f"{', '.join(sorted(when))} has no effect without every= or cron=, because the routine then has no "
-            "scheduled times. Add every= or cron=, or remove the option."
+            f"{', '.join(sorted(timing_options))} has no effect without every= or cron=, because the routine then has "
+            "no scheduled times. Add every= or cron=, or remove the option."
         )
     mode_without_rule = Mode.TRIGGERED if task.spec.idle_us is None else Mode.CONTINUOUS
     return build_schedule(
@@ -228,8 +233,8 @@ def idle_us(given: Mapping[str, Any]) -> int | None:
     if not given.get("continuous"):
         if misplaced := sorted(_CONTINUOUS_ONLY_OPTIONS & given.keys()):
             raise UsageError(
-                f"{', '.join(misplaced)} is for a routine with continuous=True, and this routine is not continuous. "
-                "Remove the option, or set continuous=True to call the function in an endless loop."
+                f"the option {', '.join(misplaced)} is for a routine with continuous=True, which this routine does not "
+                "set. Remove the option, or add continuous=True to keep the routine running all the time."
             )
         return None
     if conflicting := [name for name in _NOT_FOR_CONTINUOUS_OPTIONS if name in given]:

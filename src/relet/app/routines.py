@@ -81,8 +81,8 @@ class RoutineHandle(Handle):
         triggered_id: UUID = run_operation(
             self._app, self._operations.trigger, by, name=self.name, force=force, job_id=job_id
         ).job_id
-        # Inside a transaction, mark the new job as uncommitted, so that waiting for it raises instead of hanging.
-        # Skip that with a `job_id`, because an earlier call may already have committed the job.
+        # Remember the new job, so that waiting for it before the commit raises an error instead of hanging.
+        # Skip this if the caller chose `job_id`, because a job with that id may already be committed.
         if job_id is None:
             self._app.shared.note_written(triggered_id.bytes)
         return triggered_id
@@ -181,7 +181,7 @@ class ScheduleHandle(RoutineHandle):
 
 
 class _DefinitionInput(Input):
-    """The input for saving a schedule that was already built in Python: its name and its definition. See `_PUT`."""
+    """The name and the complete definition of a schedule to save."""
 
     name: str
     definition: Definition
@@ -192,15 +192,17 @@ def _write_definition(call: Invocation, given: _DefinitionInput) -> ScheduleStat
 
 
 _PUT = replace(schedules.put, run=_write_definition)
-"""The command that saves a schedule whose definition the caller has already built.
+"""The operation that saves a schedule from a complete definition.
 
-It is a copy of `schedules.put`, which instead takes a task name and options and builds the definition itself.
+It is a copy of the API's `schedules.put`, without the part that builds the definition from a task name and options.
 """
 
 
 class Schedules(Handles[ScheduleHandle]):
-    """`app.schedules`: periodic jobs that are added at run time; get one with `app.schedules["name"]`. Those declared in code are
-    in `app.routines`."""
+    """`app.schedules`: the periodic jobs that are added at run time.
+
+    Look one up with `app.schedules["name"]`. For periodic jobs that are declared in code, see `app.routines`.
+    """
 
     _handle = ScheduleHandle
 
@@ -217,9 +219,9 @@ class Schedules(Handles[ScheduleHandle]):
         check_calls(cast("Producer", self._app), [call])
         if call.parents or call.task.tx is not None:
             raise UsageError(
-                f"Schedule {name!r}: its call cannot depend on jobs or be written in a transaction (tx), because the "
-                "schedule enqueues that call later, each time it is due. Nothing was changed. To wait for other "
-                "routines or schedules, use depends_on."
+                f"Schedule {name!r}: a scheduled job cannot depend on jobs or be written in a transaction (tx=). It is "
+                "enqueued later, each time the schedule is due. Nothing was changed. Remove after() and tx= from the "
+                "call. To wait for other routines or schedules, use depends_on."
             )
         return self._put(self._build(name, call.task.new_job(bytes(16), call.args, call.kwargs), given), by)
 

@@ -45,6 +45,7 @@ from relet.job.codec import Codec
 from relet.job.job import After, NewJob, OnConflict, Options, ParentEnd
 from relet.job.keys import HashKey, KeyTemplate
 from relet.runtime.forksafe import cached_property
+from relet.store.port.dependencies import ParentRow
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -91,7 +92,7 @@ class Call(Generic[R_co]):
 
 
 CallResults = Call[Any] | list[Any]
-"""Where a step of a chain gets its first argument from: the previous call, or a nested list of calls after a group."""
+"""The source of a chain step's input: the previous task call, or a (possibly nested) list of parallel calls."""
 
 
 class PartialCall(Call[R_co]):
@@ -109,6 +110,8 @@ class PartialCall(Call[R_co]):
 
 class Producer(Protocol):
     """The attributes and methods of `App` that a `Task` needs, mainly to enqueue its jobs."""
+
+    tasks: dict[str, AnyTask]
 
     breakers_of_code: dict[str, Breaker]
     """The circuit breakers that the app declares in code, by name."""
@@ -138,13 +141,22 @@ class Producer(Protocol):
         ...
 
     def hash_key(self) -> str:
-        """Return the `hash_key` setting, the secret that hashes arguments in key templates such as
-        `unique="{email:hash}"`.
+        """Return the secret with which sensitive task arguments are hashed (the setting `hash_key`).
+
+        For example, the option `unique="{email:hash}"` deduplicates jobs by a hash of their `email` argument.
         """
         ...
 
     def left_by_parents(self, job_id: bytes) -> list[ParentResult]:
         """Return the results of the jobs that this job depends on."""
+        ...
+
+    def stored_parents(self, job_id: bytes) -> Sequence[ParentRow]:
+        """Return the stored outcomes and results of the jobs and batches that this job depends on."""
+        ...
+
+    def parent_result(self, row: ParentRow) -> ParentResult:
+        """Convert a parent's stored outcome to an item of `ctx.parents`."""
         ...
 
     def stored_parent_results(self, job_id: bytes) -> list[str]:
@@ -313,8 +325,9 @@ class Task(TaskAdvice, Generic[P, R]):
         )
 
     def new_job_with_input(self, job_id: bytes, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NewJob:
-        """Build the job for a chain step, whose first argument will be the previous step's result. Raises PayloadError
-        and UsageError.
+        """Build a job for a chain. The job will receive the previous job's result as its first argument.
+
+        Raises PayloadError and UsageError.
         """
         first = self.codec.input_parameter
         if first is None or self.spec.flow:
@@ -407,10 +420,10 @@ AnyTask = Task[..., Any]
 
 
 class _ArgumentsWithoutInput(Mapping[str, Any]):
-    """The arguments of a call in a chain, for filling in templates such as `order="{order_id}"`.
+    """The arguments of a chained job, without the first one, which will be the result of the previous job.
 
-    The first argument will be the result of the chain's previous step, which has not run yet. Reading that argument
-    therefore raises UsageError.
+    Templates such as `order="{order_id}"` are filled in from this mapping at enqueue. The first argument is not known
+    yet, so reading it raises UsageError.
     """
 
     def __init__(self, task: str, missing: str, values: Mapping[str, Any]) -> None:
@@ -421,9 +434,9 @@ class _ArgumentsWithoutInput(Mapping[str, Any]):
     def __getitem__(self, name: str) -> Any:
         if name == self._missing:
             raise UsageError(
-                f"Task {self._task} has a template, in its option order=, fair_by= or limits=, that uses the "
-                f"parameter {name!r}. That parameter gets the previous result of the chain, which is not known yet. "
-                "Nothing was enqueued. Use another parameter in the template."
+                f"Task {self._task} cannot use the parameter {name!r} in order=, fair_by= or limits=. Those options "
+                "need its value when the job is enqueued, but the value is the previous result of the chain, which is "
+                "not known yet. Nothing was enqueued. Use another parameter in that option."
             )
         return self._values[name]
 
@@ -526,10 +539,11 @@ def build_job(
 
 
 def _with_conflict_policy(job: NewJob, spec: TaskSpec, call_options: CallSpec) -> NewJob:
-    """Return a copy of the new job with the settings that matter if an existing job has the same unique key.
+    """Return `job` with the options that the store needs if `job` turns out to duplicate an existing job.
 
-    These are the option `rerun` (run the existing job once more), the longest delay by debouncing, and the task's
-    `expires` and `deadline`.
+    - `rerun`: whether the existing job runs once more.
+    - `max_wait`: how long debouncing may postpone the existing job.
+    - `expires` and `deadline`: as declared on the task.
     """
     debounces = job.on_conflict == "debounce"
     rerun = spec.rerun if call_options.rerun is None else call_options.rerun
@@ -545,6 +559,9 @@ def _with_conflict_policy(job: NewJob, spec: TaskSpec, call_options: CallSpec) -
 
 
 def build_dependencies(parents: Iterable[bytes], call_options: CallSpec) -> tuple[After, ...]:
-    """Return one dependency for each parent id, following the call's `on_dep_failure` option."""
+    """Return the dependencies that make a new job wait for the jobs or batches in `parents`.
+
+    The call's option `on_dep_failure` decides what happens to the new job if one of them fails.
+    """
     need = ParentEnd.END if call_options.on_dep_failure == "run" else ParentEnd.SUCCESS
     return tuple(After(parent, need, call_options.on_dep_failure == "hold") for parent in parents)

@@ -63,21 +63,27 @@ class JobWatcher:
         self._progress = progress
         self._steps: set[str] = set()
         self._finished_steps = (0, 0)
-        """How many of the flow's first steps are finished and already reported, and a checksum of those steps.
+        """How many of the flow's first steps the client has seen finish, and a checksum of those steps.
 
-        An event's cursor stores only these two numbers, because a list of all reported steps would be too long.
+        A reconnecting client sends both numbers back, so that it does not receive those steps again. Listing the steps
+        themselves would take too much space.
         """
 
     @classmethod
     def parse(cls, cursor: str) -> JobWatcher:
-        """Create a watcher that resumes at `cursor`. Raises UsageError if the text is not a valid cursor."""
+        """Create a watcher that continues after an earlier event of the job.
+
+        `cursor` is that event's position (`event.cursor`). Raises UsageError if it is invalid.
+        """
         if not cursor:
             return cls()
         match = _CURSOR.fullmatch(cursor)
         if match is None:
-            raise UsageError(f"{cursor!r} is not a valid cursor. Take one from an event: after=event.cursor.")
+            raise UsageError(
+                f"{cursor!r} is not a valid cursor. To continue after an earlier event of the job, pass after=event.cursor."
+            )
         claim, n, count, checksum, state, progress = match.groups("0")
-        # Cursors from older Relet versions contain the job's progress message itself instead of a hash of it.
+        # Older Relet versions put the job's progress text in the cursor instead of its hash, so hash any such text.
         watcher = cls(int(claim), int(n), state, progress if re.fullmatch("[0-9a-f]*", progress) else _digest(progress))
         watcher._finished_steps = (int(count), int(checksum))
         return watcher
@@ -92,13 +98,14 @@ class JobWatcher:
         return f"{self._log_position[0]}:{self._log_position[1]}.{count}.{checksum}:{self._state}:{self._progress}"
 
     def read(self, insights: Insights, row: JobRow) -> list[JobEvent]:
-        """Return the job's events since the previous read, and advance the position past them."""
+        """Return the job's events since the previous call, and remember them as reported."""
         from relet.operations.flows import steps_of
 
         events = [
             self._log_event(row, LogEntry.of(line)) for line in insights.logs(row.id, self._log_position, LOG_PAGE)
         ]
-        if len(events) == LOG_PAGE:  # More log lines may follow, and they must be reported before the change of state.
+        # After a full page of log lines, more may follow. Report them all before any change of the job's state.
+        if len(events) == LOG_PAGE:
             self.pause_us = 0
             return events
         steps = steps_of(insights, insights.flow(row.id))
@@ -114,8 +121,8 @@ class JobWatcher:
             repr((step.round, step.name, step.key, step.state, step.failed_tries, step.due_at)) for step in steps
         ]
         count, checksum = self._finished_steps
-        # A different checksum means that a retry of the flow has changed a step that was already reported as finished.
-        # Count the finished steps from zero again.
+        # Finished steps are normally reported only once, but a retry of the flow can change them.
+        # If their checksum has changed, go through all steps again.
         if crc32("".join(fingerprints[:count]).encode()) != checksum:
             count, checksum = self._finished_steps = (0, 0)
         reported, self._steps = self._steps.union(fingerprints[:count]), set(fingerprints)

@@ -77,8 +77,8 @@ class _CsvFile:
         self._signature = signature
         self._parameters: Mapping[str, Parameter] = signature.parameters if signature else {}
         self._types = {name: _types_of(parameter.annotation) for name, parameter in self._parameters.items()}
-        self._by_folded_name = {_fold(name): name for name in self._parameters}
-        self._ignored = {_fold(name) for name in ignored}
+        self._by_folded_name = {_normalize_title(name): name for name in self._parameters}
+        self._ignored = {_normalize_title(name) for name in ignored}
         self._title_lines, self._delimiter = self._find_header()
 
     def rows(self, note: Callable[[str], object]) -> Iterator[Row]:
@@ -105,14 +105,14 @@ class _CsvFile:
         candidates = [
             (index, delimiter)
             for index, line in enumerate(self._lines[:MAX_TITLE_LINES])
-            if _fold(line) and not line.startswith("sep=")
+            if _normalize_title(line) and not line.startswith("sep=")
             for delimiter in DELIMITERS
         ]
 
         def score(candidate: tuple[int, str]) -> tuple[int, int, int]:
             index, delimiter = candidate
             cells = self._lines[index].split(delimiter)
-            return len(self._by_folded_name.keys() & map(_fold, cells)), -index, len(cells)
+            return len(self._by_folded_name.keys() & map(_normalize_title, cells)), -index, len(cells)
 
         return max(candidates, key=score, default=(0, ","))
 
@@ -135,10 +135,10 @@ class _CsvFile:
         """
         names: list[str | None] = []
         for title in map(str.strip, header):
-            if not title or _fold(title) in self._ignored:
+            if not title or _normalize_title(title) in self._ignored:
                 names.append(None)
                 continue
-            name = title if title in self._parameters else self._by_folded_name.get(_fold(title), title)
+            name = title if title in self._parameters else self._by_folded_name.get(_normalize_title(title), title)
             if not (name in self._parameters if self._signature else name.isidentifier()):
                 known = f" ({', '.join(self._parameters) or 'it has none'})" if self._signature else ""
                 raise UsageError(
@@ -160,7 +160,7 @@ class _CsvFile:
         for title, name, cell in zip(header, names, cells, strict=False):
             if name is not None:
                 arguments |= {name: self._value(name, cell)} if cell.strip() else self._empty_cell(name)
-            elif cell.strip() and _fold(title) not in self._ignored:
+            elif cell.strip() and _normalize_title(title) not in self._ignored:
                 raise UsageError("the row has a value in a column without a title. Add the title, or pass --ignore ''.")
         return arguments
 
@@ -192,9 +192,11 @@ class _CsvFile:
             return int(text)
         # A CSV file with semicolons probably comes from a locale in which "1.000" means one thousand.
         if _MAY_BE_THOUSANDS.fullmatch(text) and ("," in text or self._delimiter == ";" or types == {int}):
+            as_whole_number = f"{text[:-4]}{text[-3:]}"
+            as_decimal = f"{text[:-4]}.{text[-3:]}0"
             raise UsageError(
-                f"{name}: {text} may or may not have a thousands separator. Write {text[:-4]}{text[-3:]} or "
-                f"{text[:-4]}.{text[-3:]}0, to show whether it is a whole number or a decimal."
+                f"{name}: {text} may or may not have a thousands separator. Write {as_whole_number} or {as_decimal}, "
+                "to show whether it is a whole number or a decimal."
             )
         if not _NUMBER.fullmatch(text):
             raise UsageError(f"{name} is not a plain number. Write it like -1234.5, without a unit or grouping.")
@@ -204,7 +206,7 @@ class _CsvFile:
         return text if Decimal in types else float(text)  # A float would lose digits of a Decimal.
 
 
-def _fold(title: str) -> str:
+def _normalize_title(title: str) -> str:
     """Reduce a column's title to its letters and digits, so that "Order ID" matches `order_id`."""
     return "".join(filter(str.isalnum, title.casefold()))
 

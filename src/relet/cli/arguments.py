@@ -79,8 +79,8 @@ def _positional_names(unnamed: Sequence[str], signature: Signature | None, argum
         extra = shown(unnamed[len(names)])
         if signature is None:
             raise UsageError(
-                f"The argument {extra} has no name, and the task's code is not loaded to look the name up. Write "
-                "name=value."
+                f"The argument {extra} has no name. Positional arguments need the task's signature, but the task's "
+                "code is not loaded. Write name=value."
             )
         raise UsageError(f"The argument {extra} is one argument too many. The task's signature is {signature}.")
     return names[: len(unnamed)]

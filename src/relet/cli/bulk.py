@@ -63,6 +63,8 @@ def run_start(host: CommandHost, args: Namespace, out: Output) -> int:
         raise nothing_matches("job")
     for job in preview.examples:
         out.info(f"for example {job.id} {job.task} {clip(compact(to_output(job)['args']), 120)}")
+    if args.action == "delete":
+        out.info("an undo restores the deleted jobs, except for flows, which get no backup")
     description = f"{'at least ' if preview.more else ''}{plural(preview.matched, 'job')}"
     if not out.confirm(
         args, args.action, description, TYPED_CONFIRMATION_THRESHOLD + 1 if preview.more else preview.matched

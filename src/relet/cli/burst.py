@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing
 from typing import TYPE_CHECKING
 
@@ -28,7 +28,7 @@ def report_burst(app: App, burst: Burst, workers: Sequence[Worker], took_us: int
     """Print how many jobs `relet worker --burst` ran and how many are left, and return the exit status."""
     check_store_answered(burst)
     summary = _summarize(app, burst, workers, took_us)
-    out.record(summary, lambda: _lines(summary))
+    out.record(summary, lambda: _lines(summary, app.settings.queues))
     return Exit.UNFINISHED if not summary.complete else Exit.JOB_FAILED if summary.dead else Exit.OK
 
 
@@ -52,7 +52,7 @@ def _summarize(app: App, burst: Burst, workers: Sequence[Worker], took_us: int) 
             for queue in store.insights.queues()
             if queue.name != WEBHOOK_QUEUE and (not wanted or "*" in wanted or queue.name in wanted)
         ]
-        # Ignore start times in the far future. They only mark a flow that waits for an event without a timeout.
+        # Ignore due times in the far future, which are placeholders for flows that wait without a timeout.
         never = store.now() + FOREVER_US // 2
         due_times = [at for at in (store.next_start(), store.next_firing()) if at is not None and at < never]
     return BurstSummary(
@@ -71,7 +71,7 @@ def _summarize(app: App, burst: Burst, workers: Sequence[Worker], took_us: int) 
     )
 
 
-def _lines(summary: BurstSummary) -> Iterator[str]:
+def _lines(summary: BurstSummary, queues: Collection[str]) -> Iterator[str]:
     ran = [f"{plural(summary.succeeded, 'job')} succeeded"]
     ran += _counted((summary.dead, "failed permanently"), (summary.cancelled, "cancelled"))
     ran += [f"{plural(summary.retried, 'attempt')} failed with retries left"] if summary.retried else []
@@ -86,7 +86,8 @@ def _lines(summary: BurstSummary) -> Iterator[str]:
     if summary.paused_queues:
         yield f"paused queues with ready jobs: {', '.join(summary.paused_queues)}"
     if summary.next_due_at is not None:
-        yield f"next due: {clock(summary.next_due_at)}"
+        label = "next due in any queue" if queues else "next due"
+        yield f"{label}: {clock(summary.next_due_at)}"
     if summary.dead:
         yield "see the failures: relet dead ls"
     if summary.ready and summary.complete:

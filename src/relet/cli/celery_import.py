@@ -29,8 +29,7 @@ from relet.job.textsafe import describe
 from relet.records.output import safe_text
 
 _DAYS_BY_WEEK = {n: set(range(7 * n - 6, min(7 * n, 31) + 1)) for n in range(1, 6)}
-"""Maps n to the days of the month on which a weekday can occur for the n-th time. For example, 2 maps to days 8 to 14.
-"""
+"""The days in each seven-day week of a month. For example, week 2 is days 8 to 14, which contain the second Monday."""
 
 _SUPPORTED_OPTIONS = ("queue", "expires", "time_limit")
 
@@ -130,7 +129,8 @@ def _convert_schedule(celery: Any, beat_schedule: Any, *, relative: bool) -> dic
             )
         if not (celery.conf.timezone or celery.conf.enable_utc):
             raise UsageError(
-                "the schedule uses the local time of the host of Celery beat; set Celery's timezone, and import again"
+                "the schedule has no time zone, so it uses the local time of the host that runs Celery beat; set "
+                "Celery's timezone, and import again"
             )
         return {"cron": cron_of(schedule), "tz": str(celery.conf.timezone or "UTC")}
     if schedule.__class__ is not schedules.schedule:
@@ -139,8 +139,8 @@ def _convert_schedule(celery: Any, beat_schedule: Any, *, relative: bool) -> dic
         )
     if schedule.relative:
         raise UsageError(
-            "the Celery option relative=True rounds the schedule's interval to the clock, which every= cannot do; "
-            "write it with cron="
+            "the Celery option relative=True cannot be imported, because every= cannot round run times to the clock; "
+            "rewrite this schedule with cron="
         )
     return {"every": _seconds(schedule.run_every)}
 
@@ -181,12 +181,18 @@ def _arguments(celery: Any, entry: Mapping[str, Any]) -> Any:
     if name in celery.tasks:
         named = inspect.signature(celery.tasks[name].run).bind(*args, **named).arguments
     elif args:
-        raise UsageError(f"task {name!r} is not registered, so its arguments have no names; give them as kwargs")
+        raise UsageError(
+            f"task {name!r} is not registered in the Celery app, so its positional args cannot be matched to parameter "
+            "names; give them as kwargs"
+        )
     return msgspec.json.decode(encode_by_name(named, task=name))
 
 
 def _options(celery: Any, entry: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the job options. The entry's own options override the task's options and `task_routes`."""
+    """Convert the options of a Celery beat schedule entry to Relet job options.
+
+    The entry's own options override those of the Celery task and of `task_routes`.
+    """
     task = celery.tasks.get(entry["task"])
     celery_options = {key: getattr(task, key, None) for key in _SUPPORTED_OPTIONS} | dict[str, Any](
         entry.get("options") or ()

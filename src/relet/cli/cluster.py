@@ -181,8 +181,8 @@ def run_node(args: Namespace, out: Output) -> None:
     stop = Event()
 
     def on_signal(*_: object) -> None:
-        # Call `stop.set` in a new thread. This signal handler may have interrupted code that holds the Event's internal
-        # lock, so a direct call could deadlock.
+        # This signal handler may have interrupted code that holds the Event's internal lock.
+        # Calling `stop.set` directly could therefore deadlock, so call it in a new thread.
         Thread(target=stop.set).start()
 
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -260,7 +260,7 @@ def run_logs(args: Namespace, out: Output) -> None:
             missing.append(node)
             out.info(f"warning: node {node} is left out ({failure}); run this command on its machine")
     if len(missing) == len(nodes):
-        raise StoreUnavailable("No node has sent its logs. See: relet cluster health")
+        raise StoreUnavailable("No cluster node has sent its logs. See: relet cluster health")
     lines.sort(key=lambda line: line.at)
     if out.form != "text":
         out.records("lines", [asdict(line) for line in lines], (), missing_nodes=missing)

@@ -10,7 +10,7 @@ from typing import Any
 from relet.cli.arguments import parse_arguments_object
 from relet.cli.changes import JobAction, apply_action
 from relet.cli.exits import Exit
-from relet.cli.flags import add_dead_filter, add_selection_arguments
+from relet.cli.flags import add_dead_filter, add_selection_arguments, add_task_filter
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, positive_int
@@ -187,7 +187,7 @@ def _configure_causes(subcommands: Subcommands) -> None:
     "cause".
     """
     causes = subcommands.add("causes", "group the newest 10,000 dead letters by task and error", run_causes)
-    causes.add_argument("--task", default="", help="only jobs of this task (its full name)")
+    add_task_filter(causes)
     causes.add_argument("--queue", default="", help="only jobs of this queue")
     subcommands.add("muted", "list the muted causes", run_muted)
     mute = subcommands.add("mute", "resolve all present and future dead letters of a cause", run_mute)
@@ -297,7 +297,7 @@ def _parse_assignments(assignments: list[str]) -> dict[str, dict[str, Any]]:
         if not equals or not bare.isidentifier():
             raise UsageError(f"--set: {assignment!r} is not NAME=VALUE. Write it like currency=EUR.")
         if bare in words or bare in patch:
-            raise UsageError(f"--set: argument {bare!r} was given twice.")
+            raise UsageError(f"The argument {bare!r} was given twice with --set. Give it once.")
         if name == bare:
             words[bare] = value
         else:

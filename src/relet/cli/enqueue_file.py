@@ -60,7 +60,7 @@ class FileEnqueuer:
         return decode_text_file(raw, self._name)
 
     def run(self, call: Invocation, params: EnqueueJob) -> EnqueuedFile:
-        """Check and write all rows. `params` holds the arguments and options that they share."""
+        """Validate the file's rows, and enqueue a job for each. `params` holds their common arguments and options."""
         jobs = self._build_jobs(params)
         call.audit.done = created = 0
         with _deferred_stop_signals() as stop, self._app.shared.through(call.store):
@@ -118,10 +118,10 @@ class FileEnqueuer:
 def _all_arguments(row: Row, params: EnqueueJob) -> dict[str, Any]:
     if row.problem:
         raise UsageError(row.problem)
-    if twice := row.arguments.keys() & params.args.keys():
+    if duplicate_names := row.arguments.keys() & params.args.keys():
         raise UsageError(
-            f"The argument {min(twice)} is in the file, and is also given on the command line. Remove the argument "
-            "there, or skip the file's column with --ignore."
+            f"The argument {min(duplicate_names)} is in the file, and is also given on the command line. Remove it "
+            "from the command line, or skip the file's column with --ignore."
         )
     return {**row.arguments, **params.args}
 

@@ -79,4 +79,4 @@ def to_command_error(error: errors.ReletError) -> CommandError:
 
 def _list_command(noun: str) -> str:
     """Return the command that lists items of this kind."""
-    return "webhooks deliveries" if noun == "message" else f"{noun}s ls"
+    return {"webhook message": "webhooks deliveries", "alert channel": "alerts ls"}.get(noun, f"{noun}s ls")

@@ -11,10 +11,16 @@ from relet.job.state import State
 from relet.operations.matching import JobQuery
 
 
+def add_task_filter(group: FlagGroup, noun: str = "jobs") -> None:
+    """Add the filter `--task`. The command then warns if it is given only the last part of a task's name."""
+    group.add_argument("--task", help=f"only {noun} of this task (its full name)")
+    group.set_defaults(has_task_filter=True)
+
+
 def add_job_filter(group: FlagGroup) -> None:
     """Add the flags that filter jobs. They are named after the fields of `JobQuery`."""
     group.add_argument("--state", choices=[state.value for state in State], help="only jobs in this state")
-    group.add_argument("--task", help="only jobs of this task (its full name)")
+    add_task_filter(group)
     group.add_argument("--queue", help="only jobs of this queue")
     group.add_argument("--worker", metavar="NAME", help="only jobs that this worker is running or has finished")
     group.add_argument("--since", metavar="WHEN", help='only jobs enqueued since WHEN: "2h" ago, or an ISO 8601 time')
@@ -45,7 +51,7 @@ def add_job_filter(group: FlagGroup) -> None:
 
 def add_dead_filter(group: FlagGroup) -> None:
     """Add the flags that filter dead letters."""
-    group.add_argument("--task", help="only jobs of this task (its full name)")
+    add_task_filter(group)
     group.add_argument("--queue", help="only jobs of this queue")
     group.add_argument(
         "--reason", help="only jobs that died for this reason: attempts, permanent, rejected, poison, deadline"

@@ -6,6 +6,7 @@ from argparse import Namespace
 from typing import Any
 
 from relet.cli import flows_check, flows_watch
+from relet.cli.flags import add_task_filter
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, positive_int
@@ -22,7 +23,7 @@ from relet.records.formatting import ago, plural
 def configure(parser: Parser) -> None:
     subcommands = Subcommands(parser)
     ls = subcommands.add("ls", "list active and dead flows, with what each waits for", run_ls)
-    ls.add_argument("--task", help="only flows of this task (its full name)")
+    add_task_filter(ls, "flows")
     ls.add_argument("--waiting-for", metavar="EVENT", help="only flows that wait for this event; * matches any text")
     ls.add_argument("--all", action="store_true", help="also flows that succeeded or were cancelled")
     ls.add_argument("--limit", type=positive_int, default=50, metavar="N", help="at most N flows (50)")
@@ -80,5 +81,7 @@ def run_skip(host: CommandHost, args: Namespace, out: Output) -> None:
 def _parse_value(text: str, out: Output) -> Any:
     try:
         return parse_json(getattr(out.stdin, "buffer", out.stdin).read() if text == "-" else text, "the value")
-    except PayloadError as error:
-        raise UsageError(f"""{error} Examples: false, '"some text"', '{{"approved": true}}'.""") from None
+    except PayloadError as invalid_json_error:
+        raise UsageError(
+            f"{invalid_json_error} Examples of JSON values: false, '\"some text\"', '{{\"approved\": true}}'."
+        ) from None

@@ -19,6 +19,7 @@ from relet.job.typed_time import is_now
 from relet.operations.operation import AuditDetails, Host, Invocation, Operation
 from relet.operations.pages import ListPage, paginate
 from relet.operations.perform import convert_input, perform
+from relet.operations.stored_names import stored_names
 from relet.operations.typed_input import future_field, require_future, tidy_input
 from relet.operations.visitor import Role, Visitor, user_name
 from relet.records.formatting import parse_future_time, time_ahead
@@ -105,17 +106,32 @@ class CommandHost(ExitStack):
             self._out.info("no App found: arguments are not checked against their task")
         return {} if self.app is None else self.app.tasks
 
-    def _loaded_tasks(self) -> Mapping[str, Any]:
-        """Return the App's tasks, but only if that needs no extra import of the user's code. Otherwise return an empty
-        mapping.
+    def warn_about_short_task_name(self, name: str) -> None:
+        """Suggest the full name if the filter `--task` has only its last part, as in `charge` for `shop.charge`.
 
-        The App is already imported if the command needed it to find the database URL.
+        `relet enqueue` accepts such a name, but a filter would silently match nothing.
+        """
+        if "." in name:
+            return
+        known = stored_names(self.store)["task"] | {*self._loaded_tasks()}
+        full_names = sorted(task for task in known if task.endswith(f".{name}"))
+        if full_names and name not in known:
+            self._out.info(f"--task needs the task's full name. Did you mean {' or '.join(full_names)}?")
+
+    def _loaded_tasks(self) -> Mapping[str, Any]:
+        """Return the tasks of the user's App, without importing the App just for that purpose.
+
+        The result is empty unless the command needs the App anyway, for example to find the database URL.
         """
         if self._active_app is not None:
             return self._active_app.tasks
-        args = self._args
-        app = None if store_is_configured(args, Settings.load({"url": args.url, "app": args.app})) else self.app
+        app = self._app_of_settings()
         return {} if app is None else app.tasks
+
+    def _app_of_settings(self) -> App | None:
+        """Return the App from which the command takes its settings, or None if they do not come from an App."""
+        args = self._args
+        return None if store_is_configured(args, Settings.load({"url": args.url, "app": args.app})) else self.app
 
     @property
     def schedules_of_code(self) -> Mapping[str, object]:
@@ -157,11 +173,8 @@ class CommandHost(ExitStack):
         return Visitor(current_user(), Role.ADMIN, "cli")
 
     def print_store_url(self) -> None:
-        """Print the URL of the database that the command used.
-
-        Nothing is printed if the URL comes from the App's code, because it was already printed when the App was loaded.
-        """
-        if self.settings.source("url") != "code":
+        """Print the URL of the database that the command used, unless loading the user's App has already printed it."""
+        if self._app_of_settings() is None:
             self._out.info(f"store {self.settings.whole_url}")
 
     def perform(self, operation: Operation[T], /, **inputs: Any) -> T:
@@ -183,8 +196,8 @@ class CommandHost(ExitStack):
         """
         fields = operation.input_type.__struct_fields__
         flags = vars(self._args)
-        # `--for` is passed on as the input `until`, which accepts both durations and timestamps. Check here that it is
-        # a duration.
+        # The flag `--for` must be a duration, such as "2h".
+        # Check that here, because the operation's `until` field also accepts timestamps.
         if flags.get("span") is not None:
             to_us(flags["span"], name="--for")
             inputs["until"] = flags["span"]
@@ -233,15 +246,16 @@ class CommandHost(ExitStack):
         return perform(call, operation, convert_input(present, operation.input_type)), call.audit
 
     def _announce_time(self, field: str, text: str) -> None:
-        """Show the user the exact date and time that a flag such as `--until 2h` was understood as.
+        """Print the exact date and time that a flag such as `--until 2h` stands for, once per command.
 
-        It is printed only once per command. Raises UsageError if the time is in the past, unless it is a due time
-        from a script. The script may simply have run late, and the job should then be due at once.
+        Raises UsageError if that time is in the past. As an exception, a script may give a job a due time in the past.
+        The script may simply have run late, and the job should then be due at once.
         """
         if self._time_announced or is_now(text):
             return
         now = self.now
-        stdin = self._out.stdin  # It is None if the caller has closed it.
+        # stdin is None if the process was started with its standard input closed.
+        stdin = self._out.stdin
         is_script = getattr(self._args, "no_input", False) or not (stdin and stdin.isatty())
         parse = parse_future_time if is_script and field == "due" else require_future
         at = parse(text, now, name=f"--{field}")

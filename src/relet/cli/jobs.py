@@ -65,14 +65,14 @@ def run_action(name: str, host: CommandHost, args: Namespace, out: Output) -> in
             "its own process is killed. Any other job is abandoned: a thread keeps running, but its result is discarded"
         )
     if name == "snooze":
-        _point_to_skip(host, out, changes[:MAX_CHECKED_FOR_SLEEPS])
+        _warn_about_sleeping_flow(host, out, changes[:MAX_CHECKED_FOR_SLEEPS])
     return status
 
 
-def _point_to_skip(host: CommandHost, out: Output, changes: Sequence[Change]) -> None:
-    """After a snooze, warn the user if one of the jobs is a sleeping flow.
+def _warn_about_sleeping_flow(host: CommandHost, out: Output, changes: Sequence[Change]) -> None:
+    """After `relet jobs snooze`, warn the user if one of the jobs is a flow that is waiting in `flow.sleep`.
 
-    Changing the job's start time does not end its `flow.sleep`, so the warning shows the command that does.
+    Rescheduling the job does not end that sleep, so the warning suggests `relet flows skip`, which does.
     """
     for job_id in (change.id for change in changes if change.done):
         rows = host.store.insights.steps(as_uuid(job_id).bytes, only_open=True)
@@ -216,8 +216,7 @@ def _attempt_lines(attempts: list[AttemptInfo], usage: list[UsageEntry]) -> list
         head = f"{attempt.claim}: {attempt.outcome} on {attempt.worker or '?'} after {took}"
         spent = _spent(use for use in usage if use.claim == attempt.claim)
         head += f", {spent}" if spent else ""
-        # After an amount such as "5 tokens", use ";" and not ":". Secret redaction would treat "tokens:" as a label,
-        # and hide the next word.
+        # Avoid a colon after an amount. In "5 tokens: KeyError", the error would be redacted as a secret token.
         separator = ";" if spent else ":"
         lines.append(f"{head}{separator} {attempt.error}" if attempt.error else head)
         lines += [f"    {line}" for line in attempt.stack.splitlines()]

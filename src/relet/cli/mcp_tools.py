@@ -93,7 +93,10 @@ class Tools:
         Tool names have "_" instead of "." and "-", so that all model providers accept them.
         """
         if not offered:
-            raise UsageError("RELET_TOKEN does not permit any of the tools that --role and --scope select.")
+            raise UsageError(
+                "The MCP server has no tools to offer, because the API token in RELET_TOKEN does not permit any of the "
+                "tools that --role and --scope select. Change those flags, or use a token with more permissions."
+            )
 
     def call(self, name: str, arguments: Mapping[str, Any]) -> str:
         """Call a tool, and return its result as JSON with secrets redacted. Raises ReletError."""
@@ -173,10 +176,10 @@ async def serve(tools: Tools) -> None:
 def _check_scope(scope: str, role: Role) -> None:
     roles = [operation.role for operation in OPERATIONS if fnmatchcase(operation.name, scope)]
     if not roles:
-        close = nearest(scope, BY_NAME) or "jobs.*"
+        suggested_scope = nearest(scope, BY_NAME) or "jobs.*"
         raise UsageError(
-            f"--scope {scope!r} matches no operation. A scope selects tools by the names of Relet's API calls. Write "
-            f"one such as {close!r}."
+            f"--scope {scope!r} matches no operation. This flag chooses which of Relet's API operations are offered as "
+            f"MCP tools. Give a name or a pattern, such as {suggested_scope!r}."
         )
     if min(roles) > role:
         raise UsageError(

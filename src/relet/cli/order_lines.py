@@ -9,6 +9,7 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Iterator
 from functools import partial
+from shlex import quote
 
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
@@ -59,7 +60,7 @@ def run_ls(host: CommandHost, args: Namespace, out: Output) -> None:
     ]
     out.records("lines", page.lines, columns, "no line is blocked" if args.blocked else "there are no lines")
     if page.next is not None:
-        out.info(f"there may be more: --after {page.next}")
+        out.info(f"there may be more: --after {quote(page.next)}")
 
 
 def run_show(host: CommandHost, args: Namespace, out: Output) -> None:

@@ -26,6 +26,7 @@ class FlagGroup(Protocol):
     """An object to which flags can be added: a parser or an argument group."""
 
     def add_argument(self, *names: str, **options: Any) -> Any: ...
+    def set_defaults(self, **kwargs: Any) -> None: ...
 
 
 class Parser(argparse.ArgumentParser):
@@ -177,8 +178,8 @@ _SYNONYMS = {
 
 def _formatter(prog: str) -> argparse.HelpFormatter:
     """Create a help formatter that keeps epilogs verbatim, and fits the longest command beside its summary."""
-    # Pass the width explicitly to start faster. Otherwise argparse imports shutil to find it, even when no help is
-    # shown, because it creates a formatter for every flag.
+    # Pass the terminal's width explicitly, because argparse would slow down startup by importing shutil to find it.
+    # argparse creates a formatter for every flag, even when no help is shown.
     return argparse.RawDescriptionHelpFormatter(
         prog, max_help_position=30, width=(terminal_width(sys.stdout) or 80) - 2
     )

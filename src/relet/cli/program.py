@@ -82,8 +82,8 @@ def run(argv: Sequence[str] | None) -> int:
             if argv is None:
                 _freeze_imported_modules()
         status = _run_command(args)
-        # `gc.freeze` makes the exit faster, but frozen objects are not collected. So skip it if the user's App was
-        # imported, whose objects must be finalized as usual.
+        # `gc.freeze` makes the exit faster, but frozen objects are never collected.
+        # Skip it if the user's App was imported, so that the user's objects are finalized as usual.
         if argv is None and "relet.app.app" not in sys.modules:
             _freeze_imported_modules()
         return status
@@ -137,8 +137,7 @@ def _run_command(args: Namespace) -> int:
     out = Output.for_process(args)
     try:
         with warnings.catch_warnings():
-            # Hide the warning that this SQLite version can corrupt files. The commands `worker`, `status` and `doctor`
-            # report that themselves.
+            # Hide the warning about a faulty SQLite version. `worker`, `status` and `doctor` print their own.
             warnings.filterwarnings("ignore", "SQLite .* can corrupt", ReletWarning)
             status = _call_handler(args, out) or Exit.OK
         out.flush()
@@ -161,6 +160,8 @@ def _call_handler(args: Namespace, out: Output) -> int | None:
     from relet.cli.host import CommandHost
 
     with CommandHost(args, out) as host:
+        if getattr(args, "has_task_filter", False) and args.task:
+            host.warn_about_short_task_name(args.task)
         return args.run(host, args, out)
 
 

@@ -226,8 +226,10 @@ def run_trigger(host: CommandHost, args: Namespace, out: Output) -> None:
     operations = schedules.operations_for(args.kind)
     try:
         created = host.perform(operations.trigger, name=args.name, force=args.force)
-    except schedules.NotTriggered as error:
-        raise Refused(f"{error}{_trigger_advice(kind, host.perform(operations.show, name=args.name))}") from None
+    except schedules.NotTriggered as not_triggered_error:
+        raise Refused(
+            f"{not_triggered_error}{_trigger_advice(kind, host.perform(operations.show, name=args.name))}"
+        ) from None
     record = {kind.value: created.name, "job_id": created.job_id}
     out.record(record, lambda: iter([f"{created.job_id}  {out.safe_line(created.name)}"]))
 

@@ -17,11 +17,11 @@ from relet.job.why.schedule import explain_schedule
 from relet.operations import jobs
 from relet.operations.not_found import UnregisteredRoutine, look_up
 from relet.operations.short_ids import resolve_batch_id, resolve_job_id
+from relet.operations.stored_names import stored_names
 from relet.operations.why import why
 from relet.records.jobs import WhyJob
 from relet.records.output import to_output
 from relet.records.schedules import WhySchedule
-from relet.store.port.rows import JobFilter
 from relet.store.port.store import Store
 
 
@@ -63,7 +63,7 @@ def _explain_name(host: CommandHost, name: str) -> Mapping[str, Any] | None:
     """
     if (short := ShortId.parse(name)) and len(short.digits) >= SHOWN_DIGITS:
         return None
-    known = _known_names(host.store)
+    known = stored_names(host.store)
     tasks = [task for task in known["task"] if task.endswith(f".{name}")]
     noun = "queue" if name in known["queue"] else "task"
     name = tasks[0] if name not in known[noun] and len(tasks) == 1 else name
@@ -75,12 +75,6 @@ def _explain_name(host: CommandHost, name: str) -> Mapping[str, Any] | None:
     if not lines and name in known[noun]:
         lines = [f"No job of {noun} {name} is pending or running. See its jobs: relet jobs ls --{noun} {quote(name)}"]
     return {noun: name, "why": lines} if lines else None
-
-
-def _known_names(store: Store) -> dict[str, set[str]]:
-    rows = [*store.insights.run_stats_totals(), *store.insights.jobs(JobFilter())]
-    queues = {row.queue for row in rows} | {row.name for row in store.insights.queues(1)}
-    return {"queue": queues, "task": {row.task for row in rows}}
 
 
 def _explain_job(host: CommandHost, text: str) -> WhyJob:
@@ -100,7 +94,7 @@ def _explain_job(host: CommandHost, text: str) -> WhyJob:
 
 def _not_found_message(store: Store, text: str) -> str:
     schedules = {row.definition.name for row in store.insights.schedules()}
-    suggestion = closest_match(text, sorted(schedules.union(*_known_names(store).values())))
+    suggestion = closest_match(text, sorted(schedules.union(*stored_names(store).values())))
     hint = (
         f"Did you mean {suggestion!r}?" if suggestion else "See: relet routines ls; relet schedules ls; relet jobs ls"
     )

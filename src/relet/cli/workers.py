@@ -109,8 +109,8 @@ def configure_leases(parser: Parser) -> None:
 
 def run_leases(host: CommandHost, args: Namespace, out: Output) -> None:
     now = host.now
-    leases = host.perform(workers.leases, limit=min(args.limit, MAX_LEASES)).leases
-    rows = [lease for lease in leases if lease.expired or not args.expired]
+    leases = host.perform(workers.leases, limit=MAX_LEASES if args.expired else min(args.limit, MAX_LEASES)).leases
+    rows = [lease for lease in leases if lease.expired or not args.expired][: args.limit]
     columns = [
         Column("job", lambda lease: lease.job_id),
         Column("task", lambda lease: lease.task, flexible=True),
@@ -121,7 +121,7 @@ def run_leases(host: CommandHost, args: Namespace, out: Output) -> None:
         Column("lease", lambda lease: "lapsed" if lease.expired else ago(lease.locked_until, now), right=True),
         Column("progress", _progress, flexible=True),
     ]
-    out.records("leases", rows, columns, "no job is running")
+    out.records("leases", rows, columns, "found no lapsed lease" if args.expired else "no job is running")
     if not args.expired and any(lease.expired for lease in rows):
         out.info("some leases have lapsed; live workers requeue those jobs automatically, or run: relet recover")
 

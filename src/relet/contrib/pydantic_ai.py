@@ -47,9 +47,10 @@ __all__ = ["ReletDurability"]
 
 _DEFAULT_RETRY = Retry(outage=OUTAGE_ATTEMPTS)
 _ESCAPED = "$escaped"
-"""The dictionary key under which a step's result is saved if it contains a NUL character, as text from a PDF can.
+"""The dictionary key that marks a saved step result as escaped.
 
-Relet cannot store a raw NUL. Such a result is therefore converted to JSON text, which escapes the NUL.
+Relet cannot store NUL characters, which occur in text from PDFs, for example. A result that contains one is encoded as
+a JSON string and saved under this key.
 """
 _LONGEST_REQUESTED_WAIT_US = DAY
 _PERMANENT_ERRORS = (*durable.NON_RETRYABLE_ERRORS, exceptions.ModelRequestRejectedError)
@@ -109,8 +110,9 @@ class ReletDurability(durable.BaseDurabilityCapability[Any]):
         return None if flow is None else await flow.now(key=f"{self.name}/{run_id}")
 
     async def wrap_run(self, ctx: RunContext[Any], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
-        # A flow is suspended only when all its asyncio tasks are waiting in Relet. pydantic-ai runs this hook in an
-        # extra asyncio task that merely waits for the agent. Exclude that task, or the flow could never be suspended.
+        # A flow is suspended only when all its asyncio tasks are waiting in calls such as `flow.sleep`.
+        # pydantic-ai runs this hook in an extra asyncio task that merely waits for the agent.
+        # Tell Relet to ignore the current asyncio task, or the flow could never be suspended.
         mark_as_helper_task()
         return await super().wrap_run(ctx, handler=handler)
 
@@ -121,8 +123,8 @@ class ReletDurability(durable.BaseDurabilityCapability[Any]):
         request_context: ModelRequestContext,  # noqa: ARG002  pydantic-ai passes it by this name
         response: ModelResponse,
     ) -> ModelResponse:
-        # Report the tokens here only outside a flow. In a flow, the step that makes the model request reports them, so
-        # that they are not counted again when the flow resumes.
+        # In a flow, token usage is reported inside the step that calls the model.
+        # Reporting it here would count it again each time the flow resumes.
         if _current_flow() is None:
             _report_usage(response)
         return response
@@ -145,7 +147,7 @@ class _Numbering:
         self._branches = WeakKeyDictionary[AsyncFlow, str]()
 
     def next_number(self, flow: AsyncFlow, key: Hashable) -> int:
-        """Count one more occurrence of `key` in this flow and return its number, starting at 1."""
+        """Increment the flow's counter named `key`, and return the new value. The first call returns 1."""
         counts = self._counts.setdefault(flow, Counter())
         counts[key] += 1
         return counts[key]
@@ -161,8 +163,8 @@ class _Numbering:
         if self._branches.setdefault(flow, branch) != branch:
             raise UsageError(
                 f"Agent {agent!r} runs in several branches of this flow (concurrent asyncio tasks). When the flow "
-                "resumes, they may start in another order and get each other's saved results. Give each run a stable "
-                "id: agent.run(…, run_id=str(item.id))."
+                "resumes after a wait or a crash, the agent runs may start in another order and get each other's "
+                "saved results. Give each run a stable id: agent.run(…, run_id=str(item.id))."
             )
         return self.next_number(flow, agent)
 

@@ -92,9 +92,9 @@ def checked_dashboard(url: str) -> str:
     return _checked_url("dashboard address", url.strip()).partition("?")[0].rstrip("/").removesuffix(OVERVIEW_PATH)
 
 
-def _checked_url(noun: str, url: str) -> str:
-    if flaw := url_problem(url):
-        raise UsageError(f"The {noun} cannot be used: {flaw}.")
+def _checked_url(url_label: str, url: str) -> str:
+    if reason := url_problem(url):
+        raise UsageError(f"The {url_label} cannot be used: {reason}.")
     return url
 
 

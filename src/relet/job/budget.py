@@ -174,7 +174,7 @@ class BudgetOptions(TypedDict, total=False):
     closes: str | Sequence[str]
     """The queues to stop when the budget is used up. By default, this is the queue named in the option `queue`."""
     limit: str
-    """The name of a `Limit` to pause when the budget is used up, so that the jobs which use that limit do not start."""
+    """The name of a concurrency or rate `Limit`. Once the budget is spent, jobs with that limit do not start."""
     warn: Decimal | float | str
     """The fraction of the amount at which the event `budget.warned` is emitted. The default is 0.8."""
     on_exceeded: str
@@ -236,14 +236,15 @@ def _check_options(name: str, closes: Sequence[str], limit: str, per: str, on_ex
         )
     if not closes and not limit:
         raise UsageError(
-            f"budget {shown(name)} would not stop any job. Choose what it pauses when it is used up: "
-            "a queue (set queue= or closes=), or a shared limit (set limit=)."
+            f"budget {shown(name)} would not stop any job. Choose which jobs to pause when the budget is used up. For "
+            "the jobs of a queue, name the queue in queue= or closes=. For the jobs that share a Limit, name it in "
+            "limit=."
         )
     if per and closes:
         raise UsageError(
-            f"budget {shown(name)}: a per-tenant budget cannot close a queue, because that would stop the jobs of all "
-            "tenants. To stop only the tenant that overspends, first give the tasks a Limit whose key is the tenant. "
-            "Then name that Limit in the budget's limit= option."
+            f"budget {shown(name)}: a per-tenant budget cannot close a queue when it is used up, because that would "
+            "stop the jobs of all tenants. To stop only the tenant that overspends, give the tasks a Limit whose key "
+            "is the tenant. Pass its name as limit= to the budget."
         )
 
 

@@ -5,25 +5,33 @@ This is needed in processes that enqueue a task by its name and may not have its
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from enum import Enum
 from typing import Any, cast
 
 import msgspec
 
 from relet.job import payload, trailer
 from relet.job.payload import MAX_BYTES, encode_hook, refuse
-from relet.job.roundtrip import equal, find_difference, is_record
+from relet.job.roundtrip import equal, field_names, find_difference, is_record
+from relet.job.shapes import class_name
 from relet.job.type_hints import CheckLevel, decode_hook
+
+_CLASSES = "classes"
+"""The key, in the metadata of a stored event, of the names of the classes and enums from which its value was built."""
+_JSON_SCALARS = (str, int, float, bool, type(None))
+_ROUNDTRIP_ERRORS = (TypeError, ValueError, RecursionError, NameError, AttributeError)
 
 
 def encode_by_name(arguments: Mapping[str, Any], *, task: str, max_bytes: int = MAX_BYTES) -> str:
     """Encode a dictionary of arguments as a job's JSON payload, without needing the task's code.
 
-    The types are checked later, by the worker that has the code. That worker cannot notice if the JSON of a dataclass
-    or model has lost or changed a field, so such a value is refused here. Raises `PayloadError`.
+    The argument types are not checked until a worker runs the job. But if encoding would drop or change a field of a
+    dataclass or model, the worker could not notice that. This function therefore raises `PayloadError` for such a
+    value, as it does for any other invalid payload.
     """
     text = payload.encode_by_name(arguments, task=task, max_bytes=max_bytes)
-    # Only values that are not plain JSON, such as dataclasses, can lose fields and need a closer check.
+    # If the JSON round trip changed the arguments, check that no dataclass or model has lost a field.
     if not equal(msgspec.json.decode(text), arguments):
         for name, value in arguments.items():
             problem = _find_altered_record(value, name)
@@ -38,11 +46,59 @@ def encode_event(event: str, value: object, *, max_bytes: int) -> str:
     """Encode the value of an event as JSON, with the same checks as `encode_by_name`. Raises `PayloadError`."""
     subject = f"the value of event {event!r}"
     text = payload.encode(value, subject, max_bytes=max_bytes)
-    if equal(msgspec.json.decode(text), value) and not isinstance(value, trailer.Carrier):
+    classes = sorted({class_name(type(each)) for each in _instances(value, is_checked=False)})
+    if not classes and equal(msgspec.json.decode(text), value) and not isinstance(value, trailer.Carrier):
         return text
     if problem := _find_altered_record(value, ""):
         refuse(subject, *problem)
-    return trailer.attach(text, trailer.collect(value, with_bytes=True))
+    return trailer.attach(text, trailer.collect(value, with_bytes=True) | ({_CLASSES: classes} if classes else {}))
+
+
+def classes_in_event(text: str) -> list[str]:
+    """Return the names of the classes and enums from which the sender built the value of a stored event.
+
+    If the flow's own version of such a class lacks a field or a value, the sender runs another version of the code.
+    Plain data, such as the body of a webhook, has no classes, and may have any number of keys that the flow ignores.
+    """
+    return trailer.read(text).get(_CLASSES, [])
+
+
+def _instances(value: Any, *, is_checked: bool, parents: tuple[int, ...] = ()) -> Iterator[object]:
+    """Yield the enum members, dataclasses, models and named tuples in `value`, at any depth.
+
+    An instance that violates its own type hints is left out, because no version of the code would accept it.
+    `is_checked` is true inside an instance that has passed that check.
+    """
+    # A field that is excluded from the JSON may refer back to its parent.
+    if type(value) in _JSON_SCALARS or id(value) in parents:
+        return
+    members: Iterable[Any] = ()
+    if isinstance(value, Enum):
+        yield value
+    elif names := field_names(type(value)) or getattr(cast("type[object]", type(value)), "_fields", ()):
+        if is_checked or _fits_own_class(value):
+            yield value
+            is_checked = True
+            members = (getattr(value, name, None) for name in names)
+    elif isinstance(value, dict):
+        members = cast("dict[Any, Any]", value).values()
+    elif isinstance(value, list | tuple | set | frozenset):
+        members = cast("list[Any]", value)
+    for member in members:
+        yield from _instances(member, is_checked=is_checked, parents=(*parents, id(cast("object", value))))
+
+
+def _fits_own_class(value: Any) -> bool:
+    try:
+        _roundtrip(value)
+    except _ROUNDTRIP_ERRORS:
+        return False
+    return True
+
+
+def _roundtrip(value: Any) -> Any:
+    text = msgspec.json.encode(value, enc_hook=encode_hook)
+    return msgspec.json.decode(text, type=cast("type[Any]", type(value)), dec_hook=decode_hook)
 
 
 def _find_altered_record(value: Any, path: str) -> tuple[str, str] | None:
@@ -65,9 +121,7 @@ def _find_altered_record(value: Any, path: str) -> tuple[str, str] | None:
 
 def _check_record_roundtrip(value: Any, path: str) -> tuple[str, str] | None:
     try:
-        received = msgspec.json.decode(
-            msgspec.json.encode(value, enc_hook=encode_hook), type=cast("type[Any]", type(value)), dec_hook=decode_hook
-        )
-    except (TypeError, ValueError, RecursionError, NameError, AttributeError):
+        received = _roundtrip(value)
+    except _ROUNDTRIP_ERRORS:
         return None  # JSON cannot be decoded into this class, so the round trip cannot be checked.
     return find_difference(value, received, path, level=CheckLevel.VALUE)

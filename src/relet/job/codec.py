@@ -18,6 +18,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from copy import copy
+from decimal import Decimal
 from functools import partial
 from typing import Any, NoReturn, Union, get_args, get_origin
 
@@ -27,7 +28,9 @@ from msgspec import UNSET, Struct
 from relet.errors import DefinitionError, PayloadError
 from relet.job import trailer
 from relet.job.by_name import encode_by_name
+from relet.job.bytes_mismatch import ANY_VALUE, find_bytes_mismatch
 from relet.job.envelope import PREFIX, require_decrypted
+from relet.job.numbers import find_rounded_integer, with_quoted_decimals
 from relet.job.parameters import (
     CallPlan,
     arguments_struct,
@@ -44,12 +47,12 @@ from relet.job.payload import (
     encode,
     encode_hook,
     json_form,
+    json_hook,
     refuse,
     validate_payload,
 )
 from relet.job.roundtrip import Difference, equal, find_difference
-from relet.job.shapes import Shape, find_unknown_field, path_text, shape_of, with_whole_numbers
-from relet.job.textsafe import one_line
+from relet.job.shapes import Shape, has_kind, shape_of, with_whole_numbers
 from relet.job.type_hints import (
     CheckLevel,
     HintError,
@@ -60,6 +63,8 @@ from relet.job.type_hints import (
     required_checks,
     with_int64_bounds,
 )
+from relet.job.unknown_paths import EXTRA_KEYS, unknown_choice_path, unknown_path
+from relet.job.written_number import decode_exactly
 from relet.runtime.forksafe import cached_property
 
 UNHINTED_RESULT_CHECKS = 10
@@ -70,11 +75,6 @@ An example is a date, which comes back as a string. To save time, only the first
 STORED_UNCHANGED = "The stored value was not changed."
 
 _DECODE_ERRORS = (msgspec.DecodeError, ValueError, RecursionError)
-_EXTRA_KEYS = "extra_keys"
-"""Marks a stored result that already had more keys than the task's return type declares when it was written.
-
-These keys do not come from a newer version of the task, so readers may ignore them.
-"""
 _EXPECTED_FORMS = (
     ("datetime", "2030-01-31T09:00:00Z"),
     ("date", "2030-01-31"),
@@ -104,6 +104,8 @@ class Codec:
         self._untyped = [name for name, level in self._check_levels.items() if level is CheckLevel.JSON]
         self._has_details = any(need.details for need in needs.values())
         self._has_records = any(need.records for need in needs.values())
+        self._has_floats = any(need.floats for need in needs.values())
+        self._has_models = any(need.models for need in needs.values())
         self._sets = any(need.sets for need in needs.values())
         self._equality = min((need.equality for need in needs.values()), default=CheckLevel.CLASS)
         self._dump_modes = _dump_mode_count(needs.values())
@@ -137,8 +139,8 @@ class Codec:
         name = task or f"{function.__module__}.{getattr(function, '__qualname__', type(function).__qualname__)}"
         try:
             signature, result = hints_of(function)
-        except HintError as flaw:
-            raise DefinitionError(f"Task {name!r} cannot be declared: {flaw}.") from None
+        except HintError as type_hint_error:
+            raise DefinitionError(f"Task {name!r} cannot be declared: {type_hint_error}.") from None
         injected = injected_parameters(payload_signature(signature, skip_first, leave_out))
         stored = payload_signature(signature, skip_first, {*leave_out, *injected})
         return cls(name, stored, _result_hint(result), max_bytes, injected)
@@ -194,14 +196,31 @@ class Codec:
         """Decode the arguments that the caller passed into a dictionary by parameter name. Raises `PayloadError`."""
         return passed_arguments(self._decode_arguments(text, STORED_UNCHANGED))
 
-    def result_as_argument(self, result: str) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    def result_as_argument(self, result: str, source: Codec | None) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """Decode another task's stored result as this task's first argument. Raises `PayloadError`.
 
-        The parameter's class may have fewer fields than the result, so unknown fields are ignored.
+        The parameter's class may have fewer fields than the result, so unknown fields are ignored. `source` is the
+        other task's codec, if this process has its code.
         """
-        text = trailer.as_member(next(iter(self.signature.parameters), ""), require_decrypted(result, "The result"))
-        record = self._decode(self._decoder, text, self._arguments_label, None, trailer.read(text), STORED_UNCHANGED)
+        result = require_decrypted(result, "The result")
+        text = trailer.as_member(next(iter(self.signature.parameters), ""), result)
+        exact = self._exact_arguments(text)
+        record = self._decode(self._decoder, exact, self._arguments_label, None, trailer.read(text), STORED_UNCHANGED)
+        self._refuse_rounded_argument(text, STORED_UNCHANGED)
+        if source is not None:
+            self.check_input(source.result_shape, msgspec.json.decode(result), STORED_UNCHANGED)
         return self._plan.spread(record)
+
+    def check_input(self, result: Shape, value: Any = ANY_VALUE, consequence: str = NOTHING_WRITTEN) -> None:
+        """Raise `PayloadError` if another task's result would change between bytes and text as the first argument.
+
+        `result` describes the other task's return type hint. `value` is the result as plain JSON, if it exists yet.
+        """
+        if (first := self.input_parameter) is None:
+            return
+        if difference := find_bytes_mismatch(result, self._input_shape, first.name, value):
+            path, problem = difference
+            refuse(self._arguments_label, path, f"in the result that it takes, {problem}", consequence=consequence)
 
     @property
     def input_parameter(self) -> inspect.Parameter | None:
@@ -224,32 +243,54 @@ class Codec:
 
     def unknown_argument(self, text: str) -> str:
         """Return the path of a stored argument or field that this version of the task does not accept, or ""."""
-        return _unknown_path(self._shape, text)
+        return unknown_path(self._shape, text)
 
-    def unknown_result_field(self, text: str) -> str:
+    def unknown_result_field(self, text: str, classes: Collection[str] | None = None) -> str:
         """Return the path of a field in the stored result that this task's return type does not declare, or "".
 
-        Such a field shows that another version of the task wrote the result.
+        Such a field shows that another version of the task wrote the result. If `classes` is given, only the classes
+        with these names are checked.
         """
-        if not self._result.records or _EXTRA_KEYS in trailer.read(text):
-            return ""
-        return _unknown_path(self._result_shape, text)
+        return unknown_path(self.result_shape, text, classes) if self._result.records else ""
+
+    def unknown_argument_choice(self, text: str) -> str | None:
+        """Return the path of a stored argument that cannot be decoded because its enum or `Literal` lacks the value."""
+        return unknown_choice_path(self._shape, text)
+
+    def unknown_result_choice(self, text: str, classes: Collection[str] | None = None) -> str | None:
+        """Do the same as `unknown_argument_choice` for a result. The path is "" if the whole result is that value."""
+        return unknown_choice_path(self.result_shape, text, classes)
 
     @cached_property
     def _shape(self) -> Shape:
         return shape_of(self._record)
 
     @cached_property
-    def _result_shape(self) -> Shape:
+    def _input_shape(self) -> Shape:
+        return shape_of(self.input_parameter and self.input_parameter.annotation)
+
+    @cached_property
+    def result_shape(self) -> Shape:
+        """The JSON structure of the task's return type hint."""
         return shape_of(self._result_decoder.type)
 
-    def encode_result(self, value: Any) -> str:
-        """Encode the function's return value as JSON. Without a return type hint, it is later decoded as plain JSON
-        values.
+    @cached_property
+    def _takes_decimals(self) -> bool:
+        return has_kind(self._shape, Decimal)
 
-        Raises `PayloadError` if JSON cannot represent the value, or if the value does not match the hint. It also
-        raises if decoding by the hint would change the value or lose fields. In that case the error's `stored`
-        attribute holds the JSON.
+    @cached_property
+    def _returns_decimals(self) -> bool:
+        return has_kind(self.result_shape, Decimal)
+
+    def encode_result(self, value: Any) -> str:
+        """Encode the task's return value as JSON. If the task has no return type hint, readers get plain JSON values.
+
+        Raises `PayloadError` if:
+
+        - JSON cannot represent the value.
+        - The value does not match the return type hint.
+        - The value would change or lose fields when it is decoded again. The error's `stored` attribute then holds the
+          JSON.
         """
         if self._result.level is CheckLevel.PLAIN and not isinstance(value, bytes | bytearray | memoryview):
             text = encode(value, self._result_label, max_bytes=self.max_bytes, scalars=True)
@@ -276,8 +317,8 @@ class Codec:
             )
             if difference:
                 refuse(self._result_label, *difference, stored=text)
-        if needs.records and _unknown_path(self._result_shape, text):
-            details[_EXTRA_KEYS] = True
+        if needs.records and unknown_path(self.result_shape, text):
+            details[EXTRA_KEYS] = True
         return trailer.attach(text, details)
 
     def change_without_hint(self, value: Any, text: str) -> str:
@@ -295,19 +336,35 @@ class Codec:
         self._result_checks_left = 0
         return f"at {difference[0]}: {difference[1]}" if difference[0] else difference[1]
 
-    def decode_result(self, text: str) -> Any:
-        """Decode a stored result according to the function's return type hint. Raises `PayloadError`."""
+    def decode_result(self, text: str, *, is_new: bool = False) -> Any:
+        """Decode a stored result according to the function's return type hint. Raises `PayloadError`.
+
+        `is_new` says that the value comes from outside, and has not been accepted yet. An integer that a `float` hint
+        would round is then refused. A value that an older version has accepted must stay readable.
+        """
         if text.startswith(PREFIX):
             require_decrypted(text, "The result")
-        return self._decode(self._result_decoder, text, self._result_label, None, trailer.read(text), STORED_UNCHANGED)
+        return self._decode_result(text, STORED_UNCHANGED, is_new=is_new)
 
     def check_args(self, text: str) -> None:
         """Raise `PayloadError` unless the JSON arguments in `text` match the task's parameters."""
         self._decode_arguments(text, NOTHING_WRITTEN)
 
-    def check_result(self, text: str) -> None:
-        """Raise `PayloadError` unless the JSON result in `text` matches the task's return type hint."""
-        self._decode(self._result_decoder, text, self._result_label, None)
+    def checked_result(self, text: str) -> str:
+        """Return the text to store for a result that arrived as JSON, for example from a remote worker.
+
+        Raises `PayloadError` unless it matches the task's return type hint.
+        """
+        self._decode_result(text, NOTHING_WRITTEN, is_new=True)
+        return trailer.attach(text, {EXTRA_KEYS: True}) if self.unknown_result_field(text) else text
+
+    def _decode_result(self, text: str, consequence: str, *, is_new: bool) -> Any:
+        needs = self._result
+        exact = with_quoted_decimals(self.result_shape, text) if needs.models and self._returns_decimals else text
+        value = self._decode(self._result_decoder, exact, self._result_label, None, trailer.read(text), consequence)
+        if is_new and needs.floats and (difference := find_rounded_integer(self.result_shape, text)):
+            refuse(self._result_label, *difference, consequence=consequence)
+        return value
 
     @property
     def types(self) -> tuple[Any, Any]:
@@ -361,21 +418,26 @@ class Codec:
         """
         if self._has_records:
             self._refuse_unknown_field(text, consequence)
+        if self._has_floats:
+            self._refuse_rounded_argument(text, consequence)
+        exact = self._exact_arguments(text) if self._has_models else text
         if not text.endswith(trailer.END):
             try:
-                return self._decoder.decode(text)
+                return self._decoder.decode(exact)
             except _DECODE_ERRORS:
-                # Continue below, where `3.0` is also accepted as an integer and an error names the invalid argument.
+                # Fall back to slower decoding, which accepts `3.0` as an integer and names any invalid argument.
                 pass
-        details = trailer.read(text)
         with suppress(*_DECODE_ERRORS):
-            plain = msgspec.json.decode(text)
-            whole = with_whole_numbers(self._shape, plain)
-            # Use the re-encoded JSON only if a float such as 3.0 became an integer. Re-encoding can drop digits from
-            # long decimals.
-            if (changed := msgspec.json.encode(whole)) != msgspec.json.encode(plain):
-                text = changed.decode()
-        return self._decode(self._decoder, text, self._arguments_label, None, details, consequence)
+            whole = with_whole_numbers(self._shape, decode_exactly(exact))
+            exact = msgspec.json.encode(whole, enc_hook=json_hook).decode()
+        return self._decode(self._decoder, exact, self._arguments_label, None, trailer.read(text), consequence)
+
+    def _exact_arguments(self, text: str) -> str:
+        return with_quoted_decimals(self._shape, text) if self._has_models and self._takes_decimals else text
+
+    def _refuse_rounded_argument(self, text: str, consequence: str) -> None:
+        if difference := find_rounded_integer(self._shape, text):
+            refuse(self._arguments_label, *difference, consequence=consequence)
 
     def _refuse_unknown_field(self, text: str, consequence: str) -> None:
         if path := self.unknown_argument(text):
@@ -397,21 +459,13 @@ class Codec:
                 return decoder.decode(text)
             value = trailer.restore(decoder.decode(text), details)
         except _DECODE_ERRORS as error:
-            # Decoding failed. First check for a more specific cause, such as a NaN that was encoded as null.
+            # Look for a clearer error than the decoder's, such as that the original value contained a NaN.
             validate_payload(sent, subject)
             path, flaw = _path_and_problem(error)
             refuse(subject, path, flaw + _alias_advice(sent, path), consequence=consequence)
         if trailer.has_bytes(details) and (difference := _find_bytes_for_str(value, decoder.type, 0)):
             refuse(subject, *difference, consequence=consequence)
         return value
-
-
-def _unknown_path(shape: Shape, text: str) -> str:
-    try:
-        path = find_unknown_field(shape, msgspec.json.decode(text))
-    except _DECODE_ERRORS:
-        return ""  # The invalid JSON is reported later, when it is decoded.
-    return "" if path is None else one_line(path_text(path)) or '""'
 
 
 def _find_bytes_for_str(value: Any, hint: Any, dump_mode: int) -> Difference | None:
@@ -475,8 +529,8 @@ def _encode_in_first_valid_mode(mode_count: int, encode_in_mode: Callable[[int],
     for dump_mode in range(mode_count if mode_count > 1 else 0):
         with suppress(PayloadError):
             return encode_in_mode(dump_mode)
-    # Every mode failed, so encode with the first mode again to raise its error. Keeping that error from the loop would
-    # keep its stack frames in memory.
+    # Encode with the default options. If they already failed in the loop, this raises their error again.
+    # The loop does not save the error, because a saved exception keeps its stack frames in memory.
     return encode_in_mode(0)
 
 

@@ -56,10 +56,10 @@ class Cron(msgspec.Struct, frozen=True):
     """The five fields, separated by single spaces."""
     sim: CronSim
     hourly: bool
-    """Whether the cron expression matches all 24 hours of the day.
+    """Whether the cron expression matches all 24 hours of the day, as "15 * * * *" does.
 
-    When the clocks change for daylight saving, such a schedule simply continues to run every hour. Other schedules stay
-    tied to their local time of day.
+    Such a schedule keeps running every hour when daylight saving time starts or ends. Other schedules keep their local
+    time of day.
     """
     repeats: bool
     """Whether the schedule also runs in the repeated hour when the clocks go back at the end of daylight saving time.
@@ -155,10 +155,13 @@ def _check_field(text: str, field_index: int, field: re.Match[str]) -> None:
     """
     start = field.start()
     for term in field[0].split(","):
-        flaw = _term_problem(term, field_index)
-        if flaw:
-            name = _FIELDS[field_index][0]
-            raise UsageError(f"cron {shown(text)}: {name} {shown(term)} at character {start + 1} {flaw} {_EXAMPLE}")
+        what_is_wrong = _term_problem(term, field_index)
+        if what_is_wrong:
+            field_name = _FIELDS[field_index][0]
+            raise UsageError(
+                f"cron {shown(text)}: the {field_name} {shown(term)} at character {start + 1} {what_is_wrong} "
+                f"{_EXAMPLE}"
+            )
         start += len(term) + 1
 
 
@@ -182,7 +185,7 @@ def _term_problem(term: str, field_index: int) -> str | None:
 def _cronsim(fields: str, after: datetime) -> CronSim:
     """Return a cronsim iterator over the matching times. Raises ValueError.
 
-    The library is imported here because most programs never parse a cron expression.
+    The package cronsim is imported here because most programs never parse a cron expression.
     """
     from cronsim import CronSim, CronSimError
 

@@ -26,7 +26,11 @@ _EMBEDDED_ENVELOPE = r'(\{ "\$encrypted": ")?relet1\.([0-9a-f]{8})\.[\w=-]+(?: [
 
 
 def envelope(key_id: str, data: str, hashes: Iterable[str] = ()) -> str:
-    """Build the stored envelope from a key fingerprint, the encrypted data and the hashes of searchable arguments."""
+    """Build the JSON text in which an encrypted value is stored.
+
+    `key_id` is the fingerprint of the encryption key, and `data` is the ciphertext. `hashes` are hashes of job
+    arguments, which keep those arguments searchable.
+    """
     return f'{PREFIX}{key_id}.{" ".join((data, *hashes))}"}}'
 
 
@@ -43,7 +47,7 @@ def key_of(text: str | None) -> str | None:
 
 
 def needs_for(args: str, needs: Iterable[str]) -> tuple[str, ...]:
-    """Return a job's worker requirements (`needs`), updated so that its worker must be able to decrypt `args`."""
+    """Update a job's worker requirements, `needs`, so that only a worker that can decrypt `args` may claim the job."""
     others = [need for need in needs if not need.startswith(NEED)]
     key_id = key_of(args)
     return tuple(others if key_id is None else sorted([*others, NEED + key_id]))
@@ -58,8 +62,8 @@ def require_decrypted(text: str, what: str) -> str:
     """Return the text, or raise PayloadError if it is still encrypted. `what` names the value in the error message."""
     if (key_id := key_of(text)) is not None:
         raise PayloadError(
-            f"{what} cannot be read here, because it is encrypted with key {key_id}. Either that key is not among "
-            "RELET_KEYS, or your role may not use it, or the stored value is damaged. Nothing was changed. See which "
-            "keys are in use: relet keys ls"
+            f"{what} cannot be read. The value is encrypted with key {key_id}, and this process could not decrypt it. "
+            "Either that key is not among RELET_KEYS, or your role may not use it, or the stored value is damaged. "
+            "Nothing was changed. See which keys are in use: relet keys ls"
         )
     return text

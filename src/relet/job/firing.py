@@ -15,23 +15,23 @@ from relet.job.schedule import Mode, Schedule
 from relet.runtime.clock import SECOND
 
 RECHECK_DELAY_US = SECOND
-"""The delay before checking again whether a continuous (always-running) schedule needs a new run.
+"""How long to wait before checking again whether an always-running task (`continuous=True`) must be restarted.
 
-It prevents a busy loop if runs finish immediately.
+The delay prevents a busy loop if the task's jobs end immediately.
 """
 
 DUE = "due"
 KEPT_UP = "kept up"
-"""The reason recorded with a job that an always-running schedule created because it had too few runs going.
+"""The reason stored with a job that was created to keep an endless task (`continuous=True`) running.
 
 A job that was created because its scheduled time arrived has the reason `DUE` instead.
 """
 
 MAX_BACKFILL_SCAN = 10_000
-"""The maximum number of due times that one backfill call scans."""
+"""The maximum number of past scheduled times that one backfill call checks for missed runs."""
 
 BACKFILL_PREFIX = "made up for by "
-"""The start of the reason recorded with a backfill job. A user requests such a job to make up for a past due time."""
+"""The prefix of the reason stored with a backfill job, which a user requests to make up for a missed scheduled run."""
 
 
 class ScheduleProgress(NamedTuple):
@@ -42,7 +42,7 @@ class ScheduleProgress(NamedTuple):
     next_at: int | None
     """The time at which a worker should next check whether the schedule is due, or None if no check is planned."""
     pending_at: int | None = None
-    """The latest due time whose job has not been created yet, because other schedules must succeed first."""
+    """The scheduled time of the latest run that is due, but is waiting for other schedules to succeed first."""
     previous_at: int | None = None
     """The most recent due time for which the schedule created a job."""
     missed: int = 0
@@ -73,20 +73,22 @@ class ScheduleFacts(NamedTuple):
     closed: bool = False
     """Whether the schedule's queue refuses new jobs."""
     taken: frozenset[int] = frozenset()
-    """The due times for which the schedule already has a job, and must not create a second one.
+    """The scheduled times for which a job already exists, so that the schedule must not create a second one.
 
-    A user may have requested these jobs as a backfill. Or the clock was set back, so that times which were already
-    handled are in the future again. Those lie between now and `ScheduleProgress.settled_until`.
+    This happens in two cases:
+
+    - A user has already requested the job for that time, with a backfill.
+    - The clock was set back, so the same scheduled time arrives again.
     """
 
 
 class FiringPlan(NamedTuple):
-    """The result of checking a schedule: the due times that get a job, the skipped ones, and the progress to store."""
+    """The decision on which of a schedule's due runs to enqueue and which to skip, plus the schedule's new state."""
 
     fire: tuple[int, ...]
     """The due times to create a job for, in ascending order."""
     missed: int
-    """How many times the schedule was due without creating a job, between its previous job and the first new one."""
+    """The number of scheduled runs that were missed between the schedule's previous job and the next one."""
     passed: tuple[SkippedFiring, ...]
     progress: ScheduleProgress
 
@@ -97,7 +99,7 @@ class BackfillPlan(msgspec.Struct, frozen=True):
     fire: tuple[int, ...]
     """The due times to create a job for, in ascending order."""
     had: int
-    """The number of due times that the backfill skipped because they already had a job."""
+    """The number of past due times that the backfill skipped because they already had a job."""
     next_at: int | None
     """The time from which to continue the backfill, or None if it is complete."""
 
@@ -120,7 +122,7 @@ def initial_progress(schedule: Schedule, now: int) -> ScheduleProgress:
 
 
 def progress_from_now(schedule: Schedule, now: int) -> ScheduleProgress:
-    """Return the progress of a schedule that starts over at `now`, ignoring all earlier due times."""
+    """Return the state to store for a schedule that restarts at `now`, without making up for any earlier runs."""
     advanced = initial_progress(schedule, now)
     return advanced if schedule.rule is None else ScheduleProgress(now, schedule.rule.next_after(now))
 
@@ -130,9 +132,11 @@ def progress_after_change(
 ) -> ScheduleProgress:
     """Return when a schedule should next create jobs, after its definition has changed from `before` to `schedule`.
 
-    If the timing is the same in both definitions, `progress` is returned unchanged. Otherwise the schedule starts over
-    at `now`. If runs were overdue under the old timing, the latest still gets a job, which uses the new definition. The
-    earlier ones count as missed.
+    If the run times have not changed, `progress` is returned unchanged. Otherwise the new run times apply from `now`
+    on.
+
+    The schedule may have had overdue runs at the time of the change. Only the latest overdue run still gets a job,
+    which uses the new definition. The earlier ones count as missed.
     """
     if schedule.rule is None or before.rule is None or schedule.mode is Mode.CONTINUOUS:
         return progress_from_now(schedule, now)
@@ -160,8 +164,8 @@ def progress_after_zone_change(schedule: Schedule, progress: ScheduleProgress, n
     second = rule.next_after(first)
     if second is None or abs(first - progress.next_at) <= abs(second - progress.next_at):
         return progress._replace(next_at=first)
-    # The time zone's rules have changed, and the run that already took place now appears to be due at `first`. Skip
-    # that time, so that the job does not run twice.
+    # A change to the time zone's rules has moved an earlier run to the time `first`.
+    # That run has already happened, so do not repeat it.
     return progress._replace(settled_until=first, next_at=second) if first <= now else progress
 
 
@@ -175,12 +179,13 @@ def plan_firings(schedule: Schedule, progress: ScheduleProgress, facts: Schedule
     fire, missed, following = _find_due_times(schedule, progress, facts)
     pending = progress.pending_at
     if pending is not None and pending not in facts.taken.union(fire):
-        # A newer due time replaces the one that still waits for its job. Count the replaced time as missed only if it
-        # is in the past. If the clock was set back, that time will come again.
+        # An earlier run has not started yet, because it waits for other schedules to succeed.
+        # If a new run is due, it replaces that run.
+        # The replaced run counts as missed, unless a clock change has put its due time in the future.
         missed += bool(fire) and pending <= facts.now
         fire = fire or (pending,)
-    # A schedule that depends on other schedules runs only once after they have succeeded. So keep only its newest due
-    # time.
+    # If schedule B depends on schedule A, each success of A allows only one run of B.
+    # If several runs of B are due, keep the latest and count the rest as missed.
     if schedule.depends_on and fire:
         missed, fire = missed + len(fire) - 1, fire[-1:]
     advanced = progress._replace(settled_until=facts.now, next_at=following, pending_at=None, missed=missed)
@@ -223,23 +228,23 @@ def plan_backfill(schedule: Schedule, start_at: int, end_at: int, taken: Collect
 def _find_due_times(
     schedule: Schedule, progress: ScheduleProgress, facts: ScheduleFacts
 ) -> tuple[tuple[int, ...], int, int | None]:
-    """Return the due times to create jobs for, the number of missed due times so far, and the next due time."""
+    """Return (the scheduled times that need a job now, the total number of missed runs, the next scheduled time)."""
     if schedule.rule is None:
         return (), progress.missed, None
-    # If the clock was set back, due times that were already handled come again. Skip the ones that already have a job
-    # (`facts.taken`).
+    # Skip scheduled times that already have a job. They come up a second time if the clock was set back.
     due = schedule.rule.due(min(progress.settled_until, facts.now), facts.now)
     fire = tuple(at for at in due.fire if at not in facts.taken)
     others = facts.taken.difference(due.fire, (progress.pending_at,))
     left_out = sum(1 for at in others if at <= facts.now and is_due(schedule, at))
-    missed = max(0, progress.missed - _count_recurring_misses(schedule.rule, progress, facts))
+    missed = max(0, progress.missed - _count_misses_in_future(schedule.rule, progress, facts))
     return fire, missed + max(0, due.missed - left_out), due.next
 
 
-def _count_recurring_misses(rule: Recurrence, progress: ScheduleProgress, facts: ScheduleFacts) -> int:
-    """Count the schedule's missed runs that are in the future again, because the clock was set back.
+def _count_misses_in_future(rule: Recurrence, progress: ScheduleProgress, facts: ScheduleFacts) -> int:
+    """Count the runs that were recorded as missed, but whose times are now in the future because the clock was set
+    back.
 
-    These runs may still take place, so they should no longer count as missed.
+    The schedule may still start these runs, so they should no longer count as missed.
     """
     since = max(facts.now, progress.previous_at or 0)
     until = progress.settled_until
@@ -254,18 +259,19 @@ def _count_recurring_misses(rule: Recurrence, progress: ScheduleProgress, facts:
 def _apply_overlap_policy(
     schedule: Schedule, fire: tuple[int, ...], advanced: ScheduleProgress, facts: ScheduleFacts, *, catching_up: bool
 ) -> FiringPlan:
-    """Decide which of the due times in `fire` get a job, given the schedule's policy for overlapping runs.
+    """Decide which due runs of a schedule get a job, and which are skipped because an earlier run is unfinished.
 
-    The other due times are skipped. `catching_up` means that the times are overdue, because no worker checked the
-    schedule in time. In that case their jobs are created even if an earlier run is unfinished, and they wait for that
-    run.
+    `fire` lists the times of the due runs. Normally the schedule's `overlap` option decides.
+
+    `catching_up` means that the runs are overdue, because no worker checked the schedule in time. Overdue runs may wait
+    for the unfinished run, even with `overlap="skip"`.
     """
     allowed = len(fire)
     because = OVERLAP
     if facts.closed:
         allowed = 0
         because = CLOSED
-    # The overlap policy applies only while an earlier run is unfinished. Otherwise every due time gets a job.
+    # An earlier job of this schedule is unfinished, so its `overlap` option decides how many new jobs it may create.
     elif facts.live and schedule.overlap != "allow":
         may_queue = len(fire) if catching_up else int(schedule.overlap == "queue")
         allowed = max(0, 1 + may_queue - facts.live)
@@ -279,10 +285,10 @@ def _apply_overlap_policy(
 
 
 def _plan_continuous(schedule: Schedule, progress: ScheduleProgress, facts: ScheduleFacts) -> FiringPlan:
-    """Plan enough new jobs to bring an always-running schedule up to `replicas` concurrent runs.
+    """Plan new jobs for an always-running task (`continuous=True`) that has fewer than `schedule.replicas` jobs.
 
-    If the schedule had too few runs, also plan to check it again soon. That check is planned even if the queue
-    currently refuses new jobs.
+    If any jobs are missing, the schedule is checked again a second later. No jobs are planned while the task's queue is
+    closed to new jobs.
     """
     lacking = max(0, schedule.replicas - facts.live)
     fire: tuple[int, ...] = ()

@@ -11,7 +11,10 @@ from relet.job.outcome import Outcome
 MAX_ATTEMPTS = 3
 MAX_CRASHES = 3
 SOLO_SUSPICIONS = 2
-"""After this many workers have died while they had the job, it is run alone in a child process of its own."""
+"""Once this many workers have died while holding a job, Relet suspects that the job causes the crashes.
+
+From then on, the job runs alone in a separate child process.
+"""
 
 OnConflict = Literal["existing", "raise", "replace", "debounce"]
 
@@ -45,10 +48,10 @@ class Flag(IntFlag):
     NOTIFY = 128
     """The job has a webhook URL that is notified when it finishes."""
     MERGED = 256
-    """Several enqueue calls with the same unique key were merged into this job, each with its own parent jobs.
+    """The job was enqueued several times with the same unique key, and the calls named different dependencies.
 
-    Normally a job is skipped as soon as one of its parents fails. A merged job is skipped only if at least one parent
-    of every call has failed.
+    Normally one failed dependency cancels a job. This job is cancelled only if every call has a failed dependency. For
+    example, if one call said "after A" and another "after B", both A and B must fail.
     """
     FLOW = 512
     """The job is a flow (a resumable task) that has already stored the results of some steps.
@@ -57,14 +60,14 @@ class Flag(IntFlag):
     with the same queue and priority.
     """
     UNDO = 1024
-    """The job rolls back the completed steps of a flow (a multi-step job) if that flow fails or is cancelled.
+    """Marks an undo job, which reverses a flow's completed steps if the flow fails or is cancelled.
 
-    Purging jobs does not remove this job. It is deleted if the flow turns out to need no rollback.
+    A purge skips undo jobs. Relet deletes the undo job if its flow ends without needing it.
     """
     RESUMES = 2048
-    """The job is a flow (a resumable task) that is continuing after a wait. Its restart is exempt from rate limits.
+    """The job is a flow (a resumable task) that is continuing after a wait, so rate limits do not apply to it.
 
-    This flag is set or cleared each time that a run ends and the job is scheduled to run again.
+    The flag is set or cleared each time the job is rescheduled after a run.
     """
     ORDERED = 4096
     """The job has an order key, and jobs with the same order key run one at a time.
@@ -78,9 +81,12 @@ class ParentEnd(StrEnum):
 
     SUCCESS = "success"
     END = "end"
-    """The child runs after any outcome."""
+    """The dependent job runs once its parent has ended, whatever the outcome."""
     FAILURE = "failure"
-    """The parent must fail. A batch fails if one of its jobs is dead or was cancelled."""
+    """The child job runs only if its parent fails.
+
+    If the parent is a batch, one dead or cancelled job makes it count as failed.
+    """
 
 
 class After(NamedTuple):
@@ -107,9 +113,9 @@ class Fired(msgspec.Struct, frozen=True, array_like=True):
 
     schedule: str
     due_at: int
-    """The scheduled time for which the job was created.
+    """The time at which the schedule was due to run this job.
 
-    If the job has none, for example because a user triggered it, this is its creation time.
+    For an unscheduled run, such as a manual trigger, this is the time at which the job was created.
     """
     previous_at: int | None = None
     """The due time for which the schedule created its previous job."""
@@ -132,7 +138,10 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     expires_us: int | None = None
     """The job is cancelled if it has not started within this time."""
     deadline_us: int | None = None
-    """No attempt may continue past this time, after which the job becomes a dead letter."""
+    """The job's deadline, in microseconds after its enqueue.
+
+    No attempt may run past the deadline. An unfinished job then becomes a dead letter.
+    """
     max_attempts: int | None = None
     max_crashes: int | None = None
     unique: str | None = None
@@ -150,9 +159,9 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     fair: str | None = None
     """The tenant that the job belongs to when its queue is shared fairly among tenants."""
     admitted: tuple[str, ...] = ()
-    """Records which per-customer throttles have already allowed this job to start, so that it need not wait again.
+    """The ids of the throttles that have already let this job through, so that it does not wait for them twice.
 
-    Each entry is a `CustomerHold.ticket` from `relet.job.customer`.
+    A throttle is a rate limit that an operator puts on one customer's jobs. Its id is `CustomerHold.ticket`.
     """
     headers: dict[str, str] = {}
     """Values that `around_enqueue` hooks attached to the job when it was enqueued, such as a request id."""
@@ -161,19 +170,32 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     notify: str | None = None
     """A webhook URL that is notified when the job finishes."""
     lifted_us: int | None = None
-    """Lets a job run although its expiry or deadline has passed. It is set when an operator postpones or retries it.
+    """Keeps a job from expiring just because an operator has postponed or retried it.
 
-    The value is in microseconds after the enqueue. An expiry or deadline at or before that point is ignored, even if it
-    is the task's default.
+    The value is in microseconds since the job was enqueued. Any expiry or deadline up to that time is ignored, whether
+    it was set on the job or on its task. For example, if the value is two hours, a one-hour deadline no longer applies,
+    but a three-hour deadline still does.
+    """
+    original_expires_us: int | None = None
+    """The expiry that the job had before an operator removed it, by postponing or retrying the job.
+
+    If the job is later copied to run it again, the copy gets this expiry.
+    """
+    original_deadline_us: int | None = None
+    """The deadline that the job had before an operator removed it.
+
+    If the job is later copied to run it again, the copy gets this deadline.
     """
     backdated_us: int = 0
-    """An amount of time that is subtracted from the job's expiry and deadline.
+    """The time to subtract from this job's expiry and deadline, so that a copied job expires with the original.
 
-    A cancelled job is restored by enqueuing a copy. This value is then the original's age, so that the copy expires
-    when the original would have.
+    Such a copy is enqueued when an operator undoes a cancellation. For example, if the cancelled job was enqueued ten
+    minutes before its copy, this is ten minutes.
     """
     flow: str | None = None
-    """The id, in hexadecimal, of the flow (a multi-step job) that waits for this job's result."""
+    """The id, in hexadecimal, of the flow (a durable workflow) that waits for this job's result."""
+    discarded: bool = False
+    """True if this job's parent flow has started over and no longer needs the job. Such a job must not be retried."""
     order: str | None = None
     """The order key. Jobs with the same order key run one at a time, in the order in which their enqueues committed."""
     order_continues: bool = False
@@ -184,10 +206,10 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     A keyed hash of each such argument is stored with the job.
     """
     copied_by: str | None = None
-    """If a bulk action created this job as a copy of another job, the id of that bulk action in hexadecimal.
+    """The id, in hexadecimal, of the bulk action that created this job by copying another job.
 
-    It is set only if the job has a unique key. It is cleared when a later enqueue with that key replaces the job's
-    arguments.
+    Only jobs with a unique key have it. It lets the bulk action notice that two of its own copies have the same key. It
+    is cleared if a later enqueue with that key replaces the job's arguments.
     """
     false_starts: int = 0
     """The number of times that a worker took the job but returned it without calling its function.
@@ -195,15 +217,17 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     For example, a worker gives a claimed job back if its customer is paused or a circuit breaker has opened.
     """
     input: int | list[Any] | None = None
-    """In a chain, the indexes of the parent jobs whose results become this job's first argument.
+    """For a job in a chain, selects the earlier results that the job receives as its first argument.
 
-    See `relet.job.chain_input`.
+    Each number is an index into the job's list of parent jobs. See `relet.job.chain_input`.
     """
 
     def starts(self, claims: int) -> int:
-        """Return how many times the job's function was started, given how many times workers have taken the job.
+        """Return how many times the job's function was called, including calls that are still running or whose worker
+        died.
 
-        A run counts as started if it is still in progress or its worker died.
+        `claims` is how many times workers have claimed the job. It can be higher, because a worker may give a job back
+        without running it.
         """
         return max(0, claims - self.false_starts)
 
@@ -256,7 +280,7 @@ class NewJob(msgspec.Struct, frozen=True, gc=False):
     is_parent: bool = False
     """Whether another job in the same enqueue call depends on this one. The store sets this."""
     is_shared: bool = False
-    """Whether the job has no tenant, although its queue is one where tenants take turns. The store sets this."""
+    """True if the job names no tenant, although its queue uses fair scheduling between tenants. The store sets this."""
     rerun: bool = False
     """Whether the task must run with these arguments even if an existing job has the same unique key.
 
@@ -265,7 +289,10 @@ class NewJob(msgspec.Struct, frozen=True, gc=False):
     max_wait_us: int = 0
     """The longest time for which debouncing may postpone the job, measured from its enqueue. 0 means no limit."""
     expires_us: int | None = None
-    """The task's default expiry. It is used to check whether an existing job with the same unique key has expired."""
+    """The task's default for how long a job may wait to start before it expires.
+
+    Deduplication uses this to decide whether the existing job with the same unique key has expired.
+    """
     deadline_us: int | None = None
     decrypt: Callable[[str], str] | None = None
     """A function that decrypts `args`, set by the store when it encrypts them.
@@ -312,7 +339,7 @@ class Counters(NamedTuple):
     attempt: int = 0
     """The number of runs in which the function failed or the job's own child process died."""
     crashes: int = 0
-    """The number of runs in which the job killed a process in which it was running alone."""
+    """The number of times that a process died while this was the only job running in it."""
     suspicions: int = 0
     """The number of workers that died while they had this job.
 
@@ -357,9 +384,9 @@ class Claim(msgspec.Struct, frozen=True, gc=False):
     ready_at: int = 0
     """The time at which the job became ready, or 0 if that is unknown."""
     hold: Outcome | None = None
-    """If the job's customer is paused or throttled, the outcome that postpones the job. Otherwise None.
+    """Set if the job must not run now, because an operator has paused or throttled its customer's jobs.
 
-    The worker reports this outcome instead of running the job.
+    The worker then saves this outcome, which postpones the job.
     """
 
 

@@ -42,11 +42,11 @@ class _Field(msgspec.Struct, frozen=True):
     path: tuple[str, ...]
     default: object
     escaped: frozenset[str]
-    """The characters that separate fields in the key template. They are escaped if they occur in this field's value."""
+    """The separator characters to escape in this field's value, such as ":" for `shop` in "{shop}:{order}"."""
     suffix: str
     """The literal text that follows this field in the key template."""
     hashed: bool
-    """Whether the field is written as `{email:hash}`, so that the key contains a keyed hash instead of the value."""
+    """Whether the placeholder ends in `:hash`, as in `{email:hash}`. Its value is then hashed with a secret."""
 
 
 HashKey = Callable[[], str]
@@ -81,10 +81,11 @@ class KeyTemplate(msgspec.Struct, frozen=True):
             raise DefinitionError(f"task {task_name!r}: the key template {shown(text)} is invalid: {flaw}") from None
 
     def render(self, arguments: Mapping[str, object], hash_key: HashKey = str) -> str:
-        """Build the key for a call from its arguments by parameter name. Omitted arguments take their defaults.
+        """Fill in this key template, such as "order:{order_id}", with a call's arguments, given by parameter name.
 
-        Values may be text, integers, booleans, UUID, Decimal, dates, aware datetimes, enums and paths. A key longer
-        than 512 bytes is shortened to a prefix plus a digest of the whole key. Raises `UsageError`.
+        Omitted arguments take their defaults. Values may be text, integers, booleans, UUID, Decimal, dates, aware
+        datetimes, enums and paths. A key longer than 512 bytes is shortened to a prefix plus a digest of the whole key.
+        Raises `UsageError`.
         """
         if not self.fields:
             return self.prefix
@@ -103,10 +104,10 @@ class KeyTemplate(msgspec.Struct, frozen=True):
     def _value(self, field: _Field, arguments: Mapping[str, object]) -> str:
         try:
             return _canonical(_field_value(field, arguments))
-        except ValueError as flaw:
+        except ValueError as value_problem:
             raise UsageError(
-                f"task {self.task!r}: the template {shown(self.text)} cannot be filled in from the job's arguments, "
-                f"because {{{field.name}}} {flaw}. Nothing was written."
+                f"task {self.task!r}: {{{field.name}}} in the template {shown(self.text)} cannot be filled in, "
+                f"because {value_problem}. Nothing was written."
             ) from None
 
 
@@ -127,7 +128,7 @@ def hashed(value: object, hash_key: str) -> str:
         text = _canonical(value)
     except ValueError as flaw:
         raise UsageError(
-            f"The value cannot be hashed for use in a job's key, such as its unique key, because it {flaw}."
+            f"The value cannot be hashed for use in a job's key, such as its unique key, because {flaw}."
         ) from None
     return hmac.digest(hash_key.encode(), text.encode(errors="surrogatepass"), "sha256").hex()[:_DIGEST_CHARS]
 
@@ -153,7 +154,10 @@ def _parse(text: str, signature: inspect.Signature, task_name: str) -> KeyTempla
 
 
 def _split(pieces: list[tuple[str, str | None, str | None, str | None]]) -> tuple[str, list[str], list[str]]:
-    """Split a key template into its leading text, its fields as `name:format`, and the text after each field."""
+    """Split a parsed key template into its leading text, its fields as `name:format`, and the text after each field.
+
+    For example, "user-{id}.csv" becomes ("user-", ["id:"], [".csv"]).
+    """
     texts = [""]
     names = list[str]()
     for literal, name, spec, conversion in pieces:
@@ -200,7 +204,10 @@ def _check_path(name: str, path: tuple[str, ...], hint: object) -> None:
         if known is None:
             return
         if attribute not in known and not hasattr(hint, attribute):
-            raise ValueError(f"{{{name}}}: {getattr(hint, '__name__', hint)} has no attribute {attribute!r}")
+            raise ValueError(
+                f"the field {{{name}}} cannot be filled in, because the type {getattr(hint, '__name__', hint)} has no "
+                f"attribute {attribute!r}"
+            )
         hint = known.get(attribute)
     if _attributes(hint) is not None:
         raise ValueError(
@@ -237,7 +244,7 @@ def _field_value(field: _Field, arguments: Mapping[str, object]) -> object:
         else:
             value = getattr(value, name, _MISSING)
     if value is _MISSING:
-        raise ValueError("is missing from the task's arguments")
+        raise ValueError("the value is missing from the task's arguments")
     return value
 
 
@@ -257,13 +264,13 @@ def _canonical(value: Any) -> str:
     if isinstance(value, Decimal):
         return _decimal_text(value)
     if isinstance(value, int):
-        return str(int(value)) if value.bit_length() <= 64 else _refuse("is an integer of more than 64 bits")
+        return str(int(value)) if value.bit_length() <= 64 else _refuse("the value is an integer of more than 64 bits")
     if value is None or value == "":
-        return _refuse(f"is {value!r}, and all calls without it would share one key")
+        return _refuse(f"the value is {value!r}, and all calls without it would share one key")
     if isinstance(value, str | UUID | date | PurePath):
         return str(value)
     allowed = "text, integers, booleans, UUIDs, decimals, dates, enums and paths"
-    return _refuse(f"is a {type(value).__name__}; a key is made of {allowed}")
+    return _refuse(f"the value has the type {type(value).__name__}; a key is made of {allowed}")
 
 
 def _refuse(flaw: str) -> str:
@@ -272,13 +279,13 @@ def _refuse(flaw: str) -> str:
 
 def _utc_text(value: datetime) -> str:
     if value.utcoffset() is None:
-        raise ValueError("is a datetime without a time zone")
+        raise ValueError("the value is a datetime without a time zone")
     return value.astimezone(UTC).isoformat()
 
 
 def _decimal_text(value: Decimal) -> str:
     if not value.is_finite() or abs(value.adjusted()) > KEY_BYTES:
-        raise ValueError("is a Decimal that is not finite, or too large or too small")
+        raise ValueError("the value is a Decimal that is not finite, or too large or too small")
     text = format(value, "f")
     text = text.rstrip("0").rstrip(".") if "." in text else text
     return "0" if text == "-0" else text

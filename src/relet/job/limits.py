@@ -24,7 +24,7 @@ from relet.job.textsafe import shown
 from relet.runtime.clock import DAY, SECOND
 
 STEPS = 60
-"""The number of buckets into which a rate's window is divided."""
+"""The number of time buckets in which a rate limit counts job starts. For "50/min", each bucket is one second."""
 
 SHORTEST_US = SECOND // 100
 LONGEST_US = 366 * DAY
@@ -100,7 +100,7 @@ class LimitCapacity(NamedTuple):
     slots: int
     units: int
     next_at: int | None
-    """The time at which the rates allow the next start, or None if they allow one now."""
+    """The time at which the queue's rate limits allow the next job to start, or None if they allow one now."""
 
     @property
     def free(self) -> int:
@@ -115,7 +115,7 @@ class QueueLimit(NamedTuple):
     running: int
     """The number of running jobs in the queue."""
     by_session: dict[bytes, int]
-    """The number of the queue's jobs that each worker is running, by the id of the worker's registration."""
+    """The number of the queue's jobs that each worker is running, by worker id."""
     used: tuple[int, ...]
     """For each rate limit of the queue, the number of job starts counted in its current window."""
     next_at: int | None
@@ -235,15 +235,15 @@ def decode_rates(text: str) -> tuple[Rate, ...]:
 
 
 def is_in_window(rate: Rate, tally: LimitTally, now: int) -> bool:
-    """Return whether the time bucket `tally` is inside the rate limit's sliding window at time `now`.
+    """Return whether the job starts counted in `tally` are recent enough to count against the rate limit.
 
-    Buckets in the near future count too, because the clock may have been set back slightly.
+    Starts that are dated slightly after `now` count too, because the clock may have been set back.
     """
     return tally.window_us == rate.window_us and abs(tally.step - rate.step(now)) <= STEPS
 
 
 def used(rate: Rate, tallies: Iterable[LimitTally], now: int) -> int:
-    """Return the number of units used in the window that ends at `now`."""
+    """Return how much of the rate limit was used in the sliding window that ends at `now`."""
     return sum(tally.units for tally in tallies if is_in_window(rate, tally, now))
 
 
@@ -285,9 +285,9 @@ def queue_of(name: str) -> str | None:
 
 
 BLOCK = "block:"
-"""The name prefix of the limits that keep two schedules from running at the same time (the option `blocks`).
+"""The name prefix of the internal concurrency limits that implement the schedule option `blocks`.
 
-Such a limit always allows one job at a time, so it needs no stored configuration.
+That option keeps two schedules from running at the same time. The concurrency is always 1, so it is not stored.
 """
 
 LIMIT_BYTES = 128
@@ -308,10 +308,10 @@ ROUTINES = "routines:running"
 
 
 def default_rule(name: str) -> QueueRule | None:
-    """Return the settings to use for the limit `name` if the store has none for it.
+    """Return the default settings of the limit `name`, for use when the database has no settings for it.
 
-    Only the limits that keep two schedules from running together have built-in settings. For any other limit, return
-    None. That limit has not been declared yet, and lets no jobs start.
+    Only the limits that Relet creates to keep two schedules from overlapping have a default, which is one job at a
+    time. For any other limit the result is None, and its jobs wait until the limit is configured.
     """
     return QueueRule(concurrency=1) if name.startswith(BLOCK) else None
 
@@ -335,7 +335,7 @@ def weight_of(weight: object) -> int:
     """
     if not isinstance(weight, int) or isinstance(weight, bool) or not 1 <= weight <= MAX_WEIGHT:
         raise UsageError(
-            f"weight={weight!r}: a weight is a whole number from 1 to {MAX_WEIGHT:,}. Nothing was changed."
+            f"weight={weight!r}: a tenant's weight must be a whole number from 1 to {MAX_WEIGHT:,}. Nothing was changed."
         )
     return weight
 

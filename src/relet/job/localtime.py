@@ -51,7 +51,7 @@ def zone_of(name: str) -> tzinfo:
             return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
         pass
-    raise UsageError(f"tz {shown(name)}: {_unknown_zone_message(str(name))}")
+    raise UsageError(f"tz {shown(name)} cannot be used: {_unknown_zone_message(str(name))}")
 
 
 class Stretch(msgspec.Struct, frozen=True):
@@ -81,18 +81,19 @@ def stretches(zone: tzinfo, start: int, end: int) -> Iterator[Stretch]:
 
 
 class _Span(msgspec.Struct, frozen=True):
-    """A range of local times to search for matches of a cron expression, from `low` up to but excluding `top`.
+    """A range of local times with one UTC offset, in which to search for matches of a cron expression.
 
-    Every match in the range is a due time.
+    The range is `low <= time < top`.
     """
 
     low: int
     top: int
     offset: int
     gap_due_at: int | None
-    """The time of a replacement run, if the clocks went forward just before this range and skipped a scheduled time.
+    """The time of an extra run that replaces a run lost to daylight saving time, or None if no run was lost.
 
-    The replacement run is due at the first moment after the clock change. None means that no run was skipped.
+    For example, the clocks jump from 02:00 to 03:00, so a run scheduled for 02:30 never comes up. It takes place at
+    03:00 instead, which is the start of this range.
     """
 
 
@@ -129,9 +130,9 @@ class LocalTimes(msgspec.Struct, frozen=True):
         return sum(self.cron.count(span.low, span.top) + (span.gap_due_at is not None) for span in spans)
 
     def latest(self, number: int, until: int) -> tuple[int, ...]:
-        """Return the last `number` due times up to and including `until`. At least that many must exist.
+        """Return the schedule's last `number` due times, up to and including `until`. At least that many must exist.
 
-        A binary search with `count` finds the earliest of them.
+        A binary search finds how many minutes to look back.
         """
         reach = 1
         while self.count(until - reach * MINUTE, until) < number:
@@ -140,20 +141,20 @@ class LocalTimes(msgspec.Struct, frozen=True):
         return tuple(self.between(until - minutes_back * MINUTE, until))[-number:]
 
     def _not_due_before(self, at: int) -> int | None:
-        """Return a time, `at` or later, before which the cron expression is certainly not due.
+        """Return a time before which the schedule is certainly not due, or None if it is never due again after `at`.
 
-        This lets the search for the next due time skip years without a match. Return None if there is no further match.
-
-        The result allows for two effects of clock changes, which have never exceeded one day in any time zone. Local
-        time may go back by up to a day after `at`. A match may also be due up to a day earlier than the current UTC
-        offset implies.
+        The exact search for the next due time starts there, and so can skip years without a match. The estimate ignores
+        clock changes in the time zone. It is early enough to allow for a change of one day, the largest there has been.
         """
         offset = offset_at(self.zone, at)
         local = next(self.cron.matches_from(at + offset - DAY), None)
         return None if local is None else max(at, local - offset - 2 * DAY)
 
     def _spans(self, after: int, until: int) -> Iterator[_Span]:
-        """Yield the ranges of local time to search for due times after `after`, up to and including `until`."""
+        """Yield the ranges of local time in which to look for matches of the cron expression.
+
+        The search covers `after < time <= until`. Each range has a single UTC offset.
+        """
         start = after + 1
         end = until + 1
         local_seen_until = max(each.end + each.offset for each in stretches(self.zone, start - DAY, start))
@@ -165,10 +166,10 @@ class LocalTimes(msgspec.Struct, frozen=True):
             local_seen_until = max(local_seen_until, top)
 
     def _gap_skipped_a_match(self, local_seen_until: int, low: int) -> bool:
-        """Return whether a replacement run is needed because the clocks went forward past a time that the cron matches.
+        """Return whether a cron schedule must make up for a run that it missed when the clocks went forward.
 
-        The replacement runs at the first moment after the clock change. It is not needed if that moment matches the
-        expression too, because the schedule then runs anyway.
+        For example, if the clocks jump from 02:00 to 03:00, a 02:30 run takes place at 03:00. No extra run is needed if
+        the schedule runs at 03:00 anyway.
         """
         if low <= local_seen_until or self.cron.hourly:
             return False

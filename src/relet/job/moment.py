@@ -39,7 +39,10 @@ def to_at(when: datetime, *, name: str) -> int:
 def from_at(at: int) -> datetime:
     """Convert microseconds since the Unix epoch to a UTC datetime. Raises `UsageError` outside of 1970 to 9999."""
     if not 0 <= at <= LAST_AT:
-        raise UsageError(f"{at} microseconds since 1970 is outside of the years 1970 to 9999 (UTC).")
+        raise UsageError(
+            f"The timestamp {at} (in microseconds) cannot be converted to a date, because it is outside of the years "
+            "1970 to 9999 (UTC)."
+        )
     return _EPOCH + timedelta(microseconds=at)
 
 
@@ -65,7 +68,10 @@ def span_or_at(when: datetime | Duration, *, name: str) -> tuple[int, int | None
 
 
 def end_of_wait(when: datetime | Duration, *, name: str) -> tuple[int, int | None]:
-    """Parse the duration or time at which a wait ends. Like `span_or_at`, but a negative duration means no wait."""
+    """Parse the end of a wait. Return `(microseconds, None)` for a duration, or `(0, timestamp)` for a date.
+
+    Unlike `span_or_at`, this treats a negative duration as zero.
+    """
     seconds = when.total_seconds() if isinstance(when, timedelta) else when
     return (0, None) if isinstance(seconds, (int, float)) and seconds < 0 else span_or_at(when, name=name)
 

@@ -47,7 +47,7 @@ def task_name(text: str) -> str:
 
 
 def breaker_name(text: str) -> str:
-    """Validate and return the name of a circuit breaker that wraps calls inside a task. Raises `UsageError`."""
+    """Validate and return the name that a user has chosen for a circuit breaker. Raises `UsageError`."""
     return checked_name("breaker name", text, BREAKER_BYTES)
 
 
@@ -70,9 +70,9 @@ def character_problem(char: str) -> str | None:
 
 def checked_name(kind: str, text: str, limit: int) -> str:
     """Validate and return a name of at most `limit` bytes. Raises `UsageError`, whose message begins with `kind`."""
-    flaw = None if _is_plain(text, limit) else _name_problem(text, limit)
-    if flaw:
-        raise UsageError(f"{kind} {shown(text)} is not valid: {flaw}.")
+    name_problem = None if _is_plain(text, limit) else _name_problem(text, limit)
+    if name_problem:
+        raise UsageError(f"{kind} {shown(text)} is not valid: {name_problem}.")
     return text
 
 

@@ -1,4 +1,4 @@
-"""Give a job back to its queue if it has an argument or field that this worker's code does not know.
+"""Give a job back to its queue if it has an argument, field or enum value that this worker's code does not know.
 
 During a rolling deploy, old workers take jobs that new code has enqueued. Running such a job would drop a value, and
 failing it would lose the work. The old worker therefore requeues the job for a worker with newer code.
@@ -9,7 +9,10 @@ because the newer worker may never come.
 
 from __future__ import annotations
 
-from relet.job.job import Counters
+from collections.abc import Collection
+
+from relet.job.codec import Codec
+from relet.job.job import Claim, Flag
 from relet.job.outcome import Ended, Outcome
 from relet.job.textsafe import clip, storable
 from relet.runtime.clock import SECOND
@@ -29,15 +32,45 @@ The delays double from one second to `_MAX_DELAY_US`, and add up to an hour.
 _PATH_CHARS = 200
 
 
-def leave_to_newer_code(counters: Counters, unknown: str, *, started: bool) -> Outcome | None:
-    """Return the outcome that requeues a job for a worker with newer code, or None if it has waited long enough.
+def leave_to_newer_code(claim: Claim, unknown: str, *, started: bool) -> Outcome | None:
+    """Return an outcome that requeues a job, so that a worker with newer code can run it.
 
-    `unknown` names what this worker's code lacks, such as "the argument mail.dry_run".
+    Return None if the job has been requeued too often. `unknown` describes what this worker does not recognize, such as
+    "the argument mail.dry_run". Only a flow may have `started`, because only a flow can continue where it stopped.
     """
+    counters = claim.counters
     if counters.releases >= _MAX_RELEASES:
         return None
     reason = (
         f"{WAITS_FOR_NEWER_CODE} for up to an hour, because the last worker did not know {clip(unknown, _PATH_CHARS)}"
     )
     delay_us = min(SECOND << counters.releases, _MAX_DELAY_US)
-    return Outcome(Ended.SNOOZE, error=storable(reason), delay_us=delay_us, started=started, is_release=True)
+    # A flow that has started has been counted against its rate limits, and must not be counted again.
+    resumes = started or bool(claim.flags & Flag.RESUMES)
+    return Outcome(
+        Ended.SNOOZE, error=storable(reason), delay_us=delay_us, started=started, is_release=True, resumes=resumes
+    )
+
+
+def unknown_in_arguments(codec: Codec, text: str) -> str:
+    """Describe what this code does not know in stored arguments that it has failed to decode, or return ""."""
+    if path := codec.unknown_argument(text):
+        return f"the argument {path}"
+    return f"the value of the argument {path}" if (path := codec.unknown_argument_choice(text)) else ""
+
+
+def unknown_in_result(codec: Codec, text: str, subject: str, classes: Collection[str] | None = None) -> str:
+    """Describe the field or enum value of a stored result or event that this code does not know, or return "".
+
+    `subject` names the whole value, as in "the result of plan". If `classes` is given, only the classes with these names
+    are checked.
+    """
+    if path := codec.unknown_result_field(text, classes):
+        return f"the field {path} in {subject}"
+    if (path := codec.unknown_result_choice(text, classes)) is None:
+        return ""
+    try:
+        codec.decode_result(text)
+    except Exception:  # noqa: BLE001  constructors of the user's types may raise anything
+        return f"the value of {path} in {subject}" if path else subject
+    return ""

@@ -6,7 +6,7 @@
 
 Dictionaries keep their order. Sets are sorted if a type hint declares them, and the JSON is not indented, so the same
 call produces the same text in every process. External text is parsed by `parse_json`, which also refuses duplicate
-keys.
+keys, and keeps the digits of numbers (`relet.job.written_number`).
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ import msgspec
 
 from relet.errors import PayloadError
 from relet.job.textsafe import one_line, shown
+from relet.job.written_number import WrittenNumber, parse_number
 
 MAX_BYTES = 256 * 1024
 MAX_DEPTH = 100
@@ -47,8 +48,8 @@ def refuse(
 ) -> NoReturn:
     """Raise a `PayloadError` that names the payload, the path within it, the problem and the consequence."""
     path = one_line(path if len(path) <= _PATH_CHARS else f"{path[:_PATH_CHARS]}…")
-    where = f", at {path}" if path else ""
-    raise PayloadError(f"{subject}{where}: {problem}. {consequence}", path=path, stored=stored)
+    at_path = f", at {path}" if path else ""
+    raise PayloadError(f"{subject}{at_path}: {problem}. {consequence}", path=path, stored=stored)
 
 
 DUMP_MODES: tuple[Mapping[str, bool], ...] = (
@@ -70,7 +71,7 @@ def encode_hook(value: Any, dump_mode: int = 0) -> Any:
     """Convert a value that msgspec cannot encode by itself. This is the encoder's `enc_hook`. Raises `TypeError`."""
     if isinstance(value, PurePath):
         return str(value)
-    # msgspec encodes `str` itself, so this is a subclass, such as a template engine's safe string.
+    # Convert a subclass of `str`, such as a template engine's safe string. msgspec encodes only plain `str` itself.
     if isinstance(value, str):
         return value.encode(errors="surrogatepass").decode(errors="surrogatepass")
     if isinstance(value, float):
@@ -84,19 +85,24 @@ def encode_hook(value: Any, dump_mode: int = 0) -> Any:
     return value.model_dump(mode="json", **DUMP_MODES[dump_mode])
 
 
+def json_hook(value: Any, dump_mode: int = 0) -> Any:
+    """Convert a value like `encode_hook`, but keep the digits of a parsed number. This suits only JSON encoders."""
+    return value.as_json() if isinstance(value, WrittenNumber) else encode_hook(value, dump_mode)
+
+
 def has_nanoseconds(value: object) -> bool:
-    """Return whether a time value of pandas is more precise than the standard library's classes."""
+    """Return whether a pandas `Timestamp` or `Timedelta` has nanoseconds, which Python's own types cannot hold."""
     return bool(getattr(value, "nanosecond", 0) or getattr(value, "nanoseconds", 0))
 
 
 def _standard_time_value(value: Any) -> Any:
     """Convert a date or time subclass, such as those of pandas and freezegun, to the standard library's own class."""
     if value != value:  # Only pandas.NaT ("not a time") is unequal to itself.
-        raise TypeError(f"{value} is not a point in time; pass None instead")
+        raise TypeError(f"pandas' missing value {value} is not a point in time; pass None instead")
     if has_nanoseconds(value):
         raise TypeError(NANOSECONDS_LOST)
-    # Take the base class from the value's own class, because freezegun replaces the `datetime` classes that this module
-    # has imported.
+    # freezegun may have replaced the imported `datetime` classes with fakes.
+    # Find the real class among the value's base classes.
     base: Any = next(cls for cls in type(value).__mro__ if cls.__module__ == "datetime")
     if base.__name__ == "timedelta":
         return base(value.days, value.seconds, value.microseconds)
@@ -119,16 +125,18 @@ def json_form(value: Any) -> Any:
         return value
 
 
-_ENCODERS = tuple(msgspec.json.Encoder(enc_hook=partial(encode_hook, dump_mode=way)) for way in range(len(DUMP_MODES)))
+_ENCODERS = tuple(msgspec.json.Encoder(enc_hook=partial(json_hook, dump_mode=way)) for way in range(len(DUMP_MODES)))
 
 
 def encode(
     value: object, subject: str, *, max_bytes: int, scalars: bool = False, sets: bool = False, dump_mode: int = 0
 ) -> str:
-    """Validate `value` and encode it as JSON. Raises `PayloadError`, whose message begins with `subject`.
+    """Validate `value` and encode it as JSON. Raises `PayloadError`.
 
-    With `scalars`, the caller guarantees that no member is a container, a datetime or an integer of more than 64 bits.
-    `sets` indicates that the value may contain sets to sort. `dump_mode` is an index into `DUMP_MODES`.
+    - `subject`: what the value is called at the start of an error message.
+    - `scalars`: skip some checks. The value must contain no nested container, datetime or integer of more than 64 bits.
+    - `sets`: sort any sets in the value.
+    - `dump_mode`: which options to use for pydantic models, as an index into `DUMP_MODES`.
     """
     try:
         raw = _ENCODERS[dump_mode].encode(_sorted_sets(value, dump_mode) if sets else value)
@@ -165,7 +173,9 @@ def parse_json(text: str | bytes, subject: str) -> Any:
     try:
         # For bytes, `loads` detects the encoding itself.
         plain = text.removeprefix("\ufeff") if isinstance(text, str) else text
-        value = json.loads(plain, object_pairs_hook=_dict_without_duplicates, parse_constant=_reject_constant)
+        value = json.loads(
+            plain, object_pairs_hook=_dict_without_duplicates, parse_float=parse_number, parse_constant=_reject_constant
+        )
     except RecursionError:
         refuse(subject, "", f"it is nested deeper than {MAX_DEPTH} levels")
     except ValueError as error:
@@ -196,7 +206,7 @@ def parse_argument_text(text: str, name: str, signature: Signature | None) -> An
 
 
 def _fits(value: object, hint: Any) -> bool:
-    """Return whether a plain JSON value can be decoded by a type hint."""
+    """Return whether a plain JSON value can be converted to the type `hint`."""
 
     def path_only(cls: Any, given: object) -> object:
         if not issubclass(cls, PurePath):
@@ -211,7 +221,7 @@ def _fits(value: object, hint: Any) -> bool:
 
 
 def validate_payload(value: object, subject: str) -> None:
-    """Check every part of a value against the payload rules. Raises `PayloadError` for the first violation."""
+    """Raise `PayloadError` if any part of a value cannot be stored as JSON, for example NaN or a NUL character."""
     try:
         plain = msgspec.to_builtins(value, builtin_types=_DATETIMES, str_keys=True, enc_hook=encode_hook)
     except RecursionError:
@@ -224,7 +234,10 @@ def validate_payload(value: object, subject: str) -> None:
 
 
 def find_violation(value: object, path: str = "", depth: int = 0) -> tuple[str, str] | None:
-    """Return the path and the description of the first payload rule violation in a built-in value, or None."""
+    """Find the first part of a value that Relet cannot store as JSON, such as NaN or a NUL character.
+
+    `value` must consist of built-in types. Returns that part's path and a description of the problem, or None.
+    """
     if isinstance(value, dict | list | tuple):
         if depth >= MAX_DEPTH:
             return path, f"it is nested deeper than {MAX_DEPTH} levels"
@@ -250,10 +263,10 @@ def _sorted_sets(value: object, dump_mode: int) -> object:
 
 
 def _sets_by_text(value: Any, built: Any) -> object:
-    """Return `built` with the members of each set sorted by their JSON text.
+    """Sort the lists that were made from sets, so that a set is always encoded in the same order.
 
-    `built` is `value` converted to plain lists and dictionaries. The original `value` shows which of the lists were
-    sets.
+    `value` is the original object, and `built` is its conversion to plain lists and dicts. Returns a copy of `built` in
+    which the members of each former set are sorted by their JSON text.
     """
     if isinstance(built, dict):
         named = cast("dict[str, Any]", built)
@@ -267,9 +280,9 @@ def _sets_by_text(value: Any, built: Any) -> object:
 
 
 def _members(value: Any, written: Mapping[str, Any]) -> list[Any]:
-    """Return the values of a dictionary, or the field values of an object, in the order of their JSON keys.
+    """Return the values in a dictionary or object, in the order in which they appear in its JSON.
 
-    `written` is `value` converted to a plain dictionary for JSON encoding, and supplies that order.
+    `written` is that JSON, as a plain dictionary.
     """
     if isinstance(value, dict):
         return list(cast("dict[Any, Any]", value).values())

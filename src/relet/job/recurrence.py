@@ -32,12 +32,12 @@ _UNITS = ((DAY, "day"), (HOUR, "hour"), (MINUTE, "minute"), (SECOND, "second"), 
 
 
 class Due(msgspec.Struct, frozen=True):
-    """The due times of a recurrence rule that should get a job now, and its next due time."""
+    """The result of checking a schedule: which runs to enqueue now, and when the next run is due."""
 
     fire: tuple[int, ...]
     """The due times to create a job for, in ascending order."""
     missed: int
-    """The number of past due times that get no job. They are not included in `fire`."""
+    """The number of scheduled runs that were missed and will not be made up."""
     next: int | None
     """The next due time, or None if there is none."""
 
@@ -73,8 +73,8 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             )
         if not 0 <= self.anchor_at <= LAST_AT:
             raise UsageError(
-                f"The time from which the schedule counts its interval (anchor={shown(self.anchor_at)}) is outside of "
-                "the years 1970 to 9999 (UTC)."
+                f"anchor={shown(self.anchor_at)} is outside of the years 1970 to 9999 (UTC). The schedule counts its "
+                "intervals from this time. Choose a time within those years."
             )
         self._check_policies()
 
@@ -193,16 +193,16 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if not 0 <= self.jitter_us <= longest:
             limit = "the interval" if self.every_us else "a day"
             raise UsageError(
-                f"jitter={_format_duration(self.jitter_us)} is not between 0 and {limit}, which is "
-                f"{format_us(longest)}. The jitter is the longest random delay before each run."
+                f"jitter={_format_duration(self.jitter_us)} is out of range. The jitter delays each run by a random "
+                f"time, and cannot be negative or longer than {limit}. Use a value from 0 to {format_us(longest)}."
             )
 
 
 class Interval(msgspec.Struct, frozen=True):
     """The due times of a schedule that repeats every `every_us` microseconds, counted from `anchor_at`.
 
-    `anchor_at` is the schedule's creation time. There are also due times before it. These matter if the clock was fast
-    when the schedule was created, and was later set back.
+    `anchor_at` is the schedule's creation time. There are due times before it too, in case the clock was wrong at
+    creation. For example, if the clock was a day ahead and is then corrected, the schedule does not stop for a day.
     """
 
     every_us: int

@@ -58,7 +58,7 @@ class Retry:
                 f"Retry(backoff={self.backoff!r}) is not valid. Use 'exp', 'fixed', 'linear', a list or a function."
             )
         if not isinstance(self.backoff, str) and not callable(self.backoff) and not self.backoff:
-            raise DefinitionError("Retry(backoff=[]): the list of waits is empty; give at least one wait.")
+            raise DefinitionError("Retry(backoff=[]) is not valid. List at least one delay between attempts.")
         object.__setattr__(self, "_waits", self._parse_waits())
 
     def _parse_waits(self) -> tuple[int, int, tuple[int, ...]]:

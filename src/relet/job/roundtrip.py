@@ -55,7 +55,7 @@ def find_difference(
             path,
             f"{_a_type(sent)} needs a type hint on its parameter; without one only JSON values are allowed",
         )
-    if change := _hidden_change(sent, received):
+    if change := _describe_data_loss(sent, received):
         return path, change
     if isinstance(received, dict):
         return _dict_difference(sent, cast("dict[Any, Any]", received), path, level)
@@ -71,13 +71,13 @@ def find_difference(
     return None
 
 
-def _hidden_change(sent: Any, received: Any) -> str:
-    """Describe a loss of data between a value and its decoded JSON, or return "" if there is none.
+def _describe_data_loss(sent: Any, received: Any) -> str:
+    """Describe what a value lost in a JSON round trip, or return "" if no loss is found.
 
-    These losses are refused at every level of strictness. An example is an integer that was rounded to a float.
+    For example, a large integer may have been rounded to a float. Such a loss is an error at every level of strictness.
     """
     if type(received) is float and isinstance(sent, int) and sent != received:
-        return f"the integer {sent} would be rounded to a float; use int or Decimal in the type hint"
+        return rounding_message(sent)
     if isinstance(received, date | timedelta) and has_nanoseconds(sent) and not has_nanoseconds(received):
         return NANOSECONDS_LOST
     if isinstance(sent, time) and isinstance(received, time) and sent.tzinfo and not received.tzinfo:
@@ -90,6 +90,11 @@ def _hidden_change(sent: Any, received: Any) -> str:
     return ""
 
 
+def rounding_message(number: int) -> str:
+    """Describe the problem of an integer that is too long for a `float` hint."""
+    return f"the integer {number} would be rounded to a float; use int or Decimal in the type hint"
+
+
 def _renamed_values(sent: Any, received: Any) -> str:
     same_names = all(one == other for one, other in zip(sent._fields, received._fields, strict=False))
     ending = "" if same_names else ", with its values under other names"
@@ -97,9 +102,10 @@ def _renamed_values(sent: Any, received: Any) -> str:
 
 
 def _is_other_class(sent: Any, received: Any) -> bool:
-    """Return whether decoding turned one user-defined type, such as a dataclass or an enum, into another.
+    """Return whether a JSON round trip changed a value's class, for example from one dataclass or enum to another.
 
-    Decoding into a base class of `sent` does not count.
+    `sent` is the class before, and `received` is the class after. Only user-defined classes are compared, and a change
+    to a base class is ignored.
     """
     if issubclass(sent, received) or not (_is_named_type(sent) and _is_named_type(received)):
         return False
@@ -164,8 +170,8 @@ def _arrives_as(sent: Any, received: Any) -> bool:
         return isinstance(sent, _BINARY)
     if isinstance(received, PurePath):
         return isinstance(sent, PurePath)
-    # A subclass of a scalar type may come back as its base class. A subclass of a dataclass or model may not, because
-    # it would lose its extra fields.
+    # It is harmless if a subclass of `str` or another scalar type is decoded as the plain type.
+    # But a dataclass or model that is decoded as its base class would lose fields.
     return isinstance(sent, kind) and not field_names(kind) and not hasattr(kind, "model_dump")
 
 
@@ -175,8 +181,7 @@ def _dict_difference(sent: Any, received: dict[Any, Any], path: str, level: Chec
     sent = cast("Mapping[Any, Any]", sent)
     if sent.keys() != received.keys():
         if level is CheckLevel.VALUE and len(sent) <= len(received):
-            # The keys differ but no entry was lost, so JSON only turned the keys into strings. The lenient level
-            # `VALUE` accepts that.
+            # JSON turns {1: "a"} into {"1": "a"}. That is acceptable in a task's result, if no entry is lost.
             return None
         changed_key = next((key for key in sent if key not in received), None)
         return path, f"its key {shown(changed_key)} would be changed or lost"
@@ -218,7 +223,7 @@ def _same_members(sent: Iterable[Any], received: Iterable[Any], level: CheckLeve
     arrived: dict[type[Any], Any] = {type(member): member for member in received}
     if len(arrived) == 1 and float not in arrived:
         (example,) = arrived.values()
-        if any(_hidden_change(member, example) for member in sent):
+        if any(_describe_data_loss(member, example) for member in sent):
             return False
     if float in arrived and int not in arrived and any(isinstance(each, int) and each != float(each) for each in sent):
         return False
@@ -263,8 +268,8 @@ def _advice(cls: Any) -> str:
 
 
 def _members(sent: Any, cls: Any) -> Iterable[str]:
-    """Return the field names or dictionary keys of `sent` that the class `cls` must have to decode it without loss."""
-    # Do not check a dict's keys against a msgspec struct or pydantic model, whose fields may be renamed in JSON.
+    """Return the names of the fields or keys of `sent`, so that the caller can check that `cls` has them all."""
+    # Do not check a dict's keys against a msgspec struct or pydantic model, whose fields may have JSON aliases.
     if isinstance(sent, Mapping):
         return () if hasattr(cls, "model_dump") or issubclass(cls, msgspec.Struct) else cast("Mapping[str, Any]", sent)
     return field_names(type(sent))

@@ -40,14 +40,14 @@ class ScheduleKind(StrEnum):
 
 
 class Mode(StrEnum):
-    """The trigger that creates a schedule's jobs."""
+    """When a schedule runs its task: at set times, on demand, or continuously."""
 
     SCHEDULED = "scheduled"
     """Jobs are created by an interval or a cron expression."""
     TRIGGERED = "triggered"
     """Jobs are created only when a user or a program triggers the schedule."""
     CONTINUOUS = "continuous"
-    """A fixed number of runs is kept going. When one finishes, the next is created."""
+    """The task runs all the time: a fixed number of its jobs exist, and each one that finishes is replaced."""
 
 
 class Schedule(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,7 +63,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     options: Options = Options()
     """The options of each job that the schedule creates.
 
-    When a job is created, its own due time is added to these options as `Options.fire`.
+    When a job is created, the time at which it was due is added to these options (the field `fire`).
     """
     needs: tuple[str, ...] = ()
     rule: Recurrence | None = None
@@ -79,10 +79,10 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     over a run.
     """
     depends_on: tuple[str, ...] = ()
-    """The names of the schedules that this schedule depends on.
+    """The names of the schedules that must succeed before this one runs.
 
-    This schedule creates its next job only when each of them has had a successful run since this schedule's previous
-    job.
+    For example, if "report" depends on "fetch", then "fetch" must succeed again before each new "report" job is
+    created.
     """
     blocks: tuple[str, ...] = ()
     """The schedules whose runs must never overlap with runs of this one. The exclusion applies in both directions."""
@@ -99,8 +99,8 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         if (self.rule is None) == (self.mode is Mode.SCHEDULED):
             raise UsageError(
-                f"Schedule {self.name!r} has the mode {self.mode}, which does not fit its timing. The mode scheduled "
-                "requires an interval or a cron expression, and the other modes must not have one."
+                f"Schedule {self.name!r} has the mode '{self.mode}', which conflicts with its timing. The mode "
+                "'scheduled' needs an interval or a cron expression. The other modes allow neither."
             )
         if self.name in self.depends_on:
             raise UsageError(f"Schedule {self.name!r} cannot depend on itself. Remove it from its own dependencies.")
@@ -122,18 +122,20 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
             )
         if not 1 <= self.replicas <= MAX_REPLICAS or (self.replicas > 1 and self.mode is not Mode.CONTINUOUS):
             raise UsageError(
-                f"Schedule {self.name!r}: replicas={self.replicas} is not valid. Use 1 to {MAX_REPLICAS:,} for a task "
-                "that runs in an endless loop (continuous=True), and 1 for any other."
+                f"Schedule {self.name!r}: replicas={self.replicas} is not valid. This option sets how many copies of "
+                f"the task run at once. Use a number from 1 to {MAX_REPLICAS:,}. More than 1 requires continuous=True."
             )
         if self.max_failures is not None and self.max_failures < 1:
             raise UsageError(f"Schedule {self.name!r}: max_consecutive_failures={self.max_failures} must be 1 or more.")
 
 
 def check_references(schedules: Mapping[str, Schedule]) -> None:
-    """Check that the schedules named in each schedule's `depends_on` and `blocks` options make sense.
+    """Validate the options `depends_on` and `blocks`, with which a schedule refers to other schedules.
 
-    Raises DefinitionError for an unknown name or a dependency cycle. It is also raised if `blocks`, which keeps two
-    schedules from running together, involves an always-running schedule. The other schedule could then never run.
+    Raises DefinitionError in these cases:
+    - A schedule name is unknown.
+    - The dependencies form a cycle.
+    - `blocks` forbids two schedules to run together, but one has `continuous=True`. The other would wait forever.
     """
     from graphlib import CycleError, TopologicalSorter  # Imported here because few commands need it.
 
@@ -154,9 +156,9 @@ def check_references(schedules: Mapping[str, Schedule]) -> None:
             if Mode.CONTINUOUS in (schedule.mode, schedules[name].mode):
                 continuous = name if schedules[name].mode is Mode.CONTINUOUS else schedule.name
                 raise DefinitionError(
-                    f"{schedule.kind} {schedule.name!r} cannot list {name!r} in blocks=, which keeps two periodic "
-                    f"tasks from running at the same time. {continuous!r} has continuous=True and so runs all the "
-                    f"time, which means that the other task could never start. Remove {name!r} from blocks=."
+                    f"The {schedule.kind} {schedule.name!r} cannot list {name!r} in blocks=. That option keeps two "
+                    f"periodic tasks from running at the same time. One would wait forever, because {continuous!r} has "
+                    f"continuous=True and never finishes. Remove {name!r} from blocks=."
                 )
     try:
         TopologicalSorter({name: schedules[name].depends_on for name in schedules}).prepare()
@@ -168,11 +170,11 @@ def check_references(schedules: Mapping[str, Schedule]) -> None:
 
 
 def with_keyed_limits(schedules: Mapping[str, Schedule], *, counted: bool) -> dict[str, Schedule]:
-    """Return the schedules with the concurrency limits that their jobs need.
+    """Return the schedules with concurrency limits added to their job options.
 
-    Two schedules that must never run together (the option `blocks`) get a shared limit of one job at a time. If
-    `counted` is true, each schedule also gets the overall limit on how many scheduled tasks run at once. Always-running
-    schedules are exempt from that overall limit.
+    - If schedule A lists schedule B in its `blocks` option, they get a shared limit of 1, so they never run together.
+    - Pass `counted=True` to also apply the app's maximum number of running scheduled jobs. That maximum does not apply
+      to tasks that run in an endless loop.
     """
     pairs = {
         (min(first_schedule.name, other), max(first_schedule.name, other))

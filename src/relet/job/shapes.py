@@ -2,6 +2,7 @@
 
 When msgspec and pydantic decode JSON, they silently drop fields that the target class does not declare. A worker with
 older code would then run a job with part of its arguments missing. `find_unknown_field` detects such fields.
+`find_unknown_choice` detects a value that newer code may have added to an enum or a `Literal`.
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ import enum
 import typing
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
+from decimal import Decimal
+from pathlib import PurePath
 from typing import Any, cast, get_args, get_origin
 
 import msgspec
@@ -17,6 +20,7 @@ import msgspec
 from relet.job.payload import DUMP_MODES
 from relet.job.roundtrip import equal
 from relet.job.type_hints import decode_hook, is_model, is_union
+from relet.job.written_number import WrittenNumber
 
 _MAX_EXACT_FLOAT = 2**53
 _MAX_GENERIC_FORMS = 20
@@ -28,18 +32,24 @@ class Shape:
 
     def __init__(self, kind: type | None = None, rest: Shape | None = None) -> None:
         self.kind = kind
-        """The class of the JSON value: dict, list, int or float. It is None for any other value, and for a union."""
-        self.members: dict[str | int, Shape] = {}
-        """The expected structure of each field or tuple item that the type hint declares, by key or index."""
-        self.rest = rest
-        """The expected structure of all items that `members` does not list, such as the `T` of `list[T]`.
+        """The type that the decoded JSON value should have: dict, list, int, float, bool, str or NoneType.
 
-        None means that no further items are allowed.
+        For hints that are written as JSON strings, it may also be bytes or Decimal. It is None if the type hint is a
+        union or any other type.
+        """
+        self.members: dict[str | int, Shape] = {}
+        """The expected JSON structure of each declared member, keyed by field name or, for a tuple, by index."""
+        self.rest = rest
+        """The expected structure of a container's elements, such as the `T` in `list[T]`.
+
+        It applies to every element that has no entry in `members`. None forbids such elements.
         """
         self.tags: dict[str | int, Collection[Any]] = {}
         """The allowed values of each discriminator field, which identifies this class within a union."""
         self.cls: Any = None
-        """The dataclass, struct or model that the value is decoded into, if any."""
+        """The dataclass, struct, model or enum that the value is decoded into, if any."""
+        self.choices: list[Any] = []
+        """If the type hint is an enum or a `Literal`, the values that it allows."""
         self.alternatives: list[Shape] = []
         """If the type hint is a union, the expected structure of each of its types."""
 
@@ -49,20 +59,46 @@ def shape_of(hint: Any) -> Shape:
     return _Builder().shape(hint, {})
 
 
-def find_unknown_field(shape: Shape, value: Any) -> list[str | int] | None:
-    """Return the path to the first field in `value` that the expected type does not declare, or None."""
+def find_unknown_field(shape: Shape, value: Any, classes: Collection[str] | None = None) -> list[str | int] | None:
+    """Return the path to the first field in `value` that the expected type does not declare, or None.
+
+    If `classes` is given, only the classes with these names are checked.
+    """
     if shape.alternatives:
-        found = [find_unknown_field(each, value) for each in _matching(shape, value)]
+        found = [find_unknown_field(each, value, classes) for each in matching(shape, value)]
         return max(filter(None, found), key=len) if found and all(found) else None
     if shape.kind is not type(value):
         return None
-    for place, member in _members(value):
+    for place, member in members_of(value):
         inner = shape.members.get(place, shape.rest)
         if inner is None:
-            if not _class_handles(shape.cls, value, place):
+            if _is_checked(shape, classes) and not _class_handles(shape.cls, value, place):
                 return [place]
-        elif type(member) in (dict, list) and (path := find_unknown_field(inner, member)):
+        elif type(member) in (dict, list) and (path := find_unknown_field(inner, member, classes)):
             return [place, *path]
+    return None
+
+
+def find_unknown_choice(shape: Shape, value: Any, classes: Collection[str] | None = None) -> list[str | int] | None:
+    """Return the path to the first value that its enum or `Literal` does not list, or None.
+
+    A value of the wrong JSON type, such as a number among strings, is invalid and not merely unknown. If `classes` is
+    given, only the enums with these names, and the members of the classes with these names, are checked.
+
+    Call this only after decoding has failed, because a type may accept more values than it lists.
+    """
+    options = alternatives_of(shape)
+    if type(value) not in (dict, list):
+        listing = [each for each in options if type(value) in map(type, each.choices)]
+        is_unknown = all(value not in each.choices for each in listing)
+        return [] if is_unknown and any(_is_checked(each, classes) for each in listing) else None
+    # If no class in a union matches, the unknown value may be the tag that selects the class.
+    for each in matching(shape, value) or [each for each in options if each.kind is type(value)]:
+        inner_classes = None if _is_checked(each, classes) else classes
+        for place, member in members_of(value):
+            inner = each.members.get(place) or each.rest or _OTHER
+            if (path := find_unknown_choice(inner, member, inner_classes)) is not None:
+                return [place, *path]
     return None
 
 
@@ -71,11 +107,14 @@ def with_whole_numbers(shape: Shape, value: Any) -> Any:
 
     JSON has only one kind of number, and programs such as pandas write integers with a decimal point.
     """
+    if isinstance(value, WrittenNumber):
+        whole = with_whole_numbers(shape, float(value))
+        return whole if type(whole) is int and whole == Decimal(value.text) else value
     if shape.alternatives:
-        matching = _matching(shape, value)
-        if type(value) is float and not matching:
-            matching = _matching(shape, 0)
-        return with_whole_numbers(matching[0], value) if matching else value
+        candidates = matching(shape, value)
+        if type(value) is float and not candidates:
+            candidates = matching(shape, 0)
+        return with_whole_numbers(candidates[0], value) if candidates else value
     if shape.kind is int and type(value) is float:
         # Convert only floats that are small enough to be exact. A larger float may already have been rounded.
         return int(value) if value.is_integer() and abs(value) < _MAX_EXACT_FLOAT else value
@@ -83,7 +122,7 @@ def with_whole_numbers(shape: Shape, value: Any) -> Any:
         return value
     members = {
         place: with_whole_numbers(shape.members.get(place) or shape.rest or _OTHER, member)
-        for place, member in _members(value)
+        for place, member in members_of(value)
     }
     return members if shape.kind is dict else list(members.values())
 
@@ -93,31 +132,59 @@ def path_text(path: list[str | int]) -> str:
     return "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in path).removeprefix(".")
 
 
+def class_name(cls: type) -> str:
+    """Return the name that identifies a class across versions of the code. For `Page[int]`, that is "Page"."""
+    return cls.__name__.partition("[")[0]
+
+
 _OTHER = Shape()
-"""The `Shape` for types that have no fields to check, such as `str` or `Any`."""
+"""The `Shape` for types that have no fields to check, such as `UUID` or `Any`."""
 
 
-def _members(value: Any) -> typing.Iterable[tuple[str | int, Any]]:
+def members_of(value: Any) -> typing.Iterable[tuple[str | int, Any]]:
+    """Return the members of a JSON object or array, each with its key or index."""
     if isinstance(value, dict):
         return cast("dict[str, Any]", value).items()
     return enumerate(cast("list[Any]", value)) if isinstance(value, list) else ()
 
 
-def _matching(union: Shape, value: Any) -> list[Shape]:
+def _is_checked(shape: Shape, classes: Collection[str] | None) -> bool:
+    return classes is None or (shape.cls is not None and class_name(shape.cls) in classes)
+
+
+def alternatives_of(shape: Shape) -> list[Shape]:
+    """Return the members of a union, including those of nested unions. Any other shape is its own only member."""
+    return [inner for each in shape.alternatives for inner in alternatives_of(each)] or [shape]
+
+
+def has_kind(root: Shape, kind: type) -> bool:
+    """Return whether any part of a type hint is of this kind."""
+    seen: set[Shape] = set()
+    pending = [root]
+    while pending:
+        if (shape := pending.pop()) not in seen:
+            seen.add(shape)
+            pending += filter(None, (shape.rest, *shape.members.values(), *shape.alternatives))
+    return any(shape.kind is kind for shape in seen)
+
+
+def matching(union: Shape, value: Any) -> list[Shape]:
     """Return the members of a union that `value` could be decoded into."""
-    members = dict(_members(value))
+    members = dict(members_of(value))
     return [
         shape
-        for each in union.alternatives
-        for shape in (_matching(each, value) if each.alternatives else [each])
+        for shape in alternatives_of(union)
         if shape.kind is type(value)
         and all(members[place] in allowed for place, allowed in shape.tags.items() if place in members)
     ]
 
 
 def _class_handles(cls: Any, value: Any, key: str | int) -> bool:
-    """Return whether `cls` handles an undeclared JSON key itself, for example in a validator or serializer."""
-    with suppress(Exception):  # If one of the user's validators raises, treat the key as unknown.
+    """Return whether the user's class accepts the JSON field `key` even though it does not declare that field.
+
+    For example, a custom validator may read the field, or a custom serializer may write it.
+    """
+    with suppress(Exception):  # If the user's validator raises, assume that the class does not accept the field.
         # For an attrs class, msgspec also encodes attributes that are not declared as fields.
         if hasattr(cls, "__attrs_attrs__"):
             return hasattr(cls, str(key)) or hasattr(msgspec.convert(value, cls, dec_hook=decode_hook), str(key))
@@ -127,7 +194,10 @@ def _class_handles(cls: Any, value: Any, key: str | int) -> bool:
 
 
 def _model_handles(cls: Any, value: dict[str, Any], key: str | int) -> bool:
-    """Return whether a pydantic model's custom serializer writes this JSON key, or its validator reads the key."""
+    """Return whether a pydantic model uses the JSON field `key`, although it does not declare that field.
+
+    A custom serializer may write the field, or a validator may read it.
+    """
     model = decode_hook(cls, value)
     if any(key in model.model_dump(mode="json", **options) for options in DUMP_MODES):
         return True
@@ -156,7 +226,7 @@ class _Builder:
         if isinstance(hint, typing.NewType):
             return self.shape(hint.__supertype__, variables)
         if origin is typing.Literal:
-            return Shape(int) if any(type(each) is int for each in arguments) else _OTHER
+            return _choice_shape(arguments)
         inner = [self.shape(each, variables) for each in arguments if each is not Ellipsis]
         if is_union(hint):
             union = Shape()
@@ -199,7 +269,7 @@ class _Builder:
             place = index if is_array else name
             shape.members[place] = self.shape(hint, variables)
             if get_origin(hint) is typing.Literal:
-                shape.tags[place] = [each.value if isinstance(each, enum.Enum) else each for each in get_args(hint)]
+                shape.tags[place] = shape.members[place].choices
         # If a pydantic model configures `extra`, leave the handling of unknown fields to the model.
         model = cast("object", cls)
         settings = getattr(model, "model_config", None) or getattr(model, "__pydantic_config__", None)
@@ -207,9 +277,23 @@ class _Builder:
             shape.rest = _OTHER
 
 
+def _choice_shape(choices: typing.Iterable[Any], cls: type | None = None) -> Shape:
+    values = [each.value if isinstance(each, enum.Enum) else each for each in choices]
+    shape = Shape(int if int in map(type, values) else None)
+    if cls is not None and issubclass(cls, str):
+        shape.kind = str
+    shape.choices = values
+    shape.cls = cls
+    return shape
+
+
 def _plain_shape(cls: Any, arguments: list[Shape]) -> Shape:
-    if not isinstance(cls, type) or issubclass(cls, str | bytes | bytearray | memoryview | bool):
+    if isinstance(cls, enum.EnumType):
+        return _choice_shape(cls.__members__.values(), cls)
+    if not isinstance(cls, type):
         return _OTHER
+    if scalar := next((shape for classes, shape in _SCALARS if issubclass(cls, classes)), None):
+        return scalar
     if issubclass(cls, Mapping):
         return Shape(dict, arguments[1] if len(arguments) > 1 else _OTHER)
     if issubclass(cls, int | float):
@@ -219,6 +303,13 @@ def _plain_shape(cls: Any, arguments: list[Shape]) -> Shape:
 
 _INTEGER = Shape(int)
 _FLOAT = Shape(float)
+_SCALARS = (
+    ((str, PurePath), Shape(str)),
+    ((bytes, bytearray, memoryview), Shape(bytes)),
+    ((Decimal,), Shape(Decimal)),
+    ((bool,), Shape(bool)),
+    ((type(None), msgspec.UnsetType), Shape(type(None))),
+)
 
 
 def _is_record(cls: Any) -> bool:
@@ -236,7 +327,7 @@ def _json_fields(cls: Any) -> Iterator[tuple[str, Any]]:
         return
     try:
         hints = typing.get_type_hints(cls)
-    # This class is nested in a pydantic model, and only pydantic can resolve its type hints.
+    # Fall back to `Any` for hints that only pydantic can resolve, as in a class nested in a pydantic model.
     except (NameError, TypeError):
         hints = dict.fromkeys(cls.__annotations__, Any)
     if issubclass(cls, msgspec.Struct):

@@ -18,37 +18,39 @@ from relet.job.textsafe import shown
 from relet.runtime.clock import DAY
 
 LOG_FIELD = "flow_step"
-"""The name of the log field that says which workflow step wrote a log line."""
+"""The name of the log field that says which flow step wrote a log line."""
 UNDO_SUFFIX = ".undo"
-"""The suffix that names the task which rolls back a workflow's completed steps.
+"""The suffix that names the task which undoes a flow's completed steps.
 
-For example, `shop.order.undo` rolls back `shop.order`.
+For example, `shop.order.undo` undoes `shop.order`.
 """
 
 FOREVER_US = 36_500 * DAY
-"""The delay given to a workflow's job when it waits without a timeout. It is long enough never to elapse."""
+"""The delay given to a flow's job when it waits without a timeout. It is long enough never to elapse."""
 
 NAME_BYTES = 1_000
 """The size limit of a step's name and of its key. Together they must fit into a PostgreSQL index entry."""
 
 MAILBOX_PREFIX = "$each:"
-"""The prefix of the stored step names for events that a workflow receives through `flow.each`.
+"""The prefix in the name of a step in which a `flow.each` loop waits for an event, as in `$each:order.paid`.
 
-The prefix hides these steps from older versions of Relet, which must not deliver events to them.
+Older versions of Relet do not support these loops, and must not deliver events to them. Those versions look for a step
+with exactly the event's name, so the prefix hides the step from them.
 """
 
 FIRST_WINNER = "$first"
-"""Marks the winner of a `flow.first` call, which waits for several events and returns the earliest.
+"""The marker for the event that won a `flow.first` call, which waits for the first of several events.
 
-The marker is stored in the `task` field of the step that waited for the winning event.
+Relet stores one step for each awaited event. It writes this marker into the `task` field of the step whose event
+arrived first.
 """
 
 StepKey = tuple[str, str]
-"""The name and the key that identify a step within a flow."""
+"""Identifies a step within a flow, as (name, key). The key tells apart steps with the same name, as in a loop."""
 
 
 class StepKind(StrEnum):
-    """What a stored step of a workflow represents, such as a function call, a child job, a sleep or an event wait."""
+    """What a stored step of a flow represents, such as a function call, a child job, a sleep or an event wait."""
 
     STEP = "step"
     RUN = "run"
@@ -58,7 +60,7 @@ class StepKind(StrEnum):
 
 
 class StepState(StrEnum):
-    """The state of a stored step of a flow (a durable workflow).
+    """The state of a stored step of a flow.
 
     Once a step is done or has failed, it is not executed again. Every later run of the flow gets the stored result.
     """
@@ -76,9 +78,9 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
     name: str
     key: str
     seq: int
-    """The step's sequence number. Steps are numbered in the order in which the workflow first reached them.
+    """The step's sequence number. Steps are numbered in the order in which the flow first reached them.
 
-    Numbers are comparable only within one `round`. A new round begins when the workflow restarts from the beginning.
+    Numbers are comparable only within one `round`. A new round begins when the flow restarts from the beginning.
     """
     kind: StepKind
     state: StepState = StepState.OPEN
@@ -101,7 +103,7 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
     """
     task: str | None = None
     args: str | None = None
-    """The step's arguments as JSON, stored only if the step can be rolled back (it has an `undo` task).
+    """The step's arguments as JSON, stored only if the step can be undone (it has an `undo` task).
 
     If the step waits for an event, this instead holds the JSON Schema of the expected event value.
     """
@@ -111,10 +113,10 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
     batch_id: bytes | None = None
     """The id of the batch of child jobs that the flow started together with one `flow.run_all` call."""
     value: str | None = None
-    """The step's result as JSON.
+    """The step's result as JSON, or None if it has no result.
 
-    There are two special cases. For a finished wait for an event, None means that the wait timed out. For a child job
-    that failed, this is set once a later retry of that job has succeeded.
+    For example, a wait that timed out has no result. Neither does a child job that failed, but it gets one if it is
+    later retried and succeeds.
     """
     error_kind: str = ""
     """The class name of the last error."""
@@ -123,14 +125,14 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
     said_by: str = ""
     """If this step waited for an event, the user or program that emitted the event."""
     result_no: int = 0
-    """Records the order in which an async workflow received the results of its concurrent steps.
+    """A sequence number that records when an async flow received this step's result, or 0 if none was recorded.
 
-    This is the step's number in that order, or 0 if it has no number.
+    Concurrent steps can finish in any order. These numbers let a resumed flow get their results in the original order.
     """
     defect: int = 0
     """1 if the step or child job failed because of a bug in the code.
 
-    If the whole workflow then fails, its completed steps are not rolled back automatically.
+    If the whole flow then fails, its completed steps are not undone automatically.
     """
 
     @property
@@ -156,7 +158,7 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
     def under_way(self) -> bool:
         """Whether an attempt of this step has started but not finished.
 
-        The step is really executing only if its workflow's job is running. Otherwise the attempt was interrupted.
+        The step is really executing only if its flow's job is running. Otherwise the attempt was interrupted.
         """
         return self.kind is StepKind.STEP and self.state is StepState.OPEN and self.due_at is None
 
@@ -167,27 +169,29 @@ def event_of(record_name: str) -> str:
 
 
 def can_resume(rows: Sequence[StepRow]) -> bool:
-    """Return whether a workflow that is waiting for the steps in `rows` can continue.
+    """Return whether a flow can stop waiting for the steps in `rows`.
 
-    It can if all of the steps have finished, or if any step that waits for an event has finished.
+    Normally, all of the steps must have finished. If the flow waits for events, one finished wait is enough.
     """
     finished = [row for row in rows if row.state is not StepState.OPEN]
     return len(finished) == len(rows) or any(row.kind is StepKind.WAIT for row in finished)
 
 
-def checked_name(name: object, what: str) -> str:
+def checked_name(name: object, name_description: str) -> str:
     """Validate and return a step name, an event name or a key. Raises UsageError."""
     if not isinstance(name, str) or not name:
-        raise UsageError(f"{what} must be a non-empty string, not {shown(name)}.")
+        raise UsageError(f"{name_description} must be a non-empty string, not {shown(name)}.")
     if not name.isprintable() and (violation := find_violation(name)):
-        raise UsageError(f"{what} contains a character that cannot be stored: {violation[1]}.")
+        raise UsageError(f"{name_description} contains a character that cannot be stored: {violation[1]}.")
     if len(name.encode()) > NAME_BYTES:
-        raise UsageError(f"{what} is longer than {NAME_BYTES:,} bytes: {shown(name)}. Use an id or a hash instead.")
+        raise UsageError(
+            f"{name_description} is longer than {NAME_BYTES:,} bytes: {shown(name)}. Use an id or a hash instead."
+        )
     return name
 
 
 def key_wait_reason(key: str, holder: UUID) -> str:
-    """Return the error text for a workflow step that could not enqueue its child job.
+    """Return the error text for a flow step that could not enqueue its child job.
 
     The child's unique key is already in use by another job, `holder`.
     """
@@ -195,10 +199,10 @@ def key_wait_reason(key: str, holder: UUID) -> str:
 
 
 def awaited_key_holder(error: str) -> bytes | None:
-    """Parse an error text made by `key_wait_reason`, and return the id of the job that it names as using the unique
-    key.
+    """Extract the job id from an error text that ends in "is held by job <id>". Return None for any other text.
 
-    Return None for any other text.
+    `key_wait_reason` makes this text when a flow cannot enqueue a child job, because another job has the same unique
+    key.
     """
     match = re.search(r" is held by job ([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})$", error)
     return UUID(match[1]).bytes if match else None

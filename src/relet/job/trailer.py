@@ -5,6 +5,7 @@ The metadata (`details` in the code) consists of:
 - the time zone name of each datetime
 - the unset fields of each pydantic model
 - the places where Base64 text stands for bytes
+- the classes in an event, and whether a result had extra keys, which `relet.job.newer_code` needs
 
 JSON parsers ignore trailing whitespace, so the text means the same to older workers, remote workers and SQL. Decision
 43 in docs/decisions gives the reasons. A value without such metadata has no trailer.
@@ -29,11 +30,12 @@ import msgspec
 
 from relet.job.payload import encode_hook
 from relet.job.roundtrip import field_names
+from relet.job.written_number import decode_exactly, decode_object_exactly
 
 Details = dict[str, Any]
 
 END = "\t"
-"""The last character of the trailing whitespace in which metadata, such as time zone names, is appended to JSON."""
+"""Marks the end of the metadata, such as time zone names, that Relet encodes as whitespace after a JSON text."""
 BYTES_AS_TEXT = "bytes would come back as Base64 text; decode them, or use bytes in the type hint"
 
 _TO_WHITESPACE = str.maketrans("01", " \t")
@@ -62,9 +64,9 @@ def attach(text: str, details: Details) -> str:
 
 
 def read(text: str) -> Details:
-    """Decode the metadata, such as time zone names, that `attach` appended to a JSON text.
+    """Decode the metadata, such as time zone names, that `attach` encoded as whitespace at the end of a JSON text.
 
-    Ordinary whitespace is ignored.
+    The result is empty if the trailing whitespace encodes no metadata.
     """
     if not text.endswith(END):
         return {}
@@ -79,7 +81,10 @@ def read(text: str) -> Details:
 
 
 def as_member(name: str, text: str) -> str:
-    """Wrap the stored JSON `text` as `{name: value}`, preserving its appended metadata such as time zone names."""
+    """Wrap the JSON `text` in an object under the key `name`, so that `5` becomes `{"name":5}`.
+
+    Relet may have appended metadata to `text`, such as time zone names. The result keeps that metadata.
+    """
     details = read(text)
     member = f"{{{msgspec.json.encode(name).decode()}:{text.rstrip()}}}"
     return attach(member, {f".{name}": details} if details else {})
@@ -91,13 +96,16 @@ def stored_arguments(text: str) -> dict[str, Any]:
     Raises `msgspec.MsgspecError` if the text is not a JSON object.
     """
     details = read(text)
-    arguments = msgspec.json.decode(text, type=dict[str, Any])
+    arguments = decode_object_exactly(text)
     return {name: _carrying(value, details.get(f".{name}")) for name, value in arguments.items()}
 
 
 def stored_value(text: str) -> Any:
-    """Decode a stored value as plain JSON, keeping metadata such as time zone names for re-encoding."""
-    return _carrying(msgspec.json.decode(text), read(text))
+    """Decode a stored value into plain JSON types.
+
+    The result keeps metadata such as time zone names, so that encoding it again does not lose them.
+    """
+    return _carrying(decode_exactly(text), read(text))
 
 
 def _carrying(value: Any, details: Details | None) -> Any:
@@ -111,8 +119,8 @@ def _carrying(value: Any, details: Details | None) -> Any:
 def collect(value: Any, *, with_bytes: bool = False, _parents: tuple[int, ...] = ()) -> Details:
     """Return the metadata that encoding `value` as JSON would lose, such as time zone names and unset model fields.
 
-    `with_bytes` also records which values are bytes. That is needed if the sender does not know the receiver's type
-    hints.
+    With `with_bytes`, the metadata also says which values are `bytes`, because they look like strings in JSON. That is
+    needed if the code that enqueues a job does not know the task's type hints.
     """
     if isinstance(value, Carrier):
         return value.details
@@ -131,9 +139,9 @@ def collect(value: Any, *, with_bytes: bool = False, _parents: tuple[int, ...] =
     parents = (*_parents, id(value))
     for place, member in _members(value):
         if type(member) not in _SCALARS and (inner := collect(member, with_bytes=with_bytes, _parents=parents)):
-            details[f".{_step(value, place)}"] = inner
+            details[f".{_item_name(value, place)}"] = inner
         if type(place) not in _SCALARS and isinstance(value, dict) and (inner := collect(place, with_bytes=with_bytes)):
-            details[f"@{_step(value, place)}"] = inner
+            details[f"@{_item_name(value, place)}"] = inner
     return details
 
 
@@ -158,13 +166,13 @@ def restore(value: Any, details: Details) -> Any:
     if _is_model(value):
         if has_bytes(details):
             raise ValueError(
-                f"bytes would reach {type(value).__name__} as Base64 text instead of as bytes; pass an instance of "
-                "the model"
+                f"plain data, such as a dict, was given for the model {type(value).__name__}, and the bytes in it "
+                "would arrive as Base64 text; pass an instance of the model"
             )
         value.model_fields_set.difference_update(details.get("unset", ()))
     members: list[tuple[Any, Any]] = []
     for place, member in _members(value):
-        step = _step(value, place)
+        step = _item_name(value, place)
         key = restore(place, details.get(f"@{step}", {}))
         members.append((key, restore(member, details.get(f".{step}", {}))))
     return _with_members(value, members)
@@ -206,16 +214,18 @@ def _with_members(value: Any, members: list[tuple[Any, Any]]) -> Any:
     return value
 
 
-def _step(container: Any, place: Any) -> str:
-    """Return the text that identifies one item of `container` in the stored metadata.
+def _item_name(container: Any, place: Any) -> str:
+    """Return the name under which to store an item's metadata, such as the time zone of a datetime in a list.
 
-    `place` is the item's key, index or field name. The text is the same before and after a JSON round trip.
+    `place` is the item's key, index or field name in `container`. The item gets the same name before and after a JSON
+    round trip.
     """
     try:
         text = place if type(place) is str else msgspec.json.encode(place, enc_hook=encode_hook).decode().strip('"')
-    except TypeError:  # Only a pydantic model knows how to encode this key.
+    except TypeError:  # This dict key has a type that pydantic can encode, but msgspec cannot.
         text = str(place)
-    # An item of a set is identified by its value. Store only a checksum, because the value may be a secret.
+    # Items of a set have no key or index, so identify them by value.
+    # Store only a checksum, because the value may be a secret.
     return f"{zlib.crc32(text.encode()):x}" if isinstance(container, set | frozenset) else text
 
 
@@ -231,14 +241,18 @@ def _zone_name(when: datetime) -> str | None:
 
 
 def _in_zone(when: datetime, name: str) -> datetime:
-    """Return the same instant in the named zone, with the same wall clock time unless the zone's rules have changed."""
+    """Convert a datetime with a fixed UTC offset to the named time zone, such as "Europe/Oslo".
+
+    The instant stays the same. The local time changes only if the zone's rules have changed since the datetime was
+    stored.
+    """
     from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
     try:
         zone = ZoneInfo(name)
     except ZoneInfoNotFoundError:
         raise ValueError(f"this host does not know the time zone {name!r}; install the package tzdata") from None
-    # First try to keep the wall clock time. `astimezone` would change it if it is a time that the clocks skip for
-    # daylight saving.
+    # A local time such as 02:30 may not exist on the day when daylight saving starts.
+    # Try `replace` first, because it keeps such a time, while `astimezone` would change it to 03:30.
     candidates = (when.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
     return next((each for each in candidates if each.utcoffset() == when.utcoffset()), None) or when.astimezone(zone)

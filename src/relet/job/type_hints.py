@@ -69,20 +69,20 @@ class Unresolved(NamedTuple):
 
 
 class CheckLevel(enum.IntEnum):
-    """How strictly a value is compared with the result of encoding it as JSON and decoding it again.
+    """How strictly Relet checks that a value survives a JSON round trip.
 
     Each level includes the checks of the lower levels.
     """
 
     PLAIN = 0
-    """For plain scalars, the sent and the decoded value must have the same class."""
+    """Require a value to have the same class after a JSON round trip. This is for scalars such as `int`."""
     VALUE = 1
-    """No data may be lost or changed, but the decoded class may differ.
+    """Require a value to have the same data after a JSON round trip, but allow its class to change.
 
-    This lenient level is used for task results, because the task has already run when they are checked.
+    This lenient check is for return values, because rejecting one would fail a job that has already done its work.
     """
     CLASS = 2
-    """The original and the decoded value must be equal and have the same classes, at every level of nesting."""
+    """Require a value, and every value nested in it, to keep its data and its class after a JSON round trip."""
     JSON = 3
     """There is no type hint, so only plain JSON values are allowed."""
 
@@ -97,18 +97,22 @@ class RequiredChecks(NamedTuple):
     sets: bool = False
     """Whether values may contain sets, which must be sorted for a stable encoding."""
     equality: CheckLevel = CheckLevel.PLAIN
-    """The strictest `CheckLevel` that a simple `==` between a value and its decoded JSON can verify.
+    """The strictest `CheckLevel` for which a plain `==` can verify that a value survived a JSON round trip.
 
-    If the required level is no stricter than this, `==` is used instead of the much slower comparison of each member.
+    `==` does not catch every change. For example, `1 == Decimal(1)`, although the class has changed. For a stricter
+    check, Relet must compare the value member by member, which is much slower.
     """
     models: bool = False
-    """Whether values may contain pydantic models, for which several sets of `model_dump` options may have
-    to be tried.
+    """Whether values of this type may contain pydantic models.
+
+    To encode a model, Relet may have to call `model_dump` several times with different options.
     """
     details: bool = False
     """Whether values may need metadata that JSON cannot express, such as time zone names (see `relet.job.trailer`)."""
     records: bool = False
-    """Whether values may contain dataclasses or models, to which a newer version of the code may have added fields."""
+    """Whether values may contain dataclasses or models. If newer code wrote them, they may have unknown fields."""
+    floats: bool = False
+    """Whether values may contain floats, to which a decoder would round a long integer."""
 
 
 def required_checks(hint: Any) -> RequiredChecks:
@@ -135,6 +139,7 @@ def required_checks(hint: Any) -> RequiredChecks:
         models,
         details=models or any(isinstance(node, tree.DateTimeType) or _is_date(node) for node in nodes),
         records=models or any(hasattr(node, "fields") for node in nodes),
+        floats=models or any(isinstance(node, tree.FloatType) for node in nodes),
     )
 
 
@@ -187,8 +192,7 @@ def _resolve_each(signature: inspect.Signature, function: Any) -> dict[str, Any]
     """Resolve each type hint separately, so that one missing name does not hide the other hints."""
     function = inspect.unwrap(function)
     module_names = getattr(function, "__globals__", None) or vars(sys.modules[function.__module__])
-    # Import `Context` and Relet's other public classes only now, because they are defined in packages that import this
-    # module.
+    # Import `relet` only now to avoid an import cycle. It provides `Context` and the other classes used in hints.
     relet = importlib.import_module("relet")
     names = {"relet": relet} | {name: getattr(relet, name) for name in _RELET_NAMES} | module_names
     names |= {variable.__name__: variable for variable in getattr(function, "__type_params__", ())}
@@ -264,17 +268,18 @@ def _child_types(node: tree.Type) -> list[tree.Type]:
 
 
 def _level_guaranteed_by_equality(node: tree.Type) -> CheckLevel:
-    """Return how far `==` can be trusted to show that a value of this type has survived a JSON round trip.
+    """Return the strictest `CheckLevel` for which `==` can verify that a value of this type survived a JSON round trip.
 
-    The result is the strictest `CheckLevel` that `==` alone can verify.
+    `==` does not catch every change. For example, `1 == Decimal(1)` is true although the classes differ.
     """
     if isinstance(node, tree.AnyType | tree.DecimalType):
         return CheckLevel.VALUE  # Equal values may differ in class: 1 == Decimal(1).
     if isinstance(node, tree.EnumType):
-        return CheckLevel.PLAIN  # Members of different enums are equal if both are based on `str` or `int`.
+        # `==` cannot tell members of two different enums apart if both enums are based on `str` or `int`.
+        return CheckLevel.PLAIN
     if isinstance(node, tree.NamedTupleType | tree.TimeType):
-        # `==` can miss a change in these types. For a named tuple, it ignores the field names. For a `time`, it ignores
-        # a time zone whose offset depends on the date.
+        # Two named tuples can be equal although their field names differ.
+        # Two `time` values can be equal although their zones differ, if the zones have no fixed offset (Europe/Berlin).
         return CheckLevel.PLAIN
     cls: Any = getattr(node, "cls", None)
     if cls is None or _is_path(cls):
@@ -356,5 +361,6 @@ def schema_of(hint: Any) -> dict[str, Any]:
 def _custom_class_schema(kind: Any) -> dict[str, Any]:
     if not hasattr(kind, "model_json_schema"):
         return {"title": kind.__name__}
-    # A separate `$id` makes the references inside a pydantic model's schema resolve to its own definitions.
+    # The model's JSON schema will be nested in a larger schema.
+    # Give it its own `$id`, so that its `$ref` links still point to the model's definitions.
     return {"$id": f"urn:python:{kind.__module__}.{kind.__name__}", **kind.model_json_schema()}

@@ -14,21 +14,20 @@ from relet.job.job import Flag, NewJob, Options, ParentEnd
 from relet.job.state import State
 
 POSITIONS_PER_CALL = 1 << 16
-"""The number of indexes that are reserved for the parent jobs of one enqueue call.
+"""How many dependency numbers are reserved for each enqueue of a unique job.
 
-Several calls with the same unique key can be merged into one job, and each call may add parent jobs. Each call numbers
-its parents within its own block of indexes, so a parent's index shows which call added it.
+Enqueuing a duplicate can add dependencies to the existing job. The first enqueue numbers its dependencies from 0, the
+second from 65,536, and so on. A dependency's number thus shows which enqueue added it.
 """
 MAX_POSITION = (1 << 31) - 1
 PREVIOUS_RUN_POSITION = -1
-"""The index that marks a job's parent as the earlier, still running job with the same unique key.
+"""The index that marks a dependency as added by Relet, and not by the caller.
 
-Relet adds this dependency itself, so that the new job waits for the earlier one. The negative index tells it apart from
-the parents that the caller named.
+Relet adds such a dependency so that a new job waits for a running job with the same unique key.
 """
 
-_OPTION_FLAGS = int(Flag.GATED | Flag.FAIR | Flag.NOTIFY)
-"""The stored job flags that are derived from the job's options."""
+_OPTION_FLAGS = int(Flag.GATED | Flag.FAIR)
+"""The job flags that must be recomputed when a job's options are replaced, because they depend on the options."""
 
 
 class KeyHolder(NamedTuple):
@@ -36,10 +35,10 @@ class KeyHolder(NamedTuple):
 
     job_id: bytes
     key: str
-    """The unique key as stored.
+    """The job's unique key, as stored in the database. It may be a modified form of the key that was requested.
 
-    Two jobs cannot store the same key. If this job is waiting for a running job with the same unique key, it therefore
-    stores a modified form of the key.
+    For example, job B is enqueued to run after job A, which has the same key and is running. The database does not
+    allow the same key twice, so B is stored under a modified key.
     """
     state: State
     flags: int
@@ -54,9 +53,9 @@ class KeyHolder(NamedTuple):
     cancelled: bool
     """Whether cancellation of the job has been requested."""
     is_repeat: bool
-    """Whether the store has already saved the current enqueue call, which the client is now retrying."""
+    """True if the store has already saved this very enqueue call, and the client is only sending it again."""
     may_be_skipped: bool
-    """Whether the job may still be skipped, because it waits for a parent job that must end with a certain outcome."""
+    """Whether the job might never run, for example because it needs another job to succeed first."""
 
     @property
     def runs(self) -> bool:
@@ -76,9 +75,9 @@ class ConflictAction(Enum):
     """Keep the existing job unchanged, and return it to the caller."""
     REFUSE = auto()
     MERGE = auto()
-    """Keep the existing job, and update it with the settings of the new call."""
+    """Keep the job that already has the unique key, and update it with the settings of the new enqueue call."""
     REPLACE = auto()
-    """Cancel the existing job, and give its key to the new job."""
+    """Cancel the job that already has the unique key, and give the key to the new job."""
     FOLLOW = auto()
     """Enqueue the new job to run after the existing one."""
 
@@ -90,7 +89,7 @@ def choose_action(job: NewJob, holder: KeyHolder) -> ConflictAction:
     """
     # A flow (a resumable task) that has stored step results counts as started, even if it is not running now.
     begun = holder.runs or holder.flags & Flag.FLOW
-    # If a flow is waiting for the existing job's result, that job must not be replaced or get new arguments.
+    # A duplicate enqueue must not replace or change a job whose result a flow is waiting for.
     awaited = holder.options.flow is not None
     if abandonment_reason(job, holder):
         return ConflictAction.FOLLOW if begun or awaited else ConflictAction.REPLACE
@@ -102,28 +101,30 @@ def choose_action(job: NewJob, holder: KeyHolder) -> ConflictAction:
         return ConflictAction.FOLLOW if awaited else ConflictAction.REPLACE
     if takes_arguments(job) or job.after or holder.may_be_skipped:
         return ConflictAction.FOLLOW if awaited else ConflictAction.MERGE
-    extends = _is_bounded(job, holder.options) and merge_call(job, holder)[1] != holder.options
+    extends = _has_time_limit(job, holder.options) and merge_call(job, holder)[1] != holder.options
     return ConflictAction.MERGE if extends else ConflictAction.KEEP
 
 
 def is_plain_duplicate(job: NewJob, holder_options: Options) -> bool:
-    """Return whether a new job can simply be dropped because an existing job has the same unique key.
+    """Return True if a new job can simply be dropped, because an existing job has the same unique key.
 
-    This is a shortcut for `choose_action` that does not need the existing job's state or age. It assumes that the
-    existing job is neither being cancelled nor waiting for a parent job.
+    This is a shortcut that looks only at the options of the two jobs. If it returns False, the job may still be
+    dropped, but `choose_action` has to decide.
+
+    Use it only if the existing job is not being cancelled and is not waiting for a parent job.
     """
-    return job.on_conflict == "existing" and not (job.rerun or job.after or _is_bounded(job, holder_options))
+    return job.on_conflict == "existing" and not (job.rerun or job.after or _has_time_limit(job, holder_options))
 
 
-def _is_bounded(job: NewJob, holder_options: Options) -> bool:
+def _has_time_limit(job: NewJob, holder_options: Options) -> bool:
     """Return whether the existing job with this unique key has an expiry or a deadline."""
     return not (holder_options.expires_us is holder_options.deadline_us is job.expires_us is job.deadline_us is None)
 
 
 def abandonment_reason(job: NewJob, holder: KeyHolder) -> str:
-    """Return why the existing job with this unique key will never do its work, or an empty string if it still may.
+    """Check whether `holder`, the job that already has the new job's unique key, can still do its work.
 
-    The possible reasons are that it is being cancelled, has expired, or has passed its deadline.
+    Return "" if it can. Otherwise return the reason: it is being cancelled, has expired, or has passed its deadline.
     """
     if holder.cancelled:
         return "its cancellation was requested"
@@ -160,7 +161,10 @@ def merge_call(job: NewJob, holder: KeyHolder) -> tuple[str, Options]:
         batch=holder_options.batch,
         fire=holder_options.fire,
         trace=holder_options.trace,
+        notify=new_options.notify or holder_options.notify,
         lifted_us=holder_options.lifted_us,
+        original_expires_us=new_options.original_expires_us or new_options.expires_us,
+        original_deadline_us=new_options.original_deadline_us or new_options.deadline_us,
         false_starts=holder_options.false_starts,
     )
     latest = replace(latest, order=holder_options.order, order_continues=holder_options.order_continues)
@@ -168,21 +172,22 @@ def merge_call(job: NewJob, holder: KeyHolder) -> tuple[str, Options]:
 
 
 def parents_to_relax(call_parents: Mapping[bytes, str], holder_parents: Mapping[bytes, str]) -> list[bytes]:
-    """Return the parents whose outcome a job should ignore, after a new call with its unique key is merged into it.
+    """Return the parents whose outcome an existing job must ignore after a duplicate enqueue is merged into it.
 
-    A job is skipped if a parent does not end as required. The merged job also does the new call's work, so it must not
-    be skipped over a condition that only an earlier call set.
+    For example, job B is enqueued with "run only if A succeeds". Then B is enqueued again, with the same unique key and
+    no condition. B must now run even if A fails, so the result is [A].
 
-    `call_parents` and `holder_parents` map parent ids to required outcomes, for the new call and for the existing job.
-    If the new call adds a parent, the result is empty, because each call's parents are then tracked separately.
+    Both arguments map parent ids to required outcomes: `holder_parents` for the existing job, and `call_parents` for
+    the duplicate. If the duplicate adds a parent, the result is empty, because the two sets of parents are then tracked
+    separately.
     """
     if not call_parents.keys() <= holder_parents.keys():
         return []
     if len(holder_parents) > 1 and any(
         need not in (ParentEnd.END, holder_parents[parent]) for parent, need in call_parents.items()
     ):
-        # The two enqueue calls require different outcomes of a parent. Keep every condition, or the job might run in a
-        # case that neither call allowed.
+        # The existing job and its duplicate need different outcomes from one parent, such as success and failure.
+        # Keep all of the existing job's conditions, or it might run when neither caller wanted it to.
         return []
     return [
         parent
@@ -192,11 +197,11 @@ def parents_to_relax(call_parents: Mapping[bytes, str], holder_parents: Mapping[
 
 
 def first_position_of_call(last_position: int) -> int:
-    """Return the first index for the parent jobs that a new enqueue call adds to an existing job.
+    """Return the number to give to the first dependency that a duplicate enqueue adds to an existing unique job.
 
-    Calls with the same unique key are merged into one job, and each call numbers its parents in its own block of
-    indexes. The result is the start of the first block after `last_position`. When the blocks run out, further calls
-    share the last block.
+    Each enqueue call gets its own block of numbers, which shows later which call added a dependency. The first call
+    starts at 0, the second at 65,536, and so on. `last_position` is the highest number in use. If no block is left, the
+    result is `last_position + 1`.
     """
     next_block = POSITIONS_PER_CALL * (1 + last_position // POSITIONS_PER_CALL)
     return next_block if next_block <= MAX_POSITION else last_position + 1
@@ -208,8 +213,15 @@ def takes_arguments(job: NewJob) -> bool:
 
 
 def merged_flags(job: NewJob, holder: KeyHolder) -> int:
-    """Return the bit flags of an existing job after a new enqueue call with the same unique key is merged into it."""
-    return holder.flags & ~_OPTION_FLAGS | int(job.flags) & _OPTION_FLAGS if takes_arguments(job) else holder.flags
+    """Return the flags that an existing unique job (`holder`) should have after a duplicate (`job`) is enqueued.
+
+    If the existing job takes the duplicate's arguments, it also takes the flags that reflect the duplicate's options.
+    Otherwise its flags stay the same.
+    """
+    if not takes_arguments(job):
+        return holder.flags
+    # A duplicate can add or replace the `notify` URL, but it never removes it.
+    return holder.flags & ~_OPTION_FLAGS | int(job.flags) & (_OPTION_FLAGS | int(Flag.NOTIFY))
 
 
 def next_due(job: NewJob, holder: KeyHolder) -> int | None:
@@ -231,18 +243,18 @@ def next_due(job: NewJob, holder: KeyHolder) -> int | None:
 
 
 def _later_bound(holder_us: int | None, new_us: int | None, holder: KeyHolder) -> int | None:
-    """Return the expiry (or deadline) for an existing job after a new call with the same unique key is merged into it.
+    """Choose the expiry time (or deadline) of a job when a duplicate is merged into it. The later time wins.
 
-    This is the later of the two values, or None if either of them is None. It is measured from the time at which the
-    existing job was enqueued.
+    `holder_us` belongs to the existing job, and `new_us` to the duplicate. Returns microseconds since the existing job
+    was enqueued, or None if either job has no time limit.
     """
     return None if holder_us is None or new_us is None else max(holder_us, holder.now - holder.created_at + new_us)
 
 
 def _with_bounds(options: Options, job: NewJob, bounds: dict[str, int | None]) -> Options:
-    """Return the job options with the expiry and deadline in `bounds`.
+    """Return a copy of `options` with the `expires_us` and `deadline_us` values from the dictionary `bounds`.
 
-    A value equal to the task's default is not stored.
+    If a value equals the task's default, the option is set to None, so that the default applies.
     """
     task_defaults = {"expires_us": job.expires_us, "deadline_us": job.deadline_us}
     own = {name: None if us == task_defaults[name] else us for name, us in bounds.items()}

@@ -27,9 +27,9 @@ from relet.runtime.clock import DAY, HOUR, SECOND
 QUEUE = "webhooks"
 TASK = "webhooks:deliver"
 LIMIT = "webhooks:receiver"
-"""The name of the limit on concurrent webhook deliveries to each receiver.
+"""The names of the queue, the task and the concurrency limit of the jobs that deliver webhook messages.
 
-Each webhook message is delivered by a job. `QUEUE` and `TASK` above name the queue and the task of those jobs.
+Each message has its own job. The limit applies to each receiver separately.
 """
 
 TEST = "webhook.test"
@@ -178,7 +178,7 @@ def checked_events(events: Iterable[str]) -> tuple[str, ...]:
     for event in sorted(wanted - EVENTS.keys(), key=str):
         close = nearest(event, EVENTS)
         advice = f"did you mean {close!r}?" if close else f"choose from {', '.join(EVENTS)}, or * for all."
-        raise UsageError(f"There is no event {shown(event)}; {advice}")
+        raise UsageError(f"There is no event {shown(event)} that a webhook can subscribe to; {advice}")
     return tuple(sorted(wanted))
 
 

@@ -21,10 +21,10 @@ from relet.runtime.clock import SECOND, Clock
 from relet.runtime.forksafe import ProcessLock
 
 BURST = 20
-"""The rate limit, in log lines per second, for each type of event that names a job, a process or a similar object.
+"""The maximum number of log lines per second for an event type such as "job failed".
 
-Such lines differ from each other, because each is about another object. Every other type of event is limited to one
-line per second.
+This applies to events that name a job, a process or the like, because their lines differ from each other. Any other
+event type is limited to one line per second.
 """
 FULL_TRACEBACK_EVERY_US = 600 * SECOND
 """How often the full traceback of a repeating error is logged. In between, the log has a shortened one."""
@@ -32,10 +32,10 @@ MAX_CAUSES = 1_000
 HANDLER_WAIT_SECONDS = 1
 
 _SUBJECT_FIELDS = frozenset(("job", "slot", "node", "item", "summary"))
-"""An event with one of these fields is about one specific object, such as a job.
+"""The log fields that name one specific object, such as a job.
 
-Many such events in a second are usually about different objects, so they are not mere repeats. Their rate limit is
-therefore `BURST` lines per second instead of one.
+Each kind of log message is normally limited to one line per second. A message with one of these fields may have `BURST`
+lines per second, because its lines usually describe different objects.
 """
 _FAILURE_EVENTS = frozenset(("job.failed", "job.dead", "step.failed"))
 _IMPLIED_FIELDS = frozenset(("ended", "dead_reason", "attempt", "max_attempts", "crashes", "max_crashes"))
@@ -89,9 +89,8 @@ class EventLogger:
         error = RedactedError(str_of(fields.get("error", "")), stack)
         frames = error.frames
         with self._lock.here():
-            # An error that was not seen recently counts against a separate rate limit. That way, a flood of one error
-            # cannot push a new error out of the log.
-            is_new = bool(stack or event in _FAILURE_EVENTS) and self._admit_cause(
+            # New errors have a separate rate limit, so that a flood of one error cannot keep a new one out of the log.
+            is_new = bool(stack or event in _FAILURE_EVENTS) and self._allow_full_traceback(
                 _cause_of(event, fields, stack, frames)
             )
             if not is_new and not self._admit(event, BURST if fields.keys() & _SUBJECT_FIELDS else 1):
@@ -111,11 +110,10 @@ class EventLogger:
     def _handle_in_own_thread(self, event: str, record: logging.LogRecord) -> None:
         """Pass a log record to the logging handlers in a new thread, and wait briefly for that thread.
 
-        This keeps a slow handler from blocking the worker.
-
-        It also keeps secrets away from error trackers such as Sentry. They attach the current call stack and its
-        variables to a record that has no exception. The worker's stack holds unredacted job arguments and errors, but a
-        new thread's stack does not.
+        The separate thread has two purposes:
+        - A slow handler cannot block the worker.
+        - Secrets cannot leak from the worker's call stack, which holds unredacted job arguments and errors. Trackers
+          such as Sentry capture the current stack's variables if a record has no exception.
         """
         handle = _errors_reported(event)(self._logger.handle)
         # Not a daemon, so that the process does not exit before a slow handler has finished with the record.
@@ -135,7 +133,7 @@ class EventLogger:
         self._counts[event] = (now, count)
         return count <= limit
 
-    def _admit_cause(self, cause: Hashable) -> bool:
+    def _allow_full_traceback(self, cause: Hashable) -> bool:
         """Return whether this error should now be logged with its full traceback. If so, remember the time."""
         now = self._clock.steady()
         logged_at = self._causes.get(cause)
@@ -154,8 +152,7 @@ class EventLogger:
         values = _TemplateValues(fields)
         sentence = template_for(event, fields).format_map(values)
         remaining = values.unused(_IMPLIED_FIELDS if event in _FAILURE_EVENTS else frozenset())
-        # Redact first, and escape line breaks afterwards. After escaping, `\npassword=…` would read as the word
-        # "npassword", and redaction would miss it.
+        # Redact before escaping line breaks, or `\npassword=…` would read as "npassword" and not be recognized.
         message = one_line(redact(sentence + format_fields(remaining)))
         extra = {"relet": {"event": event, **fields}, "relet_message": sentence}
         return self._logger.makeRecord(self._logger.name, level, __file__, 0, message, (), None, event, extra)

@@ -117,6 +117,7 @@ MESSAGES: dict[str, tuple[int, str]] = {
             "this was repaired, please report it as a bug"
         ),
     ),
+    "job.deadlocked": (logging.WARNING, "job {job} was cancelled, because it and its flow were waiting for each other"),
     "batch.mended": (logging.ERROR, "batch {batch} had wrong counts; they were repaired, please report it as a bug"),
     "session.reclaimed": (
         logging.WARNING,

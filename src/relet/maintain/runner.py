@@ -1,4 +1,4 @@
-"""The thread that runs each maintenance task when it is due, on its own store connection."""
+"""The thread that runs periodic housekeeping, such as deleting old jobs, on its own database connection."""
 
 from __future__ import annotations
 
@@ -28,24 +28,24 @@ FALLBACK_INTERVAL_US = 600 * SECOND
 This is a safety net, so that work that `PendingCheck` misses is delayed but still done.
 """
 _SWEEP = "sweep"
-"""A placeholder name in the schedule of maintenance tasks.
+"""The name under which a "sweep" is scheduled.
 
-When it is due, every maintenance task that can make jobs ready is run once. That is called a "sweep".
+A sweep is one run of every housekeeping task that can make jobs ready, such as the one that releases delayed jobs.
 """
 
 
 class SweepResult(NamedTuple):
-    """The result of running, once, each maintenance task that can make jobs ready."""
+    """The result of one round of the housekeeping that makes jobs ready, such as releasing delayed jobs."""
 
     has_more_work: bool
     failed: bool
 
 
 class MaintenanceRunner:
-    """Runs each maintenance task at startup, and then at the task's interval with some jitter.
+    """Runs housekeeping tasks, such as deleting old jobs, at startup and then at their intervals with some jitter.
 
-    A task with a `runs_when` attribute runs only when there is work for it. The task `PendingCheck` detects that work,
-    so it must be in the list whenever such a task is.
+    Some tasks have a `runs_when` attribute, and sleep until there is work for them. If `tasks` includes any of these,
+    it must also include `PendingCheck`, which polls for that work.
     """
 
     def __init__(
@@ -68,12 +68,16 @@ class MaintenanceRunner:
         self._waiting_for_work: dict[str, int] = {}
         """The earliest next run time of each maintenance task that is sleeping until it has work."""
         self._retry_us: dict[str, int] = {}
-        """The current retry delay of each task whose last run failed."""
+        """The current retry delay of each maintenance task whose last run failed."""
         self._quarantines = {task.name: Quarantine(task.name, clock, emit) for task in tasks}
         self._store: Store | None = None
         self._store_lock = Lock()
         self._borrower_waiting = Lock()
-        """Held by a thread that waits to borrow the connection, so that the next task cannot take it first."""
+        """A lock that lets the heartbeat thread go first when it wants to borrow the maintenance database connection.
+
+        The heartbeat thread holds this lock while it waits for the running maintenance task to finish. The next
+        maintenance task must acquire the same lock before it starts, and so cannot jump ahead.
+        """
         self._changed = Condition()
         self._paused = False
         self._finished = False
@@ -89,7 +93,7 @@ class MaintenanceRunner:
             self._thread.start()
 
     def expedite(self, name: str, in_us: int) -> None:
-        """Run the named task within `in_us` microseconds at the latest. Safe to call from any thread."""
+        """Run the named maintenance task within `in_us` microseconds at the latest. Safe to call from any thread."""
         at = self._clock.steady() + in_us
         with self._changed:
             if at < self._due.get(name, FAR_FUTURE):
@@ -97,18 +101,20 @@ class MaintenanceRunner:
                 self._changed.notify()
 
     def sweep(self) -> Future[SweepResult]:
-        """Request one run of every maintenance task that can make jobs ready, even if no work was detected for it.
+        """Ask the maintenance thread to look for jobs that can become ready now, such as delayed jobs that are due.
 
-        Tasks that are already due run first. Wait for the returned future before calling this again.
+        The thread first runs any maintenance that is already due. It then runs each check for such jobs once, even if
+        none are expected. Wait for the returned future before calling this again.
         """
         self._sweep = Future()
         self.expedite(_SWEEP, 0)
         return self._sweep
 
     def pause(self, timeout_us: int) -> bool:
-        """Start no more maintenance tasks. Other threads may still borrow this thread's store connection.
+        """Pause maintenance, and wait until its database connection is idle.
 
-        Return whether that connection became free within `timeout_us`.
+        Returns False if the connection is still busy after `timeout_us`. No new maintenance task starts during the
+        pause, but other threads may still use the connection.
         """
         with self._changed:
             self._paused = True
@@ -117,7 +123,7 @@ class MaintenanceRunner:
         return is_free
 
     def finish(self, timeout_us: int) -> None:
-        """Stop the thread after its current task, and wait for it for at most `timeout_us`."""
+        """Stop the maintenance thread after its current task, and wait for that for at most `timeout_us`."""
         with self._changed:
             self._finished = True
             self._changed.notify()
@@ -126,10 +132,12 @@ class MaintenanceRunner:
 
     @contextmanager
     def lend_store(self, timeout_us: int, is_urgent: bool = False) -> Generator[Store | None]:
-        """Lend this thread's store connection to another thread for the block. Raises StoreError.
+        """Let another thread use the maintenance thread's database connection during the block. Raises StoreError.
 
-        Yields None if a task still uses the connection after `timeout_us`, or if the runner has stopped. With
-        `is_urgent`, the statement that a task is running is cancelled. That task runs again later.
+        Yields None if the connection is still busy after `timeout_us`, or if maintenance has stopped.
+
+        Pass `is_urgent=True` to cancel the SQL statement that is running on the connection, instead of waiting for it.
+        The interrupted maintenance task runs again later.
         """
         with self._borrower_waiting:
             if is_urgent and self._store_lock.locked() and (store := self._store) is not None:
@@ -164,13 +172,14 @@ class MaintenanceRunner:
     def _run_sweep(self) -> SweepResult:
         names = [name for name in self._tasks if name in self._runs_when or name in (Reclaim.name, ReclaimLocal.name)]
         delays = {name: self.run_once(self._tasks[name]) for name in names}
-        has_more_work = any(_has_left_work(name, delay_us) for name, delay_us in delays.items())
+        has_more_work = any(_has_more_work(name, delay_us) for name, delay_us in delays.items())
         return SweepResult(has_more_work, failed=not self._retry_us.keys().isdisjoint(names))
 
     def _schedule(self, task: MaintenanceTask, delay_us: int | None) -> None:
-        """Schedule the task's next run, unless `expedite` has already set an earlier time.
+        """Schedule a maintenance task's next run, unless it is already scheduled to run sooner.
 
-        If the task is the `PendingCheck`, also schedule the tasks for which it has found work.
+        One task, `PendingCheck`, polls the database for work on behalf of other maintenance tasks. After it has run,
+        this method also schedules the tasks for which it found work.
         """
         name = task.name
         now = self._clock.steady()
@@ -185,10 +194,7 @@ class MaintenanceRunner:
                     self._due[waiting_name] = min(self._due[waiting_name], max(earliest, now))
 
     def _next(self) -> str | None:
-        """Wait until a task is due, mark it as started, and return its name.
-
-        Return None once the runner is stopping.
-        """
+        """Wait until a maintenance task is due, mark it as started, and return its name. Return None at shutdown."""
         with self._changed:
             while not self._finished:
                 name = min(self._due, key=self._due.__getitem__)
@@ -201,14 +207,15 @@ class MaintenanceRunner:
         return None
 
     def run_once(self, task: MaintenanceTask) -> int | None:
-        """Run one task in the calling thread and report its errors.
+        """Run one maintenance task in the calling thread, and report its errors.
 
-        Return the delay until its next run, as `MaintenanceTask.run` does.
+        Return the delay until its next run, or None for its usual interval.
         """
         began = self._clock.steady()
         quarantine = self._quarantines[task.name]
         with self._borrower_waiting:
-            pass  # Let a waiting borrower go first.
+            # If another thread is waiting to borrow the database connection, it goes first.
+            pass
         try:
             with self._store_lock:
                 store = self._store_with(quarantine)
@@ -217,9 +224,9 @@ class MaintenanceRunner:
         except Exception as error:  # noqa: BLE001  one failing task must not stop the others
             if not self._connectivity.record_failure(error, began):
                 self._emit("chore.failed", name=task.name, error=describe(error), stack=stack_of(error))
-            # After a store error, reopen the connection only if the database is a local file. A connection to a
-            # database server reconnects by itself if it is broken, and must stay open if it is not. The heartbeat
-            # thread borrows it, and the server may have no room for a new one.
+            # After a store error, close a local database file, so that the next maintenance task reopens it.
+            # Keep a PostgreSQL connection, because it reconnects by itself.
+            # The heartbeat thread may also need that connection if the server has no free ones.
             if isinstance(error, StoreError) and self._store is not None and self._store.has_single_writer:
                 self._close()
             retry_us = min(2 * self._retry_us.get(task.name, FIRST_RETRY_US), MAX_TASK_RETRY_US)
@@ -238,8 +245,9 @@ class MaintenanceRunner:
                 store.close()
 
 
-def _has_left_work(name: str, delay_us: int | None) -> bool:
+def _has_more_work(name: str, delay_us: int | None) -> bool:
     """Return whether a maintenance task has more work to do, judging by how soon it asked to run again."""
-    # For these two tasks, a short delay may only mean that something is due soon, not that work is left.
+    # `Promote` and `FireSchedules` sleep until the next job is due, so short sleeps are normal for them.
+    # They count as having more work only if they ask to run again within a millisecond.
     longest_pause_us = MS if name in (Promote.name, FireSchedules.name) else EXIT_CAUSE_WAIT_US
     return delay_us is not None and delay_us <= longest_pause_us

@@ -28,7 +28,7 @@ IDEMPOTENCY_KEEP_US = 7 * DAY
 MAX_TRANSACTION_US = 60 * SECOND
 """How long a transaction that writes a dead letter is assumed to take at most.
 
-A task that scans for new dead letters looks back this far, to find the ones that were committed late.
+A scan for new dead letters looks back this far, to find the ones that were committed late.
 """
 BATCH_PAUSE_US = 20 * MS
 """The pause between two large transactions, which lets other writers proceed."""
@@ -45,8 +45,9 @@ class MaintenanceTask(Protocol):
 
     A maintenance task must be safe to run twice, and in two workers at once.
 
-    It may have a `runs_when` attribute that names a kind of `PendingWork`. It then runs only while `PendingCheck` finds
-    that kind of work, and at most once per `every_us`.
+    To avoid needless runs, set the optional attribute `runs_when` to the kind of work that the task handles (a
+    `PendingWork` member). The task then runs only while the worker's poll (`PendingCheck`) finds such work. Its runs
+    are at least `every_us` microseconds apart.
     """
 
     @property
@@ -55,18 +56,21 @@ class MaintenanceTask(Protocol):
     def every_us(self) -> int: ...
 
     def run(self, store: Store) -> int | None:
-        """Run the task once. Return the delay until the next run, or None for `every_us`. Store errors propagate."""
+        """Do this maintenance work once. Database errors propagate.
+
+        Return the microseconds until the next run, or None for the usual interval.
+        """
         ...
 
 
 class NotifyWork(Protocol):
-    """The callback through which a maintenance task notifies the worker that jobs are ready."""
+    """The callback that wakes the worker when background housekeeping has made jobs ready."""
 
     def __call__(self, *, again: bool) -> None:
         """Wake the worker so that it claims jobs.
 
-        A worker normally continues scanning each queue where it last stopped. Pass `again=True` if the new jobs may be
-        ahead of that point, so that it scans from the start.
+        A worker normally continues reading each queue from where it left off. Pass `again=True` to make it read from
+        the start, if jobs may have appeared before that position.
         """
         ...
 
@@ -74,8 +78,9 @@ class NotifyWork(Protocol):
 class Reclaim(msgspec.Struct):
     """Requeue the jobs of workers whose lease has expired, and mark those workers as ended.
 
-    If this worker recently failed to renew its own lease, the store may have been down for all workers. So it first
-    renews its lease. It then waits one heartbeat interval, to give the other workers time to renew theirs.
+    During a database outage, the leases of healthy workers expire too, and their jobs should not be taken away. So if
+    this worker has been unable to renew its own lease, it assumes an outage and requeues nothing yet. It first renews
+    its lease, and then waits one heartbeat interval, so that the other workers can renew theirs.
     """
 
     name = "reclaim"
@@ -125,23 +130,24 @@ class ReclaimLocal(msgspec.Struct):
     notify_work: NotifyWork
     emit: Emitter
     _foreign_locks: set[bytes] = set()
-    """The session ids of unlocked files that are ignored, because this store has no worker with that id."""
+    """The ids of workers that have a lock file but are not registered in this database. Their files are ignored."""
     _unexplained: set[bytes] = set()
-    """The session ids of the dead workers whose supervisor had not yet reported a cause at the last check."""
+    """The ids of the dead workers whose reason for exiting was still unknown at the last check."""
 
     def run(self, store: Store) -> int | None:
         causes = dict(self.causes)
         free = set(self.free()) - self._foreign_locks
         delay_us = self._reclaim_dead(store, free, causes) if free else None
-        for session_id in causes:  # Discard all reported exit reasons, even for sessions that another worker ended.
+        # Forget why the dead workers exited, because this worker or another one has now requeued their jobs.
+        for session_id in causes:
             self.causes.pop(session_id, None)
         return delay_us
 
     def _reclaim_dead(self, store: Store, free: set[bytes], causes: Mapping[bytes, str]) -> int | None:
         """Requeue the jobs of dead workers on this host, and mark those workers as ended.
 
-        If it is not yet known why a worker exited, handling it is postponed briefly, because its supervisor may be
-        about to report the cause.
+        A worker that died for an unknown reason is handled a little later. That gives its supervisor time to report the
+        reason.
         """
         rows = store.insights.sessions()
         dead = self.dead(rows)
@@ -151,7 +157,7 @@ class ReclaimLocal(msgspec.Struct):
             if row.id not in deferred:
                 cause = f"its process {row.pid} is gone" + (f": {causes[row.id]}" if row.id in causes else "")
                 ended = store.reclaim(row.id, cause)
-                # If reclaiming the session failed, keep its lock file so that the next run tries again.
+                # If a dead worker's jobs could not be recovered, keep its lock file so that the next run tries again.
                 if ended is not None or not store.isolation.has_skipped_items:
                     self.forget(row.id)
                 report_reclaimed([ended] if ended is not None else [], cause, self.notify_work, self.emit)
@@ -170,10 +176,11 @@ class Promote:
     runs_when = PendingWork.DUE
 
     def __init__(self, poll_us: int, notify_work: NotifyWork, *, flows: bool = False) -> None:
-        """Set up the task that makes due jobs ready.
+        """Set up the maintenance task that moves delayed jobs to the state `ready` when they are due.
 
-        `flows` is True if this worker runs flows. A resuming flow goes to the front of its queue, so such a worker has
-        to scan its queues from the start when jobs become ready.
+        Pass `flows=True` if this worker runs flows. The worker then rereads its queues from the front whenever jobs
+        become ready, instead of continuing where it left off. This is needed because a flow that resumes after a wait
+        is put at the front of its queue.
         """
         self._flows = flows
         self.every_us = min(poll_us, BUSY_US)
@@ -195,7 +202,7 @@ class Promote:
                 due = store.next_due()
                 now = store.now()
                 if store.isolation.has_skipped_items and due is not None and due <= now:
-                    # A job that could not be made ready is still due, so wait to avoid a busy loop.
+                    # An error kept a due job from becoming ready. Retrying it at once would cause a busy loop.
                     return self.every_us
                 return self._delay_until(due, now)
         return MS
@@ -220,7 +227,10 @@ class HonourCancels:
 
 
 class ResolveDependencies:
-    """Link jobs to the jobs that they depend on, if they were enqueued inside the application's own transaction."""
+    """Link newly enqueued jobs to the jobs that they depend on.
+
+    An enqueue normally does this itself, but not when it runs inside the application's own transaction.
+    """
 
     name = "resolve dependencies"
     every_us = SECOND
@@ -254,6 +264,8 @@ class RepairWaiting:
     A waiting job is stuck if nothing blocks it any more: neither an unfinished job nor a full limit. A concurrency
     limit is stuck if it still counts a job that no longer exists. A repair should never be needed, so each one is
     reported as an error.
+
+    The same pass ends deadlocks between flows and their child jobs, which concurrent enqueues can cause.
     """
 
     name = "repair waiting jobs"
@@ -271,12 +283,17 @@ class RepairWaiting:
         jobs = run_one("check of waiting jobs", partial(store.verify_waiting, self._job, BATCH)) or nothing
         batch = run_one("check of batches", partial(store.verify_batch, self._batch)) or nothing
         slots = run_one("check of slots", partial(store.verify_slots, self._slot, BATCH)) or nothing
+        children = (
+            run_one("check for deadlocks", partial(store.cancel_deadlocked_children, self._job, BATCH)) or nothing
+        )
         self._job, self._batch, self._slot = (page.last or FIRST_ID for page in (jobs, batch, slots))
         for job_id in (*jobs.repaired, *slots.repaired):
             self._emit("job.mended", job=job_id.hex())
         for batch_id in batch.repaired:
             self._emit("batch.mended", batch=batch_id.hex())
-        if jobs.repaired or batch.repaired or slots.repaired:
+        for job_id in children.repaired:
+            self._emit("job.deadlocked", job=job_id.hex())
+        if jobs.repaired or batch.repaired or slots.repaired or children.repaired:
             self._notify_work(again=False)
         return None if jobs.last is None and slots.last is None else SECOND
 
@@ -314,7 +331,8 @@ class ResolveMuted(msgspec.Struct):
     def run(self, store: Store) -> int | None:
         began = store.now()
         store.resolve_muted(self._since)
-        if not store.isolation.has_skipped_items:  # After an error, the next run rescans the same dead letters.
+        # If some dead letters were skipped because of an error, scan the same period again next time.
+        if not store.isolation.has_skipped_items:
             self._since = began - MAX_TRANSACTION_US
         return None
 

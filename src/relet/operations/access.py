@@ -81,7 +81,7 @@ class OneToken(Input):
 def revoke(call: Invocation, params: OneToken) -> Change:
     """Revoke a token, and sign out the browsers that signed in with it."""
     if not call.store.revoke_token(params.id, call.by):
-        raise Missing("token", params.id, why="that is not revoked")
+        raise Missing("token", params.id, why="to revoke: the id is unknown, or the token is already revoked")
     call.audit.done = 1
     return Change(id=params.id, done=True, did="revoked", state=None, why="")
 

@@ -98,7 +98,8 @@ def test(call: Invocation, params: OneAlertChannel) -> AlertChannel:
     call.store.record_alert_attempt(channel.name, error)
     if error:
         raise Refused(
-            f"The test alert to channel {channel.name} failed: {error.rstrip('.')}. To correct the channel, add it again."
+            f"The test alert to channel {channel.name} failed: {error.rstrip('.')}. If the channel's settings are "
+            "wrong, add it again under the same name to replace them."
         )
     call.audit.done = 1
     return _read(call, channel.name)
@@ -131,5 +132,5 @@ def _send_test(call: Invocation, channel: AlertChannel, destination: Destination
 def _read(call: Invocation, name: str) -> AlertChannel:
     rows = {row.name: row for row in call.store.alert_channels()}
     if name not in rows:
-        raise Missing("alert channel", name, rows)
+        raise Missing("alert channel", name, known=rows)
     return AlertChannel.of(rows[name])

@@ -16,6 +16,9 @@ from relet.job.trailer import stored_arguments
 from relet.operations.operation import Invocation, Name
 from relet.store.db.options import options_of
 
+_KEY_OPTIONS = ("unique", "order", "gates", "fair")
+"""The options that are computed from a job's arguments: its unique key, order key, keys of limits, and tenant."""
+
 
 class NewArguments(Protocol):
     """The input fields that describe changes to a job's arguments."""
@@ -32,7 +35,7 @@ class NewArguments(Protocol):
 
 
 def changes_arguments(changes: NewArguments) -> bool:
-    """Return whether the input changes any argument."""
+    """Return whether the request sets or removes any of the job's arguments."""
     return bool(changes.patch or changes.words or changes.unset)
 
 
@@ -70,28 +73,35 @@ def retry_with(call: Invocation, job_id: bytes, args: str | None) -> bool:
 
     Returns False if the job is not dead. Raises UniqueConflict.
     """
-    return call.store.retry_dead(job_id, args, call.by, None if args is None else _new_unique_key(call, job_id, args))
+    return call.store.retry_dead(job_id, args, call.by, None if args is None else _changed_keys(call, job_id, args))
 
 
-def _new_unique_key(call: Invocation, job_id: bytes, args: str) -> str | None:
-    """Recompute a job's unique key from its new arguments. Return None if the job should keep its key.
+def _changed_keys(call: Invocation, job_id: bytes, args: str) -> dict[str, Any]:
+    """Return the options that change with a job's arguments, as {option name: new value}.
 
-    If the job kept the old key, a later enqueue with the old arguments would wrongly be dropped as a duplicate.
+    For example, a task has `order="account:{account}"`, and the retry corrects `account`. With its old order key, the
+    job would run beside the other jobs of its new account.
 
-    The key can be recomputed only if this process has the task's code. The old key must also have come from the task's
-    `unique` template, and not from the caller.
+    A key changes only if it came from the task's template, and not from the caller. The result is empty if this process
+    has not loaded the task.
     """
     row = call.store.insights.job(job_id)
     task = None if row is None else call.app.tasks.get(row.task)
-    if row is None or task is None or (template := task.spec.unique) is None:
-        return None
+    if row is None or task is None:
+        return {}
     try:
-        old, new = (
-            template.render(_decode_arguments(task.codec, text), task.app.hash_key) for text in (row.args, args)
-        )
+        arguments = _decode_arguments(task.codec, args)
+        new = task.job_of(job_id, args, lambda: arguments).options
+        # The job may be older than a parameter that the task's templates now use.
+        old = task.job_of(job_id, row.args, lambda: arguments | _decode_arguments(task.codec, row.args)).options
     except (UsageError, Refused):
-        return None
-    return new if old == options_of(row.options).unique else None
+        return {}
+    stored = options_of(row.options)
+    return {
+        name: getattr(new, name)
+        for name in _KEY_OPTIONS
+        if getattr(stored, name) == getattr(old, name) != getattr(new, name)
+    }
 
 
 def _decode_arguments(codec: Codec, text: str) -> dict[str, Any]:

@@ -56,7 +56,7 @@ def show(call: Invocation, params: OneBatch) -> ShownBatch:
     batch_id = as_uuid(params.id, "batch").bytes
     row = call.store.insights.batch(batch_id)
     if row is None:
-        raise NotFound(f"There is no batch {params.id}. It may have been removed by retention.")
+        raise NotFound(f"There is no batch {params.id}. If it finished long ago, it may have been deleted.")
     callbacks = [BondInfo.of(edge, parent=False) for edge in call.store.insights.children(batch_id)]
     return ShownBatch(BatchInfo.of(row), callbacks)
 
@@ -70,7 +70,7 @@ class Members(OneBatch):
 
 
 class MemberPage(Record, frozen=True):
-    """A page of job ids, oldest first."""
+    """A page of the ids of a batch's jobs, oldest first."""
 
     jobs: list[UUID]
     next: UUID | None

@@ -40,7 +40,7 @@ class BudgetKeys(OneBudget):
     after: str | None = None
     limit: PageSize = 50
     key: str = ""
-    """For a per-tenant budget, the tenant whose spending the result's `budget` field should show."""
+    """The tenant whose spending to show in the response's `budget` field. It applies only to per-tenant budgets."""
 
 
 class ShownBudget(Record, frozen=True):
@@ -121,7 +121,7 @@ def forget(call: Invocation, params: OneBudget) -> BudgetInfo:
 def _require_row(store: Store, name: str) -> BudgetRow:
     found = store.insights.budget(name)
     if found is None:
-        raise Missing("budget", name, (row.name for row in store.insights.budgets()))
+        raise Missing("budget", name, known=(row.name for row in store.insights.budgets()))
     return found
 
 
@@ -154,8 +154,8 @@ def _updated_rule(store: Store, params: SetBudget) -> BudgetRule:
     old_amount = fields.pop("amount")
     unit = fields.pop("unit")
     window = fields.pop("window")
-    # By default, a used-up budget stops the same queue whose costs it counts. Drop that default from the stored fields,
-    # so that it follows the queue if the queue is being changed.
+    # `closes` lists the queues to stop when the budget is used up, and defaults to the budget's own queue.
+    # This update may change the budget's queue, so drop the old default.
     if before.closes == (before.queue,):
         del fields["closes"]
     return rule_of(name, amount or f"{old_amount} {unit}/{window}", **{**fields, **new})

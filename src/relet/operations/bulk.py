@@ -27,12 +27,12 @@ class Changes(Record, frozen=True):
     """The result of an action on many items. With `dry_run`, it describes what would happen."""
 
     matched: int
-    """The number of items that matched. If `more` is true, this is the number so far."""
+    """The number of items that matched. If the action stopped early (`more`), this is the number so far."""
     done: int
     refused: list[Change]
     """The first 100 items that were not changed, each with the reason."""
     more: bool = False
-    """Whether the action stopped early at its time limit. If so, call it again to continue."""
+    """Whether the request ran out of time before it had handled all items. If so, repeat it to continue."""
 
 
 def require_selection(params: Input, query: type[Input]) -> None:
@@ -42,9 +42,10 @@ def require_selection(params: Input, query: type[Input]) -> None:
     "everything".
     """
     conditions = query.__struct_fields__
-    if empty := [name for name in ("ids", *conditions) if getattr(params, name) == ""]:
+    if empty_filters := [name for name in ("ids", *conditions) if getattr(params, name) == ""]:
         raise UsageError(
-            f"{empty[0]} is empty, which would select everything, so nothing was done. Omit it, or give it a value."
+            f"{empty_filters[0]} is empty, which would select everything, so nothing was done. Omit it, or give it a "
+            "value."
         )
     filters = [name for name in (*conditions, "all") if getattr(params, name) not in (None, False, "any", [])]
     ids = getattr(params, "ids", None)
@@ -121,10 +122,10 @@ def try_change(item_id: str, change: Callable[[], Change]) -> Change:
 
 @contextmanager
 def counting(call: Invocation) -> Generator[Callable[[int], None]]:
-    """Yield a function with which an action counts the items that it has changed so far.
+    """Track how many items a bulk change has changed. The `with` block calls the yielded function to add to the count.
 
-    The action uses several transactions. If the store fails midway, the earlier ones stay committed, so the count is
-    reported in the audit log and in the error message.
+    A bulk change uses several transactions. If the database fails midway, the earlier ones stay committed, so the audit
+    log and the error message report the count.
     """
     call.audit.done = changed = 0
 
@@ -150,5 +151,8 @@ def done(item_id: str, did: str, state: str | None = None) -> Change:
 
 
 def refused(item_id: str, why: str, state: str | None = None) -> Change:
-    """Return the result for an item that was not changed. An empty `why` means that the change was not attempted."""
+    """Build the result that says that an item, such as a job, was left unchanged.
+
+    `why` gives the reason. It is empty if no change was attempted.
+    """
     return Change(id=item_id, done=False, did="", state=state, why=why)

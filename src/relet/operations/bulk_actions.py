@@ -188,19 +188,20 @@ def stop(call: Invocation, params: OneBulk) -> BulkAction:
 def undo(call: Invocation, params: OneBulk) -> BulkAction:
     """Undo a bulk action.
 
-    Cancelled jobs are enqueued again as copies with new ids. Retried jobs that have not started yet become dead again.
+    Undoing a cancel enqueues copies of the jobs, with new ids. Undoing a retry returns the jobs to the dead letters,
+    unless they have started. Undoing a delete restores the jobs, except for flows, which have no backup.
 
-    A job cannot be restored while its queue refuses new jobs. The undo is then refused, or stops at that job. Repeat
-    the undo when the queue is open again.
+    If a job's queue is closed to new jobs, the undo is refused or stops at that job. Repeat the undo when the queue is
+    open again.
     """
     row = _require_row(call.store, params.id)
     request = request_of(row)
     _check_scope(call, request)
     if kind_of(request).undo is None:
         raise Refused(
-            f"The undo was refused: jobs were {kind_of(request).past} by this bulk action, and that kind of action "
-            "cannot be undone. Nothing was changed. To let a paused or throttled customer's jobs run again, use: "
-            "relet customers resume"
+            f"This bulk action cannot be undone. Its jobs were {kind_of(request).past}, and Relet cannot reverse that "
+            "kind of change. Nothing was changed. If the action paused or throttled a customer's jobs, resume them "
+            "with: relet customers resume"
         )
     if request.verb in ("cancel", "delete"):
         _require_restorable(call.store, row.id, enqueues=request.verb == "cancel")
@@ -222,10 +223,13 @@ def _audit_action(call: Invocation, action: BulkAction, changed: int) -> None:
 
 
 def _require_restorable(store: Store, action_id: bytes, *, enqueues: bool) -> None:
-    """Raise Refused if a bulk action cannot be undone now. Only its first jobs are checked, as a sample.
+    """Raise Refused if a bulk action cannot be undone now. Only a sample of its jobs, the first ones, is checked.
 
-    Encrypted jobs can be cancelled or deleted without their encryption key, but restoring them requires that key.
-    `enqueues` says that the undo enqueues copies of the jobs. Their queues must then accept new jobs too.
+    There are two possible reasons:
+
+    - This process lacks the jobs' encryption key. Restoring jobs needs the key, although cancelling or deleting does
+      not.
+    - The undo has to enqueue copies of the jobs (`enqueues`), but their queue is closed to new jobs.
     """
     queues: set[str] = set()
     available = (None, *(store.encryption.key_ids if store.encryption else ()))
@@ -249,14 +253,14 @@ def _require_restorable(store: Store, action_id: bytes, *, enqueues: bool) -> No
 
 
 def _check_scope(call: Invocation, request: BulkRequest) -> None:
-    """Raise Forbidden unless the caller has permission for the change itself, such as cancelling many jobs.
+    """Raise Forbidden unless the caller has permission for this bulk action's kind of change, such as cancelling jobs.
 
-    Otherwise a bulk action would be a way around that permission.
+    Without this check, a caller who may not cancel jobs could still do so by starting a bulk action.
     """
     if not call.visitor.may(scope := kind_of(request).scope, Role.OPERATOR):
         raise Forbidden(
-            f"Your API token lacks the scope {scope}, which is the permission for the kind of change that this bulk "
-            "action makes. Nothing was done. Use a token that has this scope."
+            f"Your API token lacks the scope {scope}, which this bulk action requires. Nothing was done. Use a token "
+            "that has this scope."
         )
 
 
@@ -268,10 +272,11 @@ def _build_request(call: Invocation, params: StartBulk, now: int) -> BulkRequest
     """
     if params.ids is not None or (params.resolved is None and params.failed is None):
         bulk.require_selection(params if params.ids is None else replace(params, state=None), JobQuery)
-    for verb, needed in (("snooze", "due"), ("prioritize", "priority")):
-        if params.verb == verb and getattr(params, needed) is None:
+    for verb, required_field in (("snooze", "due"), ("prioritize", "priority")):
+        if params.verb == verb and getattr(params, required_field) is None:
             raise UsageError(
-                f"To {verb} jobs, give {needed}, the field that holds their new value. The bulk action was not started."
+                f"To {verb} jobs, give {required_field} in the request. That field is missing, so the bulk action was "
+                "not started."
             )
     as_of = parse_past_time(params.as_of, now, name="as_of")
     times = {name: parse_past_time(getattr(params, name), as_of or now, name=name) for name in TIME_FIELDS}
@@ -302,12 +307,13 @@ def _run_first_steps(call: Invocation, action_id: bytes) -> BulkAction:
     try:
         return _run_steps_briefly(call, action_id)
     except StoreError as error:
-        # Inside the application's own transaction, the bulk action has not been committed yet. So do not tell the user
-        # that it was saved.
+        # Do not tell the user that the bulk action is stored if the user's own transaction has yet to commit it.
         if call.app.shared.transaction is not None:
             raise
-        stored = f"Bulk action {id_text(action_id)} is stored, and workers will continue it. Do not start it again."
-        raise type(error)(f"{stored} This error occurred after it was stored: {error}") from error
+        raise type(error)(
+            f"Bulk action {id_text(action_id)} is stored, and workers will continue it. Do not start it again. This "
+            f"database error occurred after it was stored: {error}"
+        ) from error
 
 
 def _run_steps_briefly(call: Invocation, action_id: bytes) -> BulkAction:
@@ -325,7 +331,7 @@ def _run_steps_briefly(call: Invocation, action_id: bytes) -> BulkAction:
 def _require_row(store: Store, text: str) -> BulkRow:
     rows = store.insights.bulk_actions(1, as_uuid(text, "bulk action").bytes)
     if not rows:
-        raise NotFound(f"There is no bulk action {text}. It may have been removed by retention.")
+        raise NotFound(f"There is no bulk action {text}. If it finished long ago, it may have been deleted.")
     return rows[0]
 
 

@@ -53,26 +53,29 @@ LEASE_US = 30 * SECOND
 STEP_SIZE = 100
 """The number of jobs that a bulk action changes in one step."""
 MAX_PAGES_PER_STEP = 10
-"""The maximum number of pages of jobs that a bulk action scans in one step while it is selecting its jobs."""
+"""The maximum number of pages of jobs that a bulk action reads at a time while it searches for matching jobs."""
 _RESOLUTION_KINDS = ("resolve", "reopen")
 _DO_OUTCOMES = ("pending", "done", "skipped")
 _UNDO_OUTCOMES = ("done", "undone", "kept")
-"""The statuses that each job of a bulk action can have while the action is being undone.
+"""The progress of each job while a bulk action is being undone.
 
-In order, they mean that the job has not been processed yet, was changed, or could not be changed. `_DO_OUTCOMES` has
-the corresponding statuses for the original action.
+- "done": the job's change has not been reversed yet.
+- "undone": the change was reversed.
+- "kept": the change could not be reversed.
+
+The order matches `_DO_OUTCOMES`: still to do, succeeded, skipped.
 """
 JobBatch = list[tuple[JobRow | None, BulkItem]]
 
 
 class SelectionCursor(msgspec.Struct, frozen=True):
-    """How far a bulk action has got in scanning for matching jobs.
+    """The position that a bulk action has reached in its search for matching jobs.
 
-    Jobs are scanned one state at a time. `state` is the index of the current state, and `before` is the id of the last
-    job scanned in it.
+    The search covers one job state at a time. `state` is the index of the current state, and `before` is the id of the
+    last job examined.
 
-    After the selection, a bulk cancel reuses `before` to track its progress through the selected jobs that are in the
-    state `waiting`.
+    A bulk cancel reuses this cursor after the search. It cancels the `waiting` jobs first, and `before` tracks its
+    progress through them.
     """
 
     state: int = 0
@@ -83,11 +86,11 @@ _SEARCH_KEY = "search:"
 
 
 def encode_request(request: BulkRequest) -> str:
-    """Encode a bulk action's request for storage, so that workers of older versions can still decode it.
+    """Encode a bulk action's request as JSON that older versions of Relet can also read.
 
-    Older workers do not know the `search` filter, and would fail to decode a request that has it. The filter is
-    therefore stored in the request's list of required encryption keys, as if it were a key id. An older worker does not
-    have that "key", so it leaves the selection of jobs to an upgraded process.
+    Older workers cannot decode the `search` filter, so the filter is stored as a fake entry in `keys`, the list of
+    required encryption keys. An older worker does not have that "key". It therefore lets an upgraded process select the
+    jobs.
     """
     stored = msgspec.to_builtins(request)
     if search := stored["query"].pop("search"):
@@ -128,12 +131,12 @@ def select(
         job_filter, created_before=until, resolved=kind.resolved if job_filter.resolved is None else job_filter.resolved
     )
     rows, before = matcher._replace(store_filter=job_filter).page(store, states[cursor.state], cursor.before)
-    # The request filters by arguments, but was made without encryption keys. Skip encrypted jobs, just as its preview
-    # did.
+    # Without the encryption key, a filter cannot read encrypted arguments.
+    # Skip the jobs that have such arguments, as the preview of the bulk action did.
     if filters_by_argument(request.query) and not request.keys:
         rows = [row for row in rows if not key_of(row.args)]
-    # Unless the user asked for a specific task, leave out the jobs that roll back a flow's steps. A flow that is being
-    # cancelled still needs its rollback job.
+    # Do not cancel undo jobs, because a cancelled flow needs its undo job to reverse its steps.
+    # A user can still cancel them by filtering on their task name.
     if request.verb == "cancel" and not request.query.task:
         rows = [row for row in rows if not is_undo(store, row)]
     if before is not None:
@@ -172,23 +175,23 @@ def step(store: Store, action_id: bytes, ids: Ids) -> bool:
     try:
         return _leased_step(store, row, token, ids)
     except Exception as error:
-        if is_item_error(error):  # Release the lease, so that the next attempt does not have to wait for it to expire.
+        # Unlock the bulk action, so that the next attempt need not wait for this process's lease to expire.
+        if is_item_error(error):
             with suppress(StoreError):
                 store.settle_bulk(row, token, (), row.state)
         raise
 
 
 def _leased_step(store: Store, row: BulkRow, token: bytes, ids: Ids) -> bool:
-    """Run one step of a bulk action whose lease this process holds, then release the lease.
+    """Process the next batch of a bulk action, and return whether the action made progress.
 
-    Returns whether the action made progress.
+    The caller must hold the action's lease, which keeps other processes from working on it. This function releases it.
     """
     if row.state == "selecting":
         jobs, cursor = _select_next_jobs(store, request_of(row), row)
         ties = store.insights.job_ties([job.id for job in jobs if job.state is State.SCHEDULED])
-        held = {job_id for job_id in ties if ties[job_id].is_held}
         items = [
-            _pending_item(job, copy_id, held=job.id in held)
+            _pending_item(job, copy_id, ties[job.id].scheduled_for if job.id in ties else job.run_at)
             for job, copy_id in zip(jobs, ids.jobs(len(jobs)), strict=True)
         ]
         position = SelectionCursor() if cursor is None and request_of(row).verb == "cancel" else cursor
@@ -234,7 +237,7 @@ def _select_next_jobs(store: Store, request: BulkRequest, row: BulkRow) -> tuple
 
 
 def step_any(store: Store, ids: Ids) -> bool:
-    """Run one step of the oldest action that no other process is working on. Returns False if there is none."""
+    """Advance the oldest bulk action that no other process is working on. Returns False if there is none."""
     return any(
         store.isolation.run_one(f"bulk action {id_text(action_id)}", partial(step, store, action_id, ids))
         for action_id in store.insights.open_bulk_actions()
@@ -242,10 +245,13 @@ def step_any(store: Store, ids: Ids) -> bool:
 
 
 def with_visibility(store: Store, request: BulkRequest) -> BulkRequest:
-    """Return the bulk request with a record of which encrypted data its caller can read.
+    """Return a copy of a bulk action's request that also records what the current user can decrypt.
 
-    Two fields are filled in from the store connection: the ids of its encryption keys (`keys`), and whether it shows
-    decrypted values (`decrypts`).
+    Which jobs match a filter depends on what can be decrypted. Another process may continue the bulk action, and needs
+    this record to select the same jobs.
+
+    The field `keys` lists the ids of the available encryption keys. `decrypts` says whether the user sees decrypted
+    values.
     """
     keys = store.encryption
     return request if keys is None else replace(request, keys=tuple(keys.key_ids), decrypts=not keys.concealing)
@@ -272,13 +278,14 @@ def _visibility(store: Store, *, decrypts: bool) -> Generator[None]:
         keys.concealing = before
 
 
-def _pending_item(job: JobRow, copy_id: bytes, *, held: bool) -> BulkItem:
-    """Build the entry that adds a job to a bulk action. It has a snapshot of the job, so that the action can be undone.
+def _pending_item(job: JobRow, copy_id: bytes, run_at: int | None) -> BulkItem:
+    """Build the row that adds a job to a bulk action. It saves the job's priority and due time, so that an undo can
+    restore them.
 
-    `held` means that the job is postponed only because its customer is paused or throttled. Its due time is then left
-    out of the snapshot, so that undoing the action does not bring that postponement back.
+    `run_at` is the due time to save. It must not include a delay caused by pausing or throttling the job's customer, or
+    the undo would restore that delay too.
     """
-    snapshot = JobSnapshot(job.epoch, job.priority, None if held else job.run_at, copy_id, provisional=True)
+    snapshot = JobSnapshot(job.epoch, job.priority, run_at, copy_id, provisional=True)
     return BulkItem(job.id, "pending", _json(snapshot))
 
 
@@ -299,26 +306,27 @@ def _change_next_jobs(run: BulkRun, row: BulkRow, token: bytes, selection: Selec
             store.move_bulk(row.id, ("undoing",), "stopped")
             break
     if items:
-        # Errors can be ignored here. Workers run the same check periodically, and report any job for which it fails.
+        # Errors are safe to ignore, because workers repeat this call regularly and report any job that makes it fail.
         with suppress(Exception):
-            # A copied job that uses a named limit or must run in order begins in the state `waiting`. Check now whether
-            # such jobs can start.
+            # Check whether any jobs that this bulk action enqueued can start now.
+            # A job with a concurrency limit, a rate limit or an order key may be blocked until this check.
             store.resolve_dependencies(STEP_SIZE)
     return len(items)
 
 
 def _next_waiting_items(store: Store, row: BulkRow, limit: int) -> list[BulkItem]:
-    """Return the next jobs in the state `waiting` that a bulk cancel has yet to cancel, newest first.
+    """Return the next batch of waiting jobs that a bulk action should cancel, newest first.
 
-    These jobs must be cancelled before all others. Otherwise, cancelling a job could let the job that waits behind it
-    start. Once they are all cancelled, the action's stored `position` is null, and this function returns an empty list.
+    These jobs wait for another job, or for a concurrency or rate limit. They must be cancelled before the jobs that
+    block them, or they could start. Once all are handled, the saved cursor (`row.position`) is null and the result is
+    empty.
     """
     cursor = msgspec.json.decode(row.position, type=SelectionCursor | None) if row.state == "running" else None
     return [] if cursor is None else store.insights.waiting_bulk_items(row.id, limit, cursor.before)
 
 
 def _next_items(store: Store, row: BulkRow, limit: int) -> list[BulkItem]:
-    """Return the next entries (one per job) that the bulk action has yet to process, or to undo."""
+    """Return up to `limit` of the bulk action's jobs that have yet to be changed or, during an undo, restored."""
     outcome = (_DO_OUTCOMES if row.state == "running" else _UNDO_OUTCOMES)[0]
     items = page = store.insights.bulk_items(row.id, outcome, limit)
     while len(page) == MAX_PAGE_SIZE and len(items) < limit:
@@ -328,7 +336,10 @@ def _next_items(store: Store, row: BulkRow, limit: int) -> list[BulkItem]:
 
 
 def _batches(store: Store, items: Sequence[BulkItem]) -> Iterator[JobBatch]:
-    """Yield the entries of a bulk action paired with their jobs, in groups that each fit into one transaction."""
+    """Load the jobs that a bulk action has selected, and yield them in batches that each fit in one transaction.
+
+    A batch is a list of (job, entry of `items`) pairs.
+    """
     rows = store.insights.jobs_by_id([item.job_id for item in items])
     batch = JobBatch()
     size = 0
@@ -371,7 +382,7 @@ def snapshot_of(item: BulkItem) -> JobSnapshot:
 
 
 def backup_of(item: BulkItem) -> str:
-    """Return the backup of a job if the bulk action deleted it, or else ""."""
+    """Return the saved copy of a job that a bulk action deleted, or "" if the job was not deleted."""
     return msgspec.json.decode(item.was, type=Backup).rows if item.was.startswith("{") else ""
 
 

@@ -60,9 +60,9 @@ class MutedList(Record, frozen=True):
 
 
 class MuteCauses(Input):
-    """The groups of similar failures to mute, so that their dead letters are marked as resolved automatically.
+    """The errors to mute. The dead letters of a muted error are marked as resolved automatically.
 
-    Each group is identified by its key from `GET /dead/causes`.
+    Each error is identified by its key from `GET /dead/causes`, which groups similar failures.
     """
 
     causes: Keys
@@ -70,7 +70,7 @@ class MuteCauses(Input):
 
 
 class SomeCauses(Input):
-    """The muted groups of similar failures to unmute, so that their dead letters are no longer resolved automatically."""
+    """The errors to unmute. While an error is muted, its dead letters are marked as resolved automatically."""
 
     causes: Keys
     reopen: bool = False
@@ -78,11 +78,11 @@ class SomeCauses(Input):
 
 
 class MuteOut(Record, frozen=True):
-    """The result of muting or unmuting errors. `causes` is the number of groups of similar failures that were changed."""
+    """The result of silencing (muting) known errors, or of reversing that. `causes` counts the errors affected."""
 
     causes: int
     jobs: int
-    """The number of dead letters that muting marked as resolved, or that unmuting marked as unresolved again."""
+    """The number of dead letters that changed. Muting an error resolves its dead letters, and unmuting reopens them."""
 
 
 @query("dead.causes", "/dead/causes")
@@ -156,8 +156,9 @@ def mute(call: Invocation, params: MuteCauses) -> MuteOut:
         resolved = call.store.mute(cause, call.by, params.note)
         if resolved is None:
             raise NotFound(
-                f"No unresolved dead letter has the cause {cause!r} (a group of similar failures), so there is "
-                f"nothing to mute. This request had already muted {done} of the other causes, and those stay muted."
+                f"The cause {cause!r} (a group of similar failures) cannot be muted, because no unresolved dead letter "
+                f"belongs to it. The request stopped there. It had already muted {done} of the other causes, and those "
+                "stay muted."
             )
         call.audit.done = done = done + 1
         jobs += resolved

@@ -33,15 +33,16 @@ from relet.store.port.insights import Insights
 from relet.store.port.page import MAX_PAGE_SIZE
 
 MAX_COUNTED = 2_000
-"""The most rows that the per-customer statistics read for each job state, and for usage entries, newest first.
+"""How many recent jobs per state, and how many recent usage records, are read for per-customer statistics.
 
-The limit is needed because a job's customer may be one of its arguments, and arguments have no database index.
+Reading all jobs would be too slow. The customer's name may be stored in a job's arguments, which have no database
+index.
 """
 MAX_OLDER_COUNTED = 500
-"""How many older jobs the per-customer statistics read in addition, if a state has more than `MAX_COUNTED` jobs.
+"""How many extra jobs to count, so that one busy customer cannot crowd the others out of the statistics.
 
-One busy customer can own all of the newest jobs, and so hide every other customer. The extra sample therefore leaves
-out the busiest customer.
+The statistics cover the newest `MAX_COUNTED` jobs in each state, which may all belong to one customer. The extra jobs
+are older jobs of the other customers.
 """
 COUNT_TIME_LIMIT_US = 500 * MS
 
@@ -66,14 +67,14 @@ class CustomerList(Record, frozen=True):
     customers: list[CustomerInfo]
     total: int
     capped: list[str]
-    """Names the figures that are incomplete, because only the newest 2,000 jobs or usage entries were read.
+    """The totals that may be too low, because only the newest 2,000 jobs or usage entries were counted.
 
     Each entry is a job state, such as "ready", or the word "costs".
     """
 
 
 class OneCustomer(Input):
-    """One customer, identified by the `value` that its jobs have in `field`."""
+    """One customer. `value` is its id, and `field` names the part of a job with that id, such as "args.shop.id"."""
 
     value: Name
     field: Name = CUSTOMER
@@ -110,15 +111,16 @@ def ls(call: Invocation, params: ListCustomers) -> CustomerList:
     for value, _, amount in spent:
         amounts[value] += amount
     held = {
-        _held_value(customer_hold, chain(jobs, amounts)): HoldInfo.of(customer_hold)
+        _customer_of_hold(customer_hold, chain(jobs, amounts)): HoldInfo.of(customer_hold)
         for customer_hold in insights.holds()
         if customer_hold.field == name
     }
     ranked = sorted({*jobs, *amounts, *held} - {""})
-    for counts in (amounts, jobs):  # Sorting is stable, so each sort keeps the previous order among equal values.
+    # Rank customers by job count, with ties broken by spending. Sorting is stable, so the tie-breaker goes first.
+    for counts in (amounts, jobs):
         ranked.sort(key=(dict.fromkeys(ranked, 0) | counts).__getitem__, reverse=True)
     ranked.sort(key=held.__contains__, reverse=True)
-    listed = {value: _Tally(jobs[value], held.get(value)) for value in ranked[: params.limit]}
+    listed = {value: _CustomerTotals(jobs[value], held.get(value)) for value in ranked[: params.limit]}
     for (value, state, task, error), count in groups.items():
         if value in listed:
             listed[value].add(state, task, error, count)
@@ -134,9 +136,10 @@ _JobGroups = Counter[tuple[str, str, str, str]]
 
 
 def _count_jobs(insights: Insights, field: str, since: int) -> tuple[_JobGroups, Counter[str]]:
-    """Count jobs by customer, state, task and error. Also return the number of jobs read in each state.
+    """Count jobs by customer, state, task and error.
 
-    The second result shows whether a state has reached the limit `MAX_COUNTED`.
+    At most `MAX_COUNTED` jobs of each state are read. The second result is the number that was read for each state,
+    which shows whether the counts are complete.
     """
     rows = insights.customer_jobs(since, MAX_COUNTED)
     seen = Counter(map(itemgetter(0), rows))
@@ -145,8 +148,7 @@ def _count_jobs(insights: Insights, field: str, since: int) -> tuple[_JobGroups,
         flood = next(group[0] for group, _ in groups.most_common() if group[1] == state)
         older = insights.older_customer_jobs(state, MAX_COUNTED, f'"{flood}"', MAX_OLDER_COUNTED)
         groups.update(_group_jobs(field, older))
-    # A flow can have a rollback job that waits in case the flow fails. That job is not pending work, so do not count
-    # it.
+    # A flow's undo job only waits in case the flow fails, so do not count it as pending work.
     for group in [group for group in groups if group[1] == "waiting" and group[2].endswith(UNDO_SUFFIX)]:
         del groups[group]
     return groups, seen
@@ -159,7 +161,7 @@ def _group_jobs(field: str, rows: Sequence[tuple[str, str, str, str | None, str]
     return Counter(zip(field_values(field, args, options), states, tasks, errors, strict=True))
 
 
-class _Tally:
+class _CustomerTotals:
     """The detailed job counts and costs of one customer.
 
     They are collected only for the customers that appear in the result, because there may be thousands of others.
@@ -187,11 +189,11 @@ class _Tally:
         return CustomerInfo(value, waiting, self._running, len(keys), cause, error, spent, self._hold)
 
 
-def _held_value(hold: CustomerHold, known: Iterable[str]) -> str:
-    """Return the name or id of the customer that a pause or throttle applies to.
+def _customer_of_hold(hold: CustomerHold, known: Iterable[str]) -> str:
+    """Return the name or id of the customer that `hold` pauses or throttles.
 
-    That value may be stored encrypted. `hold.name` contains a hash of it, so the customer can then be found by hashing
-    each of the `known` customers.
+    If the stored name is encrypted, find the customer by comparing the stored hash with the hash of each name in
+    `known`.
     """
     if not key_of(hold.value):
         return hold.value
@@ -199,9 +201,9 @@ def _held_value(hold: CustomerHold, known: Iterable[str]) -> str:
 
 
 def _read_costs(call: Invocation, params: ListCustomers, since: int) -> tuple[list[tuple[str, str, Decimal]], int]:
-    """Return the costs as (customer, unit, amount) tuples, and the number of usage entries that were read.
+    """Return a list of (customer, unit, amount) costs, and the number of per-job cost rows that were read.
 
-    When grouping by tenant, no entries are read, because the store keeps totals per tenant.
+    If customers are identified by the jobs' tenant, the costs come from precomputed totals, and the row count is 0.
     """
     if params.field == TENANT:
         sums = costs.add_up.run(call, costs.SumCosts([TENANT], params.since)).costs
@@ -240,8 +242,8 @@ def hold(call: Invocation, params: HoldCustomer) -> HoldChange:
     info = call.change(
         lambda: _read_hold(call, params), lambda: call.store.put_hold(name, value, rate, until, call.by, params.reason)
     )
-    # Postpone the customer's existing jobs now. Otherwise workers would take each job only to postpone it, and would
-    # use up concurrency and rate limits that other customers share.
+    # Postpone the customer's existing jobs now, or workers would claim each one just to postpone it.
+    # Those claims would use up concurrency and rate limits that other customers share.
     bulk_actions.begin(
         call, BulkRequest("hold", _customer_query(name, value), note=params.reason, hold=hold_name(name, value))
     )

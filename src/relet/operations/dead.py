@@ -144,7 +144,7 @@ class ResolveMany(ManyDead):
 
     note: Note = ""
     reopen: bool = False
-    """Mark resolved dead letters as unresolved instead."""
+    """Mark the dead letters as unresolved again, instead of resolving them."""
 
 
 @query("dead.list", "/dead")
@@ -364,7 +364,8 @@ def _new_arguments(call: Invocation, params: RetryDead) -> str:
         return apply_argument_changes(call, row.task, row.args, params)
     if changes_arguments(params):
         raise UsageError(
-            "The field args replaces all arguments, so it cannot be combined with the fields patch, words or unset, "
-            "which change single arguments. Nothing was done. Use either args or those fields."
+            "The request's field `args` replaces all arguments of the job. It cannot be combined with the fields "
+            "`patch`, `words` or `unset`, which change single arguments. Nothing was done. Use either `args` or those "
+            "fields."
         )
     return encode_arguments(call, row.task, params.args)

@@ -1,7 +1,7 @@
-"""Keep callers from reaching decrypted job data indirectly, through a remote worker or a webhook.
+"""Restrict who may act as a remote worker or set up a webhook, because both receive decrypted job data.
 
-The setting `decrypt_role` names the role that a caller needs to see decrypted data. The server sends such data in bulk
-to remote workers and webhooks, so access to those is restricted as well.
+The setting `decrypt_role` names the role that a user needs to see decrypted data. Without these checks, other users
+could get around that setting.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ def check_worker_access(call: Invocation) -> None:
     """
     if _hides_values(call) and not names_worker_scope(call.visitor.scopes):
         raise Forbidden(
-            f"Remote workers receive decrypted arguments, and {_restriction(call)}. To act as a remote worker, or to "
-            f"create a token for one, you need a token that names the scope {WORKER_SCOPE} explicitly. Nothing was "
-            "done. Create such a token on the server with: relet tokens add NAME --role operator --scope "
-            f"{WORKER_SCOPE} --scope turns.queue.QUEUE"
+            "You are not allowed to act as a remote worker or to create a token for one. Remote workers receive "
+            f"decrypted arguments, but {_restriction(call)}. Nothing was done. Use a token that names the scope "
+            f"{WORKER_SCOPE} explicitly. The scope * is not enough. Create such a token on the server with: "
+            f"relet tokens add NAME --role operator --scope {WORKER_SCOPE} --scope turns.queue.QUEUE"
         )
 
 

@@ -22,13 +22,16 @@ NOT_COPIED: Mapping[str, Any] = {
     "batch": None,
     "fire": None,
     "flow": None,
+    "discarded": False,
     "admitted": (),
     "lifted_us": None,
+    "original_expires_us": None,
+    "original_deadline_us": None,
     "backdated_us": 0,
     "false_starts": 0,
     "copied_by": None,
 }
-"""The fields of `Options` that a copy does not inherit, with the values that it gets instead."""
+"""The job options that are reset when a job is copied to run again, each with the value that the copy gets."""
 
 
 def copy_of(row: JobRow, copy_id: bytes) -> NewJob:
@@ -38,15 +41,21 @@ def copy_of(row: JobRow, copy_id: bytes) -> NewJob:
     chain.
     """
     args = require_decrypted(row.args, "The arguments")
-    options = replace(options_of(row.options), **NOT_COPIED)
+    stored = options_of(row.options)
+    options = replace(
+        stored,
+        expires_us=stored.original_expires_us or stored.expires_us,
+        deadline_us=stored.original_deadline_us or stored.deadline_us,
+        **NOT_COPIED,
+    )
     if options.input is not None:
         raise Refused(
             "This job cannot be copied, because one of its arguments is the previous result of its chain. A copy "
             "would not be part of that chain, and so would lack the argument. Nothing was enqueued. Retry the job if "
             "it is dead, or enqueue the chain again."
         )
-    # An endless expiry was set by `restored_copy_of`, when this job was restored after a cancellation. The new copy
-    # must not inherit it.
+    # A job may have been set to never expire when it was restored after a cancellation.
+    # Its copy must not inherit that setting.
     if options.expires_us == FOREVER_US:
         options = replace(options, expires_us=None)
     needs = needs_for(args, decode_string_list(row.needs))
@@ -67,6 +76,9 @@ def restored_copy_of(row: JobRow, copy_id: bytes, run_at: int | None, now: int) 
         lifted_us=None if original.lifted_us is None else original.lifted_us - age_us,
         # Expiry applies only to jobs that have never started. If the original had started, its copy must not expire.
         expires_us=FOREVER_US if row.starts else original.expires_us,
+        deadline_us=original.deadline_us,
+        original_expires_us=copy.options.expires_us,
+        original_deadline_us=copy.options.deadline_us,
     )
     return replace(copy, options=options, run_at=run_at)
 
@@ -88,10 +100,10 @@ def with_declaration(copy: NewJob, task: Any) -> NewJob:
 
 
 def with_arguments(copy: NewJob, args: str, task: Any | None) -> NewJob:
-    """Give a copy of a job new arguments, and recompute the keys that depend on them, such as its unique key.
+    """Replace the arguments of a copied job, and recompute the options derived from them, such as its unique key.
 
-    `task` is None if the task's code is not loaded. The copy then gets no unique key. It must not keep the old key,
-    because a later enqueue with the old arguments could be dropped as its duplicate.
+    That needs the task's code. If the code is not loaded (`task` is None), the unique key is removed. With the outdated
+    key, the copy would look like a duplicate of a new job with the old arguments, and that job could be dropped.
     """
     if task is None:
         return replace(copy, args=args, options=replace(copy.options, unique=None))
@@ -100,7 +112,7 @@ def with_arguments(copy: NewJob, args: str, task: Any | None) -> NewJob:
     options = replace(copy.options, unique=derived.unique, gates=derived.gates, searchable=derived.searchable)
     if derived.order is not None:
         options = replace(options, order=derived.order)
-    # A job with an order key may not replace or update an existing job with the same unique key.
+    # A job with an order key is not allowed to overwrite a duplicate, so keep the existing job if there is one.
     elif options.order is not None:
         declared = replace(declared, on_conflict="existing", rerun=False)
     if _has_declared_tenant(copy, task):
@@ -114,9 +126,9 @@ def _as_declared(job: NewJob, task: Any) -> NewJob:
 
 
 def _has_declared_tenant(job: NewJob, task: Any) -> bool:
-    """Return whether the job's tenant was derived from its arguments, by the task's `fair_by` template.
+    """Return whether the job got its tenant from the task's option `fair_by`, such as `fair_by="{customer_id}"`.
 
-    The result is False if the caller chose the tenant when it enqueued the job.
+    Return False if the caller overrode the tenant when it enqueued the job.
     """
     try:
         return job.options.fair in (None, _as_declared(job, task).options.fair)

@@ -147,7 +147,7 @@ def resume(call: Invocation, params: ResumeLimit) -> LimitInfo:
 def _read_limit(store: Store, name: str) -> LimitInfo:
     row = store.insights.limit(name)
     if row is None:
-        raise Missing("limit", name, (limit.name for limit in store.insights.limits()))
+        raise Missing("limit", name, known=(limit.name for limit in store.insights.limits()))
     return LimitInfo.of(row, store.now())
 
 

@@ -27,17 +27,15 @@ class ListLines(Input):
     """A filter and paging for listing the groups of jobs that must run in order."""
 
     blocked: bool = False
-    """List only the groups in which the first job has failed permanently, and so blocks the jobs that must run after
-    it.
-    """
+    """List only the order keys whose jobs are stuck behind a dead job."""
     after: str = ""
     limit: PageSize = 50
 
 
 class LinePage(Record, frozen=True):
-    """A page of job groups, sorted by order key. The jobs of a group share that key, and run one after another.
+    """One page of the sorted list of order keys. Jobs that share an order key run one at a time.
 
-    Pass `next` as `after` to get the next page.
+    To get the following page, send this page's `next` value as the parameter `after`.
     """
 
     lines: list[LineInfo]
@@ -52,7 +50,7 @@ def ls(call: Invocation, params: ListLines) -> LinePage:
 
 
 class ShowLine(Input):
-    """An order key, and how many of the jobs with that key to show. These jobs run one after another."""
+    """The input for showing a group of jobs that run in order: their shared `order` key, and how many jobs to list."""
 
     key: OrderKey
     limit: PageSize = 50
@@ -73,11 +71,14 @@ def show(call: Invocation, params: ShowLine) -> ShownLine:
 
 
 class Head(Input):
-    """Selects the first of the jobs that must run one after another because they share an order key."""
+    """The input for an action on the first job in a group of jobs that run in order.
+
+    `key` identifies the group. It is the value of the jobs' `order` option.
+    """
 
     key: OrderKey
     head: Id | None = None
-    """The id of the job that the caller expects to be first. If another job is first by now, nothing is done."""
+    """The id of the job that you expect to be first for this order key. If another job is first, nothing is done."""
 
 
 @act("lines.retry", "/lines/{key}/retry")
@@ -131,8 +132,8 @@ def release(call: Invocation, params: Head) -> Change:
 def _report_change(call: Invocation, head: JobRow, did: str, *, done: bool) -> Change:
     if not done:
         raise Refused(
-            f"Job {id_text(head.id)} has just changed state, so it may no longer be the first of the jobs that share "
-            "its order key. Nothing was done. Check which job is first now, and try again."
+            f"Job {id_text(head.id)} has just changed state while this request was being handled. Nothing was done. "
+            "Jobs with the same order= key run one at a time. Check which of them is first now, and try again."
         )
     change = bulk.done(id_text(head.id), did, head.state)
     call.audit.done = 1
@@ -154,7 +155,7 @@ def _require_line(call: Invocation, key: str, limit: int) -> tuple[LineRow, list
     line = call.store.insights.line(key, limit)
     if line is None:
         raise NotFound(
-            f"There is no line {key!r}. A line is a group of unfinished jobs that run one after another because their "
-            "option order= gives them the same key, and no unfinished job has this key."
+            f"There is no line {key!r}, because no unfinished job has that order= key. Jobs with the same key form a "
+            "line, and run one after another."
         )
     return line

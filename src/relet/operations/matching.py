@@ -51,10 +51,10 @@ _COLUMN_FIELDS = ("state", "queue", "task", "worker")
 _ABSENT = object()
 _AMBIGUOUS_IN_JSON = re.compile(r"[\[{]|-?\d+[.e]|.*[^ -~\w]", re.DOTALL)
 _NO_CLOSING_QUOTE = re.compile(r"-?\d+|true|false|null|.{100,}")
-"""Matches the filter values that are not necessarily followed by `"` in a job's stored JSON.
+"""Matches the search values to which no closing quote may be appended.
 
-Numbers, `true`, `false` and `null` are stored without quotes. A very long tenant name may have been truncated when it
-was stored.
+Jobs are searched as JSON text. A search for shop-7 normally looks for `shop-7"`, so that it does not find shop-70. But
+numbers, `true`, `false` and `null` have no quotes, and a very long tenant name may be stored truncated.
 """
 
 RowPredicate = Callable[[JobRow], bool]
@@ -116,7 +116,7 @@ class JobQuery(Input):
     internal: bool | None = None
     """If true, match only the jobs that Relet creates for itself. If false, match all other jobs.
 
-    Relet's own jobs deliver webhooks, or wait to roll back a flow in case it fails.
+    Relet's own jobs deliver webhooks, or wait to undo a flow in case it fails.
     """
     search: Annotated[str, msgspec.Meta(min_length=1, max_length=2_000)] | None = None
     """Match jobs by a search text as in the dashboard, for example `acme timeout -queue:mail`.
@@ -135,9 +135,9 @@ class Matcher(NamedTuple):
     predicates: list[RowPredicate]
     """The remaining filters, which are applied in Python to each row that the store returns."""
     mentions: str | None
-    """A substring that the stored JSON of every matching job contains, so that the store can skip most other jobs.
+    """A text that must occur in a job's stored JSON for the job to match, such as a customer's name.
 
-    See `JobFilter.mentions`.
+    The database searches for it as a cheap first filter. See `JobFilter.mentions`.
     """
 
     def matches(self, row: JobRow) -> bool:
@@ -147,7 +147,7 @@ class Matcher(NamedTuple):
     def page(self, store: Store, state: State | None, before: bytes | None) -> tuple[list[JobRow], bytes | None]:
         """Scan the next few hundred jobs in a state, newest first.
 
-        Return the matches and the next cursor, which is None at the end.
+        Return the matches, and the value to pass as `before` to continue. That value is None at the end.
         """
         least = store.insights.window(before, SCAN_WINDOW, state) if self.mentions else None
         wanted = replace(
@@ -220,8 +220,7 @@ def _time_predicates(store: Callable[[], Store], query: JobQuery, now: int) -> I
 def _failed_since(store: Callable[[], Store], at: int, row: JobRow) -> bool:
     if row.ended_at is not None and (row.ended_at < at or row.state is State.DEAD):
         return row.ended_at >= at
-    # Avoid reading the job's attempts if none can have failed. That is so if the job never ran, or if its only run is
-    # still going or has succeeded.
+    # Skip the query for failed attempts if the job never ran, or if its only run is still going or has succeeded.
     if row.epoch <= int(row.state in (State.RUNNING, State.SUCCEEDED)):
         return False
     return any(attempt.ended_at >= at and attempt.outcome in _FAILURES for attempt in store().insights.attempts(row.id))
@@ -305,16 +304,17 @@ def _any_of(tests: list[RowPredicate]) -> RowPredicate:
 
 
 def _term_predicate(store: Callable[[], Store], term: Term) -> RowPredicate:
-    holds = _any_of(list(_readings(store, term)))
+    holds = _any_of(list(_interpretations(store, term)))
     if not term.excluded:
         return holds
     if term.field in (*_COLUMN_FIELDS, "id", TENANT):
         return lambda row: not holds(row)
-    # If a job's arguments cannot be decrypted, they might contain the excluded term. To be safe, leave such a job out.
+    # The search asks for jobs that do not contain the term.
+    # Leave out jobs that cannot be decrypted, because their arguments might contain it.
     return lambda row: not key_of(row.args) and not holds(row)
 
 
-def _readings(store: Callable[[], Store], term: Term) -> Iterator[RowPredicate]:
+def _interpretations(store: Callable[[], Store], term: Term) -> Iterator[RowPredicate]:
     """Yield a predicate for each way to interpret a search term. For example, a word may be text or a job id.
 
     Raises UsageError.
@@ -336,8 +336,8 @@ def _readings(store: Callable[[], Store], term: Term) -> Iterator[RowPredicate]:
 def _check_term(term: Term) -> None:
     if term.field in FIELDS and term.field not in VALUE_FIELDS:
         raise UsageError(
-            f"The search field {term.field} cannot be repeated, excluded or joined by OR. Give it only once, as a "
-            "separate filter."
+            f"The search field {term.field} cannot be repeated, negated with a minus sign or joined by OR. Give it "
+            "only once, with a single value, as a separate filter."
         )
     if term.field == "state" and term.value not in list(State):
         raise UsageError(f"There is no state {term.value!r}. The states are {', '.join(State)}.")

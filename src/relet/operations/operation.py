@@ -51,7 +51,7 @@ class Input(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class EnqueuedHandle(Protocol):
-    """The part of a job handle (the value that an enqueue returns) that the queries and actions need."""
+    """A protocol for the job handle that an enqueue returns. It has only the attributes that this package uses."""
 
     @property
     def id(self) -> UUID:
@@ -142,9 +142,9 @@ class Invocation(msgspec.Struct):
     """The time after which an action on many items stops early and returns `more=True`. None means no limit."""
     audit: AuditDetails = msgspec.field(default_factory=AuditDetails)
     held: ExitStack | None = None
-    """Keeps the app's store connection, which all threads share, reserved for this call.
+    """Keeps the app's shared database connection reserved while this operation runs.
 
-    Closing this stack lets other threads use the connection.
+    Close this stack to let other threads use the connection.
     """
     on_item: Callable[[Any], object] | None = None
     """A callback for actions that change many objects, called with the result for each object.
@@ -154,14 +154,14 @@ class Invocation(msgspec.Struct):
     confirmed_ids: Container[str] | None = None
     """The ids that the user has confirmed. If this is set, an action on many items changes only these."""
     loaded: Callable[[], Mapping[str, Any]] | None = None
-    """A function that returns only those tasks of the app whose code is already imported.
+    """A function that returns only the tasks that are already imported, or None outside the CLI.
 
-    It is provided when reading `app.tasks` could import more of the user's code. Otherwise it is None.
+    CLI commands use it in place of `app.tasks`, which could import more of the user's code.
     """
 
     @property
     def loaded_tasks(self) -> Mapping[str, Any]:
-        """The tasks that are known without importing more code."""
+        """The app's tasks by name, limited to those that are available without importing more of the user's code."""
         return self.app.tasks if self.loaded is None else self.loaded()
 
     @property
@@ -187,11 +187,10 @@ class Invocation(msgspec.Struct):
         return self.without_connection(lambda: self.app.write_jobs(jobs))
 
     def without_connection(self, action: Callable[[], T]) -> T:
-        """Call `action` while the app's shared store connection is released. Use this to enqueue or to wait for the
-        network.
+        """Call `action()`, and release the app's shared database connection during the call.
 
-        As long as that connection is reserved, the app puts off all enqueues. That would delay the new job. If the app
-        runs jobs inline, it would also delay any jobs that the new job enqueues.
+        Use this to wait for the network, or to enqueue a job. While an operation holds the connection, its enqueues are
+        postponed. In tests that run jobs inline, the enqueues made by those jobs are postponed too.
         """
         if self.held is not None:
             self.held.close()
@@ -257,8 +256,7 @@ class Operation(msgspec.Struct, Generic[R_co], frozen=True):
     run: Callable[[Invocation, Any], R_co]
     status: int = 200
     repeatable: bool = False
-    """Whether a call can safely be repeated, because a second call with the same `Invocation.job_id` changes nothing.
-    """
+    """Whether the action is idempotent: a second call with the same `Invocation.job_id` changes nothing."""
     shared: bool = False
     """Whether the server may cache the result for a second, because it is expensive and the same for all callers."""
 
@@ -293,10 +291,10 @@ class Operation(msgspec.Struct, Generic[R_co], frozen=True):
         return (self.run.__doc__ or "").strip()
 
     def subject(self, params: Input) -> str:
-        """Return the name or id of the object that an action changes, for the audit log.
+        """Return the name or id of the object that this operation changes, for the audit log.
 
-        This is the value of the first parameter in the URL path. Without such a parameter, it is the id in `params.ids`
-        if that list has exactly one. Otherwise it is "".
+        That is the first parameter in the URL path, such as a queue's name. If the path has no parameters and
+        `params.ids` lists exactly one id, return that id. Otherwise return "".
         """
         if self.path_params:
             return str(getattr(params, self.path_params[0]))
@@ -311,10 +309,10 @@ def query(
     name: str, path: str, *, role: Role = Role.VIEWER, shared: bool = False
 ) -> Callable[[Callable[[Invocation, Any], T]], Operation[T]]:
     """Decorate a function as a read-only operation, served as `GET path`."""
-    return lambda run: Operation(name, "GET", path, role, _confirming_misses(run), shared=shared)
+    return lambda run: Operation(name, "GET", path, role, _rechecking_not_found(run), shared=shared)
 
 
-def _confirming_misses(run: Callable[[Invocation, Any], T]) -> Callable[[Invocation, Any], T]:
+def _rechecking_not_found(run: Callable[[Invocation, Any], T]) -> Callable[[Invocation, Any], T]:
     """Wrap a query so that it never raises NotFound merely because a cluster node's copy of the data is out of date."""
 
     @wraps(run)

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import cache
 from typing import Any, TypeVar, cast
 
 import msgspec
 
 from relet.errors import OutcomeUnknown, ReletError, StoreError, UsageError
+from relet.job.numbers import with_plain_floats
 from relet.job.redact import redact, redact_json
+from relet.job.shapes import Shape, shape_of
 from relet.job.textsafe import clip, describe, storable
+from relet.job.written_number import WrittenNumber
 from relet.operations.operation import AnyOperation, AuditDetails, Input, Invocation, Operation
 from relet.operations.visitor import Visitor
 from relet.records.output import to_output
@@ -40,10 +44,14 @@ def check_permission(operation: AnyOperation, visitor: Visitor) -> None:
     if visitor.may(operation.name, operation.role):
         return
     if visitor.role < operation.role:
-        why = f"{operation.name} requires the role {operation.role.word}, but you have the role {visitor.role.word}"
+        missing_role_or_scope = (
+            f"{operation.name} requires the role {operation.role.word}, but you have the role {visitor.role.word}"
+        )
     else:
-        why = f"{operation.name} is not covered by the scopes of your token ({', '.join(visitor.scopes)})"
-    raise Forbidden(f"Permission denied: {why}. Nothing was done.")
+        missing_role_or_scope = (
+            f"{operation.name} is not covered by the scopes of your token ({', '.join(visitor.scopes)})"
+        )
+    raise Forbidden(f"Permission denied: {missing_role_or_scope}. Nothing was done.")
 
 
 def convert_input(values: Mapping[str, Any], input_type: type[Input]) -> Input:
@@ -54,18 +62,28 @@ def convert_input(values: Mapping[str, Any], input_type: type[Input]) -> Input:
     if name := next((name for name, value in values.items() if _has_nul(value)), None):
         raise InvalidInput(f"{name} contains a NUL character. Nothing was done.", name, "a NUL character")
     try:
-        return msgspec.convert(values, input_type, strict=False)
+        with suppress(msgspec.ValidationError):
+            return msgspec.convert(values, input_type, strict=False)
+        # msgspec refuses a number that has kept its digits, such as 1.50, in a field that asks for a float.
+        return msgspec.convert(with_plain_floats(_input_shape(input_type), values), input_type, strict=False)
     except UnicodeError:
         raise InvalidInput(
             "A name contains an unpaired Unicode surrogate. Nothing was done.", "", "not Unicode"
         ) from None
     except msgspec.ValidationError as error:
-        detail, _, location = str(error).partition(" - at `$")
+        validation_error, _, location = str(error).partition(" - at `$")
         field = location.strip("`.") if location else ""
-        known = ", ".join(input_type.__struct_fields__) or "none"
+        field_names = ", ".join(input_type.__struct_fields__) or "none"
         raise InvalidInput(
-            f"{detail}{f' at {field}' if field else ''}. Accepted fields: {known}. Nothing was done.", field, detail
+            f"{validation_error}{f' at {field}' if field else ''}. Accepted fields: {field_names}. Nothing was done.",
+            field,
+            validation_error,
         ) from None
+
+
+@cache
+def _input_shape(input_type: type[Input]) -> Shape:
+    return shape_of(input_type)
 
 
 def _has_nul(value: Any) -> bool:
@@ -111,13 +129,17 @@ def perform(call: Invocation, operation: Operation[T], params: Input, reason: st
     return result
 
 
+def _audit_value(value: object) -> object:
+    return value.as_json() if isinstance(value, WrittenNumber) else str(value)
+
+
 def _input_json(params: Input) -> str:
     """Encode the input of an action as JSON for the audit log.
 
     An invalid value does not raise here, because the action itself should report it.
     """
     try:
-        return msgspec.json.encode(params, enc_hook=str).decode()
+        return msgspec.json.encode(params, enc_hook=_audit_value).decode()
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         return msgspec.json.encode({"unreadable": describe(error)}).decode()
 

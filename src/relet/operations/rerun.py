@@ -20,14 +20,23 @@ from relet.operations.bulk import Changes
 from relet.operations.bulk_changes import MAX_TRANSACTION_CHARS
 from relet.operations.job_copy import copy_of, with_arguments, with_declaration
 from relet.operations.operation import EnqueuedHandle, Invocation, act
-from relet.operations.selection import ManyJobs, OneJob, SelectedJob, StateRule, oldest_first, require_job, select_jobs
+from relet.operations.selection import (
+    ManyJobs,
+    OneJob,
+    SelectedJob,
+    StateRule,
+    is_undo,
+    oldest_first,
+    require_job,
+    select_jobs,
+)
 from relet.records.jobs import Change, EnqueuedJob
 from relet.store.port.rows import JobRow
 
 # "enqueued anew" appears in JSON output, so it must not change. The command line shows "re-enqueued".
 COPY_FINISHED = StateRule([State.SUCCEEDED, State.CANCELLED], "enqueued anew", "it is {}")
 COPY_ANY = StateRule(list(State), COPY_FINISHED.did, COPY_FINISHED.refusal_text)
-"""The rule for copying jobs that the user has selected by id. Such jobs may be in any state."""
+"""The rule for jobs that the user selects by id: they can be copied and enqueued again, whatever their state."""
 
 
 class RunAgain(OneJob):
@@ -64,8 +73,8 @@ def run_many_again(call: Invocation, params: ManyJobs) -> Changes:
             if key is None:
                 yield from _enqueue_copies(call, list(group))
                 continue
-            # Check for duplicate unique keys here. The store would not catch a duplicate if the first copy with that
-            # key has already finished.
+            # If several jobs have the same unique key, copy only the newest.
+            # The key alone would not prevent duplicates, because one copy may finish before the next is enqueued.
             for row in group:
                 if newest.get(key, row.id) == row.id:
                     yield from _enqueue_copies(call, [row])
@@ -116,6 +125,11 @@ def _checked_copy(call: Invocation, row: JobRow, copy_id: bytes, patch: dict[str
 
     Raises PayloadError if the task's code is loaded and does not accept the arguments.
     """
+    if is_undo(call.store, row):
+        raise Refused(
+            f"Job {id_text(row.id)} undoes the steps of a flow. A copy would belong to no flow, and so have nothing to "
+            "undo. Nothing was enqueued. Retry this job if it is dead, or run the flow again."
+        )
     copy = copy_of(row, copy_id)
     try:
         stored = stored_arguments(copy.args)

@@ -54,18 +54,20 @@ class StateRule(Struct, frozen=True):
     """The job states in which an action such as cancel is allowed, with the messages for changed and refused jobs."""
 
     states: Sequence[State]
-    """The states to which the action applies, in the order in which matching jobs are visited."""
+    """The states that a job may be in for an action such as cancel.
+
+    Jobs are processed state by state, in this order.
+    """
     did: str
     refusal_text: str
     """The message for a job whose state is not in `states`. `{}` is replaced with the job's state."""
     text_by_state: Mapping[State, str] = {}
-    """Special messages for jobs in certain states.
-
-    They are used instead of the general message for a changed job (`did`) or for a refused job (`refusal_text`).
-    """
+    """The message to show for a job in a particular state, in place of the default success or refusal message."""
 
     def result(self, job_id: bytes, state: State | None) -> Change:
-        """Return the result for a job that was in `state` when the action was applied."""
+        """Build the result of an action, such as cancel, on one job. It is a refusal if the job's `state` did not allow
+        the action.
+        """
         if state is None or state not in self.states:
             return self.refusal(job_id, state)
         return bulk.done(id_text(job_id), self.text_by_state.get(state, self.did), state)
@@ -76,7 +78,7 @@ class StateRule(Struct, frozen=True):
         return bulk.refused(id_text(job.id), "", state) if state in self.states else self.refusal(job.id, state)
 
     def refusal(self, job_id: bytes, state: State | None) -> Change:
-        """Return the result for a job that was not changed because the action does not apply to its `state`."""
+        """Return a result that explains why a job in this state cannot be changed, for example cancelled or retried."""
         why = (
             "there is no such job" if state is None else self.text_by_state.get(state, self.refusal_text).format(state)
         )
@@ -104,10 +106,11 @@ def change_many(
     spare_undo: bool = False,
     in_order: bool = False,
 ) -> Changes:
-    """Apply `change` to the selected jobs, a few hundred per transaction.
+    """Call the function `change` on the selected jobs, a few hundred per transaction.
 
-    With `in_order`, the oldest jobs are changed first. With `spare_undo`, the jobs that roll back a flow's steps are
-    left alone, unless the user has selected jobs by id or by task.
+    - `in_order`: change the oldest jobs first.
+    - `spare_undo`: skip undo jobs, which reverse the steps of failed flows. An undo job is still changed if the user
+      has selected it by id or by task name.
     """
     selected = select_jobs(call, params, rule)
     if spare_undo and params.ids is None and not params.task:
@@ -125,7 +128,7 @@ def change_many(
 
 
 def is_undo(store: Store, row: JobRow | None) -> bool:
-    """Return whether this job's purpose is to roll back the finished steps of a failed or cancelled flow."""
+    """Return whether this job's purpose is to undo the finished steps of a failed or cancelled flow."""
     flow = store.insights.flow(row.id) if row is not None and row.task.endswith(UNDO_SUFFIX) else None
     return flow is not None and flow.undoes is not None
 
@@ -174,7 +177,7 @@ def require_job(store: Store, text: str) -> JobRow:
     """Return the job with this id. Raises UsageError if the id is invalid, and NotFound if there is no such job."""
     row = store.insights.job(as_uuid(text).bytes)
     if row is None:
-        raise NotFound(f"There is no job {text}. It may have been removed by retention.")
+        raise NotFound(f"There is no job {text}. If it finished long ago, it may have been deleted.")
     return row
 
 

@@ -69,10 +69,12 @@ def find_jobs(insights: Insights, short: ShortId, has_time: Callable[[], bool] =
 
 
 def _find(short: ShortId, newest: Callable[[bytes | None], list[bytes]], ending: Iterator[bytes]) -> list[bytes]:
-    """Return up to two stored ids that match an abbreviated id.
+    """Return up to two full ids that match an abbreviated id. Two matches mean that it is ambiguous.
 
-    Ids that begin with its digits are preferred to ids that end in them. The function `newest(id)` must return the two
-    highest stored ids below `id`.
+    The abbreviation is tried as a prefix first, and then as a suffix. The caller supplies both lookups:
+
+    - `newest`: a function that returns the two highest stored ids below a given id.
+    - `ending`: an iterator over the stored ids that end with the abbreviation.
     """
     first, last = (bytes.fromhex(short.digits.ljust(ID_DIGITS, filler)) for filler in "0f")
     found = [candidate for candidate in newest(next_id(last)) if candidate >= first] if short.may_be_start else []
@@ -101,11 +103,13 @@ def _parse(text: str) -> ShortId:
 
 def _only(noun: str, text: str, matches: list[bytes]) -> str:
     digits = _parse(text).digits
-    label = id_text(bytes.fromhex(digits)) if len(digits) == ID_DIGITS else repr(text)
+    given_id = id_text(bytes.fromhex(digits)) if len(digits) == ID_DIGITS else repr(text)
     if not matches:
-        raise NotFound(f"There is no {noun} {label}. It may have been removed by retention.")
+        raise NotFound(f"There is no {noun} {given_id}. If it finished long ago, it may have been deleted.")
     if len(matches) > 1:
-        verb = "begins" if matches[0].hex().startswith(digits) else "ends"
-        listed = ", ".join(map(id_text, matches))
-        raise NotFound(f"More than one {noun} {verb} with {label}: {listed}, … Give more digits of the id.")
+        begins_or_ends = "begins" if matches[0].hex().startswith(digits) else "ends"
+        matching_ids = ", ".join(map(id_text, matches))
+        raise NotFound(
+            f"More than one {noun} {begins_or_ends} with {given_id}: {matching_ids}, … Give more digits of the id."
+        )
     return id_text(matches[0])

@@ -237,7 +237,7 @@ def delivery(call: Invocation, params: OneDelivery) -> ShownDelivery:
     delivery_id = _parse_delivery_id(params.id)
     row = call.store.insights.delivery(delivery_id)
     if row is None:
-        raise Missing("message", params.id)
+        raise Missing("webhook message", params.id, why="in the store")
     return ShownDelivery(
         Delivery.of(row), [DeliveryTry.of(attempt) for attempt in call.store.insights.delivery_attempts(delivery_id)]
     )
@@ -255,7 +255,7 @@ def redeliver(call: Invocation, params: OneDelivery) -> Resent:
     """Send a webhook message again, with the same id and body."""
     delivery_id = _parse_delivery_id(params.id)
     if not call.store.resend(delivery_id, call.job_id):
-        raise Missing("message", params.id)
+        raise Missing("webhook message", params.id, why="in the store")
     call.audit.done = 1
     return Resent(id_text(delivery_id), id_text(call.job_id))
 

@@ -85,8 +85,8 @@ def promote(call: Invocation, params: OneWorker) -> Asked:
     seat = f"already has the seat {sessions[0].seat!r}" if sessions[0].seat else "has no seat, so it is always active"
     why = "is shutting down" if sessions[0].verb else seat
     raise Refused(
-        f"Worker {params.worker} cannot be promoted to the active worker of a failover group (a seat), because it is "
-        f"not on standby: it {why}. Nothing was changed."
+        f"Worker {params.worker} cannot be promoted from standby to active, because it {why}. Nothing was changed. "
+        "Choose a worker that is on standby."
     )
 
 

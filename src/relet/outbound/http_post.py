@@ -111,7 +111,7 @@ class WebhookPoster:
             async with asyncio.timeout(self._timeout_us / SECOND):
                 text = await self._exchange(backend, url, headers, body, responses)
         except TimeoutError:
-            error = "" if responses else f"no answer within {self._timeout_us // SECOND} s"
+            error = "" if responses else f"no answer within {self._timeout_us / SECOND:g} s"
         except Unreachable as refusal:
             error = str(refusal)
         except Exception as failure:  # noqa: BLE001  no behaviour of the receiver may raise here

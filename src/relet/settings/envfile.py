@@ -71,7 +71,7 @@ def parse_env_file(text: str, path: Path, environment: Mapping[str, str]) -> dic
             elif name in known:  # A line with only a name takes that variable's value from the environment.
                 defined[name] = known[name]
         except _InvalidValueError as problem:
-            raise UsageError(f"env_file: line {line} of {path} {problem}") from None
+            raise UsageError(f"env_file: line {line} of {path} is not valid. {problem}") from None
     return defined
 
 
@@ -106,7 +106,7 @@ def _resolve(value: re.Match[str], known: Mapping[str, str]) -> str:
     else:
         text = _expand(value["plain"].rstrip(), _SPECIAL_UNQUOTED, known)
     if "\0" in text:
-        raise _InvalidValueError("has a NUL character, which an environment variable cannot hold. Remove it.")
+        raise _InvalidValueError("The value has a NUL character, which an environment variable cannot hold. Remove it.")
     return text
 
 
@@ -116,7 +116,9 @@ def _expand(text: str, special: re.Pattern[str], known: Mapping[str, str], depth
     Only the ones that the regex `special` matches are expanded. Any other `$` or backslash stays as it is.
     """
     if depth > _MAX_NESTING:
-        raise _InvalidValueError(f"nests ${{...}} deeper than {_MAX_NESTING} levels. Split it into several variables.")
+        raise _InvalidValueError(
+            f"The value nests ${{...}} deeper than {_MAX_NESTING} levels. Split it into several variables."
+        )
     parts: list[str] = []
     position = 0
     while found := special.search(text, position):
@@ -153,23 +155,24 @@ def _variable(name: str, known: Mapping[str, str]) -> str:
     # Do not put the variable's name in the message. The `$NAME` may really be part of a password.
     if name not in known:
         raise _InvalidValueError(
-            "has a ${NAME} that is not set. Set it on an earlier line, give it a default with ${NAME:-default}, "
-            "or put the value in single quotes to keep it literally."
+            "The value refers to a variable that is not set. Set it on an earlier line, give it a default with "
+            "${NAME:-default}, or put the value in single quotes to keep it literally."
         )
     return known[name]
 
 
 def _value_unless_replaced(name: str, operator: str, known: Mapping[str, str]) -> str | None:
-    """Evaluate a shell-style reference such as `${NAME:-default}` or `${NAME:+other}`.
+    """Return the value of a shell-style reference such as `${NAME:-default}` or `${NAME:+other}`.
 
-    Return None if the result is the text after the operator, which the caller then expands. If the operator has a
-    colon, an empty variable counts as unset.
+    Return None if the caller should expand and use the text `default` or `other`. If the operator has a colon, an empty
+    variable counts as unset.
     """
     is_set = bool(known.get(name)) if operator.startswith(":") else name in known
     if operator.endswith("+"):
         return None if is_set else ""
     if operator.endswith("?") and not is_set:
         raise _InvalidValueError(
-            f"requires the variable {name}, which has no value. Set it in the environment or on an earlier line."
+            f"The line requires the variable {name}, which has no value. Set it in the environment or on an earlier "
+            "line."
         )
     return known[name] if is_set else None

@@ -166,12 +166,12 @@ def _parse_share(pair: object, name: str) -> tuple[str, int]:
     return (queue if queue == "*" else queue_name(queue)), share
 
 
-def _parse_pairs(value: object, name: str, error_text: str) -> Iterable[tuple[object, object]]:
+def _parse_pairs(value: object, name: str, items: str, example: str) -> Iterable[tuple[object, object]]:
     """Return the key-value pairs of a mapping, or of a string such as "a=1,b=2"."""
     if isinstance(value, str):
         value = {key: text for key, _, text in (part.strip().partition("=") for part in value.split(","))}
     if not isinstance(value, Mapping):
-        raise UsageError(f"{name}: {shown(value)} {error_text}")
+        raise UsageError(f"{name}: {shown(value)} is not a list of {items}. Use the form {example}.")
     return cast("Mapping[object, object]", value).items()
 
 
@@ -185,7 +185,7 @@ def _parse_limits(value: object, name: str) -> dict[str, QueueRule]:
     The accepted forms are `{"lead": {"concurrency": 5, "rate": "50/min"}}`, `{"lead": "5 50/min 2/worker"}` and "lead=5
     50/min,mail=10/s".
     """
-    pairs = _parse_pairs(value, name, "is not a list of limits. Use the form lead=5 50/min,mail=10/s.")
+    pairs = _parse_pairs(value, name, "limits", "lead=5 50/min,mail=10/s")
     return {queue_name(str(queue)): _parse_queue_rule(rule, f"{name}.{queue}") for queue, rule in pairs}
 
 
@@ -202,7 +202,7 @@ def _parse_queue_rule(value: object, name: str) -> QueueRule:
 
 def _parse_prices(value: object, name: str) -> dict[str, Price]:
     """Parse model prices from `{"claude-3-haiku*": "0.25/1.25"}` or "claude-3-haiku*=0.25/1.25,gpt-4o=2.5/10"."""
-    pairs = _parse_pairs(value, name, "is not a list of prices. Use the form claude-3-haiku*=0.25/1.25.")
+    pairs = _parse_pairs(value, name, "prices", "claude-3-haiku*=0.25/1.25")
     return {_parse_text(model, name): parse_price(_parse_text(price, f"{name}.{model}")) for model, price in pairs}
 
 

@@ -86,9 +86,9 @@ class Setting(msgspec.Struct, frozen=True):
         """Parse and validate a raw value. Raises SettingsError if it is invalid."""
         try:
             value = self.kind.read(given.value, self.name)
-        except UsageError as error:
+        except UsageError as invalid_value_error:
             raise SettingsError(
-                f"{error}\nIt was set by {given.source}.\n{self._advice(given, self.suggested_value)}"
+                f"{invalid_value_error}\nIt was set by {given.source}.\n{self._advice(given, self.suggested_value)}"
             ) from None
         if reason := self.check(value):
             raise self.invalid_value_error(given, value, reason, self.guess_intended(value) or self.suggested_value)

@@ -199,8 +199,8 @@ def _parse_section(text: str, path: Path) -> Mapping[str, object] | None:
     if path.name == "relet.toml":
         if isinstance(document.get("tool"), dict):
             raise SettingsError(
-                f"{path} has a [tool.…] table, which belongs in pyproject.toml.\nNo setting was taken from it.\n"
-                "In relet.toml, write settings at the top level, outside of any table."
+                f"{path} has a [tool.…] table, which belongs in pyproject.toml.\nNo setting was taken from "
+                "relet.toml.\nIn relet.toml, write settings at the top level, outside of any table."
             )
         return document
     tool: Any = document.get("tool", {})

@@ -102,13 +102,15 @@ def _dump_postgres(url: str, target: Path) -> None:
         )
     if process.returncode:
         reason = process.stderr.strip().partition("\n")[0] or "pg_dump reported no reason"
-        failed = f"The backup of {address.shown} failed: {reason}."
+        backup_failure = f"The backup of {address.shown} failed: {reason}."
         if _LACKS_PRIVILEGE.search(reason):
             raise Refused(
-                f"{failed} Nothing was written. The role must be able to read every table and sequence. As their owner, "
-                f'run: grant select on all tables in schema "{address.schema}" to ROLE; '
-                f'grant select on all sequences in schema "{address.schema}" to ROLE'
+                f"{backup_failure} Nothing was written. The PostgreSQL role that makes the backup must be able to read "
+                "every table and sequence. As the owner of the tables, run: grant select on all tables in schema "
+                f'"{address.schema}" to ROLE; grant select on all sequences in schema "{address.schema}" to ROLE'
             )
         if "server version mismatch" in reason:
-            raise UsageError(f"{failed} Nothing was written. Install a pg_dump that is at least as new as the server.")
-        raise StoreUnavailable(failed)
+            raise UsageError(
+                f"{backup_failure} Nothing was written. Install a pg_dump that is at least as new as the server."
+            )
+        raise StoreUnavailable(backup_failure)

@@ -28,7 +28,7 @@ from relet.store.port.values import Enqueued
 
 
 class PendingEnqueue(NamedTuple):
-    """A handle for jobs that are buffered in memory until the next group commit writes them."""
+    """A handle for jobs that wait in memory to be committed together with the jobs of other threads."""
 
     connection: SharedConnection
     ticket: EnqueueTicket
@@ -38,9 +38,9 @@ class PendingEnqueue(NamedTuple):
         return self.connection.wait_for_group_commit(self.ticket)
 
     def withdraw(self) -> bool:
-        """Remove the jobs from the buffer of the next group commit, because the caller no longer waits for them.
+        """Try to cancel this enqueue while its jobs are still buffered in memory.
 
-        Returns True if they will not be written, and False if they are already written or being written.
+        Returns True if the jobs will not be written, and False if they are already written or being written.
         """
         return self.connection.withdraw(self.ticket)
 
@@ -57,7 +57,7 @@ class SharedStore:
 
     @contextmanager
     def through(self, store: Store) -> Generator[None]:
-        """Use `store` instead of the shared connection for this thread's calls within the block.
+        """Make this thread use the connection `store` within the block, instead of the one that all threads share.
 
         The thread then does not compete with other threads for a connection.
         """
@@ -66,9 +66,9 @@ class SharedStore:
 
     @property
     def is_brought(self) -> bool:
-        """Whether the calling code uses its own connection instead of the shared one.
+        """Whether the calling code has its own database connection instead of the one that all threads share.
 
-        That is the case inside a `through()` block or a transaction on this store.
+        It has one inside a transaction on this store, or if it has supplied a connection with `self.through()`.
         """
         return self._scoped_connection() is not None
 
@@ -79,10 +79,10 @@ class SharedStore:
         return connection if connection is not None and connection.is_transaction else None
 
     def note_written(self, job_id: bytes) -> None:
-        """Record that the caller's open transaction, if any, has made this existing job ready to run.
+        """Remember that the caller's open transaction has written this job. Do nothing outside a transaction.
 
-        No worker can run the job before the commit, so a caller that waits for the job would hang. `refuse_vain_wait`
-        uses this record to raise an error instead.
+        The job cannot run before the commit, so waiting for its result inside the transaction would hang forever. This
+        record lets `refuse_vain_wait` raise an error for such a wait.
         """
         if (connection := self.transaction) is not None:
             connection.uncommitted_ids.add(job_id)
@@ -97,12 +97,14 @@ class SharedStore:
             return
         blocks_all_writers = connection.store is not None and connection.store.has_single_writer
         if blocks_all_writers or waited_for in connection.uncommitted_ids:
-            reason = "no worker can write to this store" if blocks_all_writers else "workers cannot see the job"
+            why_job_cannot_run = (
+                "no worker can write to this store" if blocks_all_writers else "workers cannot see the job"
+            )
             raise UsageError(
-                f"{what} would wait forever: this code has a transaction open, and until that is committed, {reason}. "
-                "Move the call after the transaction block. In a task, move it before ctx.transaction(), which "
-                "commits only when the task returns. You can also enqueue a follow-up job with "
-                "task.options(after=job)."
+                f"{what} would wait forever: this code has a transaction open. Until it is committed, "
+                f"{why_job_cannot_run}. Move the call after the transaction block. In a task, move it before "
+                "ctx.transaction(), which commits only when the task returns. You can also enqueue a follow-up job "
+                "with task.options(after=job)."
             )
 
     @property
@@ -125,7 +127,7 @@ class SharedStore:
         return self._current_connection().use()
 
     def borrow(self) -> AbstractContextManager[Store]:
-        """Lend a connection other than the shared one, for a transaction that may stay open for long."""
+        """Lend a pooled connection, so that a long transaction does not block the one that all threads share."""
         return self._pool_by_pid.setdefault(os.getpid(), TransactionPool(self._open)).borrow()
 
     def enqueue(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
@@ -136,15 +138,18 @@ class SharedStore:
         return self.leave(jobs, batches).wait_for_commit()
 
     def leave(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> PendingEnqueue:
-        """Buffer jobs for the next group commit, without blocking.
+        """Buffer jobs in memory, so that they can be committed together with other threads' jobs. Does not block.
 
-        They are written at the latest when the caller calls `wait_for_commit` on the result.
+        The jobs are written at the latest when the caller calls `wait_for_commit` on the result.
         """
         connection = self._current_connection()
         return PendingEnqueue(connection, connection.submit(EnqueueTicket(jobs, batches)))
 
     def collect(self, ticket: PendingEnqueue) -> list[Enqueued]:
-        """Block until the jobs that `leave()` has buffered are committed, and return one result per job."""
+        """Block until a buffered enqueue is committed, and return one result per job.
+
+        `ticket` comes from `leave()`, the method that buffers the jobs.
+        """
         return ticket.wait_for_commit()
 
     def close(self, *, patience: float = -1) -> None:

@@ -207,8 +207,10 @@ def programs(cwd: Path) -> list[Program]:
         return [_ProgramBuilder(name, file).program({**common, **section}) for name, section in named.items()]
     except SettingsError:
         raise  # A SettingsError already names the source of the value.
-    except UsageError as error:
-        raise SettingsError(f"{error}\nThis is set in [{TABLE}] of {file}. Nothing was changed.") from None
+    except UsageError as invalid_setting_error:
+        raise SettingsError(
+            f"{invalid_setting_error}\nThe invalid setting is in [{TABLE}] of {file}. Nothing was changed."
+        ) from None
 
 
 def check_program_names(names: Collection[str]) -> None:
@@ -221,17 +223,21 @@ def check_program_names(names: Collection[str]) -> None:
         program, _, number = name.rpartition("-")
         if program in names and number.isdecimal():
             raise UsageError(
-                f"{name}: this program name is reserved for process {number} of the program {program}. "
-                "Choose another name."
+                f"A program cannot be named {name}. There is also a program {program}, and that name is reserved for "
+                f"its process {number}. Choose another name."
             )
         if "/" in name or not name.isprintable() or not name.strip(". "):
-            raise UsageError(f"{shown(name)} cannot be a program name, because it is also used as a log file name.")
+            raise UsageError(
+                f"{shown(name)} cannot be a program name, because it is not a valid name for the program's log file. "
+                "Choose a name made of letters and digits, for example."
+            )
 
 
 def _default_programs() -> dict[str, Section]:
     """Return the programs to run if none is configured: two workers, and the web server if it is installed.
 
-    Normally both workers claim jobs. If the `seat` setting is used, only one does, and the other waits to take over.
+    Normally both workers claim jobs. If they form a failover group (the `seat` setting), one works and the other stands
+    by.
     """
     web: dict[str, Section] = {"web": {}} if find_spec("uvicorn") and find_spec("starlette") else {}
     return {"primary": {}, "backup": {"seat_rank": 1}, **web}
@@ -266,12 +272,12 @@ class _ProgramBuilder:
         if program.scaling.max_instances and (
             kind is not ProgramKind.WORKER or program.scaling.max_instances < program.instances
         ):
-            problem = (
+            broken_rule = (
                 "must not be lower than instances, which is the minimum number of workers"
                 if kind is ProgramKind.WORKER
                 else "applies only to workers, because the load of other programs is unknown"
             )
-            raise UsageError(f"{self._name}.max_instances {problem}.")
+            raise UsageError(f"The setting {self._name}.max_instances is not valid: it {broken_rule}.")
         if program.listens and kind is not ProgramKind.OTHER:
             raise UsageError(
                 f"{self._name}.listen cannot be used with `relet worker` or `relet web`. Remove it. To set the "
@@ -280,11 +286,12 @@ class _ProgramBuilder:
         return program if kind is ProgramKind.OTHER else _with_relet_defaults(program)
 
     def _working_directory(self, program: Program) -> str:
-        """Return the program's working directory, or "" for the supervisor's own.
+        """Return the directory in which to start the program, or "" to inherit the supervisor's directory.
 
-        A relative `cwd` is resolved against the directory of the settings file, which is also the default.
-        `relet worker` and `relet web` default to the supervisor's directory instead, because they look for their
-        settings from there.
+        The program's `cwd` setting is relative to the directory of the settings file. Without `cwd`:
+
+        - `relet worker` and `relet web` inherit the supervisor's directory, which they need to find their settings.
+        - Other programs start in the directory of the settings file.
         """
         if not program.cwd:
             return str(self._file.parent) if program.kind is ProgramKind.OTHER else ""

@@ -80,7 +80,7 @@ class Fleet:
         self._numbers: Iterator[int] = count(1)
         self._sockets: dict[tuple[str, int], socket] = {}
         self._deaths: list[Died] = []
-        """The dead workers that no live worker has been told about yet. A worker that is told requeues their jobs."""
+        """The worker deaths that must still be reported to a live worker, which then requeues the lost jobs."""
         self._sampled_at = clock.steady()
         self._oom_kills = oom_kills()
 
@@ -106,7 +106,8 @@ class Fleet:
         self.each(Slot.drain, leaving)
         self._forget_slots(leaving)
         taken = {slot.index for slot in own}
-        for index in [index for index in range(1, 2 * instances + 1) if index not in taken][: instances - len(own)]:
+        missing = max(0, instances - len(own))
+        for index in [index for index in range(1, 2 * instances + 1) if index not in taken][:missing]:
             self._start_slot(program, index)
 
     def delete(self, slots: Sequence[Slot]) -> None:
@@ -119,10 +120,10 @@ class Fleet:
         self._leaving += [slot for slot in forgotten if slot.processes]
 
     def each(self, method: Callable[[Slot, int], list[Action]], slots: Sequence[Slot] | None = None) -> None:
-        """Call a method such as `Slot.stop` on each given program instance (by default all), and perform the actions.
+        """Call `method`, such as `Slot.stop`, on the program instances in `slots`, or on all of them by default.
 
-        All calls are made before any of the returned actions is performed. Otherwise an action could start a new
-        process for an instance that is about to be stopped.
+        Each call returns actions, such as "signal this process". These run only after all the calls are done. If an
+        action ran earlier, it could start an instance that is about to be stopped.
         """
         now = self.clock.steady()
         for slot, actions in [(slot, method(slot, now)) for slot in (self._all if slots is None else slots)]:

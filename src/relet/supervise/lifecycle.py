@@ -19,9 +19,10 @@ ASSUME_READY_US = SECOND
 DUMP_TIMEOUT_US = 5 * SECOND
 """How long to wait between SIGQUIT and SIGKILL. On SIGQUIT, Relet's processes print their stack traces."""
 FAST_STOP_US = 3 * SECOND
-"""How long a worker gets to requeue its jobs in a fast shutdown.
+"""How long the supervisor waits before it kills a worker that must stop quickly.
 
-It is also how long a worker that is far above its memory limit may keep running jobs before it is killed.
+In a fast shutdown, the worker uses this time to requeue its jobs. A worker that is far above its memory limit uses it
+to finish them.
 """
 MAX_OVERSIZED_SAMPLES = 3
 HARD_MEMORY_FACTOR = 1.5
@@ -36,8 +37,9 @@ STALL_AILMENTS = frozenset({"loop", "thread"})
 INITIAL_REPORT = Report(Phase.STARTING)
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGQUIT, signal.SIGKILL)
 DUMP = 1
+"""The stage of a process's shutdown that sends SIGQUIT, to get a dump of its stack traces."""
 KILL = 2
-"""The number of the shutdown stage that sends SIGKILL. The previous stage, DUMP, sends SIGQUIT for a stack dump."""
+"""The last stage of a process's shutdown, which sends SIGKILL."""
 BACKOFF_FACTOR = 1.5
 MAX_BACKOFF_US = 15 * SECOND
 BACKOFF_JITTER = 0.2
@@ -46,7 +48,7 @@ HEALTHY_US = 30 * SECOND
 
 
 class Launch(NamedTuple):
-    """The action of starting a process, which is identified by `number` from then on."""
+    """An instruction to the supervisor to start a process. Later actions refer to that process by `number`."""
 
     number: int
 
@@ -67,17 +69,14 @@ class Signal(NamedTuple):
 
 
 class EmitEvent(NamedTuple):
-    """The action of emitting an event for the log."""
+    """Tells the supervisor to log an event."""
 
     event: str
     fields: dict[str, object]
 
 
 class Replaced(NamedTuple):
-    """The result of replacing a program instance's process.
-
-    `error` is empty on success, or else describes the failure.
-    """
+    """The result of replacing a supervised process. `error` is empty on success, or else describes the failure."""
 
     error: str = ""
 
@@ -94,8 +93,7 @@ class ProcessState(msgspec.Struct):
     retire_at: int | None
     """The time at which the process reaches its `max_lifetime`, or None if it has no such limit."""
     due_at: int | None
-    """The process's current deadline, or None. While it starts, it must be ready by then. While it stops, it must exit.
-    """
+    """The time by which a starting process must be ready, or a stopping process must exit. None means no deadline."""
     ready_at: int | None = None
     report: Report = INITIAL_REPORT
     reported_at: int = 0
@@ -140,10 +138,10 @@ class ProcessState(msgspec.Struct):
         return 0 if self.ready_at is None else now - self.ready_at
 
     def stop(self, reason: str, now: int, stop_stage: int = 0) -> list[Action]:
-        """Begin stopping the process, unless its shutdown has already passed the stage `stop_stage`.
+        """Begin stopping the process, with signals that escalate until it exits.
 
-        `stop_stage` selects the first signal to send: 0 for the program's stop signal, DUMP for SIGQUIT, or KILL for
-        SIGKILL.
+        `stop_stage` selects the first signal: 0 for the program's stop signal, DUMP for SIGQUIT, or KILL for SIGKILL.
+        Nothing is sent if the process has already got that signal or a stronger one.
         """
         self.reason = self.reason or reason
         if self.stop_stage > stop_stage:
@@ -238,9 +236,9 @@ class RestartAt(NamedTuple):
 
 
 class GaveUp(NamedTuple):
-    """The decision to stop restarting a program instance and to mark it as errored.
+    """The decision to stop restarting a process that keeps exiting, and to mark it as errored.
 
-    The supervisor starts the instance again at the time `until`. If `until` is None, only an operator can restart it.
+    The supervisor starts it again at the time `until`. If `until` is None, only an operator can restart it.
     """
 
     until: int | None
@@ -255,7 +253,7 @@ RestartDecision = RestartAt | GaveUp | Finished
 
 
 class ExitHistory(msgspec.Struct, frozen=True):
-    """The process exits of one program instance, from which the supervisor decides whether to restart it.
+    """The recent exits of one supervised process, from which the supervisor decides whether to restart it.
 
     Exits are counted in a sliding window, as in Erlang's supervisors and systemd. A crash loop is therefore detected
     whenever it begins, even after days of healthy running.
@@ -271,10 +269,10 @@ class ExitHistory(msgspec.Struct, frozen=True):
     restarts: int = 0
     """The total number of automatic restarts."""
     was_ready: bool = False
-    """True once any process of this program instance has become ready.
+    """True if this instance of the program has started successfully at least once.
 
-    That proves that the configuration was valid once. A later configuration error may then be temporary, for example
-    during a deploy, so it does not prevent restarts.
+    The supervisor then restarts it even after a configuration error. The configuration has worked before, so the error
+    may be temporary, for example during a deploy.
     """
 
     def after(self, end: ProcessExit, rules: Restarts, rng: Rng) -> tuple[ExitHistory, RestartDecision]:
@@ -292,7 +290,7 @@ class ExitHistory(msgspec.Struct, frozen=True):
         return ExitHistory(ends, streak, self.restarts + isinstance(verdict, RestartAt), was_ready), verdict
 
     def cleared(self) -> ExitHistory:
-        """Return the history without its recent exits and its backoff, for a fresh attempt."""
+        """Return a copy that forgets the process's recent exits, so that the delay between restarts starts over."""
         return ExitHistory(restarts=self.restarts, was_ready=self.was_ready)
 
 
@@ -305,7 +303,8 @@ def _decide_restart(
         return GaveUp(None, "it reported a configuration error")
     if ends > rules.max_restarts:
         until = end.at + rules.cooldown_us if rules.cooldown_us else None
-        return GaveUp(until, f"it exited {ends} times within {rules.window_us // SECOND} s")
+        how_often = "once" if ends == 1 else f"{ends} times"
+        return GaveUp(until, f"it exited {how_often} within {rules.window_us // SECOND} s")
     return RestartAt(end.at + rules.delay_us + backoff_us)
 
 

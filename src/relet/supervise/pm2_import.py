@@ -108,7 +108,7 @@ class Imported(msgspec.Struct, frozen=True):
 def toml(programs: Iterable[Imported], table: str) -> Iterator[str]:
     """Yield the lines for relet.toml, with one sub-table of `table` for each program."""
     for program in programs:
-        if program.name:  # A nameless entry is not a program. It only carries notes about what was not imported.
+        if program.name:  # An unnamed entry only lists skipped PM2 settings, so it needs no TOML header.
             yield f"[{table}.{_key(program.name)}]"
         yield from (f"# {one_line(sentence)}" for sentence in program.left_out)
         yield from (f"{_key(name)} = {_value(value)}" for name, value in program.section.items())
@@ -142,9 +142,9 @@ def from_ecosystem(text: str, environment: str = "", *, yaml: bool = False) -> l
     try:
         apps = list(_apps(_as_json(_parse_yaml(text) if yaml else _parse_json_or_js(text))))
     except RecursionError:
-        raise UsageError("the file is nested too deeply, or contains itself. Nothing was imported.") from None
+        raise UsageError("the PM2 file is nested too deeply, or contains itself. Nothing was imported.") from None
     if not apps:
-        raise UsageError("the file lists no apps. Nothing was imported.")
+        raise UsageError("the PM2 file lists no apps. Nothing was imported.")
     if environment:
         _check_environment(apps, environment)
     return _checked([_import_app(app, environment) for app in apps], "app")
@@ -158,7 +158,10 @@ def _check_environment(apps: Iterable[Mapping[str, Any]], environment: str) -> N
     names = sorted({key.removeprefix("env_") for app in apps for key in app if _is_environment(app, key)})
     if environment not in names:
         advice = f"Choose one of: {', '.join(names)}." if names else "Leave out --env."
-        raise UsageError(f"no app in the file has env_{environment}. Nothing was imported. {advice}")
+        raise UsageError(
+            f"The environment given with --env was not found: no app in the file has env_{environment}. Nothing was "
+            f"imported. {advice}"
+        )
 
 
 def _is_environment(app: Mapping[str, Any], key: str) -> bool:
@@ -173,13 +176,13 @@ def _checked(programs: list[Imported], noun: str) -> list[Imported]:
             raise UsageError(f"two {noun}s are called {name!r}. Nothing was imported. Give each {noun} a unique name.")
         if name in KEYS:
             raise UsageError(
-                f"{name!r} is a key of the [{TABLE}] table in relet.toml, so it cannot name a program. "
-                f"Nothing was imported. Give the {noun} another name."
+                f"A program cannot be named {name!r}. That name is reserved for a setting: it is a key of the "
+                f"[{TABLE}] table in relet.toml. Nothing was imported. Give the {noun} another name."
             )
     try:
         check_program_names(names)
-    except UsageError as error:
-        raise UsageError(f"{error} Nothing was imported.") from None
+    except UsageError as invalid_name_error:
+        raise UsageError(f"{invalid_name_error} Nothing was imported.") from None
     return programs
 
 
@@ -190,13 +193,13 @@ def _parse_json_or_js(text: str) -> Any:
         json_error = error
     try:
         return js_literal.read(text)
-    except js_literal.NotData as error:
+    except js_literal.NotData as parse_error:
         if text.lstrip().startswith(("{", "[")):
             raise UsageError(f"the file is not valid JSON: {json_error}. Nothing was imported.") from None
-        command = "node -p 'JSON.stringify(require(\"./ecosystem.config.js\"))' > ecosystem.config.json"
+        convert_command = "node -p 'JSON.stringify(require(\"./ecosystem.config.js\"))' > ecosystem.config.json"
         raise UsageError(
-            f"{error}\nNothing was imported: only data can be read here, not JavaScript code.\nConvert it to JSON "
-            f"with Node.js: {command}"
+            f"{parse_error}\nNothing was imported: Relet reads only data from a PM2 file, and does not run JavaScript "
+            f"code.\nConvert the file to JSON with Node.js: {convert_command}"
         ) from None
 
 
@@ -221,7 +224,7 @@ def _as_json(value: object) -> Any:
     if isinstance(value, str):
         if _UNUSABLE_CHARACTER.search(value):
             raise UsageError(
-                "a string in the file has a NUL character or invalid Unicode. Nothing was imported. "
+                "a string in the PM2 file has a NUL character or invalid Unicode. Nothing was imported. "
                 "Remove that character."
             )
         return value
@@ -229,10 +232,10 @@ def _as_json(value: object) -> Any:
         return value
     if isinstance(value, int | float):
         if not abs(value) < _MAX_NUMBER:
-            raise UsageError("a number in the file is too large. Nothing was imported. Put the number in quotes.")
+            raise UsageError("a number in the PM2 file is too large. Nothing was imported. Put the number in quotes.")
         return int(value) if value == int(value) else value
     raise UsageError(
-        f"the file has a value of the unsupported type {type(value).__name__}. Nothing was imported. "
+        f"the PM2 file has a value of the unsupported type {type(value).__name__}. Nothing was imported. "
         "Write that value as a string."
     )
 

@@ -65,10 +65,10 @@ class CrashTrials(Generic[R]):
         """
 
     def run_all(self, reset: Callable[[], object], check: Callable[[Job[R]], object]) -> int:
-        """Run the flow without a fault first. Then run it once for each simulated fault at each point where a step is
-        saved.
+        """Crash-test the flow, and return how many times it was run.
 
-        Returns the total number of times that the flow was run.
+        The first run is undisturbed. Each later run simulates one fault, such as a killed worker, just before or after
+        a step is saved. Every fault is tried at every such point.
         """
         reset()
         check(first := self._run_trial(-1, FAULTS[0]))
@@ -86,12 +86,14 @@ class CrashTrials(Generic[R]):
                     )
                 check(job)
             except AssertionError as error:
-                where = (
+                at_crash_point = (
                     self._boundaries[boundary]
                     if boundary < len(self._boundaries)
                     else "at a point that the flow never reached"
                 )
-                raise AssertionError(f"With {fault.description} {where}: {error}") from error
+                raise AssertionError(
+                    f"The flow failed the crash test with {fault.description} {at_crash_point}: {error}"
+                ) from error
         return 1 + boundary_count * len(FAULTS)
 
     def _run_trial(self, boundary: int, fault: Fault) -> Job[R]:
@@ -125,7 +127,8 @@ class CrashTrials(Generic[R]):
             if not (due or self._skip_ahead()):
                 break
         raise AssertionError(
-            f"The flow does not end: {self._app.why(job.id)[0]} Pass the events that it waits for as events={{…}}."
+            f"The flow does not end in this test: {self._app.why(job.id)[0]} If it waits for events, pass them as "
+            "events={…} so that the test emits them."
         )
 
     def _has_finished(self, job: Job[R]) -> bool:
@@ -138,8 +141,8 @@ class CrashTrials(Generic[R]):
     def _final_outcome(self, job: Job[R]) -> tuple[State, Any]:
         """Return the final state and result of a flow's job.
 
-        Raises AssertionError in two cases: the flow failed permanently before its first step, or the job that rolls
-        back the flow's steps failed permanently.
+        Raises AssertionError in two cases: the flow failed permanently before its first step, or its undo job failed
+        permanently.
         """
         with self._app.shared.use() as store:
             row = store.insights.job(job.id.bytes)

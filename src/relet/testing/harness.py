@@ -196,7 +196,7 @@ class Harness:
         """Return the earliest time at which a delayed, paused or rate-limited job may start, or None if there is no
         such job.
         """
-        # Ignore start times in the far future. Such a time only marks a flow that waits for an event without a timeout.
+        # A flow that waits for an event without a timeout has a dummy start time in the far future, so ignore it.
         never = self.clock.now() + FOREVER_US // 2
         return min(
             (at for at in (self._store.next_start(), self._worker.opens_at) if at is not None and at < never),
@@ -279,10 +279,10 @@ class Harness:
         self._store.promote(MAINTENANCE_BATCH_SIZE)
 
     def _end_and_release_jobs(self) -> bool:
-        """Run the maintenance that ends jobs or releases waiting ones. Return whether it found anything to do.
+        """Process expired leases, cancellations and job dependencies once, as a worker does in the background.
 
-        Each step can create work for the others. For example, a cancelled job makes way for the next job with its order
-        key, whose dependencies must then be checked.
+        Returns True if there was anything to do. Another call may then find more: for example, cancelling a job
+        unblocks the next job in line, whose dependencies must be checked.
         """
         reclaimed = self._store.reclaim_expired()
         cancelled = self._store.honour_cancels(MAINTENANCE_BATCH_SIZE)
@@ -358,8 +358,8 @@ class Harness:
         - `flow`: the flow's task followed by its arguments, or a `task.call(…)`.
         - `events`: the events to send when the flow waits for them, as names and values. The clock skips other waits.
         - `reset`: a function to call before each job, for example to clear your test data.
-        - `check`: a function that verifies side effects. It receives each job after the job and any undo (the rollback
-          of its steps) have finished.
+        - `check`: a function that verifies side effects. It receives each job after the job and any undo actions of its
+          steps have finished.
 
         Raises AssertionError if a crash changes the flow's result, if undoing a step fails, or if `check` fails. The
         message says which fault was simulated, and where.
@@ -390,13 +390,14 @@ class Harness:
             self._run_with_faults(claim, at_record, meanwhile)
             meanwhile()
         raise AssertionError(
-            f"The test harness stopped after {MAX_RUNS:,} runs, and there is still work. {describe_jobs(self._store)}"
+            f"The test harness stopped after {MAX_RUNS:,} runs, and there is still work. Check for jobs that keep "
+            f"retrying or enqueuing themselves. {describe_jobs(self._store)}"
         )
 
     def _run_with_faults(self, claim: Claim, at_record: RecordHook, meanwhile: Callable[[], None] | None) -> bool:
-        """Run one claimed job, letting the hook `at_record` kill the worker before or after a flow's step is stored.
+        """Run one claimed job with simulated crashes. Return True if the worker was killed and replaced.
 
-        Return True if the worker was killed and replaced.
+        The hook `at_record` is called before and after a flow step is saved, and may kill the worker.
         """
         worker = self._worker
         worker.record_hook = at_record
@@ -425,7 +426,8 @@ class Harness:
         answer = zombie.settle(*zombie.run(claim))
         if answer is not SettleAnswer.FENCED:
             raise AssertionError(
-                f"The late write of a worker that had lost its lease was {answer}, but should have been refused."
+                "The store should have refused the result of a stalled worker, because that worker had lost its lease "
+                f"on the job. The store's answer was {answer} instead."
             )
         return Job(self.app, claim.job_id, task)
 

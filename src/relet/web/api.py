@@ -17,6 +17,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from relet.job.written_number import decode_object_exactly
 from relet.operations.operation import AnyOperation, Input
 from relet.operations.perform import convert_input
 from relet.web.auth import Auth
@@ -99,7 +100,10 @@ async def parse_input(request: Request, operation: AnyOperation) -> Input:
         params[name] = value
     for name, value in decode_path_params(request.path_params).items():
         if name in params:
-            raise invalid(f"{name} is part of the path. Remove it from the query and the body. Nothing was done.")
+            raise invalid(
+                f"The parameter {name} is part of the path of the URL. Remove it from the query and the body. Nothing "
+                "was done."
+            )
         params[name] = value
     return convert_input(params, operation.input_type)
 
@@ -125,7 +129,7 @@ async def json_body(request: Request) -> dict[str, Any]:
     try:
         # A JSON parser may ignore a byte order mark (RFC 8259, 8.1).
         body = (await request.body()).removeprefix(codecs.BOM_UTF8)
-        return msgspec.json.decode(body or b"{}", type=dict[str, Any])
+        return decode_object_exactly(body or b"{}")
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise invalid(f"The body is not a JSON object: {error}. Nothing was done.") from None
 

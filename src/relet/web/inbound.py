@@ -41,8 +41,8 @@ def routes(pool: RequestPool, emit: Emitter) -> list[Route]:
             event = verify_request(
                 hook.style, hook.keys, headers, body, pool.app.clock.now() // SECOND, hook.header, hook.known_by
             )
-        except Forged as error:
-            raise HttpProblem("forged", 401, str(error)) from None
+        except Forged as signature_error:
+            raise HttpProblem("forged", 401, str(signature_error)) from None
         if (challenge := challenge_of(headers, body)) is not None:
             return JSONResponse({"challenge": challenge})
         try:

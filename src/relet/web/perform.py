@@ -99,13 +99,16 @@ def _run_idempotently(
     if len(key) > KEY_CHARS or not key.isprintable():
         raise invalid(f"The Idempotency-Key is longer than {KEY_CHARS} characters, or not printable. Nothing was done.")
     scope = f"{visitor.via}:{visitor.name}"
-    request = sha256(operation.name.encode() + b"\0" + msgspec.json.encode(params, order="sorted")).hexdigest()
+    # Numbers are hashed as floats, so that a request still matches the hash that an older server saved for it.
+    fields = msgspec.json.encode(params, order="sorted", enc_hook=float)
+    request = sha256(operation.name.encode() + b"\0" + fields).hexdigest()
     row = store.begin_once(scope, key, request, job_id, 0 if operation.repeatable else KEY_LOCK_US)
     if row.request != request:
         raise HttpProblem(
             "key-reused",
             422,
-            f"The Idempotency-Key {key!r} was used for another request. Nothing was done; use a new key.",
+            f"The Idempotency-Key {key!r} was already used for a request with a different action or different fields. "
+            "Nothing was done. Use a new key.",
         )
     if row.status is not None:
         return row.status, (row.answer or "").encode()
@@ -124,7 +127,7 @@ def _run_idempotently(
             store.leave_once(scope, key)
         raise
     with suppress(StoreError):  # The operation has succeeded, so the caller gets its result even if storing it fails.
-        # The response is stored in case the request is repeated. Redact it, so that a secret such as a new API token is
-        # shown only once.
+        # Save the response, so that a repeat of this request gets it too.
+        # Redact the saved copy, because a secret such as a new token must be shown only once.
         store.end_once(scope, key, operation.status, redact_json(answer.decode()))
     return operation.status, answer

@@ -19,6 +19,7 @@ from starlette.routing import Route
 
 from relet.errors import LeaseLost, OutcomeUnknown
 from relet.job.payload import MAX_DEPTH
+from relet.job.written_number import parse_number
 from relet.operations.decrypt_role import check_worker_access
 from relet.operations.operation import AnyOperation
 from relet.operations.perform import convert_input
@@ -44,7 +45,7 @@ T = TypeVar("T")
 
 MAX_WAIT_S = 30
 PAUSE_S = 0.02
-"""How long a long poll pauses after a new-job notification that did not lead to a job for this worker.
+"""How many seconds a remote worker's long poll sleeps if it was notified of a new job, but could not take any.
 
 That happens if the queue is paused, or if its jobs are meant for other workers.
 """
@@ -79,7 +80,7 @@ class RemoteWorkerRoutes:
 
     async def _handle(self, request: Request) -> Response:
         operation = _operation_of(request)
-        # All remote worker requests need the same permission as claiming jobs (`operations.take`).
+        # All remote worker endpoints require the same permission: the one to claim jobs (`operations.take`).
         visitor = await self._auth.authorize(request, operations.take)
         params = convert_input(await _fields(request), operation.input_type)
         if isinstance(params, WorkRequest) and params.cursor:
@@ -113,16 +114,17 @@ class RemoteWorkerRoutes:
         return await self._pool.run(with_store, timeout_error=OutcomeUnknown)
 
     def _ensure_maintenance(self) -> RemoteMaintenance:
-        """Start the maintenance threads if necessary, and return them.
+        """Return the web server's maintenance threads, and start them on first use.
 
-        A server without remote workers runs no maintenance.
+        The threads do background work, such as making delayed jobs ready. They run only if the server has remote
+        workers.
         """
         if self._maintenance is None:
             from relet.web.remote.maintenance import RemoteMaintenance
 
             maintenance = RemoteMaintenance(self._server)
-            # If this site is mounted in another ASGI application, it is never closed explicitly. So also stop the
-            # maintenance threads when this object is garbage collected.
+            # Also stop the background threads when this object is garbage collected.
+            # Nothing calls `close` if the dashboard is mounted inside another ASGI application.
             self._maintenance = maintenance, weakref.finalize(self, maintenance.close)
         return self._maintenance[0]
 
@@ -139,8 +141,8 @@ class RemoteWorkerRoutes:
         turn, first = await self._call(visitor, partial(_take_turn, params, renew=True))
         if first.jobs or not params.wait:
             return turn, first
-        # Every reply repeats a job cancellation (`cancel`) or shutdown command (`go`) until the worker has obeyed it.
-        # Wait briefly before sending such a reply, because the worker would otherwise poll in a busy loop.
+        # The reply may tell the worker to cancel a job (`cancel`) or to shut down (`go`).
+        # Every reply repeats that command until it is obeyed, so replying at once would cause a busy loop.
         max_wait_s = POLL_INTERVAL_US / SECOND if first.cancel or first.go else MAX_WAIT_S
         until = began + min(params.wait, max_wait_s, turn.session.lease_us / 3 / SECOND)
         answer = first
@@ -206,17 +208,16 @@ async def _fields(request: Request) -> dict[str, Any]:
 
 async def _parse_json(body: bytes) -> Any:
     try:
-        return json.loads(body)
+        return json.loads(body, parse_float=parse_number)
     except RecursionError:
-        return json.loads(await asyncio.to_thread(_truncate_nesting, body))
+        return json.loads(await asyncio.to_thread(_truncate_nesting, body), parse_float=parse_number)
 
 
 def _truncate_nesting(body: bytes) -> bytes:
-    """Cut off the deepest levels of a JSON body that is nested too deeply to parse.
+    """Make a too deeply nested JSON request parsable, by emptying its arrays and objects at depth `TRUNCATE_DEPTH`.
 
-    Arrays and objects at depth `TRUNCATE_DEPTH` are emptied. A job result that was cut this way still exceeds the
-    allowed depth, so it is never saved in its truncated form. Only that job fails, and the rest of the request is
-    processed.
+    One bad job result then fails only its own job, and not the whole request. The truncated result is never saved,
+    because it is still deeper than Relet allows.
     """
     parts = list[bytes]()
     start = 0

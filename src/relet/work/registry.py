@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from types import CodeType
 from typing import Any
 
 from relet.app.awaitables import with_awaited_result
@@ -40,6 +42,7 @@ class RegisteredTask:
         "is_async",
         "none_outcome",
         "policy",
+        "reads_parents",
         "runs_in_process",
         "spec",
         "takes_context",
@@ -47,13 +50,14 @@ class RegisteredTask:
     )
 
     def __init__(self, task: AnyTask, libraries: RunLibraries | Callable[..., Any], *, lent: bool = False) -> None:
-        """Prepare a task for running, by wrapping its function in hooks.
+        """Prepare a task to run as a job or as a flow step. The argument `libraries` selects which:
 
-        `libraries` normally provides the cleanup hooks for Django and SQLAlchemy. For a flow step, pass the step's
-        function instead. That function is not wrapped, because a step already runs inside its flow's hooks.
+        - For a job, pass a `RunLibraries`, which provides the cleanup hooks for Django and SQLAlchemy. The task's
+          function is wrapped in hooks. Raises DefinitionError if a hook cannot wrap it.
+        - For a flow step, pass the step's function. It is not wrapped, because the flow's own hooks already surround
+          it.
 
-        `lent` is True if the task runs in the caller's thread instead of a worker's thread. Raises DefinitionError if a
-        hook cannot wrap the function.
+        Pass `lent=True` if the task runs in the caller's thread and not in a worker's thread.
         """
         spec = task.spec
         self.task = task
@@ -63,6 +67,8 @@ class RegisteredTask:
         self.codec = task.codec
         self.is_async = task.is_async
         self.takes_context = task.takes_context
+        self.reads_parents = isinstance(libraries, RunLibraries) and _reads_parents(task)
+        """True if the results of a job's parents are loaded and checked before the job starts."""
         self.runs_in_process = spec.executor == "process"
         self.policy = Policy(spec.retry, max_crashes=spec.max_crashes)
         self.has_time_limit = not (spec.timeout_us is None and spec.expires_us is None and spec.deadline_us is None)
@@ -70,15 +76,32 @@ class RegisteredTask:
         self.allows_no_args = False
         """True if the task can be called without arguments."""
         self.none_outcome: Outcome | None = None
-        """A precomputed successful outcome, to reuse whenever the task's function returns None.
+        """A cached "success" outcome for all jobs of this task that return None.
 
-        This attribute is None if that return value cannot be encoded in advance.
+        It is left unset if that result cannot be encoded in advance.
         """
-        # An encoding error can be ignored here, because it recurs during the run and fails the job.
+        # Ignore errors while precomputing these values. The same error is raised again when a job runs, and fails it.
         with suppress(Exception):
             self.allows_no_args = self.codec.decode_args("{}") == ((), {})
         with suppress(Exception):
             self.none_outcome = Outcome(Ended.SUCCESS, result=self.codec.encode_result(None))
+
+
+def _reads_parents(task: AnyTask) -> bool:
+    """Return whether the task's own function uses `ctx.parents`, or a remote worker is sent the parents.
+
+    A claim does not show whether its job has parents, so loading them for every task that takes a context would cost
+    each job a query. A task that reads them in another function gets only the warning of `decode_stored_result`.
+    """
+    if not task.takes_context:
+        return False
+    code = getattr(inspect.unwrap(task.fn), "__code__", None)
+    return task.spec.executor == "remote" or (code is not None and _mentions_parents(code))
+
+
+def _mentions_parents(code: CodeType) -> bool:
+    nested = (each for each in code.co_consts if isinstance(each, CodeType))
+    return "parents" in code.co_names or "aparents" in code.co_names or any(map(_mentions_parents, nested))
 
 
 def _wrap_task(task: AnyTask, libraries: RunLibraries, *, lent: bool) -> Callable[..., Any]:
@@ -99,7 +122,7 @@ def _body(task: AnyTask, *, lent: bool) -> Callable[..., Any]:
 
 
 class PreparedTasks:
-    """The tasks of one worker. Each is prepared when its first job arrives."""
+    """Looks up a worker's tasks by name. Each task is set up, with its hooks, when its first job arrives."""
 
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
@@ -109,8 +132,9 @@ class PreparedTasks:
         self.plain_tasks = frozenset(name for name, task in registry.items() if not task.spec.flow)
 
     def refresh_wrappers(self) -> None:
-        """Rebuild the hook wrappers of all tasks if a job has imported Django or SQLAlchemy, which need cleanup between
-        jobs.
+        """Add database cleanup around every task if a job has newly imported Django or SQLAlchemy.
+
+        These libraries need cleanup between jobs, so each task's function is wrapped again.
         """
         if self._libraries.detect():
             for task in self._prepared.values():

@@ -78,9 +78,9 @@ class Calls:
         self._task = task
 
     def enqueue(self, **data: Any) -> Job[Any]:
-        """Enqueue a job for workers of the class.
+        """Enqueue a job for this worker class to process.
 
-        Every keyword argument is job data, even if it is named like an option.
+        All keyword arguments become the job's data. For example, `priority=1` does not set the job's priority.
         """
         return self._task.enqueue(data)
 
@@ -126,7 +126,10 @@ class ProcessingWorker:
         Raises SettingsError or DefinitionError.
         """
         if not 1 <= extension_threshold_percent <= 100:
-            raise DefinitionError("extension_threshold_percent must be between 1 and 100.")
+            raise DefinitionError(
+                "extension_threshold_percent must be between 1 and 100. It sets how much of the worker's lease (its "
+                "time-limited hold on its jobs) passes before the worker renews it."
+            )
         lease_us = to_us(lease, name="lease")
         heartbeat_us = min(lease_us * extension_threshold_percent // 100, longest_heartbeat(lease_us))
         poll_us = min(to_us(poll, name="poll"), lease_us // 4)
@@ -222,9 +225,9 @@ class _SingleTaskApp:
 
 
 def _task_of(app: App, worker: ProcessingWorker) -> Task[..., Any]:
-    """Create the task for the worker's class, bound to this instance.
+    """Create a Relet task that runs each job by calling `worker.process_job`.
 
-    The task is not registered with the app, because only workers of this class can run it.
+    The task is not registered with the app, because only workers of the same class can run it.
     """
     worker_class = type(worker)
     name = worker_class.job_name or import_path(worker_class)
@@ -271,13 +274,14 @@ def _options_of(worker_class: type) -> TaskOptions:
 
 
 def _is_code(value: object) -> bool:
-    """Return whether an attribute is a method or property that merely shares its name with a task option."""
+    """Return whether a class attribute is a method or property, and so must not be read as a task option."""
     return inspect.isroutine(value) or isinstance(value, property)
 
 
 def _with_templates(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Rewrite option templates such as `order:{order_id}` to refer to the entries of `data`, the task's
-    only argument.
+    """Rewrite the templates in task options, so that `order:{order_id}` becomes `order:{data.order_id}`.
+
+    This is needed because a class-based worker's task receives all job arguments in one parameter, `data`.
     """
     rewritten = dict(options)
     for name in ("unique", "fair_by"):

@@ -68,10 +68,10 @@ STOP_US = SECOND
 SHUTDOWN_REASON = "the worker was stopping"
 
 FLUSH_US = 10 * SECOND
-"""How long a worker that is shutting down may take to save its last job results.
+"""How long a worker may take to save its last job results during a graceful shutdown.
 
-After `Worker.stop`, it gets only a fifth of this time. Jobs whose results are still unsaved are requeued when the
-worker deregisters from the store.
+A quick shutdown (`Worker.stop`) allows a fifth of this time. A job whose result is not saved in time is requeued when
+the worker deregisters.
 """
 
 
@@ -111,9 +111,9 @@ class Worker(WorkerContextManager):
         self.settings = settings.with_arguments(given) if given else settings
         if burst is not None and (self.settings.seat or self.settings.tier):
             raise UsageError(
-                "Burst mode (run all ready jobs, then exit) does not work on a standby worker, which leaves jobs to "
-                "other workers. Nothing was run. Remove the settings seat and tier, either of which makes this a "
-                "standby worker."
+                "Burst mode (run all ready jobs, then exit) cannot be combined with the settings `seat` and `tier`, "
+                "which configure a standby worker. A standby worker leaves ready jobs to other workers. Nothing was "
+                "run. Remove those settings, or run without burst mode."
             )
         self._burst = burst
         self._app = app
@@ -261,7 +261,8 @@ class Worker(WorkerContextManager):
         hooks.on_claims_listed = lambda session_id, held: consumer_thread.post(
             lambda consumer, now: consumer.handle_claim_list(held, now) if consumer.session_id == session_id else None
         )
-        # Wake the consumer thread only if a circuit breaker is or was open, which is rare.
+        # Usually no circuit breaker is open, and the thread that claims jobs need not be woken to hear that.
+        # Wake the claiming thread only if a breaker is open now, or was open at the previous check.
         hooks.on_breakers_listed = lambda rows, at: (
             consumer_thread.post(lambda consumer, now: consumer.breakers.apply_listing(rows, at, now))
             if rows or consumer_thread.consumer.breakers.any_open
@@ -352,7 +353,7 @@ class Worker(WorkerContextManager):
     def _finish_store_threads(self, flush_us: int) -> None:
         """Deregister the worker from the store, and stop the threads that call the store.
 
-        The maintenance thread stops last, because the heartbeat thread may need to borrow its connection to deregister.
+        The maintenance thread stops last, because its database connection may be needed to deregister the worker.
         """
         is_free = self._maintenance.pause(SECOND)
         self._consumer_thread.finish(SECOND)
@@ -363,7 +364,10 @@ class Worker(WorkerContextManager):
         return max(0, (self._drain_deadline or 0) - self._clock.steady()) / SECOND
 
     def _flush_task(self, task_name: str, pending: Callable[[], object], deadline: int) -> None:
-        """Run a maintenance task repeatedly until `pending()` returns nothing or the deadline passes."""
+        """Repeat the maintenance task `task_name` until `pending()` reports no work left or the deadline passes.
+
+        An example is the task that saves the worker's statistics.
+        """
         while pending() and self._clock.steady() < deadline:
             self._maintenance.expedite(task_name, 0)
             self._stopped.wait(5 * MS / SECOND)
@@ -376,9 +380,8 @@ class Worker(WorkerContextManager):
         return self._claims_stopped.is_set() and self._consumer_thread.consumer.drained and not self._runner.notes
 
     def _requeue_running(self, flags: int = 0) -> None:
-        """Stop the remaining runs and requeue their jobs.
-
-        With `flags`, do so only for jobs that have one of those flags.
+        """Stop and requeue the running jobs. If the bit mask `flags` is given, only jobs with a matching flag are
+        affected.
         """
         runner = self._runner
         if not runner.with_flags(flags):
@@ -414,9 +417,9 @@ class Worker(WorkerContextManager):
         self._effect_connections.close_unused()
 
     def _fence(self, session_id: bytes, reason: str) -> None:
-        """Stop claiming and running jobs under this session id, because its lease is lost.
+        """Stop claiming and running jobs, because the worker has lost the lease that `session_id` identifies.
 
-        Both the heartbeat thread and the watchdog may call this. Only the first call for a session id has an effect.
+        Both the heartbeat thread and the watchdog may call this. Only the first call for a lease has an effect.
         """
         if self._runner.fence(session_id, reason):
             self._consumer_thread.post(
@@ -427,7 +430,7 @@ class Worker(WorkerContextManager):
     def _check_seat(self) -> None:
         """If this worker belongs to an active/standby group, check right away whether its role should change.
 
-        The group may have lost its active worker, or the active role may be due to pass to another worker.
+        For example, a standby worker should take over if the active worker has died.
         """
         if self.settings.seat:
             self._maintenance.expedite(AcquireSeat.name, 0)
@@ -466,7 +469,10 @@ class Worker(WorkerContextManager):
         return self._drain_deadline is not None
 
     def burst_parts(self) -> Sequence[BurstParts]:
-        """Return the threads that must be idle before a `--burst` worker exits: its own, then the webhook sender's."""
+        """Return the threads that must be idle before a `--burst` worker may exit.
+
+        The worker's own threads come first, followed by the threads that send webhooks.
+        """
         return [BurstParts(self._consumer_thread, self._maintenance), *self._webhook_sender.burst_parts()]
 
     def run_results(self) -> dict[RunResult, int]:
@@ -495,8 +501,7 @@ class Worker(WorkerContextManager):
             settings.lease_us / SECOND,
             tuple(UUID(bytes=job_id) for job_id, _ in runs),
             self._drain_deadline is not None,
-            # Check the runner too, because the watchdog may have given up the lease before the heartbeat thread
-            # noticed.
+            # The code that runs jobs may notice a lost lease before the heartbeat thread does, so ask both.
             self._heartbeat_thread.heartbeat.live and self._runner.session is not None,
             not problems,
             problems,

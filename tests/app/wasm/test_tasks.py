@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import wasmtime
 
-from relet import App, Reject, Snooze
+from relet import App, Flow, Reject, Snooze
 from relet.errors import DefinitionError, JobCancelled, JobFailed, ModuleFailed
 from tests.app.wasm.wat import ECHO, SLEEP, SPIN, err, module, out, status
 from tests.support.waiting import until
@@ -82,13 +82,25 @@ def test_module_that_exits_with_status_75_postpones_its_job(task, stdout, second
     assert raised.value.delay_us == seconds * 1_000_000
 
 
+def test_extra_key_in_a_wasm_result_does_not_delay_a_flow(shared_url, tmp_path):
+    with App(shared_url) as app:
+        measure = app.wasm(module(tmp_path, out('{"path":"a","width":1,"etag":"x"}')))(resize)
+
+        @app.task
+        def width(flow: Flow) -> int:
+            return flow.run(measure.call("a")).width
+
+        with app.worker():
+            assert width.enqueue().result("60s") == 1
+
+
 def test_wasm_result_of_the_wrong_type_is_rejected(app, tmp_path):
     with pytest.raises(Reject, match="width"):
         app.wasm(module(tmp_path, out('{"path":"a","width":"x"}')))(resize)("a")
 
 
 @pytest.mark.parametrize("body", [SPIN, SLEEP], ids=["spin", "sleep"])
-def test_timeout_and_cancel_stop_the_module(app, task, body):
+def test_endless_wasm_task_stops_when_it_times_out_or_is_cancelled(app, task, body):
     endless = task(err("started\n") + body, retry=1)
     with app.worker():
         with pytest.raises(JobFailed, match="time"):
@@ -111,7 +123,7 @@ def test_module_cannot_exceed_the_limits_on_its_memory_and_wasm_tables(task):
         task("", "(table 20000000 funcref)")()
 
 
-def test_garbage_collected_objects_are_freed_and_count_against_the_memory_limit(task):
+def test_garbage_does_not_count_toward_the_wasm_memory_limit(task):
     types = "(type $bytes (array (mut i8))) (type $link (struct (field anyref) (field anyref)))"
     more = f"{types} (global $kept (mut anyref) (ref.null any)) (global $n (mut i32) (i32.const 0))"
     megabyte = "(array.new_default $bytes (i32.const 1000000))"

@@ -8,7 +8,7 @@ _BY_WALL_CLOCK = "a cluster has no steady clock, and measures outages by the wal
 NOT_IN_A_CLUSTER = {
     "test_clock_jump_causes_no_outage": _BY_WALL_CLOCK,
     "test_clock_jump_does_not_change_outage_duration": _BY_WALL_CLOCK,
-    "test_only_an_open_breaker_adds_a_query_to_polling_and_none_adds_one_to_claiming": "a cluster repeats statements",
+    "test_closed_circuit_breakers_add_no_database_queries": "a cluster repeats statements",
 }
 
 

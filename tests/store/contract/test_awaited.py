@@ -6,10 +6,11 @@ from relet.errors import StoreUnavailable
 from relet.job.job import After, NewBatch, Options
 from relet.runtime.clock import HOUR, MS, SECOND, SystemClock
 from relet.store.connections.end_watcher import EndWatcher, poll_interval_us
+from tests.store.contract.test_keyed_limits import limit, limited_jobs
 from tests.store.helpers import IDS, Worker, new, news, put, put_new
 
 
-def test_waiting_for_a_job_ends_only_if_it_is_finished_dead_or_missing(store):
+def test_succeeded_dead_and_missing_jobs_are_reported_as_ended(store):
     worker = Worker(store)
     succeeded, dead, running, ready = put(store, *news(4))
     worker.end(worker.take())
@@ -31,7 +32,17 @@ def test_waiting_for_a_batch_ends_when_its_last_job_finishes(store):
     assert store.insights.ended_among([batch]) == {batch}
 
 
-def test_result_watcher_survives_a_database_outage_and_wakes_only_the_callers_whose_job_ended():
+def test_store_finds_which_job_another_job_is_waiting_for_under_a_concurrency_limit(store):
+    """Jobs that use other limits or other keys are not returned."""
+    for name in ("mail", "stripe"):
+        limit(store, name, concurrency=1)
+    pairs = [put(store, *limited_jobs(2, key, name=name)) for name in ("mail", "stripe") for key in "ab"]
+
+    for holder, waiting in pairs:
+        assert [ready.job_id for ready in store.ready_prerequisites([waiting])] == [holder]
+
+
+def test_waiting_caller_is_woken_only_when_its_own_job_ends():
     errors = [StoreUnavailable("The server is down.")]
 
     def find_ended(ids):

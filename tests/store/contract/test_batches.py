@@ -118,7 +118,8 @@ def test_deduplicated_job_is_not_counted_in_batch(store: Store):
     assert batch_row(store, batch).total == 2
 
 
-def test_retrying_a_dead_job_of_a_finished_batch_updates_the_counts_but_repeats_no_callback(store: Store, bed: Bed):
+def test_retrying_a_job_of_a_finished_batch_does_not_repeat_its_callbacks(store: Store, bed: Bed):
+    """The counts of the batch are updated."""
     batch, _, _ = start_batch(store, news(1))
     worker = Worker(store)
     claim = worker.take()
@@ -134,7 +135,7 @@ def test_retrying_a_dead_job_of_a_finished_batch_updates_the_counts_but_repeats_
     assert bed.rows("select count(*) from relet.ready") == before
 
 
-def test_an_unfinished_batch_waits_for_a_dead_job_that_is_retried(store: Store):
+def test_retrying_a_dead_job_makes_its_batch_wait_for_it_again(store: Store):
     batch, callbacks, _ = start_batch(store, news(2))
     worker = Worker(store)
     first, second = worker.claim()
@@ -245,9 +246,7 @@ def test_prune_deletes_finished_batch_and_keeps_open_batch(store: Store, bed: Be
 
 
 @pytest.mark.parametrize("delay_us", [0, 5 * SECOND])
-def test_a_batch_completes_when_its_only_job_has_a_unique_key_a_delay_and_a_timeout(
-    store: Store, bed: Bed, delay_us: int
-):
+def test_batch_with_a_single_unique_job_completes(store: Store, bed: Bed, delay_us: int):
     batch, callbacks, _ = start_batch(store, [new(options=Options(unique="k", timeout_us=5), delay_us=delay_us)])
     bed.advance(10 * SECOND)
     store.promote(10)
@@ -258,7 +257,7 @@ def test_a_batch_completes_when_its_only_job_has_a_unique_key_a_delay_and_a_time
     assert states(store, callbacks)["success"] is State.READY
 
 
-def test_a_batch_still_finishes_when_one_of_its_jobs_replaces_another_with_the_same_unique_key(store: Store, bed: Bed):
+def test_batch_still_finishes_when_one_of_its_unique_jobs_is_replaced(store: Store, bed: Bed):
     batch = NewBatch(IDS.job())
     options = Options(unique="k", batch=batch.id.hex())
     jobs = [new(options=options), new(options=options, on_conflict="replace")]
@@ -273,3 +272,39 @@ def test_a_batch_still_finishes_when_one_of_its_jobs_replaces_another_with_the_s
     assert row is not None
     assert (row.total, row.open, row.succeeded, row.cancelled) == (2, 0, 1, 1)
     assert bed.rows("select task from relet.ready") == [("callback",)]
+
+
+def test_batch_still_finishes_when_an_expired_unique_job_is_replaced(store: Store):
+    batch = NewBatch(IDS.job())
+    expired = Options(unique="k", batch=batch.id.hex(), expires_us=1, backdated_us=2)
+    duplicate = new(options=Options(unique="k", batch=batch.id.hex()), rerun=True)
+    store.enqueue([new(options=expired), duplicate], [batch])
+    worker = Worker(store)
+
+    worker.end(worker.take())
+
+    row = store.insights.batch(batch.id)
+    assert (row.total, row.open, row.succeeded, row.cancelled) == (2, 0, 1, 1)
+
+
+@pytest.mark.parametrize("enqueued", ["before the batch ends", "after the batch has ended"])
+@pytest.mark.parametrize(("dead", "cancelled"), [(1, 0), (0, 1), (1, 1)], ids=["dead", "cancelled", "both"])
+def test_job_can_wait_for_a_failed_batch_to_be_retried(store: Store, dead: int, cancelled: int, enqueued: str):
+    """If a job of the batch was cancelled, no retry can help, so the waiting job is cancelled too."""
+    batch, _, members = start_batch(store, news(dead + cancelled))
+    child, worker = new("child", after=(After(batch, hold=True),)), Worker(store)
+    if enqueued == "before the batch ends":
+        put(store, child)
+    if dead:
+        worker.bury(worker.take())
+    if cancelled:
+        store.cancel(members[-1], "", "ann", 0)
+    store.resolve_dependencies(100)
+    if enqueued == "after the batch has ended":
+        put(store, child)
+    assert states(store, {"child": child.id}) == {"child": State.CANCELLED if cancelled else State.WAITING}
+
+    if dead:
+        store.retry_dead(members[0], None, "ann")
+        worker.end(worker.take())
+        assert states(store, {"child": child.id}) == {"child": State.CANCELLED if cancelled else State.READY}

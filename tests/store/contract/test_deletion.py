@@ -54,9 +54,8 @@ def test_parent_job_cannot_be_deleted_while_its_child_is_unfinished_or_dead(stor
     assert deletes(parent)
 
 
-def test_dead_parent_cannot_be_deleted_while_a_child_that_runs_on_any_outcome_is_unfinished(
-    store: Store, deletes: Delete
-):
+def test_dead_parent_cannot_be_deleted_until_its_child_has_finished(store: Store, deletes: Delete):
+    """The child is set to run however its parent ends."""
     parent, worker = put_new(store), worker_of(store)
     put_new(store, after=(After(parent, ParentEnd.END),))
     worker.bury(worker.take())
@@ -79,7 +78,7 @@ def test_jobs_of_a_batch_cannot_be_deleted_while_its_callback_is_a_dead_letter(s
     assert deletes(member.id)
 
 
-def test_finished_unique_job_can_be_deleted_while_its_queued_rerun_is_pending(store: Store, deletes: Delete):
+def test_finished_job_can_be_deleted_while_a_newer_job_with_its_unique_key_is_pending(store: Store, deletes: Delete):
     first, worker = put_new(store, unique="k"), worker_of(store)
     claim = worker.take()
     put(store, new(unique="k", rerun=True))
@@ -95,3 +94,11 @@ def test_error_for_deleting_a_parent_job_names_the_child_that_still_needs_it(sto
 
     with pytest.raises(Refused, match=f"still needed by job {id_text(child)}"):
         store.delete_job(parent)
+
+
+def test_unfinished_batch_does_not_prevent_deleting_an_unrelated_job(store: Store, deletes: Delete):
+    outsider, batch, worker = put_new(store), NewBatch(IDS.job()), worker_of(store)
+    store.enqueue([new(options=Options(batch=batch.id.hex())), new(after=(After(batch.id),))], [batch])
+    worker.end(worker.take())
+
+    assert deletes(outsider)

@@ -37,7 +37,8 @@ def scanned(store: Store, *, rotate: bool = False) -> Counter[str | None]:
     return values
 
 
-def test_a_worker_without_the_decryption_key_skips_the_job_and_the_diagnosis_names_the_key(bed: Bed, store: Store):
+def test_worker_without_the_decryption_key_skips_the_job(bed: Bed, store: Store):
+    """The explanation of the job names the missing key."""
     secret, plain = put_new(keyed(bed, OLD), args=ARGS), put_new(store, args=ARGS)
     assert ids(Worker(keyed(bed, NEW)).claim()) == [plain]
     assert Worker(store).claim() == ()
@@ -49,7 +50,7 @@ def test_a_worker_without_the_decryption_key_skips_the_job_and_the_diagnosis_nam
 
 @pytest.mark.quick_sample(3)
 @pytest.mark.parametrize(("before", "after"), [("plain", NEW), (OLD, NEW), (OLD, "plain")], ids=["on", "new", "off"])
-def test_jobs_in_every_state_can_be_read_with_only_the_new_key_after_key_rotation(bed: Bed, before: str, after: str):
+def test_old_key_is_no_longer_needed_for_any_job_after_key_rotation(bed: Bed, before: str, after: str):
     old, both, only = keyed(bed, before), keyed(bed, after, OLD), keyed(bed, after)
     first = put(old, *news(205, args=ARGS))
     put(old, new(args=ARGS, after=(After(first[4]),)))
@@ -75,7 +76,7 @@ def test_jobs_in_every_state_can_be_read_with_only_the_new_key_after_key_rotatio
     assert row.result == "7"
 
 
-def test_a_job_whose_arguments_were_replaced_goes_only_to_a_worker_that_can_decrypt_the_new_ones(bed: Bed):
+def test_worker_cannot_claim_a_job_whose_edited_arguments_it_cannot_decrypt(bed: Bed):
     old, both = keyed(bed, OLD), keyed(bed, NEW, OLD)
     dead, _ = put(old, new(), new(unique="u", rerun=True, needs=("gpu=a",)))
     worker = Worker(old, offers=("gpu=a",))
@@ -117,7 +118,7 @@ def test_scanning_encrypted_values_rejects_an_invalid_pagination_cursor(store: S
             store.scan_values(after, rotate=False)
 
 
-def test_every_sql_statement_that_writes_an_encrypted_column_is_registered_for_encryption():
+def test_no_sql_statement_writes_plain_text_to_an_encrypted_column():
     """A statement that is missing from the list would write plain text."""
     texts = load("sqlite")
     for table in (one for one in TABLES if one.name != "job"):
@@ -131,9 +132,7 @@ def test_every_sql_statement_that_writes_an_encrypted_column_is_registered_for_e
 
 
 @pytest.mark.parametrize(("args", "attempt"), [(ARGS, 1), ("{}", 0)], ids=["same", "other"])
-def test_debouncing_a_job_resets_its_attempt_count_only_if_the_decrypted_arguments_differ(
-    bed: Bed, args: str, attempt: int
-):
+def test_debouncing_an_encrypted_job_detects_whether_its_arguments_changed(bed: Bed, args: str, attempt: int):
     old, both = keyed(bed, OLD), keyed(bed, NEW, OLD)
     job_id, worker = put_new(old, args=ARGS, unique="k"), Worker(old)
     worker.fail(worker.take())
@@ -141,3 +140,9 @@ def test_debouncing_a_job_resets_its_attempt_count_only_if_the_decrypted_argumen
     job = both.insights.job(job_id)
     assert job is not None
     assert (job.args, job.attempt) == (args, attempt)
+
+
+def test_encryption_key_rotation_covers_all_jobs_even_with_large_arguments(bed: Bed):
+    put(keyed(bed, OLD), *news(5, args=f'{{"text":"{"x" * 500_000}"}}'))
+    assert scanned(keyed(bed, NEW, OLD), rotate=True) == {NEW_ID: 5}
+    assert len(Worker(keyed(bed, NEW)).claim(5)) == 5

@@ -2,6 +2,7 @@
 
 import json
 from datetime import date
+from decimal import Decimal
 
 import pytest
 
@@ -31,6 +32,10 @@ def note(n: int = 0) -> None: ...
 def book(account: int, n: int) -> None: ...
 
 
+@app.task(name="pay")
+def pay(amount: Decimal) -> None: ...
+
+
 def insert(bed, task, *rows):
     """Insert one row for each pair of arguments and options. Each is text, a value to encode as JSON, or None."""
 
@@ -53,7 +58,7 @@ def is_pending(store, *tasks):
     return PendingWork.INBOX in store.pending_work(SECOND, SECOND, None, tasks or list(app.tasks))
 
 
-def test_inbox_row_becomes_one_job_with_the_queue_priority_and_unique_key_of_its_task(store, other, bed):
+def test_job_inserted_by_sql_gets_the_options_of_its_task(store, other, bed):
     assert not is_pending(store)
     insert(bed, "ship", ({"order": 1, "day": "2026-03-01"}, None), ({"order": 1}, None))
     assert is_pending(store)
@@ -67,7 +72,7 @@ def test_inbox_row_becomes_one_job_with_the_queue_priority_and_unique_key_of_its
     assert ship.codec.arguments(job.args) == {"order": 1, "day": date(2026, 3, 1)}
 
 
-def test_options_in_an_inbox_row_are_applied_to_the_job(store, bed):
+def test_job_enqueued_by_sql_insert_gets_the_options_from_the_inserted_row(store, bed):
     insert(bed, "note", (None, {"queue": "later", "delay": "5m", "unique": "k", "rerun": 1}))
 
     process(store)
@@ -87,7 +92,7 @@ def test_inbox_rows_of_unknown_tasks_stay_in_the_inbox_without_blocking_other_ro
     assert process(other, "ship").rows == 3
 
 
-def test_inbox_rows_for_a_closed_queue_keep_their_order_without_blocking_other_rows(store, bed):
+def test_jobs_inserted_by_sql_wait_in_order_until_their_queue_reopens(store, bed):
     store.close_queue("closed", "ann", "")
     insert(bed, "note", *[({"n": n}, {"queue": "closed"}) for n in range(3)], ({"n": 9}, None))
 
@@ -102,7 +107,7 @@ def test_inbox_rows_for_a_closed_queue_keep_their_order_without_blocking_other_r
     assert [json.loads(job.args)["n"] for job in jobs(store)] == [9, 0, 1, 2, 3]
 
 
-def test_inbox_row_blocked_by_an_exhausted_budget_becomes_a_job_in_the_next_budget_period(store, bed):
+def test_job_enqueued_through_sql_waits_while_the_budget_is_exhausted(store, bed):
     budget(store, "1 USD/day", on_exceeded="reject")
     put_new(store)
     worker = Worker(store)
@@ -117,7 +122,7 @@ def test_inbox_row_blocked_by_an_exhausted_budget_becomes_a_job_in_the_next_budg
     assert [job.task for job in jobs(store, State.READY)] == ["note"]
 
 
-def test_inbox_rows_with_the_same_ordering_key_run_in_insertion_order(store, bed):
+def test_ordered_jobs_enqueued_by_plain_sql_run_in_insertion_order(store, bed):
     insert(bed, "book", *[({"account": 1, "n": n}, None) for n in range(5)])
     while process(store, limit=2).rows:
         store.resolve_dependencies(10)
@@ -143,7 +148,7 @@ INVALID = {
 
 
 @pytest.mark.parametrize("kind", INVALID)
-def test_invalid_inbox_row_becomes_a_dead_letter_without_affecting_the_rows_around_it(store, bed, kind):
+def test_invalid_job_inserted_by_sql_becomes_a_dead_letter_without_affecting_others(store, bed, kind):
     args, options, error = INVALID[kind]
     insert(bed, "ship", ({"order": 1}, None), (args, options), ({"order": 3}, None))
 
@@ -156,7 +161,7 @@ def test_invalid_inbox_row_becomes_a_dead_letter_without_affecting_the_rows_arou
     assert store.insights.inbox(10) == []
 
 
-def test_dead_letter_from_an_invalid_inbox_row_keeps_the_row_data_and_can_be_retried(store, bed):
+def test_invalid_job_inserted_with_sql_becomes_a_retryable_dead_letter(store, bed):
     insert(bed, "book", ("{oops", None), ({"account": 1, "n": 2}, {"dealy": "1m"}))
     process(store)
     unreadable, misspelled = jobs(store, State.DEAD)
@@ -170,7 +175,7 @@ def test_dead_letter_from_an_invalid_inbox_row_keeps_the_row_data_and_can_be_ret
     assert [line.key for line in store.insights.lines(limit=5)] == ["account:1"]
 
 
-def test_jobs_and_dead_letters_created_from_inbox_rows_are_encrypted(store, bed):
+def test_jobs_and_dead_letters_created_by_sql_inserts_are_encrypted(store, bed):
     store.use_keys("k" * 43)
     secret = "1984-03-01"
     valid = {"order": 1, "day": secret}
@@ -183,7 +188,7 @@ def test_jobs_and_dead_letters_created_from_inbox_rows_are_encrypted(store, bed)
         assert secret not in str(bed.rows(f"select * from relet.{table}")), table
 
 
-def test_sqlite_inbox_rows_with_blobs_or_invalid_utf8_do_not_break_processing(store, bed):
+def test_enqueueing_by_sql_tolerates_blobs_and_invalid_utf8_on_sqlite(store, bed):
     if isinstance(bed, PostgresBed):
         pytest.skip("PostgreSQL checks text when it is inserted.")
     rows = """('note', cast('{"n": 1}' as blob)), ('note', cast(x'7bff007d' as text)), (cast(x'ff' as text), null)"""
@@ -195,7 +200,8 @@ def test_sqlite_inbox_rows_with_blobs_or_invalid_utf8_do_not_break_processing(st
     assert [group.task for group in store.insights.inbox(10)] == ["\ufffd"]
 
 
-def test_first_of_two_inbox_rows_with_the_same_unique_key_wins_even_if_it_waits_for_a_parent(store, bed):
+def test_first_job_wins_when_duplicate_jobs_are_inserted_with_plain_sql(store, bed):
+    """It wins although it has to wait for a parent."""
     # An enqueue writes waiting jobs last, so the later row holds the key until the refused enqueue is rolled back.
     options = {"unique": "k", "on_conflict": "raise"}
     insert(bed, "note", ({"n": 1}, options | {"after": [id_text(put_new(store))]}), ({"n": 2}, options))
@@ -204,3 +210,9 @@ def test_first_of_two_inbox_rows_with_the_same_unique_key_wins_even_if_it_waits_
 
     states = {json.loads(job.args)["n"]: job.state for job in jobs(store) if job.task == "note"}
     assert states == {1: State.WAITING, 2: State.DEAD}
+
+
+def test_number_inserted_by_sql_keeps_its_digits(store, bed):
+    insert(bed, "pay", ('{"amount": 12345678901234567.89}', '{"timeout": 1.50}'))
+    process(store)
+    assert [job.args for job in jobs(store, State.READY)] == ['{"amount":"12345678901234567.89"}']

@@ -36,7 +36,7 @@ def test_ordered_jobs_that_are_retried_together_keep_their_relative_order(store:
     assert drained(worker) == [jobs[name] for name in expected]
 
 
-def test_retried_parents_run_in_order_before_their_child_with_the_same_ordering_key(store: Store):
+def test_retried_parent_jobs_run_in_their_original_order_before_their_child(store: Store):
     parents, worker = put(store, *[ordered(continues=True) for _ in range(2)]), Worker(store)
     rest = put(store, ordered(after=tuple(After(parent, hold=True) for parent in parents)), ordered())
     bury(worker, 2)
@@ -44,7 +44,7 @@ def test_retried_parents_run_in_order_before_their_child_with_the_same_ordering_
     assert drained(worker) == parents + rest
 
 
-def test_retried_parent_jobs_with_the_same_ordering_key_run_in_their_original_order(store: Store):
+def test_retried_parent_jobs_run_in_their_original_order(store: Store):
     parents, worker = put(store, *[ordered(continues=True) for _ in range(2)]), Worker(store)
     wait_for(store, parents)
     bury(worker, 2)
@@ -52,7 +52,7 @@ def test_retried_parent_jobs_with_the_same_ordering_key_run_in_their_original_or
     assert drained(worker) == parents
 
 
-def test_retried_jobs_keep_their_order_when_a_job_that_depends_on_them_is_enqueued_later(store: Store):
+def test_retried_jobs_keep_their_order_when_a_new_job_depends_on_them(store: Store):
     *parents, head, last = put(store, *[ordered(continues=True) for _ in range(4)])
     worker = Worker(store)
     bury(worker, 2)
@@ -61,7 +61,7 @@ def test_retried_jobs_keep_their_order_when_a_job_that_depends_on_them_is_enqueu
     assert drained(worker) == [head, *parents, last]
 
 
-def test_periodic_cleanup_does_not_start_an_ordered_job_whose_predecessor_is_dead_or_running(store: Store):
+def test_periodic_cleanup_keeps_jobs_with_the_same_order_key_in_sequence(store: Store):
     blocked, waiting = put(store, ordered("blocked"), ordered("blocked"))
     worker = Worker(store)
     bury(worker, 1)
@@ -72,3 +72,14 @@ def test_periodic_cleanup_does_not_start_an_ordered_job_whose_predecessor_is_dea
     assert not store.release_line(waiting)
     assert store.release_line(blocked)
     assert ids(worker.claim()) == [waiting]
+
+
+def test_retried_job_skips_ahead_when_another_job_is_waiting_for_it(store: Store):
+    """All jobs share an order key. The retried job runs second, after the one that is already first."""
+    parent, head, *waiting = put(store, *[ordered(continues=True) for _ in range(6)])
+    worker = Worker(store)
+    wait_for(store, [parent])
+    bury(worker, 1)
+    store.resolve_dependencies(100)
+    store.retry_dead(parent, None, "ann")
+    assert drained(worker) == [head, parent, *waiting]

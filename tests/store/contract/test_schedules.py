@@ -166,7 +166,7 @@ def test_jobs_that_make_up_for_missed_runs_run_one_after_another(store: Store, b
     assert [run(store, worker) for _ in result.fired] == [firing.job_id for firing in result.fired]
 
 
-def test_run_is_skipped_and_the_skip_is_recorded_when_the_previous_run_has_not_finished(store: Store, bed: Bed):
+def test_schedule_skips_a_run_while_the_previous_run_is_unfinished(store: Store, bed: Bed):
     declare(store, schedule())
     worker = manual_worker(store)
     fire(store)
@@ -185,7 +185,7 @@ def test_run_is_skipped_and_the_skip_is_recorded_when_the_previous_run_has_not_f
 
 
 @pytest.mark.parametrize("overlap", ["skip", "queue"])
-def test_jobs_that_make_up_for_missed_runs_wait_for_an_earlier_unfinished_run(store: Store, bed: Bed, overlap: Any):
+def test_schedule_makes_up_missed_runs_only_after_its_current_run_finishes(store: Store, bed: Bed, overlap: Any):
     declare(store, schedule(every=5, catchup=3, overlap=overlap))
     worker = manual_worker(store)
     (left,) = fire(store).fired
@@ -199,7 +199,7 @@ def test_jobs_that_make_up_for_missed_runs_wait_for_an_earlier_unfinished_run(st
     assert [run(store, worker) for _ in range(4)] == [firing.job_id for firing in (left, *result.fired)]
 
 
-def test_schedule_with_overlap_set_to_queue_keeps_at_most_one_job_waiting(store: Store, bed: Bed):
+def test_schedule_that_queues_overlapping_runs_keeps_at_most_one_waiting(store: Store, bed: Bed):
     declare(store, schedule(overlap="queue"))
     worker = manual_worker(store)
     fire(store)
@@ -261,7 +261,7 @@ def test_schedule_skips_its_next_run_while_the_previous_job_waits_for_a_retry(st
     assert fire(store).fired == ()
 
 
-def test_refusal_to_trigger_a_disabled_schedule_includes_the_reason_if_one_was_given(store: Store):
+def test_triggering_a_disabled_schedule_reports_why_it_was_disabled(store: Store):
     declare(store, schedule())
     store.disable_schedule("report", "ann", "")
     assert store.trigger_schedule("report", "ann", IDS.job()).refusal == "it is disabled by ann. Enable it first"
@@ -293,7 +293,7 @@ def test_schedule_is_disabled_after_consecutive_failures_until_it_is_enabled_aga
     assert fired(fire(store)) == ["report"]
 
 
-def test_schedule_fires_only_if_the_schedule_it_depends_on_has_succeeded_since_its_last_run(store: Store, bed: Bed):
+def test_schedule_waits_for_its_dependency_to_succeed_before_every_run(store: Store, bed: Bed):
     declare(store, schedule("fetch", queue="f"), schedule("process", queue="p", depends_on=("fetch",)))
     fetcher, processor = manual_worker(store, queues=["f"]), manual_worker(store, queues=["p"])
     assert fired(fire(store)) == ["fetch"]
@@ -376,7 +376,7 @@ def test_defining_a_schedule_again_with_or_without_changes_keeps_its_run_history
 
 
 @pytest.mark.parametrize("after", [{"every": 60, "catchup": 3}, {"every": 90}, {"cron": "0 0 1 1 *"}])
-def test_runs_missed_before_the_timing_of_a_schedule_was_changed_are_still_made_up(
+def test_schedule_still_catches_up_on_missed_runs_after_its_timing_changes(
     store: Store, bed: Bed, after: dict[str, Any]
 ):
     declare(store, schedule(every=60))
@@ -395,7 +395,7 @@ def test_runs_missed_before_the_timing_of_a_schedule_was_changed_are_still_made_
 def test_schedule_defined_in_code_and_one_added_at_runtime_cannot_overwrite_each_other(store: Store):
     declare(store, schedule())
     theirs = Schedule(name="report", kind=ScheduleKind.SCHEDULE, mode=Mode.TRIGGERED, task="t")
-    with pytest.raises(Refused, match="a routine named 'report', a periodic task"):
+    with pytest.raises(Refused, match=r"a routine named 'report' \(a periodic task"):
         store.put_schedule(theirs, "ann")
     assert store.delete_schedule("report")
     assert not store.delete_schedule("report")
@@ -438,7 +438,7 @@ def test_jobs_of_deleted_schedule_still_run(store: Store):
     assert store.insights.schedule("report") is None
 
 
-def test_schedule_counts_its_dead_job_as_unfinished_again_after_a_manual_retry(store: Store, bed: Bed):
+def test_schedule_lists_a_manually_retried_job_as_unfinished(store: Store, bed: Bed):
     declare(store, schedule())
     fire(store)
     worker = manual_worker(store)
@@ -545,7 +545,7 @@ def test_invalid_definition_is_rejected(fields: dict[str, Any]):
         schedule(**fields)
 
 
-def test_directly_enqueued_job_of_the_same_task_does_not_count_as_a_run_of_the_schedule(store: Store):
+def test_manually_enqueued_job_does_not_count_as_a_scheduled_run(store: Store):
     declare(store, schedule())
     put_new(store)
     assert row(store).live == ()

@@ -41,7 +41,8 @@ def run_all(store: Store) -> list[bytes]:
 
 
 @pytest.mark.parametrize("how", ["separate calls", "one call", "one transaction"])
-def test_duplicate_becomes_a_separate_job_if_its_parent_is_ordered_after_the_existing_job(store: Store, how: str):
+def test_job_is_not_deduplicated_if_that_would_create_a_dependency_cycle(store: Store, how: str):
+    """The parent of the duplicate is ordered after the existing job."""
     edits = [[save := job(order="doc"), job(save, unique="index", order="doc")] for _ in range(4)]
     jobs = [one for edit in edits for one in edit]
     transaction = store.begin() if how == "one transaction" else None
@@ -53,7 +54,8 @@ def test_duplicate_becomes_a_separate_job_if_its_parent_is_ordered_after_the_exi
     assert run_all(store) == ids_of(*jobs)
 
 
-def test_duplicate_becomes_a_separate_job_if_its_parent_is_ordered_after_a_child_of_the_existing_job(store: Store):
+def test_duplicate_jobs_stay_separate_if_merging_them_would_deadlock(store: Store):
+    """Its parent comes after a child of the existing job with the same order key."""
     first = job(unique="k")
     child, behind = job(first, order="line"), job(order="line")
     put(store, first, job_ahead := job(first, order="line"), child, behind)
@@ -62,7 +64,8 @@ def test_duplicate_becomes_a_separate_job_if_its_parent_is_ordered_after_a_child
     assert run_all(store) == ids_of(first, job_ahead, child, behind, second)
 
 
-def test_duplicate_is_merged_if_its_parent_is_ordered_before_the_existing_job(store: Store):
+def test_duplicate_is_merged_when_its_dependency_cannot_cause_a_deadlock(store: Store):
+    """The parent of the duplicate is ordered before the existing job."""
     head, parent, first = job(order="line"), job(order="line"), job(unique="k", order="line")
     put(store, head, parent, first)
 
@@ -70,7 +73,7 @@ def test_duplicate_is_merged_if_its_parent_is_ordered_before_the_existing_job(st
     assert run_all(store) == ids_of(head, parent, first)
 
 
-def test_deduplication_does_not_make_a_child_wait_for_a_job_that_is_ordered_after_it(store: Store):
+def test_parent_job_and_child_job_both_run_when_the_parent_is_enqueued_twice(store: Store):
     parent = job(unique="k")
     child = job(parent, order="line")
     put(store, child, job(unique="k", order="line"), parent)
@@ -79,7 +82,7 @@ def test_deduplication_does_not_make_a_child_wait_for_a_job_that_is_ordered_afte
 
 
 @pytest.mark.parametrize("rerun", [False, True])
-def test_batch_callback_runs_after_the_batch_even_if_it_shares_a_unique_key_with_a_batch_job(store: Store, rerun: bool):
+def test_batch_callback_can_share_a_unique_key_with_a_job_in_the_batch(store: Store, rerun: bool):
     batch = NewBatch(IDS.job())
     member, callback = in_batch(job(unique="k"), batch), replace(job(batch, unique="k"), rerun=rerun)
     store.enqueue([member, callback], [batch])
@@ -96,14 +99,16 @@ def test_every_job_of_a_chain_runs_even_if_all_have_the_same_unique_key(store: S
     assert run_all(store) == ids_of(*chain)
 
 
-def test_replacement_job_still_waits_for_a_parent_that_has_the_same_unique_key(store: Store):
+def test_replacement_job_waits_for_the_earlier_job_with_its_unique_key(store: Store):
+    """The job that it replaces was a duplicate that depended on that earlier job."""
     put(store, first := job(unique="k"), job(first, unique="k"))
     put(store, replacement := replace(job(unique="k"), on_conflict="replace"))
 
     assert run_all(store) == ids_of(first, replacement)
 
 
-def test_child_of_an_expired_job_does_not_wait_for_a_replacement_that_is_ordered_after_it(bed: Bed, store: Store):
+def test_expired_ordered_job_can_be_enqueued_again_without_a_deadlock(bed: Bed, store: Store):
+    """The expired job has a child with the same order key."""
     expiring = new(options=Options(unique="k", order="line", expires_us=SECOND))
     put(store, expiring, child := job(expiring, order="line"))
     bed.advance(HOUR)
@@ -112,7 +117,7 @@ def test_child_of_an_expired_job_does_not_wait_for_a_replacement_that_is_ordered
     assert run_all(store) == ids_of(expiring, child, again)
 
 
-def test_dead_job_can_be_retried_while_a_duplicate_with_the_same_ordering_key_waits_for_it(store: Store):
+def test_dead_job_can_be_retried_while_a_duplicate_waits_behind_it(store: Store):
     worker = Worker(store)
     put(store, head := job(unique="k", order="line"))
     worker.bury(worker.take())
@@ -126,7 +131,7 @@ def test_dead_job_can_be_retried_while_a_duplicate_with_the_same_ordering_key_wa
     assert run_all(store) == ids_of(head, behind)
 
 
-def test_dead_job_can_be_retried_while_its_waiting_child_has_the_same_unique_key(store: Store):
+def test_dead_job_can_be_retried_although_a_dependent_job_shares_its_unique_key(store: Store):
     worker = Worker(store)
     put(store, parent := job(unique="k"))
     worker.bury(worker.take())
@@ -136,7 +141,7 @@ def test_dead_job_can_be_retried_while_its_waiting_child_has_the_same_unique_key
     assert run_all(store) == ids_of(parent, child)
 
 
-def test_retry_refused_for_a_unique_conflict_leaves_the_key_with_the_other_job(bed: Bed, store: Store):
+def test_dead_job_cannot_be_retried_while_another_job_has_its_unique_key(bed: Bed, store: Store):
     worker = Worker(store)
     put(store, first := job(unique="k"))
     claim = worker.take()
@@ -149,7 +154,7 @@ def test_retry_refused_for_a_unique_conflict_leaves_the_key_with_the_other_job(b
     assert bed.rows("select job_id from relet.unique_key") == [(next_run.id,)]
 
 
-def test_job_that_gains_a_parent_while_its_customer_is_paused_runs_once_the_pause_ends(store: Store):
+def test_adding_a_dependency_to_a_paused_job_does_not_leave_it_stuck(store: Store):
     held = new(unique="k", args='{"customer":"acme"}')
     put(store, held)
     store.put_hold("customer", "acme", "", None, "ann", "")
@@ -177,7 +182,7 @@ class FailedBatch:
         return new("child", after=(After(self.batch.id, need, hold),))
 
 
-def test_job_set_to_wait_on_a_failed_batch_runs_once_all_its_dead_jobs_are_retried_successfully(store: Store):
+def test_job_waiting_for_a_failed_batch_becomes_ready_once_all_retries_succeed(store: Store):
     failed = FailedBatch(store)
     put(store, late := failed.child(hold=True))
     assert state_of(store, failed.plain.id) is State.CANCELLED
@@ -192,7 +197,7 @@ def test_job_set_to_wait_on_a_failed_batch_runs_once_all_its_dead_jobs_are_retri
     assert [state_of(store, child.id) for child in (failed.held, late)] == [State.READY] * 2
 
 
-def test_new_job_that_depends_on_a_failed_batch_waits_while_its_dead_jobs_are_being_retried(store: Store):
+def test_dependent_job_waits_while_a_failed_batch_is_being_retried(store: Store):
     failed = FailedBatch(store)
     store.retry_many_dead(failed.dead, "ann")
     put(store, child := failed.child())
@@ -204,9 +209,8 @@ def test_new_job_that_depends_on_a_failed_batch_waits_while_its_dead_jobs_are_be
 
 
 @pytest.mark.parametrize("how", ["delete", "delete during a retry", "cancel"])
-def test_job_waiting_on_a_failed_batch_is_cancelled_when_a_dead_batch_job_is_deleted_or_cancelled(
-    store: Store, how: str
-):
+def test_job_waiting_for_a_batch_is_cancelled_once_the_batch_can_no_longer_succeed(store: Store, how: str):
+    """A dead job of the batch is deleted or cancelled."""
     failed = FailedBatch(store)
     given_up, other = failed.dead
     if how == "cancel":
@@ -221,3 +225,46 @@ def test_job_waiting_on_a_failed_batch_is_cancelled_when_a_dead_batch_job_is_del
     put(store, late := failed.child(hold=True))
 
     assert [state_of(store, child.id) for child in (failed.held, late)] == [State.CANCELLED] * 2
+
+
+def test_deleting_a_dead_job_cancels_the_jobs_waiting_for_its_batch(store: Store):
+    other, failed = FailedBatch(store), FailedBatch(store)
+    store.delete_dead(failed.dead[0])
+    put(store, late := other.child(hold=True))
+
+    assert state_of(store, failed.held.id) is State.CANCELLED
+    assert [state_of(store, child.id) for child in (other.held, late)] == [State.WAITING] * 2
+
+
+def test_batch_callback_is_not_dropped_as_a_duplicate_of_a_batch_member(store: Store):
+    batch, worker = NewBatch(IDS.job()), Worker(store)
+    store.enqueue([in_batch(job(), batch), member := in_batch(job(unique="k"), batch)], [batch])
+    worker.end(worker.take())
+    put(store, callback := job(batch, unique="k"))
+
+    assert run_all(store) == ids_of(member, callback)
+
+
+def test_unique_job_can_be_replaced_while_it_waits_behind_other_ordered_jobs(store: Store):
+    put(store, parent := job(), child := job(parent, order="line"), job(unique="k", order="line"))
+    put(store, replacement := replace(job(unique="k", order="line"), on_conflict="replace"))
+
+    assert run_all(store) == ids_of(parent, child, replacement)
+
+
+@pytest.mark.parametrize("order", ["line", None])
+def test_duplicates_never_overlap_when_the_one_between_them_is_cancelled(store: Store, order: str | None):
+    """The first job is running, the second is cancelled, and the third must still wait for the first."""
+    worker = Worker(store)
+    put(store, first := job(unique="k"))
+    running = worker.take()
+    put(store, head := job(order="line"), second := job(first, unique="k"), job(second))
+    third = replace(job(unique="k", order=order), after=(After(second.id, ParentEnd.END),))
+    transaction = store.begin()
+    transaction.store.enqueue([third])
+    transaction.store.cancel(second.id, "not needed", "ann", 0)
+    transaction.commit()
+
+    assert run_all(store) == ids_of(head)
+    worker.end(running)
+    assert run_all(store) == ids_of(third)

@@ -4,11 +4,12 @@ from collections.abc import Callable
 
 import pytest
 
-from relet.job.job import After
+from relet.job.job import After, ParentEnd
 from relet.job.state import State
 from relet.store.port.store import Store
 from tests.store.beds import PostgresBed
 from tests.store.contract.test_dependencies import state_of
+from tests.store.contract.test_waits import run_all
 from tests.store.helpers import Worker, new, put_new
 from tests.store.interleavings.stepping import Act
 from tests.store.interleavings.test_late_retries import race
@@ -39,7 +40,7 @@ def assert_released_by_its_last_parent(bed: PostgresBed, store: Store, scene: Ca
     store.purge_queue("default", "ann", 100)
 
 
-def test_follow_up_job_becomes_ready_when_two_processes_resolve_its_dependencies_concurrently(
+def test_rerun_of_a_unique_job_still_starts_when_two_dependency_checks_race(
     bed: PostgresBed, store: Store, other: Store
 ):
     worker = Worker(store)
@@ -56,7 +57,7 @@ def test_follow_up_job_becomes_ready_when_two_processes_resolve_its_dependencies
     assert_released_by_its_last_parent(bed, store, scene)
 
 
-def test_unique_job_still_becomes_ready_if_it_gains_a_parent_while_dependencies_are_being_resolved(
+def test_unique_job_does_not_get_stuck_when_a_dependency_is_added_concurrently(
     bed: PostgresBed, store: Store, other: Store
 ):
     def enqueue_unresolved(on: Store, parent: bytes) -> None:
@@ -70,3 +71,54 @@ def test_unique_job_still_becomes_ready_if_it_gains_a_parent_while_dependencies_
         return resolve, lambda on: enqueue_unresolved(on, second)
 
     assert_released_by_its_last_parent(bed, store, scene)
+
+
+@pytest.mark.parametrize("commits", [True, False])
+def test_rerun_waits_for_an_open_transaction_that_enqueues_the_same_unique_key(
+    bed: PostgresBed, store: Store, other: Store, commits: bool
+):
+    worker = Worker(store)
+    put_new(store, unique="k")
+    claim, producer = worker.take(), other.begin()
+    producer.store.enqueue([duplicate := new(unique="k", rerun=True)])
+    worker.end(claim)
+    late_producer = bed.open().begin()
+    late_producer.store.enqueue([late := new(unique="k")])  # The key seems free, because the duplicate is uncommitted.
+    producer.commit()
+    bystander = put_new(store, after=(After(claim.job_id),))
+
+    assert run_all(store) == [bystander]
+    late_producer.commit() if commits else late_producer.roll_back()
+    assert run_all(store) == ([late.id, duplicate.id] if commits else [duplicate.id])
+
+
+@pytest.mark.parametrize("resolves_first", [True, False])
+def test_jobs_with_the_same_unique_key_never_overlap_when_unblocked_together(
+    bed: PostgresBed, store: Store, other: Store, resolves_first: bool
+):
+    worker = Worker(store)
+
+    def scene() -> tuple[Act, Act]:
+        producer = other.begin()
+        producer.connection.execute("set transaction isolation level repeatable read")
+        producer.connection.execute("select 1")
+        put_new(store, unique="k")
+        claim = worker.take()
+        parent = put_new(store, task="part")
+        put_new(store, unique="k", rerun=True, after=(After(parent, ParentEnd.END),))
+        worker.end(claim)
+        producer.store.enqueue([new(unique="k")])  # The transaction cannot see the rerun.
+        producer.commit()
+
+        def release_rerun(on: Store) -> object:
+            return on.cancel(parent, "not needed", "ann", 0)
+
+        return (resolve, release_rerun) if resolves_first else (release_rerun, resolve)
+
+    for place, *_ in race(bed, scene):
+        for _ in range(2):
+            resolve(store)
+            claims = worker.claim()
+            assert len(claims) == 1, f"interrupted before statement {place}"
+            worker.end(claims[0])
+    run_all(store)

@@ -73,6 +73,10 @@ class _Tx:
         self._db.step(name)
         return self._inner.each(name, rows)
 
+    def would_block(self, name: str, **params: Any) -> bool:
+        self._db.step(name)
+        return self._inner.would_block(name, **params)
+
     @property
     def connection(self) -> Any:
         return self._inner.connection

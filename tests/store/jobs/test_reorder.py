@@ -138,7 +138,7 @@ def test_postponing_a_job_beyond_its_expiry_time_removes_the_expiry(
     found = store.insights.job(job_id)
     assert found is not None
     options = found.options or ""
-    assert ("expires_us" in options, "max_attempts" in options) == (left is not None, True)
+    assert ('"expires_us"' in options, "max_attempts" in options) == (left is not None, True)
 
 
 # ── Jobs with keyed limits ──

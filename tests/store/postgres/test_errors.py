@@ -19,6 +19,7 @@ from tests.store.helpers import Worker, decide, ids, new, news, put, put_new
 from tests.store.postgres.conftest import Raw
 from tests.support.postgres import Databases, PostgresServer
 from tests.support.proxy import BACKEND, FRONTEND, PostgresProxy
+from tests.support.waiting import WAIT_SECONDS
 
 Open = Callable[..., PostgresStore]
 
@@ -73,9 +74,7 @@ def test_enqueue_retried_after_lost_reply_creates_no_duplicates(proxy: PostgresP
     assert raw.execute("select count(*) from relet.ready").fetchone() == (6,)
 
 
-def test_error_states_that_nothing_was_written_when_the_connection_is_lost_before_commit(
-    proxy: PostgresProxy, open_store: Open
-):
+def test_disconnect_before_commit_reports_that_nothing_was_written(proxy: PostgresProxy, open_store: Open):
     store = open_store(proxy.url)
     proxy.trap(FRONTEND, containing=b"commit\0")
     # The connection is cut while the commit is being sent, so the outcome is unknown.
@@ -94,7 +93,11 @@ def _write_through(store: PostgresStore, meanwhile: Callable[[], None]) -> None:
 
 
 @pytest.mark.slow
-def test_query_to_an_unresponsive_server_fails_at_the_deadline(proxy: PostgresProxy, open_store: Open):
+def test_query_to_an_unresponsive_server_fails_at_the_deadline(
+    proxy: PostgresProxy, open_store: Open, monkeypatch: pytest.MonkeyPatch
+):
+    # Only the connection's own deadline can end the wait.
+    monkeypatch.setattr("relet.store.postgres.connection.DEADLINE_US", 3600 * SECOND)
     store = open_store(proxy.url)
     store._db.wire.connection.deadline_us = SECOND // 2
     proxy.blackhole()
@@ -103,7 +106,7 @@ def test_query_to_an_unresponsive_server_fails_at_the_deadline(proxy: PostgresPr
     with pytest.raises(StoreUnavailable, match=r"no answer within 0\.5 s"):
         store.ranks(())
 
-    assert 0.4 < time.monotonic() - begun < 10
+    assert time.monotonic() - begun > 0.4
     proxy.restore()
     assert store.now() > 0
 
@@ -159,8 +162,8 @@ def test_commit_that_the_standby_server_does_not_confirm_raises_an_outcome_unkno
 
 
 def _keep_enqueueing(store: PostgresStore) -> None:
-    """Enqueue jobs for up to ten seconds, because the server needs a moment to start waiting for its standby."""
-    deadline = time.monotonic() + 10
+    """Enqueue jobs repeatedly, because the server needs a moment to start waiting for its standby."""
+    deadline = time.monotonic() + WAIT_SECONDS
     while time.monotonic() < deadline:
         put_new(store)
 
@@ -168,7 +171,7 @@ def _keep_enqueueing(store: PostgresStore) -> None:
 def _cancel_waiting(admin_url: str) -> None:
     """Cancel the first wait for a standby, as an administrator would."""
     with psycopg.connect(admin_url, autocommit=True) as admin:
-        deadline = time.monotonic() + 10
+        deadline = time.monotonic() + WAIT_SECONDS
         while time.monotonic() < deadline:
             cancel = "select pg_cancel_backend(pid) from pg_stat_activity where wait_event = 'SyncRep'"
             if admin.execute(cancel).fetchall():

@@ -1,6 +1,5 @@
 """With several hosts in the URL, the store connects to the writable one, also after a switchover."""
 
-import time
 from urllib.parse import urlsplit
 
 import psycopg
@@ -31,13 +30,12 @@ def test_host_that_refuses_connections_is_skipped(url: str):
 
 @pytest.mark.slow
 def test_unresponsive_host_is_skipped(url: str):
+    """The host never answers, and its timeout is so long that the store must connect without waiting for it."""
     with PostgresProxy(url) as dead:
         dead.blackhole()
-        begun = time.monotonic()
-        store = open_postgres(multi_host_url(dead.url, url, "?connect_timeout=2"))
+        store = open_postgres(multi_host_url(dead.url, url, "?connect_timeout=3600"))
 
         assert store.now() > 0
-        assert time.monotonic() - begun < 6
         store.close()
 
 

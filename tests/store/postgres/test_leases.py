@@ -1,13 +1,14 @@
 """Lease checks stay cheap while an old open transaction keeps vacuum from removing the rows of finished claims."""
 
-import threading
 from collections.abc import Callable, Iterator
 
 import psycopg
 import pytest
 
 from relet.job.outcome import Ended
-from relet.store.port.values import SessionStats
+from relet.store.db.db_connection import Tx
+from relet.store.port.store import KnownClaims
+from relet.store.port.values import SessionStats, SessionStatus
 from relet.store.postgres import lease
 from relet.store.postgres.store import PostgresStore
 from tests.store.helpers import IDS, LEASE_US, Worker, decide, news, put
@@ -51,9 +52,7 @@ def _pages(store: PostgresStore, raw: Raw) -> int:
 
 
 @pytest.mark.slow
-def test_checking_a_workers_running_jobs_does_not_read_the_index_entries_of_its_finished_jobs(
-    worker: Worker, store: PostgresStore, raw: Raw
-):
+def test_check_for_running_jobs_does_not_scan_finished_jobs(worker: Worker, store: PostgresStore, raw: Raw):
     put(store, *news(2))
     known = [(claim.job_id, claim.epoch) for claim in worker.claim()]
 
@@ -62,9 +61,7 @@ def test_checking_a_workers_running_jobs_does_not_read_the_index_entries_of_its_
 
 
 @pytest.mark.slow
-def test_lease_check_for_a_list_of_jobs_returns_only_those_that_the_worker_still_holds(
-    worker: Worker, store: PostgresStore
-):
+def test_lease_check_returns_only_the_jobs_that_the_worker_still_holds(worker: Worker, store: PostgresStore):
     put(store, *news(3))
     first, second, third = worker.claim()
     worker.end(second)
@@ -77,7 +74,7 @@ def test_lease_check_for_a_list_of_jobs_returns_only_those_that_the_worker_still
 
 
 @pytest.mark.slow
-def test_lease_check_does_not_report_a_job_that_is_held_by_a_different_worker(
+def test_worker_is_not_told_that_it_owns_a_job_of_another_worker(
     worker: Worker, open_store: Callable[..., PostgresStore]
 ):
     other = Worker(open_store(), "other")
@@ -87,19 +84,25 @@ def test_lease_check_does_not_report_a_job_that_is_held_by_a_different_worker(
     assert other.store.poll_session(other.id, [(claim.job_id, claim.epoch)]).held == ()
 
 
-def test_lease_renewal_succeeds_even_when_listing_the_workers_running_jobs_times_out(
+def test_lease_is_renewed_even_if_the_query_for_running_jobs_times_out(
     store: PostgresStore, raw: Raw, monkeypatch: pytest.MonkeyPatch
 ):
     worker = Worker(store)
     put(store, *news(2))
     claim, _ = worker.claim()
     monkeypatch.setattr(lease, "LIST_CLAIMS_TIMEOUT_MS", 50)
-    with raw.transaction():
-        raw.execute("lock table relet.running in access exclusive mode")
-        release = threading.Timer(0.5, raw.execute, ["rollback"])
-        release.start()
-        renewed = store.renew(worker.id, LEASE_US, SessionStats(busy=2), [(claim.job_id, claim.epoch)])
-        release.join()
+    read_session_state = lease.read_session_state
+
+    def unlock_for_the_fallback(tx: Tx, session_id: bytes, known: KnownClaims = None) -> SessionStatus:
+        if known is not None:
+            raw.execute("rollback")
+        return read_session_state(tx, session_id, known)
+
+    monkeypatch.setattr(lease, "read_session_state", unlock_for_the_fallback)
+    # Only the timeout of the listing can end its wait for the lock.
+    store.db.wire.command(b"set lock_timeout = 0; set statement_timeout = 0")
+    raw.execute("begin; lock table relet.running in access exclusive mode")
+    renewed = store.renew(worker.id, LEASE_US, SessionStats(busy=2), [(claim.job_id, claim.epoch)])
 
     assert renewed.live
     assert renewed.held == ((claim.job_id, claim.epoch),)
@@ -107,9 +110,7 @@ def test_lease_renewal_succeeds_even_when_listing_the_workers_running_jobs_times
 
 
 @pytest.mark.slow
-def test_running_jobs_whose_worker_record_was_deleted_are_found_among_many_finished_jobs(
-    worker: Worker, raw: Raw, store: PostgresStore
-):
+def test_running_jobs_are_requeued_if_their_worker_record_was_deleted(worker: Worker, raw: Raw, store: PostgresStore):
     put(store, *news(4))
     orphans = [Worker(store, f"w{n}") for n in range(3)]
     for orphan in orphans:

@@ -1,8 +1,6 @@
 """Each migration runs exactly once, even with running workers and concurrent migrators."""
 
 import threading
-import time
-from collections.abc import Callable
 
 import psycopg
 import pytest
@@ -16,6 +14,7 @@ from relet.store.postgres.open import migrate_postgres, open_postgres
 from relet.store.postgres.store import PostgresStore
 from tests.store.helpers import Worker, put_new
 from tests.store.postgres.conftest import Raw
+from tests.support.waiting import until
 
 
 @pytest.mark.slow
@@ -80,19 +79,14 @@ def test_migration_waiting_for_lock_does_not_stall_enqueues(
         counts: list[int] = []
         migrator = threading.Thread(target=lambda: counts.append(migrate_postgres(url)))
         migrator.start()
-        worst = max(_took(lambda: put_new(store)) for _ in range(40))
+        waiting = "select 1 from pg_locks where relation = 'relet.ready'::regclass and not granted"
+        for _ in range(3):
+            until(lambda: raw.execute(waiting).fetchall())
+            put_new(store)  # The report is still open, so this succeeds only if the migrator gives way.
         reporting.rollback()
         migrator.join()
 
     assert counts == [1]
-    assert worst < 2, "claims and enqueues wait behind the migrator's lock no longer than its own limit"
-
-
-def _took(call: Callable[[], object]) -> float:
-    begun = time.monotonic()
-    call()
-    time.sleep(0.02)
-    return time.monotonic() - begun
 
 
 NON_BLOCKING_STEPS = 4

@@ -82,7 +82,7 @@ def test_transaction_is_retried_if_connection_is_lost_at_begin(open_store: Open,
 def test_enqueue_waits_for_the_database_server_to_restart(own_pg: PostgresServer):
     url = own_pg.url(own_pg.create_database())
     migrate_postgres(url)
-    store = open_postgres(url)
+    store = open_postgres(url, ReconnectWindow(ManualClock()))  # The window stays open, however slow the restart is.
     own_pg.stop()
     back = threading.Timer(1, own_pg.start)
     back.start()
@@ -94,7 +94,7 @@ def test_enqueue_waits_for_the_database_server_to_restart(own_pg: PostgresServer
     store.close()
 
 
-def test_time_allowed_for_reconnecting_runs_out_during_an_outage_and_resets_after_it(url: str, proxy: PostgresProxy):
+def test_reconnect_timeout_starts_afresh_for_each_outage(url: str, proxy: PostgresProxy):
     absence = ReconnectWindow(ManualClock(), 0)
     patient = ReconnectWindow(waits := ManualClock(), SECOND)
     assert patient.left_us() == 0, "the server was never reached"
@@ -118,12 +118,10 @@ def test_time_allowed_for_reconnecting_runs_out_during_an_outage_and_resets_afte
 
 def test_first_connection_to_unreachable_server_fails_immediately(url: str, proxy: PostgresProxy):
     proxy.refuse()
-    begun = time.monotonic()
+    endless = ReconnectWindow(ManualClock())  # Its clock stands still, so a call that waited would never return.
 
     with pytest.raises(StoreUnavailable):
-        open_postgres(proxy.url)
-
-    assert time.monotonic() - begun < 2
+        open_postgres(proxy.url, endless)
 
 
 @pytest.fixture

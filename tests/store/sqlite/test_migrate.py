@@ -66,5 +66,5 @@ def test_release_that_is_too_old_for_the_schema_refuses_to_open_the_file(
     open_store(url).close()
     monkeypatch.setattr(migration, "newest", lambda _: 8)
     monkeypatch.setattr("relet.store.db.migrate.newest", lambda _: 8)
-    with pytest.raises(SchemaMismatch, match="knows version 9 or later"):
+    with pytest.raises(SchemaMismatch, match="must support schema version 9 or later"):
         open_store(url)

@@ -6,9 +6,11 @@ from collections.abc import Callable
 import pytest
 from starlette.testclient import TestClient
 
-from relet import App
+from relet import App, Limit
+from relet.maintain.declarations import declare
 from relet.web.pages.routes import ALL_PAGES
 from tests.app.work import work_off
+from tests.store.helpers import Worker
 
 BASE = "/admin/workers"
 Bearer = Callable[..., dict[str, str]]
@@ -28,7 +30,7 @@ def test_every_page_returns_403_for_a_token_that_lacks_the_required_scope(closed
         assert closed_site.get(BASE + path, headers=headers).status_code == 403, page.name
 
 
-def test_exports_and_untruncated_job_data_return_403_for_a_token_that_lacks_the_required_scope(
+def test_downloading_job_data_requires_a_token_with_the_right_scope(
     closed_site: TestClient, bearer: Bearer, dead_job: str
 ):
     for path, scope in (
@@ -57,7 +59,7 @@ def test_cached_queue_page_does_not_reveal_jobs_to_a_token_that_may_only_see_que
     assert (page.status_code, job_id in page.text) == (200, False)
 
 
-def test_cached_job_page_does_not_show_webhook_deliveries_to_a_viewer(
+def test_page_cache_does_not_leak_webhook_deliveries_to_the_viewer_role(
     app: App, closed_site: TestClient, bearer: Bearer, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr("relet.web.response_cache.MIN_TTL_US", 10**9)
@@ -80,3 +82,114 @@ def test_confirmation_page_returns_403_for_a_token_that_may_not_perform_the_acti
         for headers in (bearer("viewer"), bearer("admin", scopes=["jobs.list", "jobs.show"]))
     ]
     assert statuses == [403, 403]
+
+
+def test_audit_page_lists_tokens_only_with_the_scope_for_tokens(closed_site: TestClient, bearer: Bearer):
+    bearer(name="billing-robot")
+    for scopes, is_shown in ((["audit.list", "tokens.list"], True), (["audit.list"], False)):
+        page = closed_site.get(f"{BASE}/audit?who=nobody", headers=bearer("admin", scopes=scopes))
+        assert (page.status_code, "billing-robot" in page.text) == (200, is_shown)
+
+
+def test_batch_and_worker_pages_hide_arguments_without_permission_to_list_jobs(
+    app: App, closed_site: TestClient, bearer: Bearer
+):
+    with app.batch("import") as batch:
+        batch.add_many([app.tasks["mail.send"].call(to="zelda")])
+    with app.shared.use() as store:
+        Worker(store, "mailer", tasks=["mail.send"], queues=["email"]).take()
+    for path in (f"/batches/{batch.id}", "/workers", "/workers/mailer"):
+        for extra in (["jobs.list"], []):
+            page = closed_site.get(BASE + path, headers=bearer(scopes=["batches.*", "workers.*", "leases.*", *extra]))
+            assert (page.status_code, "zelda" in page.text) == (200, bool(extra)), path
+
+
+def test_token_needs_only_one_matching_scope_to_open_a_page(closed_site: TestClient, bearer: Bearer, dead_job: str):
+    for path, scope in (
+        ("/workers", "workers.list"),
+        ("/limits", "limits.list"),
+        ("/costs", "costs.sum"),
+        ("/routines", "routines.list"),
+        (f"/jobs/{dead_job}", "jobs.show"),
+    ):
+        page = closed_site.get(BASE + path, headers=bearer(scopes=[scope]))
+        assert (page.status_code, "scope" in re.sub("<[^>]*>", "", page.text)) == (200, False), path
+
+
+@pytest.mark.parametrize("extra", [[], ["leases.list"]])
+def test_every_page_opens_for_a_token_with_the_required_permission(
+    app: App, closed_site: TestClient, bearer: Bearer, dead_job: str, extra: list[str]
+):
+    app.webhooks.add("https://hooks.invalid/in", ["job.cancelled"])
+    app.enqueue_by_name("mail.send", {"to": "bob"})
+    action = app.bulk.start("cancel", state="ready")
+    app.schedules.upsert("nightly", app.tasks["mail.send"].call(to="ann"), every="1d")
+    app.task(name="sync", limits=[Limit("crm", concurrency=1)])(print).enqueue()
+    with app.batch("import") as batch:
+        batch.add(app.tasks["mail.send"].call(to="ann"))
+    with app.shared.use() as store:  # No real worker runs, so the webhook's message is never sent.
+        declare(store, app, app.settings)
+        store.create_deliveries(app.ids.jobs, 10)
+        Worker(store, "mailer", tasks=["mail.send"], queues=["email"]).take()
+    subjects = {
+        "job": app.jobs.list(state="running")[0].id,
+        "compare": dead_job,
+        "batch": batch.id,
+        "line": "acme",
+        "queue": "email",
+        "worker": "mailer",
+        "routine": "tick",
+        "schedule": "nightly",
+        "action": action.id,
+        "limit": "crm",
+        "delivery": app.webhooks.deliveries()[0].id,
+    }
+    failed = {}
+    for page in ALL_PAGES:
+        path = re.sub(r"\{.*?\}", str(subjects.get(page.name)), page.path)
+        response = closed_site.get(BASE + path, headers=bearer("admin", scopes=[page.required_operation, *extra]))
+        if response.status_code != 200:
+            failed[page.name] = response.status_code
+    assert failed == {}
+
+
+def test_short_job_id_is_expanded_only_for_a_token_that_may_list_jobs(
+    closed_site: TestClient, bearer: Bearer, dead_job: str
+):
+    for scope, is_expanded in (("jobs.*", True), ("jobs.show", False)):
+        page = closed_site.get(f"{BASE}/jobs/{dead_job[-8:]}", headers=bearer(scopes=[scope]))
+        assert page.url.path.endswith(dead_job) is is_expanded
+
+
+@pytest.mark.parametrize(
+    ("field", "scope", "value"),
+    [("worker", "workers.list", "mailer"), ("tenant", "customers.list", "gold"), ("", "tasks.list", "args.to:")],
+)
+def test_search_bar_suggests_only_what_the_token_may_read(
+    app: App, closed_site: TestClient, bearer: Bearer, field: str, scope: str, value: str
+):
+    app.enqueue_by_name("mail.send", {"to": "ann"}, fair_by="gold")
+    with app.shared.use() as store:
+        Worker(store, "mailer")
+    for extra in ([scope], []):
+        response = closed_site.get(f"{BASE}/completions?field={field}", headers=bearer(scopes=["jobs.list", *extra]))
+        assert (response.status_code, value in response.json()) == (200, bool(extra))
+
+
+def test_search_bar_does_not_suggest_secret_arguments(app: App, open_site: TestClient):
+    @app.task
+    def log_in(user: str, password: str) -> None: ...
+
+    log_in.enqueue("ann", "hunter2")
+    assert open_site.get(f"{BASE}/completions?field=args.user").json() == ["ann"]
+    assert open_site.get(f"{BASE}/completions?field=args.password").json() == []
+
+
+@pytest.mark.usefixtures("dead_job")
+@pytest.mark.parametrize("extra", [[], ["status.show"], ["health.doctor"]])
+def test_health_page_lists_problems_only_for_a_token_that_may_read_them(
+    closed_site: TestClient, bearer: Bearer, extra: list[str]
+):
+    page = closed_site.get(f"{BASE}/health", headers=bearer("admin", scopes=["health.show", *extra])).text
+
+    assert ("card problems" in page, "All is well" in page) == (bool(extra), False)

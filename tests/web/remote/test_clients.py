@@ -183,7 +183,8 @@ ODD_WORKER = """
 import { work } from "./relet.mjs";
 const thrown = { bare: Object.create(null), retry: Object.assign(new Error("no"), { retry: 5n }) };
 const deep = JSON.parse("[".repeat(1500) + "]".repeat(1500));
-const digest = ({ text }) => text in thrown ? Promise.reject(thrown[text]) : text === "deep" ? deep : "x".repeat(1.4e6);
+const results = { digits: 10n ** 5000n, deep, large: "x".repeat(1.4e6) };
+const digest = ({ text }) => text in thrown ? Promise.reject(thrown[text]) : results[text];
 await work("odd", { "text.digest": digest });
 """
 
@@ -193,7 +194,7 @@ def test_nodejs_worker_keeps_running_when_jobs_fail_with_unusual_errors_or_overs
         node = [require_program("node"), "--input-type=module", "-e", ODD_WORKER]
         deployment = Deployment(f"sqlite:///{tmp_path}/jobs.db", node, stack, tmp_path / "web.log")
         deployment.server("5m")
-        jobs = [deployment.enqueue(text, max_attempts=1) for text in ("bare", "retry", "deep", "large")]
+        jobs = [deployment.enqueue(text, max_attempts=1) for text in ("bare", "retry", "digits", "deep", "large")]
         worker = deployment.worker()
         until(lambda: worker.poll() or all(job.state == "dead" for job in jobs), TIMEOUT_S, 0.05)
         assert worker.poll() is None
@@ -211,7 +212,7 @@ await work("node", { "text.digest": digest }, { grace: 0.1, signal: stop.signal 
 """
 
 
-def test_node_client_enqueues_a_job_and_gives_it_back_at_shutdown_without_using_an_attempt(tmp_path: Path):
+def test_nodejs_worker_requeues_its_running_job_at_shutdown(tmp_path: Path):
     with ExitStack() as stack:
         node = [require_program("node"), "--input-type=module", "-e", ENQUEUE_IN_NODE]
         deployment = Deployment(f"sqlite:///{tmp_path}/jobs.db", node, stack, tmp_path / "web.log")

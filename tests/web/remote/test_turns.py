@@ -80,7 +80,8 @@ def site(bed: Bed) -> Iterator[Site]:
         yield Site(bed, stack)
 
 
-def test_remote_worker_receives_its_job_unchanged_and_only_the_first_result_it_sends_is_saved(site: Site):
+def test_remote_worker_can_take_a_job_and_return_its_result(site: Site):
+    """Only the first result that it sends is saved."""
     path = "https://ann:hunter2@cdn/" + "ä" * 20_000
     job, session = site.resize.options(tags={"a": "b"}, timeout=30).enqueue(path), site.open()
     (got,) = site.take(session)
@@ -101,7 +102,7 @@ def test_remote_worker_receives_its_job_unchanged_and_only_the_first_result_it_s
 
 
 @pytest.mark.slow
-def test_jobs_from_a_lost_response_are_sent_again_without_exceeding_the_concurrency_of_the_worker(site: Site):
+def test_lost_response_does_not_make_a_remote_worker_exceed_its_concurrency(site: Site):
     site.app.enqueue_many([site.resize.call(str(n)) for n in range(5)])
     session = site.open(slots=3)
     lost = site.take(session)
@@ -130,7 +131,7 @@ def test_remote_worker_can_renew_an_expired_lease_only_until_its_job_is_requeued
     assert job.result(1) == "new"
 
 
-def test_server_back_from_downtime_gives_workers_time_to_renew_leases_before_requeuing_their_jobs(site: Site):
+def test_server_gives_workers_time_to_renew_their_leases_after_its_own_downtime(site: Site):
     job, clock = site.resize.enqueue("a"), ManualClock()
     site.take(site.open(lease=10))
     chore = ReclaimWhenReachable(3 * SECOND, clock, lambda again: None, silent)
@@ -173,7 +174,7 @@ def test_malformed_result_or_error_for_one_job_does_not_affect_other_jobs_in_the
     assert [(job.state, job.info().attempts) for job in jobs] == [case[1:] for case in cases]
 
 
-def test_worker_is_asked_to_cancel_a_timed_out_job_and_the_job_fails_after_a_grace_period(site: Site):
+def test_timed_out_job_fails_if_its_worker_ignores_the_cancel_request(site: Site):
     job, session = site.resize.options(timeout=5, max_attempts=1).enqueue("a"), site.open()
     (got,) = site.take(session)
     site.advance(5)
@@ -186,7 +187,7 @@ def test_worker_is_asked_to_cancel_a_timed_out_job_and_the_job_fails_after_a_gra
 
 
 @pytest.mark.slow
-def test_running_job_becomes_cancelled_when_the_worker_confirms_or_the_grace_period_ends(site: Site):
+def test_cancellation_completes_when_the_worker_stops_the_job_or_runs_out_of_time(site: Site):
     jobs, session = [site.resize.enqueue(path) for path in "ab"], site.open()
     obeys, _ = site.take(session)
     for job in jobs:
@@ -213,7 +214,7 @@ def test_log_lines_and_usage_figures_that_a_worker_sends_twice_are_saved_only_on
     assert job.cost["USD"] == Decimal("0.25")
 
 
-def test_remote_worker_gets_no_job_that_is_expired_or_over_a_limit_or_needs_a_capability_it_lacks(site: Site):
+def test_remote_workers_obey_expiry_queue_limits_and_required_capabilities(site: Site):
     site.app.queue("images", concurrency=2)
     expired = site.resize.options(expires=1).enqueue("old")
     site.resize.options(requires={"gpu": "a100"}).enqueue("gpu")
@@ -225,7 +226,7 @@ def test_remote_worker_gets_no_job_that_is_expired_or_over_a_limit_or_needs_a_ca
     assert site.take(site.open()) == []
 
 
-def test_circuit_breaker_opens_after_failures_then_allows_one_trial_job_and_closes_when_it_succeeds(site: Site):
+def test_circuit_breaker_opens_and_recovers_for_remote_jobs(site: Site):
     task = site.task(name="guarded", retry=1, breaker=Breaker(failures=2, cool="30s"))
     site.app.enqueue_many([task.call(path) for path in "abcde"])
     session = site.open("guarded")
@@ -308,9 +309,9 @@ def test_invalid_requests_get_explanatory_errors(site: Site):
         ("/turns", {"worker": "\ud83d", "tasks": ["resize"]}, ""),
         ("/turns/undefined", {}, "session"),
         (session, {"\ud83d": 1}, ""),
-        (session, {"take": 1}, "give holding"),
+        (session, {"take": 1}, "lacks the field `holding`"),
         (session, {"done": [of(got, result="a", error="b")]}, "only one of"),
-        (session, {"say": [of(got, log="a")]}, "needs n, its number"),
+        (session, {"say": [of(got, log="a")]}, "sequence number in the field `n`"),
         (session, {"say": [of(got, n=0, usage={"pages": -1})], "done": [of(got, result="")]}, "pages"),
     ):
         assert said in site.post(path, 400, **body)["detail"]
@@ -335,7 +336,7 @@ def test_tasks_are_listed_with_json_schemas(site: Site):
 
 
 @pytest.mark.slow
-def test_jobs_with_the_same_ordering_key_run_one_at_a_time_even_after_a_worker_loses_its_lease(site: Site):
+def test_jobs_with_the_same_order_key_run_one_at_a_time_even_after_a_worker_loses_its_lease(site: Site):
     task = site.task(name="ordered", order="{path}")
     site.app.enqueue_many([task.call("a", width) for width in (1, 2, 3)])
     assert len(site.take(site.open("ordered", lease=5))) == 1
@@ -350,7 +351,7 @@ def test_jobs_with_the_same_ordering_key_run_one_at_a_time_even_after_a_worker_l
 
 
 @pytest.mark.slow
-def test_encrypted_job_is_sent_to_a_worker_decrypted_and_only_by_a_server_that_has_the_key(site: Site):
+def test_remote_worker_gets_an_encrypted_job_only_from_a_server_that_can_decrypt_it(site: Site):
     with ExitStack() as stack:
         keyed = Site(site.bed, stack, keys="k" * 43, decrypt_role="nobody")
         token = keyed.app.tokens.add("node", role="operator", scopes=["turns.*"]).token
@@ -377,7 +378,7 @@ def test_encrypted_job_is_sent_to_a_worker_decrypted_and_only_by_a_server_that_h
 
 
 @pytest.mark.slow
-def test_remote_worker_is_listed_with_the_encryption_keys_of_the_server_it_last_contacted(site: Site):
+def test_remote_worker_is_listed_with_the_encryption_keys_of_its_server(site: Site):
     session = site.open()
     with ExitStack() as stack:
         keyed = Site(site.bed, stack, keys="k" * 43)
@@ -387,7 +388,7 @@ def test_remote_worker_is_listed_with_the_encryption_keys_of_the_server_it_last_
 
 
 @pytest.mark.slow
-def test_workflow_can_wait_for_a_remote_job_but_cannot_itself_run_on_a_remote_worker(site: Site):
+def test_flow_can_wait_for_a_remote_job_but_cannot_itself_run_on_a_remote_worker(site: Site):
     def publish(flow: Flow) -> str:
         return flow.run(site.resize.call("a"))
 
@@ -414,3 +415,83 @@ def test_job_past_its_expiry_or_deadline_is_not_sent_to_a_remote_worker(site: Si
     site.advance(2)
     assert site.take(site.open("urgent")) == []
     assert job.state == state
+
+
+@pytest.mark.parametrize("report", [{"stack": "at resize.js:1"}, {"retry": "5s"}, {"aborted": True}])
+def test_failure_report_from_a_remote_worker_must_include_an_error(site: Site, report: dict[str, Any]):
+    job, session = site.resize.enqueue("a"), site.open()
+    (got,) = site.take(session)
+    assert "`error` is missing" in site.post(session, 400, done=[of(got, **report)])["detail"]
+    assert job.state == "running"
+
+
+def test_worker_request_must_send_its_parameters_as_a_json_object(site: Site):
+    session = site.open()
+    assert "not in the query" in site.post(f"{session}?take=1", 400)["detail"]
+    assert next(site.servers).post(API + session, json=[]).status_code == 400
+
+
+def test_null_fields_count_as_omitted(site: Site):
+    site.resize.enqueue("a")
+    assert len(site.take(site.open(), done=None, say=None, wait=None)) == 1
+
+
+@pytest.mark.parametrize("report", [{"release": True}, {"snooze": 60}, {"error": "stopping", "aborted": True}])
+def test_requeuing_or_snoozing_a_job_does_not_open_the_circuit_breaker(site: Site, report: dict[str, Any]):
+    task = site.task(name="guarded", breaker=Breaker(failures=1))
+    site.app.enqueue_many([task.call(path) for path in "ab"])
+    session = site.open("guarded")
+    site.done(session, site.take(session, take=1)[0], **report)
+    assert "b" in [job["args"]["path"] for job in site.take(session)]
+
+
+def test_circuit_breaker_blocks_only_its_own_queue_until_a_trial_job_succeeds(site: Site):
+    site.app.queue("images", breaker=Breaker(failures=1, cool="30s"))
+    site.app.enqueue_many([site.resize.call(path) for path in "abcd"])
+    session = site.open(queues=["images", "other"])
+    site.done(session, site.take(session, take=1)[0], error="down", retry=False)
+    site.resize.options(queue="other").enqueue("e")
+    (other,) = site.take(session)
+    assert other["queue"] == "other"
+    site.done(session, other, result="")
+    site.advance(31)
+    (trial,) = site.take(session)
+    assert site.take(session, trial) == []
+    assert len(site.take(session, done=[of(trial, result="")])) == 2
+
+
+def test_remote_workers_share_the_rate_limit_of_a_queue(site: Site):
+    site.app.queue("images", rate="1/min")
+    site.app.enqueue_many([site.resize.call(path) for path in "abc"])
+    assert [len(site.take(site.open())) for _ in range(2)] == [1, 0]
+    site.advance(61)
+    assert len(site.take(site.open())) == 1
+
+
+@pytest.mark.parametrize("report", [{"release": True}, {"error": "stopping", "aborted": True}])
+def test_repeated_requeue_request_does_not_interrupt_the_next_run(site: Site, report: dict[str, Any]):
+    job, session = site.resize.enqueue("a"), site.open()
+    (got,) = site.take(session)
+    assert [site.done(session, got, **report) for _ in range(2)] == ["accepted", "replayed"]
+    site.take(site.open())
+    site.post(session, done=[of(got, **report)], say=[of(got, n=0, log="late")])
+    assert (job.state, list(job.logs)) == ("running", [])
+
+
+def test_result_sent_twice_is_acknowledged_as_a_duplicate(site: Site):
+    """An earlier attempt of the job timed out."""
+    job, session = site.resize.options(timeout=5, max_attempts=1).enqueue("a"), site.open()
+    (first,) = site.take(session)
+    site.advance(5)
+    site.done(session, first, error="AbortError")
+    site.app.dead.retry(job.id)
+    (second,) = site.take(session)
+    assert [site.done(session, second, result="") for _ in range(2)] == ["accepted", "replayed"]
+
+
+def test_job_with_invalid_arguments_fails_without_reaching_the_remote_worker(site: Site):
+    with App(site.bed.url, clock=site.app.clock) as producer:
+        invalid = producer.enqueue_by_name("resize", {"path": 7}, queue="images")
+    valid = site.resize.enqueue("a")
+    assert [job["job"] for job in site.take(site.open())] == [str(valid.id)]
+    assert "path" in site.app.dead.get(invalid.id).error

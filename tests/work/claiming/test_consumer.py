@@ -9,11 +9,21 @@ import pytest
 
 from relet.clock import MS, SECOND
 from relet.job.job import Claim
-from relet.job.outcome import Ended
+from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import SettleAnswer
 from relet.job.state import State
 from relet.store.port.values import JobProgress, LogLine
-from relet.work.claiming.actions import Action, Failure, FetchClaims, FetchLanes, ListClaims, Sleep, Turn, TurnSummary
+from relet.work.claiming.actions import (
+    Action,
+    ClaimAwaited,
+    Failure,
+    FetchClaims,
+    FetchLanes,
+    ListClaims,
+    Sleep,
+    Turn,
+    TurnSummary,
+)
 from relet.work.claiming.config import WorkerConfig
 from relet.work.claiming.consumer import Consumer
 from tests.work.factories import answer, claim, claims, ended
@@ -55,7 +65,7 @@ def take(consumer: Consumer, now: int, *given: Claim) -> TurnSummary:
     return consumer.handle_turn_result(turn, answer(turn, *given), now, 100)
 
 
-def test_new_worker_first_requests_a_small_batch_of_jobs_from_all_standard_priorities() -> None:
+def test_new_worker_starts_by_requesting_a_small_batch_of_jobs() -> None:
     turn = expect_turn(make_consumer(slots=7), 0)
     assert turn.request is not None
     assert turn.request.limit == 2, "half of the slots is three"
@@ -134,7 +144,7 @@ def test_worker_polls_less_often_when_repeated_notifications_lead_to_no_jobs() -
     assert polls < 20
 
 
-def test_saving_a_result_is_delayed_by_2ms_for_batching_while_other_jobs_are_running() -> None:
+def test_busy_worker_waits_2ms_to_save_several_results_together() -> None:
     consumer = make_consumer(slots=100)
     take(consumer, 0, *claims(*range(50)))
     take(consumer, 0, *claims(*range(50, 99)))
@@ -146,7 +156,7 @@ def test_saving_a_result_is_delayed_by_2ms_for_batching_while_other_jobs_are_run
     assert expect_turn(consumer, 1002 * MS).settles == (ended(1),)
 
 
-def test_results_are_saved_without_delay_once_they_fill_a_quarter_of_a_batch() -> None:
+def test_worker_saves_results_immediately_once_enough_have_accumulated() -> None:
     consumer = make_consumer(slots=80)
     take(consumer, 0, *claims(*range(40)))
     consumer.stop()
@@ -204,7 +214,8 @@ def test_result_is_sent_again_unchanged_when_it_is_unknown_whether_the_store_sav
     assert consumer.done == 1
 
 
-def test_worker_keeps_slots_reserved_after_a_lost_claim_reply_until_it_has_checked_the_store_twice() -> None:
+def test_worker_keeps_slots_free_after_a_claim_reply_is_lost() -> None:
+    """The claim may have succeeded. The worker uses the slots again after checking the store twice."""
     consumer = make_consumer(slots=10)
     take(consumer, 0, *claims(1, 2, 3, 4, 5))
     consumer.handle_turn_failure(expect_turn(consumer, 0), Failure.UNKNOWN, 0)
@@ -219,7 +230,7 @@ def test_worker_keeps_slots_reserved_after_a_lost_claim_reply_until_it_has_check
     assert turn.request.limit == 5
 
 
-def test_worker_finds_and_starts_the_jobs_it_claimed_when_the_reply_from_the_store_was_lost() -> None:
+def test_worker_recovers_its_claimed_jobs_after_a_database_reply_is_lost() -> None:
     consumer = make_consumer(slots=10)
     consumer.handle_turn_failure(expect_turn(consumer, 0), Failure.UNKNOWN, 0)
     assert isinstance(action(consumer, SECOND), ListClaims)
@@ -229,7 +240,7 @@ def test_worker_finds_and_starts_the_jobs_it_claimed_when_the_reply_from_the_sto
     assert consumer.held == {(claim(1).job_id, 1)}
 
 
-def test_stopping_worker_requeues_a_job_from_a_claim_whose_reply_was_lost() -> None:
+def test_worker_requeues_a_job_at_shutdown_if_the_claim_reply_was_lost() -> None:
     consumer = make_consumer(slots=10)
     consumer.handle_turn_failure(expect_turn(consumer, 0), Failure.UNKNOWN, 0)
     consumer.stop()
@@ -239,7 +250,7 @@ def test_stopping_worker_requeues_a_job_from_a_claim_whose_reply_was_lost() -> N
     assert settle.ended is Ended.RELEASE
 
 
-def test_jobs_from_a_claim_whose_reply_was_lost_are_requeued_if_the_worker_has_no_free_slot() -> None:
+def test_worker_requeues_claimed_jobs_for_which_it_has_no_free_slot() -> None:
     consumer = make_consumer(slots=2)
     take(consumer, 0, claim(1))
     started = consumer.handle_fetched_claims(SESSION, claims(2, 3), 10)
@@ -247,7 +258,7 @@ def test_jobs_from_a_claim_whose_reply_was_lost_are_requeued_if_the_worker_has_n
     assert [settle.job_id for settle in expect_turn(consumer, SECOND).settles] == [claim(3).job_id]
 
 
-def test_worker_confirms_an_unexpected_job_in_a_heartbeat_reply_before_fetching_it() -> None:
+def test_worker_fetches_a_job_that_it_has_claimed_but_never_received() -> None:
     consumer = make_consumer()
     take(consumer, 0, claim(1))
     stands = [(claim(1).job_id, 1), (claim(2).job_id, 1)]
@@ -297,7 +308,7 @@ def test_job_claimed_under_a_lease_that_has_since_expired_is_requeued_without_ru
     assert (back.session_id, [settle.ended for settle in back.settles]) == (SESSION, [Ended.RELEASE])
 
 
-def test_results_of_jobs_claimed_under_an_expired_lease_are_not_submitted_under_the_new_lease() -> None:
+def test_results_are_saved_under_the_lease_that_claimed_their_jobs() -> None:
     consumer = make_consumer()
     take(consumer, 0, *claims(1, 2))
     consumer.finish(SESSION, [ended(1)], 1)
@@ -324,7 +335,7 @@ def test_worker_claims_nothing_until_its_expired_lease_is_renewed() -> None:
     assert isinstance(action(consumer, SECOND), Turn)
 
 
-def test_result_that_the_store_rejects_fails_only_its_own_job_and_the_rest_of_the_batch_is_saved() -> None:
+def test_one_unstorable_result_does_not_fail_the_other_jobs() -> None:
     consumer = make_consumer(slots=20)
     take(consumer, 0, *claims(*range(10)))
     consumer.finish(SESSION, [ended(n) for n in range(10)], 1)
@@ -347,7 +358,7 @@ def test_result_that_the_store_rejects_fails_only_its_own_job_and_the_rest_of_th
     assert consumer.drained
 
 
-def test_worker_keeps_retrying_a_result_if_the_store_can_neither_save_it_nor_mark_the_job_failed() -> None:
+def test_worker_keeps_trying_to_save_a_result_while_the_store_rejects_every_write() -> None:
     consumer = make_consumer()
     take(consumer, 0, claim(1))
     consumer.finish(SESSION, [ended(1)], 1)
@@ -380,7 +391,7 @@ def test_internal_store_error_while_saving_a_result_never_turns_a_successful_job
     assert sorted(written, key=lambda one: one.job_id) == [ended(n) for n in range(10)]
 
 
-def test_notified_worker_claims_jobs_before_it_refreshes_its_list_of_queues() -> None:
+def test_notification_of_new_work_makes_the_worker_claim_jobs() -> None:
     consumer = make_consumer()
     take(consumer, 0)
     consumer.notify_work()
@@ -470,3 +481,95 @@ def test_worker_fills_all_its_slots_within_20ms_when_enough_jobs_are_waiting(slo
             now = found.until  # type: ignore[union-attr]
     assert len(consumer.held) == slots
     assert now <= 20 * MS
+
+
+def test_worker_demoted_to_standby_saves_its_pending_result_and_claims_no_more_jobs() -> None:
+    consumer = make_consumer()
+    take(consumer, 0, claim(1))
+    consumer.standby = True
+    consumer.finish(SESSION, [ended(1)], 1)
+    turn = expect_turn(consumer, SECOND)
+    assert (turn.settles, turn.request) == ((ended(1),), None)
+
+
+def test_results_that_exceed_one_transaction_are_all_saved_in_order() -> None:
+    consumer = make_consumer(turn_size=2)
+    consumer.handle_fetched_claims(SESSION, claims(1, 2, 3), 0)
+    consumer.stop()
+    consumer.finish(SESSION, [ended(1), ended(2), ended(3)], 1)
+    for expected in ((ended(1), ended(2)), (ended(3),)):
+        turn = expect_turn(consumer, SECOND)
+        assert turn.settles == expected
+        consumer.handle_turn_result(turn, answer(turn), SECOND, 100)
+    assert consumer.drained
+
+
+def test_result_that_arrives_after_the_lease_expired_is_not_counted_as_done() -> None:
+    consumer = make_consumer()
+    take(consumer, 0, claim(1))
+    consumer.finish(SESSION, [ended(1)], 1)
+    turn = expect_turn(consumer, 1)
+    summary = consumer.handle_turn_result(turn, answer(turn, settle_answer=SettleAnswer.EXPIRED), 2, 100)
+    assert (summary.refused, consumer.done) == ([(ended(1), SettleAnswer.EXPIRED)], 0)
+
+
+def test_worker_does_not_start_a_job_that_it_is_already_running() -> None:
+    consumer = make_consumer()
+    take(consumer, 0, claim(1))
+    assert take(consumer, SECOND, *claims(1, 2)).start == [claim(2)]
+
+
+def test_lost_claim_reply_is_ignored_once_the_worker_has_a_new_lease() -> None:
+    consumer = make_consumer()
+    turn = expect_turn(consumer, 0)
+    consumer.open(OTHER)
+    consumer.handle_turn_failure(turn, Failure.UNKNOWN, 1)
+    assert consumer.drained
+
+
+def test_worker_asks_which_jobs_it_owns_after_a_claim_request_fails() -> None:
+    consumer = make_consumer()
+    consumer.handle_call_failure(ClaimAwaited(SESSION, (claim(1).job_id,)), 0)
+    assert not consumer.drained
+    assert action(consumer, SECOND) == ListClaims(SESSION)
+
+
+def test_worker_told_that_its_lease_expired_claims_no_jobs_until_the_lease_is_renewed() -> None:
+    """The worker learns of the expiry when it lists its claimed jobs."""
+    consumer = make_consumer()
+    for live in (False, True):
+        consumer.handle_claim_list([], 0, exact=True, live=live)
+        expect_sleep(consumer, 0)
+    consumer.session_renewed()
+    assert expect_turn(consumer, 0).request is not None
+
+
+@pytest.mark.parametrize(("session", "expected"), [(SESSION, Sleep), (OTHER, Turn)])
+def test_worker_ignores_the_expiry_of_a_lease_it_has_already_replaced(session: bytes, expected: type) -> None:
+    """The reply answers a request for one specific job."""
+    consumer = make_consumer()
+    turn = expect_turn(make_consumer(), 0)
+    assert turn.request is not None
+    consumer.handle_extra_claims(session, turn.request, answer(turn, live=False), 0)
+    assert isinstance(action(consumer, 0), expected)
+
+
+def test_worker_stops_waiting_for_unsent_logs_after_losing_its_lease() -> None:
+    consumer = make_consumer()
+    consumer.updates.write(LogLine(claim(1).job_id, 1, 0, 0, "info", "hello", None), 1)
+    before = consumer.drained
+    consumer.lapse()
+    assert (before, consumer.drained) == (False, True)
+
+
+def test_failed_job_is_still_retried_when_the_database_rejects_its_error_text() -> None:
+    """The database is also briefly unavailable between the rejections."""
+    consumer = make_consumer()
+    take(consumer, 0, claim(1))
+    consumer.stop()
+    failed = ended(1, Outcome(Ended.FAILURE, error="no café", stack="trace", retryable=True))
+    consumer.finish(SESSION, [failed], 0)
+    for second, failure in enumerate((Failure.DATA, Failure.DATA, Failure.NOTHING, Failure.DATA)):
+        consumer.handle_turn_failure(expect_turn(consumer, second * SECOND), failure, second * SECOND)
+    (saved,) = expect_turn(consumer, 5 * SECOND).settles
+    assert (saved.to, saved.counters, saved.error, saved.stack) == (State.SCHEDULED, failed.counters, "no caf?", "")

@@ -38,7 +38,7 @@ def test_tasks_that_wait_for_their_subtasks_do_not_deadlock_when_all_worker_slot
         assert [job.result("60s") for job in jobs] == [3, 3, 3]
 
 
-def test_task_waiting_for_a_job_lets_the_dependencies_of_that_job_run_in_its_worker_slot(app: App) -> None:
+def test_task_can_wait_for_batches_and_dependent_jobs_on_a_single_slot_worker(app: App) -> None:
     @app.task(name="part")
     def part(n: int) -> int:
         return n
@@ -55,7 +55,7 @@ def test_task_waiting_for_a_job_lets_the_dependencies_of_that_job_run_in_its_wor
         assert whole.enqueue().result("60s") == 2
 
 
-def test_task_streaming_the_events_of_another_job_lets_that_job_run_in_its_worker_slot(app: App) -> None:
+def test_job_can_watch_another_job_finish_on_a_worker_with_one_slot(app: App) -> None:
     @app.task(name="part")
     def part() -> None: ...
 
@@ -70,7 +70,7 @@ def test_task_streaming_the_events_of_another_job_lets_that_job_run_in_its_worke
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rerun", [False, True])
-def test_job_fails_if_it_waits_for_itself_or_for_its_own_follow_up_job(app: App, rerun: bool) -> None:
+def test_unique_job_that_would_wait_for_itself_fails_instead_of_hanging(app: App, rerun: bool) -> None:
     @app.task(name="crawl", unique="site", rerun=rerun, retry=1)
     def crawl(page: int) -> None:
         if page == 1:
@@ -84,9 +84,7 @@ def test_job_fails_if_it_waits_for_itself_or_for_its_own_follow_up_job(app: App,
 
 
 @pytest.mark.slow
-def test_task_in_a_child_process_lets_the_job_it_waits_for_run_in_its_worker_slot(
-    tmp_path: Path, shared_url: str
-) -> None:
+def test_job_in_a_child_process_can_wait_for_another_job_on_a_one_slot_worker(tmp_path: Path, shared_url: str) -> None:
     from tests.work import waiting_tasks
 
     waiting_tasks.app.keep_at(shared_url)
@@ -96,7 +94,7 @@ def test_task_in_a_child_process_lets_the_job_it_waits_for_run_in_its_worker_slo
 
 
 @pytest.mark.slow
-def test_subtasks_running_in_the_slots_of_waiting_tasks_never_exceed_the_workers_concurrency(app: App) -> None:
+def test_worker_stays_within_its_concurrency_while_tasks_wait_for_subtasks(app: App) -> None:
     at_work: list[int] = []
     most: list[int] = []
 
@@ -134,7 +132,7 @@ def test_task_that_waits_for_another_job_fails_in_the_test_harness(app: App) -> 
             job.result()
 
 
-def test_job_that_a_task_waits_for_is_reported_as_blocked_if_it_repeatedly_cannot_be_claimed() -> None:
+def test_subtask_is_reported_as_blocked_after_repeated_failures_to_claim_it() -> None:
     terms = WorkerConfig(slots=1, tasks=("part",))
     lending, limits = SlotLending(terms), WorkerLimits(SECOND, Rng(0))
     lending.wait({(b"w", 1): (b"p",)}, 0)
@@ -149,3 +147,16 @@ def test_job_that_a_task_waits_for_is_reported_as_blocked_if_it_repeatedly_canno
     assert [place.job_id for place in lending.blocked_jobs] == [b"p"]
     assert now > WARN_AFTER_ATTEMPTS * FIRST_DELAY_US
     assert lending.lendable_slots(2) == 0
+
+
+@pytest.mark.parametrize(
+    ("queue", "task", "is_claimed"),
+    [("mail", "send", True), ("*", "send", True), ("video", "send", False), ("mail", "other", False)],
+)
+def test_waiting_worker_claims_a_subtask_only_if_it_serves_that_queue_and_task(
+    queue: str, task: str, is_claimed: bool
+) -> None:
+    lending = SlotLending(WorkerConfig(queues={queue: 1}))
+    awaited = ReadyPosition(bytes(16), "mail", -1, 7, "send")
+    request = lending.claim_request([awaited], WorkerLimits(SECOND, Rng(0)), [task])
+    assert (request is not None) is is_claimed

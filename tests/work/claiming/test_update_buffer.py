@@ -1,8 +1,10 @@
 """Test the buffer that holds job updates (logs, progress and usage) until the next transaction sends them."""
 
+import pytest
+
 from relet.job.steps import StepKind, StepRow
 from relet.store.port.flows import StepRecord, WriteMode
-from relet.store.port.values import JobProgress, JobUpdates, JobUsage, LogLine
+from relet.store.port.values import JobProgress, JobUpdate, JobUpdates, JobUsage, LogLine, QueuePause
 from relet.work.claiming.update_buffer import UpdateBuffer, key_of
 
 JOB = bytes(16)
@@ -12,7 +14,7 @@ def line(n: int, job: bytes = JOB) -> LogLine:
     return LogLine(job, 1, n, 0, "info", f"line {n}", None)
 
 
-def test_buffered_logs_and_usage_already_saved_by_another_transaction_are_not_sent_again() -> None:
+def test_buffer_does_not_resend_logs_and_usage_that_are_already_saved() -> None:
     buffer, used = UpdateBuffer(), JobUsage(JOB, 1, 0, "pages", "3", "", None)
     for update in (JobProgress(JOB, 1, 50.0, "half"), line(0), line(1), used):
         buffer.write(update, 5)
@@ -41,3 +43,42 @@ def test_flow_step_is_reported_as_running_only_after_it_has_run_for_some_time() 
     buffer.write(old, 5)
     buffer.write(young, 9)
     assert (buffer.take(4).records, buffer.take(8).records, buffer.since) == ((), (old,), 9)
+
+
+OTHER_JOB = b"o" * 16
+STEP = StepRow(OTHER_JOB, 1, "pay", "", 1, StepKind.STEP)
+
+
+@pytest.mark.parametrize(
+    "update",
+    [
+        JobProgress(OTHER_JOB, 1, 50.0, "half"),
+        QueuePause(OTHER_JOB, 1, 60, None, "mail", "busy"),
+        StepRecord(1, STEP, WriteMode.SAVE),
+        StepRecord(1, STEP, WriteMode.SHOW),
+    ],
+)
+def test_discarding_buffered_logs_of_one_job_does_not_affect_other_jobs(update: JobUpdate) -> None:
+    buffer = UpdateBuffer()
+    buffer.write(line(0), 5)
+    buffer.write(update, 5)
+    buffer.forget({key_of(line(0))})
+    sent = buffer.take()
+    assert [*sent.progress, *sent.pauses, *sent.records, *sent.logs] == [update]
+
+
+def test_flow_step_is_reported_as_started_when_its_first_log_line_is_sent() -> None:
+    buffer = UpdateBuffer()
+    started = StepRecord(1, STEP, WriteMode.SHOW)
+    buffer.write(started, 9)
+    buffer.write(line(0, OTHER_JOB), 9)
+    assert buffer.take(4).records == (started,)
+
+
+def test_newer_progress_replaces_older_progress_that_failed_to_send() -> None:
+    buffer = UpdateBuffer()
+    newer = JobProgress(JOB, 1, 90.0, "")
+    buffer.write(newer, 5)
+    buffer.put_back(JobUpdates([JobProgress(JOB, 1, 10.0, "")]), 9)
+    assert buffer.due(10, 5)
+    assert buffer.take().progress == [newer]

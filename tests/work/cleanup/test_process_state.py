@@ -56,9 +56,9 @@ def test_process_forked_by_a_task_exits_when_it_reaches_the_end_of_the_task_func
 
 def test_shared_memory_of_killed_task_is_removed(any_sandbox: Sandbox) -> None:
     any_sandbox.worker()
-    assert any_sandbox.ended(untidy.share.enqueue(any_sandbox.ledger), 30).error == "ran into its timeout"
+    assert any_sandbox.run_until_time_limit(untidy.share, "timeout", lines=1).error == "ran into its timeout"
     (name,) = any_sandbox.lines()
-    until(lambda: not Path("/dev/shm", name).exists(), 15)
+    until(lambda: not Path("/dev/shm", name).exists())
 
 
 def test_async_tasks_in_a_child_process_can_reuse_the_same_client_object_across_jobs(any_sandbox: Sandbox) -> None:
@@ -108,6 +108,6 @@ def test_connection_leaked_by_failed_task_does_not_keep_sqlite_locked(sandbox: S
     sandbox.worker(slots=1)
     gc.disable()  # An idle worker allocates too little to trigger the garbage collector.
     try:
-        assert "no route" in sandbox.ended(task.enqueue(str(sandbox.folder / "jobs.db")), 20).error
+        assert "no route" in sandbox.ended(task.enqueue(str(sandbox.folder / "jobs.db"))).error
     finally:
         gc.enable()

@@ -15,9 +15,7 @@ from tests.work.flows.queries import row, steps
 @pytest.mark.slow
 @postgres_in_ci
 @pytest.mark.parametrize("verb", ["step", "run"])
-def test_retrying_a_flow_reruns_its_failed_parallel_steps_except_those_whose_error_it_caught(
-    app: App, t: Harness, verb: str
-):
+def test_retrying_a_flow_does_not_rerun_parallel_steps_whose_errors_it_caught(app: App, t: Harness, verb: str):
     down, sent = [True], list[int]()
 
     @app.task
@@ -41,7 +39,7 @@ def test_retrying_a_flow_reruns_its_failed_parallel_steps_except_those_whose_err
 
 
 @postgres_in_ci
-def test_retrying_a_flow_also_retries_a_child_job_that_failed_after_the_flow_had_failed(app: App, t: Harness):
+def test_retrying_a_flow_also_retries_a_child_that_failed_later(app: App, t: Harness):
     down = [True]
 
     @app.task
@@ -109,3 +107,92 @@ def test_many_parallel_steps_use_a_bounded_number_of_threads(app: App, t: Harnes
     job = wide.enqueue()
     t.run_until_idle()
     assert (job.result(0), len(steps(app, job))) == (32, 41)
+
+
+@one_engine
+def test_flow_can_restart_itself_after_cancelling_its_sleeping_asyncio_task(app: App, t: Harness):
+    seen = list[str]()
+
+    @app.task
+    async def rounds(flow: AsyncFlow, is_last: bool = False) -> None:
+        async def remind() -> None:
+            await flow.sleep("1d")
+            seen.append("reminder")
+
+        if is_last:
+            seen.append("last round")
+            return
+        reminder = asyncio.create_task(remind())
+        await flow.step(lambda: seen.append("work"), name="work")
+        reminder.cancel()
+        await flow.again(True)
+
+    job = rounds.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert (row(app, job).state, row(app, job).error, seen) == ("succeeded", None, ["work", "last round"])
+
+
+@one_engine
+def test_flow_restart_waits_for_a_cancelled_step_to_stop(app: App, t: Harness):
+    seen = list[str]()
+    started, cancelled = threading.Event(), threading.Event()
+
+    def mail() -> None:
+        started.set()
+        cancelled.wait(60)
+        seen.append("mail")
+
+    @app.task
+    async def rounds(flow: AsyncFlow, is_last: bool = False) -> None:
+        if is_last:
+            seen.append("last round")
+            return
+        branch = asyncio.create_task(flow.step(mail))
+        branch.add_done_callback(lambda _: cancelled.set())
+        await flow.step(lambda: started.wait(60), name="work")
+        branch.cancel()
+        await flow.again(True)
+
+    job = rounds.enqueue()
+    t.run_until_idle()
+    assert (row(app, job).state, seen) == ("succeeded", ["mail", "last round"])
+
+
+@pytest.mark.slow
+def test_async_flow_receives_a_child_job_result_while_a_concurrent_step_is_running(shared_url: str):
+    child_returned = threading.Event()
+    with App(shared_url) as app:
+
+        @app.task
+        def child() -> None: ...
+
+        @app.task
+        async def parent(flow: AsyncFlow) -> bool:
+            async def run_child() -> None:
+                await flow.run(child.call())
+                child_returned.set()
+
+            return (await asyncio.gather(flow.step(lambda: child_returned.wait(30), name="long"), run_child()))[0]
+
+        with app.worker(slots=2, poll="50ms"):
+            assert parent.enqueue().result("45s")
+
+
+def test_parallel_flow_steps_use_the_applications_custom_asyncio_task_factory(shared_url: str):
+    class TracedTask(asyncio.Task[object]): ...
+
+    with App(shared_url) as app:
+
+        @app.task
+        async def install() -> None:
+            asyncio.get_running_loop().set_task_factory(lambda loop, coro, **more: TracedTask(coro, loop=loop, **more))
+
+        @app.task
+        async def traced(flow: AsyncFlow) -> str:
+            branch = asyncio.create_task(flow.step(lambda: 1, name="one"))
+            await branch
+            return type(branch).__name__
+
+        with app.worker(poll="50ms"):
+            install.enqueue().result("45s")
+            assert traced.enqueue().result("45s") == "TracedTask"

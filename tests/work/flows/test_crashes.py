@@ -60,14 +60,14 @@ def test_flow_outcome_is_consistent_after_crash_at_every_step(app: App, t: Harne
 
 
 @one_engine
-def test_crash_simulation_detects_a_workflow_step_that_is_not_idempotent(app: App, t: Harness):
+def test_crash_simulation_detects_a_flow_step_that_is_not_idempotent(app: App, t: Harness):
     sent: list[int] = []
 
     @app.task
     def mails(flow: Flow, n: int) -> int:
         return flow.step(lambda: sent.append(n) or len(sent), name="mail")
 
-    with pytest.raises(AssertionError, match="With a kill before mail is recorded as done: The flow ended with 2, but"):
+    with pytest.raises(AssertionError, match="with a kill before mail is recorded as done: The flow ended with 2, but"):
         t.crash_everywhere(mails, 7, reset=sent.clear)
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from relet import App, AsyncFlow, Flow, Job
+from relet import App, AsyncFlow, Flow, Job, Reject
 from relet.testing import Harness
 from relet.work.flows.check import FlowCheckResult, check
 from tests.store.beds import Bed
@@ -57,7 +57,7 @@ class Grown:
     note: str = "new"
 
 
-def test_pre_deploy_check_accepts_a_new_field_in_a_step_result_but_rejects_an_incompatible_type(app: App, t: Harness):
+def test_pre_deploy_check_verifies_saved_step_results_against_the_new_return_type(app: App, t: Harness):
     def old() -> dict[str, int]:
         return {"n": 1}
 
@@ -95,9 +95,8 @@ def test_pre_deploy_check_reports_removed_tasks_that_an_unfinished_flow_still_ne
 
 @pytest.mark.slow
 @pytest.mark.parametrize("gone_on", [False, True])
-def test_workflow_skips_an_unused_event_whose_type_no_longer_matches_after_a_deploy(
-    app: App, t: Harness, gone_on: bool
-):
+def test_deploy_can_change_the_type_of_event_that_a_flow_waits_for(app: App, t: Harness, gone_on: bool):
+    """An event of the old type is skipped. If the flow has already used it, the flow fails instead."""
     code: list[Any] = [str]
 
     @app.task
@@ -159,9 +158,7 @@ def both_ways(*pairs: tuple[str, str]) -> list[tuple[str, str]]:
 @pytest.mark.parametrize(
     ("old", "new"), both_ways(("approved", "accepted"), ("sleep", "sleep[a]"), ("echo", "echo[a]"))
 )
-def test_pre_deploy_check_reports_an_unfinished_step_that_the_new_code_replaces(
-    app: App, t: Harness, old: str, new: str
-):
+def test_pre_deploy_check_warns_if_new_code_replaces_an_unfinished_flow_step(app: App, t: Harness, old: str, new: str):
     changing_flow(app, code := [old])
     t.run_until_idle()
     assert next(check(app)).ok
@@ -171,7 +168,7 @@ def test_pre_deploy_check_reports_an_unfinished_step_that_the_new_code_replaces(
 
 
 @pytest.mark.parametrize("removed", ["approved", "sleep", "echo"])
-def test_pre_deploy_check_reports_a_removed_wait_until_the_workflow_has_been_woken(app: App, t: Harness, removed: str):
+def test_deploy_check_detects_that_the_current_step_of_a_flow_was_removed(app: App, t: Harness, removed: str):
     job = changing_flow(app, code := [removed])
     t.run_until_idle()
     code.append("nothing")
@@ -184,9 +181,8 @@ def test_pre_deploy_check_reports_a_removed_wait_until_the_workflow_has_been_wok
 
 @one_engine
 @pytest.mark.parametrize(("old", "new"), both_ways(("now", "now[a]"), ("sleep", "sleep[a]"), ("approved", "accepted")))
-def test_pre_deploy_check_reports_a_finished_wait_or_clock_reading_that_new_code_would_repeat(
-    app: App, t: Harness, old: str, new: str
-):
+def test_pre_deploy_check_warns_if_a_flow_would_repeat_a_finished_wait(app: App, t: Harness, old: str, new: str):
+    """The same applies to a saved reading of the clock."""
     changing_flow(app, code := [old])
     app.emit(old)
     t.play("2d")
@@ -198,7 +194,9 @@ def test_pre_deploy_check_reports_a_finished_wait_or_clock_reading_that_new_code
 
 
 @one_engine
-def test_pre_deploy_check_reports_saved_results_that_no_longer_fit_a_step_or_its_undo_task(app: App, t: Harness):
+def test_pre_deploy_check_reports_saved_step_results_with_incompatible_types(app: App, t: Harness):
+    """The result must fit both the step and its undo task."""
+
     def as_text(n: str) -> str:
         return n
 
@@ -231,9 +229,7 @@ def test_pre_deploy_check_reports_saved_results_that_no_longer_fit_a_step_or_its
     assert "expected str" in problem
 
 
-def test_pre_deploy_check_accepts_unchanged_code_with_cancelled_branches_and_writes_nothing(
-    app: App, t: Harness, bed: Bed
-):
+def test_flow_that_cancels_asyncio_tasks_passes_the_deploy_check(app: App, t: Harness, bed: Bed):
     @app.task
     async def races(flow: AsyncFlow) -> None:
         branches = [asyncio.create_task(flow.wait_for("paid")), asyncio.create_task(flow.sleep("7d"))]
@@ -253,7 +249,7 @@ def test_pre_deploy_check_accepts_unchanged_code_with_cancelled_branches_and_wri
         assert bed.rows("select * from relet.flow") == before
 
 
-def test_pre_deploy_check_reports_parallel_results_that_new_code_would_receive_in_another_order(app: App, t: Harness):
+def test_deploy_check_fails_if_new_flow_code_changes_the_order_of_events(app: App, t: Harness):
     is_deployed = False
 
     @app.task
@@ -273,3 +269,57 @@ def test_pre_deploy_check_reports_parallel_results_that_new_code_would_receive_i
 
     is_deployed = True
     assert [(result.ok, result.reordered) for result in check(app)] == [(False, ("rejected",))]
+
+
+@pytest.mark.parametrize(("old", "new"), [("step", "run"), ("run", "step")])
+def test_turning_a_finished_step_into_a_child_job_does_not_repeat_it(app: App, t: Harness, old: str, new: str):
+    code = [old]
+    paid: list[int] = []
+
+    @app.task
+    def pay(cents: int) -> int:
+        paid.append(cents)
+        return cents
+
+    @app.task
+    def order(flow: Flow) -> int:
+        cents = getattr(flow, code[-1])(pay.call(5))
+        flow.sleep("1h")
+        return cents
+
+    job = order.enqueue()
+    t.run_until_idle()
+    code.append(new)
+    t.run_until_idle(skip_ahead=True)
+    assert (job.result(0), paid) == (5, [5])
+
+
+def plain_task() -> None: ...
+
+
+def flow_with_new_argument(flow: Flow, region: str) -> None: ...
+
+
+@one_engine
+@pytest.mark.parametrize(("new", "message"), [(plain_task, "no longer a flow"), (flow_with_new_argument, "region")])
+def test_pre_deploy_check_reports_an_incompatible_signature(app: App, t: Harness, new: Any, message: str):
+    changing_flow(app, ["now"])
+    t.run_until_idle()
+    app.tasks.clear()
+    app.task(name="changing")(new)
+    (result,) = check(app)
+    assert not result.ok
+    assert message in result.error
+
+
+@one_engine
+def test_pre_deploy_check_accepts_a_flow_that_fails_on_purpose(app: App, t: Harness):
+    @app.task
+    def order(flow: Flow) -> None:
+        flow.wait_for("declined")
+        raise Reject("declined")
+
+    order.enqueue()
+    t.run_until_idle()
+    app.emit("declined")
+    assert [(result.ok, result.waits) for result in check(app)] == [(True, ())]

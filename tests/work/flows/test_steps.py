@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import timedelta
@@ -13,6 +13,7 @@ import pytest
 
 from relet import App, AsyncFlow, Context, Flow, Retry, Snooze, current
 from relet.errors import DefinitionError, StepFailed, UsageError
+from relet.job.steps import MAILBOX_PREFIX
 from relet.testing import Harness
 from tests.store.beds import Bed
 from tests.work.flows.conftest import one_engine
@@ -50,7 +51,7 @@ def test_completed_step_returns_its_saved_result_without_running_again_when_the_
 
 
 @pytest.mark.slow
-def test_each_workflow_step_has_its_own_attempt_count_and_idempotency_key(app: App, t: Harness):
+def test_each_flow_step_has_its_own_attempt_count_and_idempotency_key(app: App, t: Harness):
     seen: list[tuple[int, str]] = []
 
     @app.task
@@ -74,7 +75,7 @@ def test_each_workflow_step_has_its_own_attempt_count_and_idempotency_key(app: A
 
 
 @pytest.mark.slow
-def test_retrying_a_flow_reruns_the_step_that_failed_it_but_not_a_step_whose_error_it_caught(app: App, t: Harness):
+def test_retrying_a_flow_reruns_only_the_step_with_the_uncaught_error(app: App, t: Harness):
     broken, tried = [True], list[str]()
 
     @app.task(retry=2)
@@ -102,7 +103,7 @@ def test_retrying_a_flow_reruns_the_step_that_failed_it_but_not_a_step_whose_err
 
 
 @pytest.mark.slow
-def test_flow_is_not_dead_lettered_when_workers_crash_once_in_each_of_many_steps(app: App, t: Harness):
+def test_flow_survives_a_worker_crash_in_every_step(app: App, t: Harness):
     @app.task
     def long(flow: Flow) -> None:
         for n in range(8):
@@ -148,7 +149,7 @@ def test_step_saves_no_result_and_commits_no_writes_after_its_worker_lost_the_le
 
 
 @one_engine
-def test_workflow_runs_no_step_after_a_sleep_begins_even_if_it_catches_base_exception(app: App, t: Harness):
+def test_flow_cannot_skip_a_sleep_by_catching_base_exception(app: App, t: Harness):
     done: list[str] = []
 
     @app.task
@@ -295,7 +296,7 @@ def test_flow_api_misuse_fails_with_helpful_message(app: App, t: Harness):
         wrong("NUL")
 
 
-def test_workflow_parameter_type_must_match_whether_the_function_is_async(app: App):
+def test_async_flow_must_use_the_asyncflow_type_and_a_sync_flow_must_not(app: App):
     async def awaited(flow: Flow) -> None: ...
 
     def plain(flow: AsyncFlow) -> None: ...
@@ -329,7 +330,7 @@ def test_flow_that_wakes_from_sleep_runs_before_jobs_that_were_enqueued_while_it
 
 
 @one_engine
-def test_flow_logs_a_message_when_a_parallel_branch_is_stuck_awaiting_something_outside_the_flow(
+def test_flow_logs_a_message_when_stuck_awaiting_a_plain_asyncio_event(
     app: App, t: Harness, bed: Bed, monkeypatch: pytest.MonkeyPatch
 ):
     @app.task
@@ -352,7 +353,7 @@ def test_flow_logs_a_message_when_a_parallel_branch_is_stuck_awaiting_something_
     assert "awaits something other than a flow method (" in bed.rows("select message from relet.log_line")[0][0]
 
 
-def test_function_reused_for_several_steps_sees_the_name_of_the_current_step_as_its_task_name(app: App, t: Harness):
+def test_context_inside_a_step_reports_the_step_name_as_the_task_name(app: App, t: Harness):
     def pack(text: str) -> str:
         return text or current().task
 
@@ -387,3 +388,115 @@ def test_retrying_a_flow_gives_its_failed_step_a_full_set_of_new_attempts(app: A
     app.dead.retry(job.id)
     t.run_until_idle(skip_ahead=True)
     assert (job.state, len(tried)) == ("dead", 6)
+
+
+def test_max_attempts_set_on_one_flow_step_does_not_affect_other_steps(app: App, t: Harness):
+    tries: list[str] = []
+
+    @app.task(retry=3)
+    def fail(name: str) -> None:
+        tries.append(name)
+        raise ValueError(name)
+
+    @app.task
+    def order(flow: Flow) -> None:
+        for name, task in (("limited", fail.options(max_attempts=1)), ("plain", fail)):
+            with suppress(StepFailed):
+                flow.step(task.call(name), key=name)
+
+    order.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert tries == ["limited", "plain", "plain", "plain"]
+
+
+@one_engine
+def test_timeout_set_on_a_flow_step_overrides_the_default_timeout_of_its_task(app: App, t: Harness):
+    @app.task(retry=1, timeout="1h")
+    async def hang() -> None:
+        await asyncio.Event().wait()
+
+    @app.task
+    async def order(flow: AsyncFlow) -> None:
+        await flow.step(hang.options(timeout="1ms").call())
+
+    job = order.enqueue()
+    t.run_until_idle()
+    assert "timeout" in app.dead.get(job.id).error.lower()
+
+
+@one_engine
+def test_timeout_error_raised_by_a_step_keeps_its_own_message(app: App, t: Harness):
+    @app.task(retry=1, timeout="1h")
+    async def pay() -> None:
+        raise TimeoutError("the bank is slow")
+
+    @app.task
+    async def order(flow: AsyncFlow) -> None:
+        await flow.step(pay.call())
+
+    job = order.enqueue()
+    t.run_until_idle()
+    assert "the bank is slow" in app.dead.get(job.id).error
+
+
+@one_engine
+def test_task_hook_also_runs_when_the_task_is_a_flow_step(app: App, t: Harness):
+    calls: list[str] = []
+
+    @app.task
+    async def pay() -> None:
+        calls.append("pay")
+
+    @app.task(executor="thread")
+    def ship() -> None:
+        calls.append("ship")
+
+    @app.around_run(pay)
+    def audit(ctx: Context) -> Iterator[None]:
+        calls.append("before")
+        yield
+        calls.append("after")
+
+    @app.task
+    async def order(flow: AsyncFlow) -> None:
+        await flow.step(pay.call())
+        await flow.step(ship.call())
+
+    order.enqueue()
+    t.run_until_idle()
+    assert calls == ["before", "pay", "after", "ship"]
+
+
+INVALID_CALLS: dict[str, tuple[Callable[[Any, Any, Any], object], str]] = {
+    "child is not a call": (lambda flow, own, foreign: flow.run(7), "Expected a call"),
+    "step of another app": (lambda flow, own, foreign: flow.step(foreign.call(1)), "another app"),
+    "child of another app": (lambda flow, own, foreign: flow.run(foreign.call(1)), "another app"),
+    "undo of another app": (lambda flow, own, foreign: flow.step(own.call(1), undo=foreign), "tasks of this app"),
+    "undo is not a task": (lambda flow, own, foreign: flow.step(own.call(1), undo=pair), "tasks of this app"),
+    "no events": (lambda flow, own, foreign: flow.first({}), "takes a mapping"),
+    "list of events": (lambda flow, own, foreign: flow.first(["paid"]), "takes a mapping"),
+    "reserved event name": (lambda flow, own, foreign: flow.wait_for(MAILBOX_PREFIX + "a"), "reserved prefix"),
+}
+
+
+@one_engine
+@pytest.mark.parametrize("case", INVALID_CALLS)
+def test_invalid_call_fails_the_flow_before_any_work_is_done(app: App, t: Harness, case: str):
+    call, message = INVALID_CALLS[case]
+    paid: list[int] = []
+
+    def pay(cents: int) -> int:
+        paid.append(cents)
+        return cents
+
+    own = app.task(pay)
+    foreign = App("sqlite:///:memory:").task(pay)
+
+    @app.task(retry=1)
+    def order(flow: Flow) -> None:
+        call(flow, own, foreign)
+
+    job = order.enqueue()
+    t.run_until_idle()
+    assert message in app.dead.get(job.id).error
+    assert paid == []

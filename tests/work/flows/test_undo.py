@@ -32,7 +32,7 @@ ENDS = {
 @pytest.mark.slow
 @postgres_in_ci
 @pytest.mark.parametrize("end", ENDS)
-def test_steps_of_a_cancelled_or_rejected_workflow_are_undone_in_reverse_order(
+def test_steps_of_a_cancelled_or_rejected_flow_are_undone_in_reverse_order(
     app: App, t: Harness, bed: Bed, shop: Shop, end: str
 ):
     shop.breaks(**ENDS[end][0])
@@ -48,7 +48,7 @@ def test_steps_of_a_cancelled_or_rejected_workflow_are_undone_in_reverse_order(
 
 @postgres_in_ci
 @pytest.mark.parametrize("how", ["cancel", "cancel all", "purge"])
-def test_cancelled_workflow_is_undone_even_if_its_queue_is_closed(app: App, t: Harness, bed: Bed, shop: Shop, how: str):
+def test_cancelled_flow_is_undone_even_if_its_queue_is_closed(app: App, t: Harness, bed: Bed, shop: Shop, how: str):
     job, store = shop.order.enqueue(), bed.open()
     t.run_until_idle()
     store.close_queue("default", "ann", "")
@@ -89,7 +89,7 @@ def test_flow_that_failed_unexpectedly_is_undone_only_on_operator_request(
 
 @postgres_in_ci
 @pytest.mark.parametrize(("error", "charges"), [(KeyError(), 2), (Reject(), 4)])
-def test_retried_flow_resumes_where_it_failed_but_starts_over_if_its_steps_were_undone(
+def test_retried_flow_starts_over_only_if_it_was_undone(
     app: App, t: Harness, bed: Bed, shop: Shop, error: Exception, charges: int
 ):
     shop.breaks(between=error)
@@ -105,9 +105,8 @@ def test_retried_flow_resumes_where_it_failed_but_starts_over_if_its_steps_were_
 
 
 @pytest.mark.slow
-def test_failure_to_undo_one_step_does_not_prevent_undoing_the_others_and_can_be_retried_alone(
-    app: App, t: Harness, shop: Shop
-):
+def test_other_flow_steps_are_still_undone_when_one_undo_action_fails(app: App, t: Harness, shop: Shop):
+    """A retry undoes only that step."""
     shop.breaks(between=Cancel(), refund_5=KeyError())
     job = shop.order.enqueue()
     t.run_until_idle(skip_ahead=True)
@@ -120,9 +119,7 @@ def test_failure_to_undo_one_step_does_not_prevent_undoing_the_others_and_can_be
 
 
 @pytest.mark.slow
-def test_step_that_took_effect_before_a_crash_is_undone_even_though_its_later_attempts_failed(
-    app: App, t: Harness, shop: Shop
-):
+def test_flow_undoes_a_step_that_took_effect_just_before_a_crash(app: App, t: Harness, shop: Shop):
     job = shop.order.enqueue()
     t.crash(shop.order, at="charge")
     shop.breaks(charge=Reject())
@@ -135,9 +132,8 @@ def test_step_that_took_effect_before_a_crash_is_undone_even_though_its_later_at
 
 @postgres_in_ci
 @pytest.mark.parametrize("begun", [False, True])
-def test_undoing_a_flow_cancels_a_child_job_that_has_not_started_but_waits_for_one_that_has(
-    app: App, t: Harness, shop: Shop, begun: bool
-):
+def test_undoing_a_flow_lets_a_started_child_job_finish(app: App, t: Harness, shop: Shop, begun: bool):
+    """A child job that has not started never runs."""
     job = shop.order.enqueue()
     t.run_at_most({shop.charge: 0})
     if begun:
@@ -149,7 +145,7 @@ def test_undoing_a_flow_cancels_a_child_job_that_has_not_started_but_waits_for_o
 
 
 @pytest.mark.slow
-def test_cancelling_a_workflow_also_cancels_and_undoes_its_child_workflow(app: App, t: Harness, shop: Shop):
+def test_cancelling_a_flow_also_cancels_and_undoes_its_child_flow(app: App, t: Harness, shop: Shop):
     @app.task
     def basket(flow: Flow) -> None:
         flow.run(shop.order.call())
@@ -162,9 +158,8 @@ def test_cancelling_a_workflow_also_cancels_and_undoes_its_child_workflow(app: A
     assert shop.money == 0
 
 
-def test_undo_job_inherits_the_tags_of_its_flow_and_an_undo_task_runs_in_its_own_queue(
-    app: App, t: Harness, shop: Shop
-):
+def test_undo_job_inherits_the_tags_of_its_flow(app: App, t: Harness, shop: Shop):
+    """An undo task runs in its own queue, without these tags."""
     seen: list[tuple[str, str, str | None]] = []
 
     @app.around_run
@@ -187,7 +182,8 @@ def test_undo_job_inherits_the_tags_of_its_flow_and_an_undo_task_runs_in_its_own
 
 
 @postgres_in_ci
-def test_undo_fails_rather_than_rerun_a_remote_task_locally_to_learn_its_outcome(app: App, t: Harness):
+def test_flow_cannot_be_undone_when_the_outcome_of_a_remote_step_is_unknown(app: App, t: Harness):
+    """The task is not run locally to find out."""
     done: list[str] = []
 
     @app.task(max_crashes=1)
@@ -217,9 +213,9 @@ def test_undo_fails_rather_than_rerun_a_remote_task_locally_to_learn_its_outcome
 
 @postgres_in_ci
 @pytest.mark.parametrize("owes", [False, True])
-def test_failed_flow_marked_as_resolved_is_cleaned_up_unless_it_still_has_steps_to_undo(
-    app: App, t: Harness, bed: Bed, shop: Shop, owes: bool
-):
+def test_prune_keeps_a_failed_flow_that_still_has_steps_to_undo(app: App, t: Harness, bed: Bed, shop: Shop, owes: bool):
+    """Without such steps, the resolved dead letter is deleted."""
+
     @app.task(retry=1)
     def pays(flow: Flow) -> None:
         flow.run(shop.charge.call(1), undo=app.tasks["refund"] if owes else None)
@@ -237,9 +233,10 @@ def test_failed_flow_marked_as_resolved_is_cleaned_up_unless_it_still_has_steps_
 @postgres_in_ci
 @pytest.mark.parametrize("pruned", [False, True])
 @pytest.mark.parametrize("fails", [False, True])
-def test_workflow_whose_undo_job_was_deleted_can_be_retried_only_if_the_undo_succeeded(
+def test_flow_cannot_be_retried_after_its_failed_undo_job_is_deleted(
     app: App, t: Harness, bed: Bed, shop: Shop, fails: bool, pruned: bool
 ):
+    """Deleting an undo job that succeeded does not prevent the retry."""
     shop.breaks(between=Reject(), **({"refund_5": KeyError()} if fails else {}))
     job, store = shop.order.enqueue(), bed.open()
     t.run_until_idle(skip_ahead=True)
@@ -260,7 +257,7 @@ def test_workflow_whose_undo_job_was_deleted_can_be_retried_only_if_the_undo_suc
 
 @pytest.mark.slow
 @pytest.mark.parametrize("by_an_older_worker", [False, True])
-def test_workflow_cannot_be_retried_after_its_cancelled_undo_job_is_pruned(
+def test_flow_cannot_be_retried_after_its_cancelled_undo_job_is_deleted(
     app: App, t: Harness, bed: Bed, shop: Shop, by_an_older_worker: bool
 ):
     shop.breaks(between=Reject())
@@ -309,7 +306,7 @@ def test_failed_child_job_cannot_be_retried_once_its_parent_flow_has_been_undone
 
 
 @postgres_in_ci
-def test_undo_reports_that_it_could_not_undo_a_child_job_whose_result_was_too_large_to_save(app: App, t: Harness):
+def test_child_job_cannot_be_undone_if_its_result_was_too_large_to_store(app: App, t: Harness):
     @app.task
     def reserve() -> str:
         return "x" * 2_000_000
@@ -326,3 +323,62 @@ def test_undo_reports_that_it_could_not_undo_a_child_job_whose_result_was_too_la
     undo_dead(app, job)
     t.run_until_idle()
     assert "Not undone: reserve" in app.dead.get(undo_job(app, job).id).error
+
+
+def test_undoing_a_flow_succeeds_even_if_one_undo_action_raises_cancel(app: App, t: Harness, shop: Shop):
+    job = shop.order.enqueue()
+    t.run_until_idle()
+    shop.breaks(refund_5=Cancel())
+    job.cancel()
+    t.run_until_idle()
+    assert (undo_job(app, job).state, shop.money) == ("succeeded", 5)
+
+
+@pytest.mark.parametrize(("error", "state"), [(Reject(), "succeeded"), (Cancel(), "succeeded"), (OSError(), "dead")])
+def test_flow_cannot_be_undone_without_knowing_whether_a_crashed_step_succeeded(
+    app: App, t: Harness, shop: Shop, error: Exception, state: str
+):
+    job = shop.order.enqueue()
+    t.crash(shop.order, at="charge")
+    shop.breaks(charge=error)
+    job.cancel()
+    t.run_until_idle(skip_ahead=True)
+    assert (undo_job(app, job).state, shop.refunds) == (state, {})
+
+
+def test_finished_step_is_undone_even_if_its_task_was_removed(app: App, t: Harness, shop: Shop):
+    job = shop.order.enqueue()
+    t.run_until_idle()
+    del app.tasks["charge"]
+    job.cancel()
+    t.run_until_idle()
+    assert (len(shop.refunds), shop.money) == (2, 0)
+
+
+def test_undoing_a_flow_can_be_retried_after_a_missing_task_is_added(app: App, t: Harness, shop: Shop):
+    job = shop.order.enqueue()
+    t.run_until_idle()
+    refund = app.tasks.pop("refund")
+    job.cancel()
+    t.run_until_idle(skip_ahead=True)
+    undo = undo_job(app, job)
+    assert "no task named refund" in app.dead.get(undo.id).error
+    app.tasks["refund"] = refund
+    app.dead.retry(undo.id)
+    t.run_until_idle()
+    assert shop.money == 0
+
+
+@pytest.mark.parametrize("undo_job_was", ["kept", "cancelled"])
+def test_retried_flow_can_still_be_undone_when_it_fails_again(app: App, t: Harness, shop: Shop, undo_job_was: str):
+    shop.breaks(between=NameError())
+    job = shop.order.enqueue()
+    t.play("2d")
+    assert (row(app, job).state, shop.money) == ("dead", 105)
+    if undo_job_was == "cancelled":
+        undo_job(app, job).cancel()
+
+    shop.breaks(ship=Reject())
+    app.dead.retry(job.id)
+    t.run_until_idle()
+    assert (row(app, job).state, shop.money, row(app, undo_job(app, job)).state) == ("dead", 0, "succeeded")

@@ -11,7 +11,7 @@ from tests.work.conftest import Sandbox
 @pytest.mark.slow
 def test_job_that_ignores_cancellation_gets_a_readable_error_even_if_no_reason_was_given(sandbox: Sandbox) -> None:
     sandbox.worker()
-    job = tasks.stubborn.options(timeout="1m").enqueue(sandbox.ledger, 4.0)
+    job = tasks.stubborn.options(timeout="1h").enqueue(sandbox.ledger)
     until(lambda: sandbox.lines() == ["begun"])
     job.cancel(grace=0.1)
     row = sandbox.ended(job)

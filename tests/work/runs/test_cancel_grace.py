@@ -7,7 +7,7 @@ import pytest
 
 from relet.cli import main
 from tests.store.helpers import Worker
-from tests.support.waiting import until
+from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
 from tests.work.conftest import Sandbox
 
@@ -58,11 +58,11 @@ def test_cancelling_a_job_from_the_cli_uses_the_configured_grace_period_by_defau
 
 @pytest.mark.slow
 @pytest.mark.parametrize("given", [("300ms", "1h"), ("1h", "300ms")])
-def test_second_drain_can_shorten_but_not_extend_grace_period(sandbox: Sandbox, given: tuple[str, str]) -> None:
-    worker = sandbox.worker()
+def test_draining_a_worker_twice_uses_the_shorter_grace_period(sandbox: Sandbox, given: tuple[str, str]) -> None:
+    worker = sandbox.worker(lease="10m", grace="1h")
     job = tasks.wait_async.enqueue(sandbox.ledger)
     until(sandbox.lines)
     for grace in given:
         worker.drain(grace)
-    assert worker.wait(10)
+    assert worker.wait(WAIT_SECONDS)
     assert sandbox.row(job).releases == 1

@@ -178,10 +178,14 @@ def test_many_runs_create_no_reference_cycles(app: App, tmp_path: Path) -> None:
     async def tick(ctx: Context, n: int) -> int:
         return n + ctx.attempt
 
-    app.enqueue_many([tick.call(n) for n in range(500)])
+    def garbage_after(total: int) -> int:
+        app.enqueue_many([tick.call(n) for n in range(500)])
+        until(lambda: worker.status().jobs_completed == total, 60)
+        return gc.collect()
+
+    # A first import leaves garbage too, but only once. A cycle in each run would show in every round.
     with app.worker(slots=100, lock_dir=str(tmp_path / "locks")) as worker:
-        until(lambda: worker.status().jobs_completed == 500, 60)
-        assert gc.collect() < 100  # Allow for the worker's background activity.
+        assert min(garbage_after(total) for total in (500, 1000, 1500, 2000)) < 100
 
 
 @pytest.mark.usefixtures("uncollected")

@@ -10,7 +10,8 @@ from relet.clock import SECOND
 from relet.work.runs.pace import Pace
 
 STYLES = ["thread", "loop"]
-SOON_S = 5.0
+LONG_SLEEP_US = 3_600 * SECOND
+"""Longer than the time limit of a test, so a sleep that is not interrupted fails the test."""
 
 
 def rest(pace: Pace, style: str) -> float:
@@ -25,32 +26,34 @@ def rest(pace: Pace, style: str) -> float:
 
 @pytest.mark.parametrize("style", STYLES)
 def test_always_running_task_sleeps_for_the_configured_time_between_iterations(style: str) -> None:
-    assert 0.03 <= rest(Pace(SECOND // 30), style) < SOON_S
+    assert rest(Pace(SECOND // 30), style) >= 0.03
 
 
 @pytest.mark.parametrize("style", STYLES)
-def test_pause_between_iterations_is_always_skipped_once_it_has_been_woken(style: str) -> None:
-    pace = Pace(3_600 * SECOND)
+def test_looping_task_no_longer_sleeps_once_it_has_been_woken_to_stop(style: str) -> None:
+    pace = Pace(LONG_SLEEP_US)
     pace.wake()
-    assert rest(pace, style) < SOON_S
-    assert rest(pace, style) < SOON_S
+    rest(pace, style)
+    rest(pace, style)
 
 
 @pytest.mark.parametrize("style", STYLES)
 def test_calling_wake_from_another_thread_interrupts_a_sleep_in_progress(style: str) -> None:
-    pace = Pace(3_600 * SECOND)
-    waker = threading.Timer(0.02, pace.wake)
+    pace = Pace(LONG_SLEEP_US)
+    sent = threading.Event()
+    waker = threading.Timer(0.02, lambda: (sent.set(), pace.wake()))
     waker.start()
-    assert rest(pace, style) < SOON_S
+    rest(pace, style)
+    assert sent.is_set()
     waker.join()
 
 
 @pytest.mark.parametrize("style", STYLES)
-def test_zero_length_sleep_returns_promptly(style: str) -> None:
-    assert rest(Pace(0), style) < SOON_S
+def test_sleep_of_zero_seconds_returns_immediately(style: str) -> None:
+    rest(Pace(0), style)
 
 
-def test_waking_the_pause_between_iterations_is_harmless_after_the_event_loop_has_closed() -> None:
+def test_wake_call_is_harmless_after_the_event_loop_has_closed() -> None:
     pace = Pace(0)
     rest(pace, "loop")
     pace.wake()

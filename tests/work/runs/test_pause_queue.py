@@ -16,6 +16,7 @@ from tests.work.conftest import Sandbox
 def test_task_pauses_its_own_queue(any_sandbox: Sandbox, how: str) -> None:
     run = {"loop": tasks.hold_off, "thread": tasks.hold_off_plainly, "process": tasks.hold_off_apart}[how]
     any_sandbox.worker(slots=1)
+    before = datetime.now(UTC)
     first = run.options(queue="api").enqueue("3600")
     second = run.options(queue="api").enqueue("1")
     first.result("45s")
@@ -23,7 +24,7 @@ def test_task_pauses_its_own_queue(any_sandbox: Sandbox, how: str) -> None:
     stats = tasks.app.queues["api"].status()
 
     assert stats.paused_until is not None
-    assert timedelta(minutes=59) < stats.paused_until - datetime.now(UTC) <= timedelta(hours=1)
+    assert before <= stats.paused_until - timedelta(hours=1) <= datetime.now(UTC)
     assert (stats.paused_by or "").startswith(run.name)
     assert stats.pause_reason == "too many requests"
     assert second.state == "ready"

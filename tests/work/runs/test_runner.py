@@ -120,7 +120,7 @@ def test_cancelled_job_gets_the_requested_grace_period() -> None:
     assert (rig.runs(long), rig.runner.abandoned) == (False, 3)
 
 
-def test_job_keeps_the_first_reason_for_stopping_it_unless_the_worker_then_loses_its_lease() -> None:
+def test_cancelling_a_running_job_twice_keeps_the_first_reason() -> None:
     rig = RunnerRig()
     run, other = rig.begin(1), rig.begin(2)
     rig.runner.cancel(run.claim.job_id, "first", 10 * SECOND)
@@ -146,7 +146,7 @@ def test_repeated_cancel_does_not_extend_grace_period() -> None:
     assert not rig.runs(run)
 
 
-def test_losing_a_lease_stops_the_jobs_started_under_it_but_not_jobs_started_under_the_next_lease() -> None:
+def test_losing_an_old_lease_does_not_stop_jobs_under_the_new_lease() -> None:
     rig = RunnerRig()
     old = rig.begin(1)
     assert rig.runner.fence(SESSION, "it lapsed") is True
@@ -182,7 +182,7 @@ def test_claimed_job_does_not_start_if_its_cancellation_was_already_requested(
     assert (rig.runner.prepare(second), second.begun) == (None, True)
 
 
-def test_stopping_the_jobs_with_a_given_flag_leaves_other_jobs_running() -> None:
+def test_worker_can_stop_a_subset_of_its_jobs_and_leave_the_others_running() -> None:
     rig = RunnerRig()
     marked, other = rig.begin(1, flags=6), rig.begin(2, flags=1)
     rig.runner.stop_all(RunStop(Ended.RELEASE, "go"), SECOND, flags=2)
@@ -208,3 +208,29 @@ def test_backoff_after_crash_depends_on_crash_count_not_attempts() -> None:
     claims = [replace(claim(1), counters=Counters(attempt=4, crashes=crashes)) for crashes in range(3)]
     waits = [settle(one, Outcome(Ended.CRASH), policy, Random(0)).delay_us for one in claims]
     assert waits == [SECOND, 2 * SECOND, 3 * SECOND]
+
+
+def test_callback_for_a_lost_lease_runs_even_if_it_is_registered_late() -> None:
+    rig = RunnerRig()
+    run, other = rig.begin(1), rig.begin(2)
+    called: list[str] = []
+    run.on_lost(lambda: called.append("first"))
+    run.on_lost(lambda: called.append("second"))
+    other.on_lost(lambda: called.append("other"))
+    rig.runner.lose([(claim(9).job_id, 1), run.key])
+    run.on_lost(lambda: called.append("late"))
+    assert called == ["first", "second", "late"]
+
+
+def test_new_lease_does_not_cover_jobs_claimed_under_the_old_one() -> None:
+    rig = RunnerRig()
+    old = rig.begin(1)
+    rig.runner.open(NEXT)
+    rig.runner.lease_deadline = lambda: rig.clock.steady() + 9 * SECOND
+    assert (old.lease_left_us(), rig.begin(2, session=NEXT).lease_left_us()) == (0, 9 * SECOND)
+
+
+def test_crash_limit_of_a_job_overrides_the_limit_of_its_task() -> None:
+    rig = RunnerRig()
+    runs = rig.begin(1, max_crashes=1), rig.begin(2)
+    assert [run.settle(Outcome(Ended.CRASH), Random(0)).to == "dead" for run in runs] == [True, False]

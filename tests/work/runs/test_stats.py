@@ -19,7 +19,7 @@ from relet.store.port.isolation import Isolation
 from relet.store.port.metrics import PendingStats
 from relet.store.port.values import SessionInfo
 from relet.work.runs.stats import WorkerRunStats
-from tests.support.waiting import until
+from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
 from tests.work.conftest import Sandbox
 from tests.work.factories import claim
@@ -58,7 +58,7 @@ def test_job_is_not_counted_in_the_statistics_when_the_store_rejects_its_result(
     assert not stats.unwritten()
 
 
-def test_job_is_counted_once_when_its_result_is_resent_because_the_stores_reply_was_lost() -> None:
+def test_job_is_counted_once_when_its_result_is_sent_twice() -> None:
     stats = WorkerRunStats()
     stats.settled([ended(1)], [SettleAnswer.REPLAYED])
     assert counters(stats).processed == 1
@@ -72,7 +72,7 @@ def test_job_that_never_started_records_no_duration_in_the_statistics() -> None:
     assert (found.run.count, found.wait.count) == (0, 0)
 
 
-def test_no_queue_wait_time_is_recorded_for_a_job_if_it_is_unknown_when_it_became_ready() -> None:
+def test_unknown_queue_wait_time_is_left_out_of_the_statistics() -> None:
     stats = WorkerRunStats()
     stats.settled([ended(1, waited_us=-1)], [SettleAnswer.ACCEPTED])
     assert (counters(stats).run.count, counters(stats).wait.count) == (1, 0)
@@ -127,7 +127,8 @@ def test_totals_count_successes_and_failures_separately() -> None:
 
 
 @pytest.mark.parametrize("how", [Ended.REJECT, Ended.RETRY_LATER])
-def test_reject_and_retry_later_count_as_errors_but_not_as_unexpected_errors(how: Ended) -> None:
+def test_deliberate_failures_are_not_counted_as_unexpected_errors(how: Ended) -> None:
+    """Reject and RetryLater still count as errors."""
     stats = WorkerRunStats()
     stats.settled([ended(1, how), ended(2, Ended.FAILURE)], [SettleAnswer.ACCEPTED] * 2)
     assert (counters(stats).errors, counters(stats).unexpected_errors) == (2, 1)
@@ -197,7 +198,7 @@ def test_worker_writes_run_statistics_to_store(any_sandbox: Sandbox) -> None:
     for job in (*jobs, bad):
         any_sandbox.ended(job)
     worker.drain()
-    assert worker.wait(10)
+    assert worker.wait(WAIT_SECONDS)
     found = {row.task: row.figure for row in any_sandbox.store.insights.run_stats_totals()}
     assert found[tasks.add.name].of(RunResult.SUCCEEDED) == 5
     assert found[tasks.add.name].run.count == found[tasks.add.name].wait.count == 5
@@ -219,7 +220,7 @@ def test_job_that_commits_its_own_transaction_is_counted_in_the_statistics(sandb
     effects(sandbox)
     worker = sandbox.worker()
     sandbox.ended(tasks.effect.enqueue(1))
-    until(lambda: sandbox.store.insights.run_stats_totals() != [], 5)
+    until(lambda: sandbox.store.insights.run_stats_totals() != [])
     (row,) = sandbox.store.insights.run_stats_totals()
     assert row.figure.of(RunResult.SUCCEEDED) == 1
     assert worker.healthy

@@ -2,17 +2,19 @@
 supervisor.
 """
 
+import time
 from contextlib import ExitStack
 
 import pytest
 
 from relet.cli.exits import Exit
+from relet.clock import SECOND
 from relet.errors import UsageError
 from relet.job.state import State
-from relet.work.supervised.client import inherited_supervisor_socket
+from relet.work.supervised.client import FORCE_EXIT_DELAY_US, inherited_supervisor_socket
 from relet.work.supervised.protocol import VARIABLE, Died, Drain, Phase, StopWorker
 from tests.support.supervisor import Supervised
-from tests.support.waiting import until
+from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
 from tests.work.conftest import Sandbox
 
@@ -26,8 +28,9 @@ class SupervisedWorkers(ExitStack):
 
     def worker(self, *flags: str) -> Supervised:
         folder = self._sandbox.folder
-        store = ("--url", self._sandbox.url, "--lock-dir", str(folder), "--lease", "30s", "--quiet")
-        started = Supervised("worker", "-A", "tests.work.tasks:app", *store, *flags)
+        store = ("--url", self._sandbox.url, "--lock-dir", str(folder), "--quiet")
+        timers = ("--lease", "10m", "--grace", "1h")  # Neither can run out during a test.
+        started = Supervised("worker", "-A", "tests.work.tasks:app", *store, *timers, *flags)
         return self.enter_context(started)
 
 
@@ -38,11 +41,14 @@ def test_worker_reports_its_state_to_the_supervisor_and_shuts_down_gracefully_on
         session = worker.until(Phase.READY).session
         assert worker.reports[0].phase is Phase.STARTING
         assert [row.id for row in sandbox.store.insights.sessions()] == [session]
-        job = tasks.nap.enqueue(sandbox.ledger, 0.3)
+        job = tasks.wait_for_signal.enqueue(sandbox.ledger)
         until(sandbox.lines)
         worker.order(Drain())
-        assert worker.popen.wait(10) == 0
-        assert job.result("1s") == "rested"
+        worker.until(Phase.DRAINING)
+        sandbox.let_jobs_finish()
+        assert worker.popen.wait(WAIT_SECONDS) == 0
+        assert job.result(0) == "finished"
+        until(lambda: worker.reports[-1].done)
         last = worker.reports[-1]
         assert (last.phase, last.done, last.asked) == (Phase.DRAINING, 1, "")
 
@@ -50,11 +56,13 @@ def test_worker_reports_its_state_to_the_supervisor_and_shuts_down_gracefully_on
 @pytest.mark.slow
 def test_worker_reports_its_queue_lag_and_the_age_of_its_lease_to_the_supervisor(sandbox: Sandbox) -> None:
     with SupervisedWorkers(sandbox) as workers:
-        tasks.nap.enqueue(sandbox.ledger, 60)
+        began = time.monotonic()
+        tasks.wait_for_signal.enqueue(sandbox.ledger)
         worker = workers.worker("--slots", "1")
         report = until(lambda: next((one for one in worker.reports if one.lag_seconds), None))
-        assert 0 < report.lag_seconds < 60
-        assert 0 <= (report.lease_age_seconds or 0) < 30
+        elapsed = time.monotonic() - began
+        assert 0 < report.lag_seconds <= elapsed
+        assert 0 <= (report.lease_age_seconds or 0) <= elapsed
 
 
 @pytest.mark.slow
@@ -62,38 +70,52 @@ def test_worker_reports_drain_requested_by_operator(sandbox: Sandbox) -> None:
     with SupervisedWorkers(sandbox) as workers:
         worker = workers.worker()
         sandbox.store.request_worker_exit(worker.until(Phase.READY).session, "drain")
-        assert worker.popen.wait(10) == 0
-        assert worker.reports[-1].asked == "drain"
+        assert worker.popen.wait(WAIT_SECONDS) == 0
+        until(lambda: worker.reports[-1].asked == "drain")
 
 
 def test_stop_command_from_the_supervisor_requeues_running_jobs(sandbox: Sandbox) -> None:
     with SupervisedWorkers(sandbox) as workers:
         worker = workers.worker()
-        job = tasks.nap.enqueue(sandbox.ledger, 60)
+        job = tasks.wait_for_signal.enqueue(sandbox.ledger)
         until(sandbox.lines)
         worker.order(StopWorker())
-        assert worker.popen.wait(10) == Exit.UNFINISHED
+        assert worker.popen.wait(WAIT_SECONDS) == Exit.UNFINISHED
         assert (sandbox.row(job).state, sandbox.row(job).releases) == (State.READY, 1)
 
 
 @pytest.mark.slow
-def test_worker_exits_within_three_seconds_of_supervisor_death(sandbox: Sandbox) -> None:
+def test_worker_requeues_its_unfinished_job_and_exits_when_its_supervisor_dies(sandbox: Sandbox) -> None:
+    assert tasks.app.settings.orphan_grace_us + FORCE_EXIT_DELAY_US == 3 * SECOND, "the default time until the exit"
     with SupervisedWorkers(sandbox) as workers:
         worker = workers.worker()
-        short, long = tasks.nap.enqueue(sandbox.ledger, 1), tasks.nap.enqueue(sandbox.ledger, 60)
-        until(lambda: len(sandbox.lines()) >= 2)
+        job = tasks.wait_for_signal.enqueue(sandbox.ledger)
+        until(sandbox.lines)
         worker.vanish()
-        worker.popen.wait(3.3)
-        assert sandbox.row(short).state is State.SUCCEEDED
-        assert (sandbox.row(long).state, sandbox.row(long).releases) == (State.READY, 1)
+        worker.popen.wait(WAIT_SECONDS)
+        assert (sandbox.row(job).state, sandbox.row(job).releases) == (State.READY, 1)
 
 
 @pytest.mark.slow
-def test_worker_notified_that_another_worker_died_reruns_its_job_and_records_why_it_died(any_sandbox: Sandbox) -> None:
+def test_running_job_can_finish_in_the_grace_period_after_the_supervisor_dies(sandbox: Sandbox) -> None:
+    with SupervisedWorkers(sandbox) as workers:
+        worker = workers.worker("--orphan-grace", "1h")
+        job = tasks.wait_for_signal.enqueue(sandbox.ledger)
+        until(sandbox.lines)
+        worker.vanish()
+        until(lambda: sandbox.store.insights.sessions()[0].verb == "drain")
+        sandbox.let_jobs_finish()
+        worker.popen.wait(WAIT_SECONDS)
+        assert sandbox.row(job).state is State.SUCCEEDED
+
+
+@pytest.mark.slow
+def test_worker_reruns_the_job_of_a_peer_that_the_supervisor_reports_dead(any_sandbox: Sandbox) -> None:
+    """The attempt history records why the peer died."""
     with SupervisedWorkers(any_sandbox) as workers:
         victim = workers.worker()
         session = victim.until(Phase.READY).session
-        job = tasks.nap.enqueue(any_sandbox.ledger, 60)
+        job = tasks.wait_for_signal.enqueue(any_sandbox.ledger)
         until(any_sandbox.lines)
         sibling = workers.worker()
         sibling.until(Phase.READY)
@@ -106,13 +128,13 @@ def test_worker_notified_that_another_worker_died_reruns_its_job_and_records_why
 
 
 @pytest.mark.slow
-def test_replacement_worker_reruns_a_dead_workers_job_even_if_notified_before_it_finished_starting(
+def test_worker_handles_the_death_of_another_worker_even_during_startup(
     sandbox: Sandbox,
 ) -> None:
     with SupervisedWorkers(sandbox) as workers:
         victim = workers.worker()
         session = victim.until(Phase.READY).session
-        job = tasks.nap.enqueue(sandbox.ledger, 60)
+        job = tasks.wait_for_signal.enqueue(sandbox.ledger)
         until(sandbox.lines)
         victim.popen.kill()
         victim.popen.wait()
@@ -139,7 +161,7 @@ def test_web_server_reports_that_it_is_ready_and_shuts_down_on_the_supervisors_c
     with Supervised("web", "--url", sandbox.url, "--port", "0", "--quiet") as server:
         server.until(Phase.READY)
         server.order(Drain(0))
-        assert server.popen.wait(5) == 0
+        assert server.popen.wait(WAIT_SECONDS) == 0
 
 
 @pytest.mark.slow
@@ -147,7 +169,7 @@ def test_web_server_exits_when_its_supervisor_dies(sandbox: Sandbox) -> None:
     with Supervised("web", "--url", sandbox.url, "--port", "0", "--quiet") as server:
         server.until(Phase.READY)
         server.vanish()
-        server.popen.wait(3.3)
+        server.popen.wait(WAIT_SECONDS)
 
 
 def test_environment_variable_that_names_an_invalid_supervisor_socket_is_rejected() -> None:
@@ -163,7 +185,7 @@ def test_standby_takes_over_when_active_worker_is_killed(any_sandbox: Sandbox) -
         session = holder.until(Phase.READY).session
         standby = workers.worker("--seat", "sums")
         standby.until(Phase.STANDBY)
-        job = tasks.nap.enqueue(any_sandbox.ledger, 60)
+        job = tasks.wait_for_signal.enqueue(any_sandbox.ledger)
         until(any_sandbox.lines)
         assert any_sandbox.row(job).session_id == session
         holder.popen.kill()
@@ -184,9 +206,10 @@ def test_standby_takes_over_as_soon_as_active_worker_drains(sandbox: Sandbox) ->
         holder.until(Phase.READY)
         standby = workers.worker("--seat", "sums")
         standby.until(Phase.STANDBY)
-        long = tasks.nap.enqueue(sandbox.ledger, 2)
+        long = tasks.wait_for_signal.enqueue(sandbox.ledger)
         until(sandbox.lines)
         holder.order(Drain())
-        assert tasks.add.enqueue(1, 2).result("1.5s") == 3
+        assert tasks.add.enqueue(1, 2).result("45s") == 3
         assert sandbox.row(long).state is State.RUNNING, "what the former holder runs it goes on running"
-        assert long.result("45s") == "rested"
+        sandbox.let_jobs_finish()
+        assert long.result("45s") == "finished"

@@ -15,7 +15,7 @@ from tests.work.supervised.test_protocol import SupervisedWorkers
 LEASE = ("--lease", "3s", "--heartbeat", "1s")
 
 
-def test_helper_process_renews_the_lease_of_an_unresponsive_worker_only_up_to_a_time_limit() -> None:
+def test_helper_process_eventually_stops_renewing_the_lease_of_a_frozen_worker() -> None:
     terms = LeaseProcessConfig("", 90 * SECOND, 30 * SECOND, 100 * SECOND)
     assert terms.due_at(0, -(2**62)) == 45 * SECOND
     assert terms.due_at(0, 45 * SECOND) == 90 * SECOND
@@ -38,7 +38,7 @@ def test_worker_keeps_its_lease_while_native_code_holds_the_gil(any_sandbox: San
 def test_worker_loses_its_job_when_the_gil_is_held_for_longer_than_the_configured_limit(sandbox: Sandbox) -> None:
     with SupervisedWorkers(sandbox) as workers:
         workers.worker(*LEASE, "--hold-lease", "3s").until(Phase.READY)
-        job = tasks.seize.enqueue(sandbox.ledger, 12)
+        job = tasks.seize.enqueue(sandbox.ledger, 300)
         until(sandbox.lines)
         second = workers.worker(*LEASE)
         assert job.result("45s") == second.popen.pid

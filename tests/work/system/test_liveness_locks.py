@@ -109,7 +109,7 @@ def test_lock_directory_owned_by_another_user_is_rejected(tmp_path: Path) -> Non
     if os.getuid() != 0:
         pytest.skip("only root can give a directory away")
     os.chown(tmp_path, 12345, 12345)
-    with pytest.raises(SettingsError, match="not a directory of this user"):
+    with pytest.raises(SettingsError, match="not a directory that the current user owns"):
         LivenessLocks(str(tmp_path), "boot")
 
 

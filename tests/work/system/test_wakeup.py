@@ -1,4 +1,4 @@
-"""Test waking a waiting thread."""
+"""Test waking a waiting thread. A missed wake-up blocks until the time limit of the test."""
 
 import threading
 import time
@@ -14,19 +14,19 @@ def wake(request: pytest.FixtureRequest) -> Wake:
 
 
 def test_wakeup_from_another_thread_ends_the_wait(wake: Wake) -> None:
-    threading.Timer(0.05, wake.set).start()
-    began = time.monotonic()
-    wake.wait(10_000_000)
-    assert 0.03 < time.monotonic() - began < 5
+    sent = threading.Event()
+    waker = threading.Timer(0.05, lambda: (sent.set(), wake.set()))
+    waker.start()
+    wake.wait(None)
+    assert sent.is_set()
+    waker.join()
     wake.close()
 
 
 def test_wait_returns_immediately_if_the_wakeup_was_sent_before_it_began(wake: Wake) -> None:
     for _ in range(3):
         wake.set()
-    began = time.monotonic()
-    wake.wait(10_000_000)
-    assert time.monotonic() - began < 5
+    wake.wait(None)
     began = time.monotonic()
     wake.wait(50_000)
     assert time.monotonic() - began >= 0.045, "several wakes are one"
@@ -36,7 +36,7 @@ def test_wait_returns_immediately_if_the_wakeup_was_sent_before_it_began(wake: W
 def test_wait_also_ends_when_an_additional_watched_file_descriptor_becomes_readable(wake: Wake) -> None:
     other = Wake()
     other.set()
-    wake.wait(10_000_000, (other.fileno(),))
+    wake.wait(None, (other.fileno(),))
     wake.close()
     other.close()
 

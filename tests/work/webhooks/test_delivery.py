@@ -3,19 +3,25 @@
 import asyncio
 import base64
 import hmac
+import json
+import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
+from uuid import UUID
 
 import pytest
+from starlette.testclient import TestClient
 
 from relet import App, Cancel, RetryLater
 from relet.clock import HOUR, MINUTE, SECOND
 from relet.job.webhook import webhook_of
 from relet.runtime.events import silent
 from relet.settings import Settings
+from relet.web.site import make_site
 from relet.work.webhooks.delivery import Deliveries, DeliveryFailed
 from tests.store.beds import Bed
 from tests.store.conftest import *  # noqa: F403  the `bed` fixture
+from tests.store.helpers import Worker
 from tests.support.receiver import Receiver, status
 
 pytestmark = pytest.mark.parametrize("engine", ["file", "postgres"])
@@ -78,14 +84,14 @@ def test_messages_are_signed_with_both_the_old_and_the_new_secret_until_the_rota
     assert sender.signing_secrets(enqueued_during_rotation) == [NEWER]
 
 
-def test_rotating_the_secret_again_does_not_extend_the_lifetime_of_the_original_secret(bed: Bed, sender: Sender):
+def test_second_rotation_does_not_extend_the_life_of_the_oldest_webhook_secret(bed: Bed, sender: Sender):
     sender.store.rotate_webhook("w", NEWER, MINUTE, "ann")
     sender.store.rotate_webhook("w", NEWEST, HOUR, "ann")
     bed.advance(MINUTE)
     assert sender.signing_secrets() == [NEWEST, NEWER]
 
 
-def test_rotating_the_secret_again_can_shorten_the_lifetime_of_the_original_secret(bed: Bed, sender: Sender):
+def test_second_secret_rotation_can_make_the_oldest_secret_expire_sooner(bed: Bed, sender: Sender):
     sender.store.rotate_webhook("w", NEWER, HOUR, "ann")
     sender.store.rotate_webhook("w", NEWEST, MINUTE, "ann")
     bed.advance(MINUTE)
@@ -108,7 +114,7 @@ def test_webhook_message_is_not_sent_if_the_webhook_was_disabled_or_deleted_mean
     assert sender.receiver.connections == 0
 
 
-def test_message_goes_to_the_url_that_the_webhook_has_when_it_is_sent(sender: Sender):
+def test_queued_message_is_sent_to_the_current_url_of_its_webhook(sender: Sender):
     delivery_id = sender.enqueue()
     sender.store.put_webhook(webhook_of("w", f"{sender.receiver.url}/moved", ("job.dead",)), NEWEST, "ann")
     assert sender.signing_secrets(delivery_id) == [ORIGINAL]
@@ -153,8 +159,61 @@ def test_successful_delivery_resets_the_timer_that_disables_a_failing_webhook(be
     assert sender.is_active_after_failure()
 
 
-def test_failing_webhook_is_never_disabled_when_the_failure_time_limit_is_set_to_zero(bed: Bed, stack: ExitStack):
+def test_automatic_disabling_of_failing_webhooks_can_be_turned_off(bed: Bed, stack: ExitStack):
     sender = Sender(bed, stack, webhook_patience="0s")
     assert sender.is_active_after_failure()
     bed.advance(1000 * HOUR)
     assert sender.is_active_after_failure()
+
+
+def test_delivery_is_cancelled_if_its_message_no_longer_exists(sender: Sender):
+    with pytest.raises(Cancel, match="deleted"):
+        sender.send(sender.app.ids.job())
+    assert sender.receiver.connections == 0
+
+
+def test_webhook_message_about_a_deleted_job_contains_the_job_id_as_a_uuid_string(sender: Sender):
+    job = sender.app.enqueue_by_name("t", {})
+    worker = Worker(sender.store)
+    worker.bury(worker.take())
+    sender.store.create_deliveries(sender.app.ids.jobs, 10)
+    (delivery,) = sender.store.insights.deliveries()
+    sender.app.dead.delete(job.id)
+    assert sender.store.insights.job(job.id.bytes) is None
+    sender.send(delivery.id)
+    body = json.loads(sender.receiver.received[0].body)
+    assert (body["type"], body["data"]["id"]) == ("job.dead", str(job.id))
+
+
+def test_http_410_from_the_callback_url_of_a_job_cancels_only_that_delivery(sender: Sender):
+    """No webhook is disabled."""
+    sender.app.task(name="t")(lambda: None).options(notify=sender.receiver.url).enqueue()
+    worker = Worker(sender.store)
+    worker.end(worker.take())
+    sender.store.create_deliveries(sender.app.ids.jobs, 10)
+    (delivery,) = sender.store.insights.deliveries()
+    sender.receiver.reply = status(410)
+    with pytest.raises(Cancel, match="410"):
+        sender.send(delivery.id)
+    assert sender.store.insights.webhook("w").active
+
+
+def test_manually_disabled_webhook_keeps_its_disable_reason_after_an_http_410_reply(sender: Sender):
+    def disable_and_reply(connection: socket.socket, before: int) -> None:
+        with sender.app.shared.use() as store:
+            store.disable_webhook("w", "ann", "moved")
+        status(410)(connection, before)
+
+    sender.receiver.reply = disable_and_reply
+    with pytest.raises(Cancel, match="410"):
+        sender.send()
+    assert sender.store.insights.webhook("w").disable_reason == "moved"
+
+
+def test_pages_of_deliveries_list_each_message_once_with_the_newest_first(sender: Sender):
+    sent = [sender.enqueue() for _ in range(3)]
+    with TestClient(make_site(sender.app, open_to_all=True).asgi) as site:
+        first = site.get("/api/v1/deliveries", params={"limit": 2}).json()
+        second = site.get("/api/v1/deliveries", params={"limit": 2, "before": first["next"]}).json()
+    assert [UUID(one["id"]).bytes for one in first["deliveries"] + second["deliveries"]] == sent[::-1]
+    assert second["next"] is None

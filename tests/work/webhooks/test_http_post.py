@@ -3,7 +3,6 @@
 import asyncio
 import gzip
 import socket
-import time
 from typing import Any
 
 import pytest
@@ -42,11 +41,9 @@ TOO_SLOW: dict[str, Reply] = {
 @pytest.mark.parametrize("how", TOO_SLOW)
 def test_silent_or_slow_receiver_times_out(how: str) -> None:
     with Receiver(TOO_SLOW[how]) as receiver:
-        began = time.monotonic()
         answer = send(receiver.url, timeout_us=SECOND // 2)
-        assert time.monotonic() - began < 5
     assert answer.status is None
-    assert answer.error
+    assert answer.error == "no answer within 0.5 s"
 
 
 @pytest.mark.slow
@@ -181,3 +178,10 @@ def test_https_url_fails_if_server_has_no_tls() -> None:
         answer = send(receiver.url.replace("http:", "https:"), timeout_us=3 * SECOND)
     assert answer.status is None
     assert receiver.received == []
+
+
+@pytest.mark.parametrize("rest", [b"content-length: 100\r\n\r\nok", b"transfer-encoding: chunked\r\n\r\n2\r\nok\r\n"])
+def test_accepted_message_counts_as_delivered_although_the_response_breaks_off(rest: bytes) -> None:
+    with Receiver(lambda connection, _: connection.sendall(HEAD + rest)) as receiver:
+        answer = send(receiver.url)
+    assert (answer.status, answer.text, answer.error) == (200, "ok", "")

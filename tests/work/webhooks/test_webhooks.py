@@ -160,11 +160,11 @@ def test_webhook_receiver_that_hangs_does_not_keep_the_worker_from_running_other
 ) -> None:
     receiver.reply = silent
     listen(sandbox, receiver, "job.succeeded")
-    sandbox.worker(**ALLOW_LOOPBACK, slots=1, webhook_slots=1, webhook_timeout="3s")
+    sandbox.worker(**ALLOW_LOOPBACK, slots=1, webhook_slots=1, webhook_timeout="5m")
     for _ in range(5):
         tasks.add.enqueue(1, 2)
     until(lambda: receiver.received)
-    assert tasks.add.enqueue(1, 2).result("2s") == 3
+    assert tasks.add.enqueue(1, 2).result("45s") == 3
 
 
 @pytest.mark.slow
@@ -175,7 +175,7 @@ def test_no_event_is_lost_when_workers_are_killed(any_sandbox: Sandbox, receiver
     for _ in range(3):
         worker = Process(any_sandbox, "1s", 4)
         seen = len(receiver.received)
-        until(lambda: len(receiver.received) > min(seen + 3, len(jobs) - 1), 30)  # noqa: B023
+        until(lambda: len(receiver.received) > min(seen + 3, len(jobs) - 1))  # noqa: B023
         os.kill(worker.pid, signal.SIGKILL)
         worker.popen.wait()
     last = Process(any_sandbox, "1s", 4)

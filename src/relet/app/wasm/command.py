@@ -108,11 +108,12 @@ class ModuleCommand:
 
     def _decode_result(self, stdout: bytearray) -> Any:
         try:
-            return self._codec.decode_result(stdout.decode("utf-8-sig").strip() or "null")
+            return self._codec.decode_result(stdout.decode("utf-8-sig").strip() or "null", is_new=True)
         except (PayloadError, UnicodeDecodeError) as error:
-            problem = str(error).removesuffix(STORED_UNCHANGED).rstrip(". ")
+            decode_error = str(error).removesuffix(STORED_UNCHANGED).rstrip(". ")
             raise self.defect_error(
-                f"{self._name} must write one JSON value to stdout, and logs to stderr. {problem}."
+                f"The output of the WebAssembly module is not a valid result. {self._name} must write one JSON value "
+                f"to stdout, and send its logs to stderr. {decode_error}."
             ) from None
 
     def _snooze(self, stdout: bytearray, log: _StderrLog) -> Exception:

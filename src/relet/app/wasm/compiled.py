@@ -77,7 +77,7 @@ class CompiledModule:
         self.path = path
         self._lock = ProcessLock()
         self._latest: tuple[object, _Cached] | None = None
-        """The inode, size and change time of the file when it was last read, and its machine code."""
+        """The most recent compilation, as (the source file's inode, size and change time; the machine code)."""
 
     def load(self, engine: wasmtime.Engine) -> Program:
         """Return the compiled module or component for this engine. Raises ModuleFailed."""
@@ -121,7 +121,10 @@ class CompiledModule:
     def _check_entry_point(self, program: Program) -> None:
         if isinstance(program, Component):
             if program.get_export_index(RUN_INTERFACE) is None:
-                raise ModuleFailed(f"{self.path} is a component that does not export wasi:cli/run 0.2. {BUILD_ADVICE}")
+                raise ModuleFailed(
+                    f"{self.path} cannot be run. This WebAssembly component does not export wasi:cli/run 0.2, the "
+                    f"entry point that Relet calls. {BUILD_ADVICE}"
+                )
         elif "_start" not in {export.name for export in program.exports}:
             raise ModuleFailed(f"{self.path} exports no _start function. {BUILD_ADVICE}")
 

@@ -34,16 +34,16 @@ _ALWAYS_READY = {
     "sockets/udp": ("udp-socket", "incoming-datagram-stream", "outgoing-datagram-stream"),
     "sockets/ip-name-lookup": ("resolve-address-stream",),
 }
-"""The WASI resources for which a WebAssembly component never has to wait, by interface.
+"""The WASI resource types that are always ready for I/O, keyed by the name of their WASI interface.
 
-Relet keeps streams in memory and denies all socket access, so polling these always reports them as ready.
+A WebAssembly component never has to wait for them, because Relet keeps streams in memory and denies all socket access.
 """
 
 
 class ComponentSandbox(Sandbox):
-    """One run of a component, which has no access to files, the network or environment variables."""
+    """One run of a WebAssembly component, which has no access to files, the network or environment variables."""
 
-    # Allow many instances, because compilers build one WebAssembly component from many modules that share one memory.
+    # One WebAssembly component consists of many modules that share one memory, so allow many module instances.
     max_instances = 1_000
 
     def __init__(
@@ -88,8 +88,7 @@ class ComponentSandbox(Sandbox):
             return function(*arguments)
         except Exception as error:  # noqa: BLE001  raised in the caller's thread
             self.abort(error)
-        # Raise WasmtimeError, because wasmtime's Python binding would pass any other exception through a global
-        # variable.
+        # Raise WasmtimeError, because wasmtime would keep any other exception in a global variable.
         raise wasmtime.WasmtimeError("the WebAssembly component was stopped, because its job was aborted")
 
     def _start(self, store: wasmtime.Store, linker: Any) -> int:
@@ -97,12 +96,18 @@ class ComponentSandbox(Sandbox):
         index = instance.get_export_index(store, "run", instance.get_export_index(store, RUN_INTERFACE))
         run = index and instance.get_func(store, index)
         if run is None:
-            raise ModuleFailed(f"{self.name} cannot start: its wasi:cli/run has no function named run.")
+            raise ModuleFailed(
+                f"The WebAssembly component {self.name} cannot start: its entry point, the interface wasi:cli/run, has "
+                "no function named run. Rebuild it as a WASI command."
+            )
         return 0 if run(store).tag == "ok" else 1
 
 
 class _Pollables:
-    """The WASI `pollable` objects that a running component can wait for. Each is a deadline on the monotonic clock."""
+    """The timers that a running WebAssembly component can wait for, which WASI calls `pollable` objects.
+
+    Each is stored as a deadline on the monotonic clock.
+    """
 
     def __init__(self, aborted: threading.Event) -> None:
         self._aborted = aborted
@@ -163,7 +168,8 @@ class _Pollables:
     def _poll(self, store: wasmtime.StoreContext, pollables: list[ResourceAny]) -> list[int]:
         if not 0 < len(pollables) <= MAX_POLLABLES:
             raise Trapped(
-                f"the WebAssembly component polled {len(pollables):,} pollables (timers and streams), an invalid number"
+                f"the WebAssembly component tried to wait for {len(pollables):,} timers and streams (pollables) at "
+                f"once, but the number must be from 1 to {MAX_POLLABLES:,}"
             )
         times = [self._time_of(store, pollable) for pollable in pollables]
         first = min(times)

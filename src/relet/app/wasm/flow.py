@@ -27,6 +27,7 @@ from relet.errors import JobCancelled, JobFailed, ModuleFailed, StepFailed
 from relet.job.codec import Codec
 from relet.job.moment import to_at
 from relet.job.payload import encode
+from relet.job.written_number import parse_finite_number
 from relet.runtime.clock import secret
 
 MAX_MESSAGE_BYTES = 32 * 2**20
@@ -79,14 +80,14 @@ class _Now(_Request, tag="now"):
 
 
 _FlowRequest = _Step | _Run | _RunAll | _Sleep | _SleepUntil | _WaitFor | _Now
-_DECODER = msgspec.json.Decoder(_FlowRequest)
+_DECODER = msgspec.json.Decoder(_FlowRequest, float_hook=parse_finite_number)
 
 
 class DurableCommand(ModuleCommand):
     """A WebAssembly module that implements a flow. It may call only the tasks in `tasks`."""
 
-    # If the WebAssembly module crashes, raise ModuleFailed and not Reject. Reject would roll back the flow's finished
-    # steps, and a bug in the module must not trigger actions such as refunds.
+    # Report a crash of the module as ModuleFailed rather than Reject.
+    # Reject would undo the flow's finished steps, so a mere bug could, for example, refund a payment.
     defect_error = ModuleFailed
 
     def __init__(self, path: Path, limits: Limits, codec: Codec, tasks: Mapping[str, AnyTask]) -> None:
@@ -112,9 +113,9 @@ class DurableCommand(ModuleCommand):
 
 
 def random_seed() -> dict[str, str]:
-    """Return a seed for the WebAssembly module's random numbers.
+    """Return a seed for the WebAssembly module's random numbers, as {"secret": seed}.
 
-    The dictionary key is "secret", because the dashboard and exports redact values with that name.
+    The seed is saved with the flow. Naming it "secret" makes the dashboard and exports redact it.
     """
     return {"secret": secret(32)}
 

@@ -85,8 +85,8 @@ class ProjectApp(App):
     def worker(self, **given: Any) -> Worker:
         self._refuse_async_tasks_under_gevent()
         worker = super().worker(**given)
-        # Repeat the system checks here. Django's own run of them can be skipped, and it does not see the flag --slots
-        # or the tasks from RELET["imports"].
+        # Repeat Django's system checks when a worker starts, because users can skip them.
+        # Also, Django runs them without knowing the worker's --slots value or the tasks from RELET["imports"].
         reported = set(self._reported)
         for message in self.check_worker(worker.settings.slots):
             if message.msg not in reported and not message.is_silenced():
@@ -98,8 +98,9 @@ class ProjectApp(App):
             return
         if name := next((name for name, task in self.tasks.items() if task.is_async), None):
             raise UsageError(
-                f"Under gevent, all tasks would share a thread with the event loop of the async task {name}, and "
-                "Django refuses queries in such a thread. Nothing was started. Run the worker without gevent."
+                f"The async task {name} cannot run under gevent. Its event loop would run in the one thread that all "
+                "tasks share, and Django refuses queries in a thread with a running event loop. Nothing was started. "
+                "Run the worker without gevent."
             )
 
     def _load_settings(self) -> Settings:
@@ -127,8 +128,7 @@ class ProjectApp(App):
         if harness is not None:
             self.when_enqueued = None
             harness.close()
-            # Also close the app's own connection. If the test's first action was a read, that connection was opened on
-            # the test database.
+            # Close the app's own connection too, because the test may have left it connected to the test database.
             self.shared.close()
 
     def follow(self, answers: Sequence[Enqueued]) -> None:

@@ -1,6 +1,6 @@
-"""Build the sentences that `relet why` prints about a flow (a multi-step job).
+"""Build the sentences that `relet why` prints about a flow (a durable workflow).
 
-They explain what the flow is waiting for, and whether its steps have been rolled back. This module does no I/O.
+They explain what the flow is waiting for, and whether its steps have been undone. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def waiting_for(row: StepRow) -> str:
 
 
 def explain_waits(job_id: UUID, rows: Sequence[StepRow]) -> Iterator[str]:
-    """Yield sentences that describe what a flow (a multi-step job) is waiting for.
+    """Yield sentences that describe what a flow is waiting for.
 
     The first few unfinished steps get one sentence each. One further sentence lists the unfinished child jobs.
     """
@@ -68,13 +68,13 @@ def find_step(rows: Sequence[StepRow], step: str, noun: str) -> StepRow:
     named = [row for row in rows if row.event == step]
     if len(named) == 1:
         return named[0]
-    problem = f"more than one {noun}" if named else f"no {noun}"
-    choice = f" Choose one of: {listed([row.label for row in named or rows])}." if rows else ""
-    raise NotFound(f"The flow has {problem} named {step!r}. Nothing was changed.{choice}")
+    no_step_or_several = f"more than one {noun}" if named else f"no {noun}"
+    valid_choices = f" Choose one of: {listed([row.label for row in named or rows])}." if rows else ""
+    raise NotFound(f"The flow has {no_step_or_several} named {step!r}. Nothing was changed.{valid_choices}")
 
 
 def steps_to_undo(rows: Sequence[StepRow]) -> list[StepRow]:
-    """Return the steps of a flow that a rollback must undo.
+    """Return the steps of a flow that its undo job must reverse.
 
     These are the steps that have an `undo` task, and that either succeeded or may have taken effect before they were
     interrupted.
@@ -87,9 +87,9 @@ def steps_to_undo(rows: Sequence[StepRow]) -> list[StepRow]:
 
 
 def explain_undo(job_id: UUID, undo_id: bytes, state: State, rows: Sequence[StepRow]) -> Iterator[str]:
-    """Yield a sentence that reports whether the steps of a failed or cancelled flow have been rolled back.
+    """Yield a sentence that reports whether the steps of a failed or cancelled flow have been undone.
 
-    The rollback runs as a separate job. `undo_id` and `state` are the id and the state of that job.
+    `undo_id` and `state` are the id and the state of the flow's undo job.
     """
     children = [row.label for row in rows if row.child_id and row.state is StepState.OPEN]
     if children and state is State.WAITING:

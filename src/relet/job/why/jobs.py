@@ -6,6 +6,7 @@ are microseconds since the Unix epoch. This module does no I/O.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from shlex import quote
 from uuid import UUID
@@ -61,7 +62,7 @@ class JobSituation(msgspec.Struct, frozen=True, kw_only=True):
     """The number of failed attempts."""
     suspicions: int = 0
     max_attempts: int | None = None
-    """The maximum number of attempts, if known. The store knows a limit set on this job, but not the task's default."""
+    """The job's maximum number of attempts, or None if it uses its task's default and that is not known here."""
     expires_at: int | None = None
     """The time by which the job must start. None if it has already started or never expires."""
     deadline_at: int | None = None
@@ -89,11 +90,11 @@ class JobSituation(msgspec.Struct, frozen=True, kw_only=True):
     Each belongs to the job's task, to its queue, or to a call that the job tried to make.
     """
     snoozed_by: str = ""
-    """If a circuit breaker or a customer's pause or throttle postponed the job, its name. Otherwise an empty string."""
+    """The name of the circuit breaker, customer pause or customer throttle that postponed the job, or ""."""
     ahead: int = 0
     """The number of ready jobs ahead of this one in its queue."""
     ahead_capped: bool = False
-    """Whether counting stopped at a maximum, so that `ahead` is only a lower bound."""
+    """Whether counting the jobs ahead of this one in its queue stopped at a maximum, so that there may be more."""
     share: Share | None = None
     """The job's tenant, and how many of that tenant's jobs are ahead of it. None if the queue has no tenants."""
     workers: tuple[LiveWorker, ...] = ()
@@ -170,6 +171,11 @@ _DEAD_REASON_TEXT: dict[str, str] = {
     DeadReason.POISON: "it crashed its worker process too often",
     DeadReason.DEADLINE: "its deadline passed",
 }
+_DEAD_DEPENDENCY = re.compile(r"skipped: its dependency (?P<id>[0-9a-f-]{36}) is dead")
+"""Matches the error of a job that was cancelled because its dependency failed.
+
+The error may be outdated, because a user may have retried the dependency since.
+"""
 
 
 def _explain_finished(job: JobSituation) -> str:
@@ -177,6 +183,12 @@ def _explain_finished(job: JobSituation) -> str:
     if job.state is State.SUCCEEDED:
         return f"It succeeded {when}. See its result: relet jobs show {job.id}"
     if job.state is State.CANCELLED:
+        if dependency := _DEAD_DEPENDENCY.fullmatch(job.error):
+            return (
+                f"It was cancelled {when}, because its dependency {dependency['id']} had failed. It stays cancelled "
+                "even if a retry of the dependency succeeds, so enqueue this job or its chain again. With "
+                f'on_dep_failure="hold", a job waits for such a retry. Check the dependency: relet why {dependency["id"]}'
+            )
         return f"It was cancelled {when}{in_parentheses(job.error)}. See its history: relet jobs show {job.id}"
     reason = _DEAD_REASON_TEXT.get(job.dead_reason, job.dead_reason or "it failed")
     dead = f"It went to the dead letters {when}: {reason}{_after_attempts(job.attempt)}{in_parentheses(job.error)}."

@@ -46,7 +46,7 @@ def check_problems(context: DoctorInput) -> Findings:
     """Yield the `relet doctor` checks that passed, and then every problem, the most serious first."""
     problems = find_problems(context.snapshot)
     troubled = {_check_of(one.kind) for problem in problems for one in (problem, *problem.effects)}
-    yield from (finding for finding in _confirmations(context.snapshot) if finding.check not in troubled)
+    yield from (finding for finding in _passing_findings(context.snapshot) if finding.check not in troubled)
     for problem in problems:
         info = describe_problem(problem)
         found = "; ".join((info.what, *info.effects))
@@ -57,7 +57,7 @@ def _check_of(kind: Kind) -> str:
     return next((check for check, kinds in _KINDS_BY_CHECK.items() if kind in kinds), kind.replace("_", " "))
 
 
-def _confirmations(snapshot: Snapshot) -> Findings:
+def _passing_findings(snapshot: Snapshot) -> Findings:
     """Yield the "all is well" result of each `relet doctor` check, such as "workers".
 
     The caller drops the results of the checks that have found a problem.

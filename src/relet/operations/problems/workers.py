@@ -19,12 +19,12 @@ from relet.records.workers import WorkerInfo
 from relet.runtime.clock import SECOND
 
 MAX_REMEDIES = 5
-"""When a problem's advice suggests commands for starting workers, it does so for at most this many queues."""
+"""The maximum number of queues for which a problem report suggests a command to start a worker."""
 
 RECOVERY_LEASES = 2
-"""How soon the jobs of a dead worker should be requeued by another worker, as a multiple of the lease duration.
+"""How long other workers may take to requeue a dead worker's jobs before that counts as overdue.
 
-The time counts from the moment at which the dead worker's lease expired.
+The value is a multiple of the lease duration, and is counted from when the lease expired.
 """
 
 
@@ -79,8 +79,10 @@ def _lapsed(workers: Sequence[WorkerInfo], now: int) -> Problem:
 
 def _died(workers: Sequence[WorkerInfo]) -> Problem:
     last = workers[-1]
-    who = f"worker {last.name}" if len(workers) == 1 else f"{len(workers)} workers on {last.host}"
-    what = f"{who} died: {last.end_cause}"
+    if len(workers) == 1:
+        what = f"worker {last.name} died: {last.end_cause}"
+    else:
+        what = f"{len(workers)} workers on {last.host} died, the last one because {last.end_cause}"
     advice = f"no job was lost; look for the cause in the logs on {last.host}"
     since_at = to_epoch_us(workers[0].renewed_at)
     return Problem(Kind.WORKER_LOST, last.host, "warning", what, advice, since_at, "/workers", (Kind.NO_WORKER,))
@@ -90,8 +92,7 @@ def hung_workers(snapshot: Snapshot) -> Problems:
     """Report workers that renew their lease but no longer poll for jobs."""
     for worker in snapshot.workers:
         polled_at = to_epoch_us(worker.turned_at) if worker.turned_at else snapshot.now
-        # A worker saves the time of its last poll only with a heartbeat. So measure up to the last heartbeat, and not
-        # up to now.
+        # A worker reports its last poll with each heartbeat, so polls after the last heartbeat are unknown.
         silent_us = to_epoch_us(worker.renewed_at) - polled_at
         if worker.state == "live" and silent_us > STALE_TURNS * worker.lease_seconds * SECOND:
             name = worker.name

@@ -27,10 +27,10 @@ from relet.store.sqlite.tx import SqliteTx
 T = TypeVar("T")
 
 NO_CLOCK = -1
-"""The placeholder that the SQL function `relet.lease_clock()` always returns in a cluster.
+"""A placeholder that the SQL function `relet.lease_clock()` returns in a cluster, instead of a time.
 
-Other stores use that clock to expire workers' leases, but the machines of a cluster share no monotonic clock.
-`leases.py` describes how leases expire there.
+Other stores use that function's time to tell whether a worker's lease has expired. The machines of a cluster share no
+monotonic clock, so they use another method, which `leases.py` describes.
 """
 LONG_TRANSACTION_HOLD_US = 10 * SECOND
 """The longest time for which a transaction opened by user code may block the writes of other nodes.
@@ -42,7 +42,7 @@ READ_CATCH_UP_US = 2 * SECOND
 
 
 class _Attempt:
-    """The progress of one attempt to run a write transaction and append its changes to the log."""
+    """The progress of one attempt to run a write transaction and replicate its changes to the other nodes."""
 
     def __init__(self, after: Position, began_at: int, common_format: int) -> None:
         self.common_format = common_format
@@ -50,7 +50,7 @@ class _Attempt:
         self.began_at = began_at
         self.data = b""
         self.answer: LoggedEntry | Queued | NoAnswer | None = None
-        """The result of the append request, or None if no request was sent."""
+        """The result of sending the transaction's changes to the replicated log, or None if they were not sent."""
 
 
 class _RollBack(Exception):
@@ -87,7 +87,10 @@ class ClusterDbConnection(SqliteDbConnection):
         self._recorder: ChangeRecorder
         self._depth = 0
         self._is_current = False
-        """True if this node's database is known to have every write that was acknowledged before the current call."""
+        """Whether this node's database is known to be up to date for the store method that is running.
+
+        Up to date means that it has every write that the cluster committed before the method was called.
+        """
         self._has_read = False
 
     def _attach_recorder(self, driver: Driver) -> Driver:
@@ -103,12 +106,13 @@ class ClusterDbConnection(SqliteDbConnection):
 
     # ── calls ─────────────────────────────────────────────────────────────────────────────────────────────────────
     def repeat(self, call: Callable[[], T]) -> T:
-        """Run `call`, and run it again if its write conflicts with a write by another node.
+        """Run `call`, and retry it if its write conflicts with a write by another node.
 
-        `call` may contain at most one write transaction. If it only reads and returns None ("not found"), this node's
-        data may have been out of date, so it runs once more after the node has caught up.
+        `call` may contain at most one write transaction. Raises Contended if the conflicts last longer than the write
+        lock timeout.
 
-        Raises Contended if the conflicts go on for longer than the write lock timeout.
+        A read that returns None ("not found") may have seen stale data. It is retried once, after this node has caught
+        up with the cluster.
         """
         deadline = self._real.steady() + WRITE_LOCK_TIMEOUT_US
         with self._call_scope():
@@ -135,10 +139,10 @@ class ClusterDbConnection(SqliteDbConnection):
                 self.writer.log.release_memory()
 
     def _catch_up_after_empty_read(self) -> bool:
-        """After a read found nothing, let this node catch up with the cluster. Return whether to repeat the read.
+        """Wait briefly for replication, in case a read found nothing only because this node is behind.
 
-        The wait is brief. If the node is stopped or refuses writes, for example without a majority, the empty result is
-        accepted.
+        Returns whether to repeat the read. It is not repeated if the node is already up to date. Nor is it repeated if
+        the node is stopped or refuses writes, for example because it has lost the quorum.
         """
         if self._is_current or not self._has_read or (state := self.writer.node.state()) is None or state.obstacle:
             return False
@@ -149,7 +153,7 @@ class ClusterDbConnection(SqliteDbConnection):
         return True
 
     def position(self) -> Position:
-        """Return the position of the last log entry that the replica has applied."""
+        """Return the position of the last entry of the cluster's replicated log that this node has applied."""
         with super().read():
             return self._recorder.replica.position()
 
@@ -164,16 +168,17 @@ class ClusterDbConnection(SqliteDbConnection):
         with suppress(StoreError, NoAnswer):
             try:
                 self.catch_up()
-            except StoreFull:  # A full log can still be read.
+            except StoreFull:
+                # A cluster that is out of space can still be read, so fail only if this node has missed log entries.
                 if self.writer.log.head() > self.position().number:
                     raise
             self._is_current = self._depth > 0
             return
         state = self.writer.node.state()
-        reason = "is not running" if state is None else state.obstacle or "is behind the other nodes"
+        node_problem = "is not running" if state is None else state.obstacle or "is behind the other nodes"
         raise StoreUnavailable(
-            f"Node {self.writer.node.number} {reason}. The requested item was not found in this node's copy of the "
-            "database, but that copy may be out of date. Try again later or on another node. See: relet cluster "
+            f"Node {self.writer.node.number} {node_problem}. The requested item was not found in this node's copy of "
+            "the database, but that copy may be out of date. Try again later or on another node. See: relet cluster "
             "health"
         )
 
@@ -194,17 +199,18 @@ class ClusterDbConnection(SqliteDbConnection):
 
     @contextmanager
     def write(self) -> Generator[SqliteTx]:
-        # The caller may have left a callback (`meanwhile`) to run before any wait. Run it now, because this write
-        # may block for seconds if etcd is unreachable.
+        # The write can block for seconds if etcd is unreachable.
+        # So first run any work that the worker has asked to have done while it waits for the database.
         self._run_pending_work()
         with self._call_scope(), super().write() if self.in_long_transaction else self._replicated_write() as tx:
             yield tx
 
     @contextmanager
     def long_transaction(self) -> Generator[SqliteTx]:
-        """Open a write transaction for user code, which Relet cannot run again after a conflict with another node.
+        """Open a write transaction for user code, and block the writes of the cluster's other nodes meanwhile.
 
-        To rule out conflicts, this first waits until this node has the exclusive right to write.
+        Relet's own transactions are simply run again if they conflict with another node. User code cannot be run again,
+        so this method first waits for the cluster-wide write lock.
         """
         with self._call_scope():
             if not self.in_long_transaction:
@@ -219,11 +225,10 @@ class ClusterDbConnection(SqliteDbConnection):
                 raise (Unstorable(_TOO_LONG) if took_us > LONG_TRANSACTION_HOLD_US else Contended(_OVERTAKEN)) from None
 
     def _queue_for_write(self) -> None:
-        """Wait until this node has the exclusive right to write to the cluster.
+        """Acquire the cluster-wide write lock, waiting if another node holds it.
 
-        Nodes queue up for that right, and the first in the queue blocks the writes of the others. To keep that time
-        short, this method does the slow work before it joins the queue. It checks that the local database can be
-        locked, and lets that database catch up with the cluster.
+        First check that the local SQLite file can be locked, and bring it up to date with the cluster. Both can be
+        slow, and doing them under the cluster-wide lock would block all other nodes.
         """
         with suppress(_RollBack), super().write():
             raise _RollBack
@@ -280,11 +285,18 @@ class ClusterDbConnection(SqliteDbConnection):
         try:
             position = self._recorder.replica.checked_position()
         except Damaged as damage:
-            raise self.writer.refusal(f"has to replace its replica of the database: {damage}") from None
+            raise self.writer.refusal(
+                f"Node {self.writer.node.number} cannot accept writes. It first has to replace its replica of the "
+                f"database, which is damaged: {damage}."
+            ) from None
         if position.log != self._log_id:
-            raise self.writer.refusal("has a replica of the database that belongs to another cluster")
+            raise self.writer.refusal(
+                f"Node {self.writer.node.number} has a replica of the database that belongs to another cluster."
+            )
         if position.number == 0:
-            raise self.writer.refusal("is waiting for a second node to join the cluster")
+            raise self.writer.refusal(
+                f"Node {self.writer.node.number} is waiting for a second node to join the cluster."
+            )
         return position
 
     def _build_entry(self, tx: SqliteTx, attempt: _Attempt, compare: bool) -> Entry:
@@ -307,10 +319,10 @@ class ClusterDbConnection(SqliteDbConnection):
         )
 
     def _publish(self, attempt: _Attempt, entry: Entry) -> None:
-        """Append a transaction's entry to the replicated log and, if that succeeds, allow the local commit.
+        """Send a transaction's changes to the cluster's replicated log. If that succeeds, allow the local commit.
 
-        One kind of entry is never committed here: a request that all nodes hash their databases for comparison. The
-        background thread that applies the log must handle it, in order to take the hash at exactly that entry.
+        An entry with `compare` set is never committed here. It asks every node to compute a checksum of its database,
+        which a node does when it reads the entry from the log. Rolling back makes this node read it too.
         """
         attempt.data = entry.encode(attempt.common_format)
         hold_us = SECOND + 2 * (self._real.steady() - attempt.began_at) + len(attempt.data)
@@ -324,11 +336,15 @@ class ClusterDbConnection(SqliteDbConnection):
         self._is_current = self._recorder.may_commit = True
 
     def _resolve_attempt(self, attempt: _Attempt) -> None:
-        """Find out the outcome of a write transaction that was rolled back on this node.
+        """Decide the outcome of a transaction that this node has rolled back locally. Return normally if it succeeded.
 
-        The write may still have reached the replicated log, and has then taken effect. Returns normally if the caller
-        may use the transaction's result. Raises Overtaken if another node wrote first, so that the transaction has to
-        run again. SQLite's write lock is not held during this call.
+        There are three cases:
+
+        - The transaction changed nothing. It succeeded if the data that it read was up to date.
+        - Its changes reached the replicated log, even if etcd's reply was lost. It succeeded.
+        - Another node wrote first. This raises Overtaken, and the caller must rerun the transaction.
+
+        SQLite's write lock is not held during this call.
         """
         answer = attempt.answer
         if isinstance(answer, NoAnswer):
@@ -340,15 +356,16 @@ class ClusterDbConnection(SqliteDbConnection):
         else:
             self._is_current = True
             self.writer.leave()
-            # The write has taken effect. Wait for the local database only so that the caller can read its own write.
+            # Wait until this node's copy of the database has the write, so that the caller can read it back.
+            # Errors are ignored, because the cluster has already committed the write.
             with suppress(StoreError):
                 self.writer.wait(lambda _: self.position().number > attempt.after.number)
 
     def _confirm_current(self, seen: Position) -> None:
-        """Check that a transaction that only read has seen the cluster's latest data.
+        """Check that a transaction that wrote nothing has read up-to-date data.
 
-        `seen` is the last log entry that this node had applied. If newer ones exist, this raises Overtaken so that the
-        transaction runs again.
+        `seen` is the last entry of the cluster's replicated log that this node had applied at the time. If the log has
+        newer entries, this raises Overtaken, and the transaction is retried.
         """
         if not self._is_current and (head := self.writer.head()) > seen.number:
             self._start_over(Queued(head, -1))

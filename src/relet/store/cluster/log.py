@@ -13,9 +13,12 @@ import msgspec
 from relet.errors import SchemaMismatch, StoreUnavailable, Unstorable
 
 REPLAY_FORMAT = 2
-"""The format version of log entries that include SQL for every node to execute (the field `Entry.earlier`)."""
+"""The first version of the replication log's format in which an entry can hold SQL statements as well as rows."""
 SPLIT_FORMAT = 3
-"""The format version of large log entries that are split. It also introduced `Entry.compare_counters`."""
+"""The version of the log entry format that allows a large entry to be stored in several parts.
+
+The field `Entry.compare_counters` was added in the same version.
+"""
 FORMAT = SPLIT_FORMAT
 """The newest log entry format that this version can read. Each entry is written in the oldest format that fits it."""
 
@@ -59,9 +62,10 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     compare: bool = False
     """True if every node must hash its copy of the database at this log entry, so that the copies can be compared."""
     earlier: tuple[bytes | Replayed, ...] = ()
-    """The changes that other nodes apply, in order, before the row changes in the field `patchset`.
+    """The transaction's changes up to its last statement that is replicated as SQL. `patchset` has the later ones.
 
-    Each element is either a set of encoded row changes or a SQL statement that every node executes itself.
+    Each item is either changed rows (`bytes`) or a SQL statement to execute (`Replayed`). Other nodes apply the items
+    in order. The tuple is empty if the whole transaction is replicated as changed rows.
     """
     compare_counters: bool = False
     """True if the comparison of the nodes' databases includes SQLite's counters, such as `autoincrement` sequences."""
@@ -77,10 +81,10 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
         if len(body) >= limit:
             if not common_format:
                 raise StoreUnavailable("This node of the cluster is starting. Nothing was written; repeat the call.")
-            condition = "" if may_split else " until all three nodes have run this version of Relet"
+            until_nodes_upgraded = "" if may_split else " until all three nodes have run this version of Relet"
             raise Unstorable(
                 f"This transaction is {len(body) / 1e6:.1f} MB after compression, and a cluster accepts at most "
-                f"{limit / 1e6:.0f} MB{condition}. Nothing was written. Split it into smaller transactions."
+                f"{limit / 1e6:.0f} MB{until_nodes_upgraded}. Nothing was written. Split it into smaller transactions."
             )
         if may_split and len(body) >= PART_BYTES:
             return bytes([SPLIT_FORMAT]) + body
@@ -108,19 +112,20 @@ class LoggedEntry(NamedTuple):
 
 
 class WriterTicket(NamedTuple):
-    """A writer's entry in the queue of writers, from all nodes, that are waiting to append to the replicated log."""
+    """A process's place in the cluster-wide queue of processes that are waiting to write to the replicated log."""
 
     name: str
     hold_us: int
-    """The longest time for which the writer may keep other nodes waiting once it is first in the queue."""
+    """How long this process may keep other nodes waiting, once it has the exclusive right to write to the cluster."""
     join_revision: int = 0
-    """The etcd revision at which the writer joined the queue, or 0 if it has not joined."""
+    """When this process began to wait for the cluster-wide write lock, as an etcd revision. 0 if it is not waiting."""
 
 
 class Queued(NamedTuple):
-    """The reply to a writer that may not append to the replicated log yet, and has to wait behind other writers.
+    """The reply to a process that must wait for its turn to write to the cluster's replicated log.
 
-    `head` is the number of the last log entry. `join_revision` is the etcd revision at which the writer began to wait.
+    `head` is the number of the last log entry. `join_revision` is the process's ticket number in the queue, which is
+    the etcd revision at which it joined.
     """
 
     head: int
@@ -128,11 +133,11 @@ class Queued(NamedTuple):
 
 
 class NoAnswer(Exception):
-    """No reply came from the log. The request may still take effect."""
+    """etcd, which stores the cluster's replicated log, did not reply. The request may still take effect."""
 
 
 class NotSent(NoAnswer):
-    """The log could not be reached, so the request will never take effect."""
+    """etcd, which stores the cluster's replicated log, could not be reached. The request will never take effect."""
 
 
 class Trimmed(Exception):
@@ -143,13 +148,12 @@ class Log(Protocol):
     """One writer's connection to the replicated log. Every call is linearizable, and may raise NoAnswer."""
 
     def append(self, after: int, data: bytes, ticket: WriterTicket) -> LoggedEntry | Queued:
-        """Try to append an entry to the log.
+        """Try to append an entry to the cluster's replicated log, directly after the entry with the number `after`.
 
-        Two conditions must hold: the last entry has the number `after`, and no other node is ahead in the queue of
-        waiting writers. If so, the entry is appended and the writer leaves the queue. If not, the writer joins the
-        queue.
+        If another node has appended first or is waiting to do so, nothing is appended. This node then joins a waiting
+        list, and the result is `Queued`. Try again only when this node is first on the list (see `NodeState.barrier`).
 
-        A queued writer must not try again until `NodeState.barrier` shows that no other node is ahead of it.
+        The node leaves the waiting list when its append succeeds.
         """
         ...
 
@@ -158,9 +162,9 @@ class Log(Protocol):
         ...
 
     def entry_after(self, revision: int) -> LoggedEntry:
-        """Return the first log entry after this etcd revision.
+        """Return the first entry that was added to the replicated log after this etcd revision.
 
-        Such an entry must have been written. Raises Trimmed if it has since been removed.
+        Call this only if you know that an entry was added. Raises Trimmed if the entry has since been deleted.
         """
         ...
 
@@ -169,11 +173,11 @@ class Log(Protocol):
         ...
 
     def leave(self, ticket: WriterTicket) -> None:
-        """Leave the queue of waiting writers without appending to the log."""
+        """Give up this process's place in the line for writing to the cluster, without writing anything."""
         ...
 
     def release_memory(self) -> None:
-        """Let the log free the memory of large entries. This can take seconds, so call it without holding a lock."""
+        """Make etcd free the memory of large log entries. This can take seconds, so call it without holding a lock."""
         ...
 
     def close(self) -> None:

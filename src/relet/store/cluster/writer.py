@@ -19,7 +19,7 @@ from relet.store.connections.open_transactions import WRITE_LOCK_TIMEOUT_US
 T = TypeVar("T")
 
 NODE_RESTART_WAIT_US = 2 * SECOND
-"""The time for which a write waits for the local node process if that is not running."""
+"""How long a write waits for this machine's node process to start, if it is not running."""
 NODE_START_WAIT_US = 10 * SECOND
 """How long a write waits for a starting node to check its clock against another node's."""
 
@@ -39,9 +39,9 @@ class LocalNode(Protocol):
 
 
 class Writer:
-    """Appends one connection's transactions to the replicated log.
+    """Appends one connection's transactions to the cluster's replicated log.
 
-    Each wait lasts at most `WRITE_LOCK_TIMEOUT_US`, and fails as soon as the node reports that it refuses writes.
+    A method that has to wait gives up after `WRITE_LOCK_TIMEOUT_US` at most, or as soon as the node refuses writes.
     """
 
     def __init__(self, log: Log, node: LocalNode) -> None:
@@ -57,8 +57,11 @@ class Writer:
             if not state.obstacle:
                 return state
             if state.obstacle != STARTING:
-                raise self.refusal(state.obstacle, StoreFull if state.is_full else StoreUnavailable)
-        raise self.refusal(STARTING)
+                raise self.refusal(
+                    f"Node {self.node.number} {state.obstacle}. It cannot accept writes now.",
+                    StoreFull if state.is_full else StoreUnavailable,
+                )
+        raise self.refusal(f"Node {self.node.number} is still starting, and {STARTING}.")
 
     def _state_of_running_node(self) -> NodeState:
         for _ in self._polls(NODE_RESTART_WAIT_US):
@@ -68,8 +71,8 @@ class Writer:
             f"Node {self.node.number} is not running here. Nothing was written. Start it with: relet up"
         )
 
-    def refusal(self, obstacle: str, kind: type[StoreError] = StoreUnavailable) -> StoreError:
-        return kind(f"Node {self.node.number} {obstacle}. Nothing was written. See: relet cluster health")
+    def refusal(self, summary: str, kind: type[StoreError] = StoreUnavailable) -> StoreError:
+        return kind(f"{summary} Nothing was written. See: relet cluster health")
 
     def head(self) -> int:
         return self._retry_until_reply(self.log.head)
@@ -85,12 +88,14 @@ class Writer:
         return answer
 
     def resolve(self, after: Position, data: bytes, failure: NoAnswer) -> LoggedEntry | Queued:
-        """Find out whether an entry was appended to the replicated log, after the reply to that request was lost.
+        """Find out whether a write reached the cluster's replicated log, after etcd's reply was lost.
 
-        The lost request could still arrive later. The entry is therefore sent again until the log has a next entry,
-        whether this one or another writer's. From then on, the lost request can no longer succeed.
+        Reading the log is not enough, because the write could still be on its way. But the write can only become the
+        entry directly after `after`. This method therefore resends it until that entry exists, and then checks whether
+        the entry is this write or another node's.
 
-        Raises OutcomeUnknown if the outcome cannot be determined, or StoreUnavailable if no request was ever sent.
+        Raises OutcomeUnknown if it cannot find out. If no request ever reached etcd, it raises StoreUnavailable
+        instead.
         """
         failures = [failure]
 
@@ -98,8 +103,7 @@ class Writer:
             while isinstance(answer := self.append(after, data, self._ticket.hold_us), Queued):
                 if answer.head > after.number:
                     next_entry = self.log.entry_after(after.revision)
-                    # The entry that was read is not the next one. etcd 3.4 can skip changes after it compacts its
-                    # history.
+                    # Make sure that no log entry was skipped, which etcd 3.4 can do after it deletes old entries.
                     if next_entry.number != after.number + 1:
                         raise Trimmed
                     return next_entry if next_entry.data == data else answer
@@ -110,25 +114,30 @@ class Writer:
             return self._retry_until_reply(offer, failures.append)
         except (StoreError, Trimmed) as error:
             if all(isinstance(attempt, NotSent) for attempt in failures):
-                raise (error if isinstance(error, StoreError) else self.refusal("is behind the log")) from None
+                raise (
+                    error
+                    if isinstance(error, StoreError)
+                    else self.refusal(f"Node {self.node.number} is behind the log.")
+                ) from None
             raise OutcomeUnknown(
                 f"Node {self.node.number} lost contact with the cluster during a write, which may or may not have "
                 "happened. See: relet cluster health"
             ) from error
 
     def join(self, hold_us: int) -> Queued:
-        """Join the queue of waiting writers.
+        """Join the waiting list for the cluster-wide write lock. The list is kept in etcd.
 
-        Return the etcd revision at which this writer joined, and the last log entry's number.
+        Returns this writer's place in the list (an etcd revision), and the number of the newest entry in the replicated
+        log.
         """
         queued = self._retry_until_reply(lambda: self.log.join(self._ticket._replace(hold_us=hold_us)))
         self._ticket = self._ticket._replace(join_revision=queued.join_revision)
         return queued
 
     def leave(self) -> None:
-        """Stop waiting for the right to write to the cluster, if this writer is queued for it.
+        """Withdraw this writer's request for the cluster-wide write lock, if it has made one.
 
-        If the request fails, the nodes remove the writer from the queue later.
+        If etcd does not answer, the cluster's nodes clean up the request later.
         """
         if self._ticket.join_revision:
             left, self._ticket = self._ticket, WriterTicket(secret(9), 0)
@@ -139,7 +148,8 @@ class Writer:
         """Poll the node's state until `is_ready` returns true. Raises StoreUnavailable after `timeout_us`."""
         if not any(is_ready(self.state()) for _ in self._polls(timeout_us)):
             raise self.refusal(
-                f"has waited {timeout_us // SECOND} s for other writers to finish, or for its replica to catch up"
+                f"Node {self.node.number} has waited {timeout_us // SECOND} s for other writers to finish, or for its "
+                "replica to catch up."
             )
 
     def _retry_until_reply(self, call: Callable[[], T], on_failure: Callable[[NoAnswer], None] = lambda _: None) -> T:
@@ -149,7 +159,7 @@ class Writer:
                 return call()
             except NoAnswer as failure:
                 on_failure(failure)
-        raise self.refusal("gets no response from its etcd process")
+        raise self.refusal(f"Node {self.node.number} gets no response from its etcd process.")
 
     def _polls(self, timeout_us: int, max_pause_us: int = 10 * MS) -> Iterator[None]:
         """Yield immediately, and then after pauses that grow with the time waited, until `timeout_us` has passed."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextvars import copy_context
-from threading import Thread, get_ident
+from threading import Lock, Thread, get_ident
 from typing import Protocol, TypeVar
 
 from relet.store.connections.caller import act_for, caller_id
@@ -40,18 +40,24 @@ L = TypeVar("L", bound=OpenTransaction)
 
 
 async def begin_in_own_thread(begin: Callable[[], L], undo: Callable[[], object]) -> L:
-    """Run `begin` in a new thread, and make the calling thread the owner of the transaction that it opens.
+    """Open a transaction from async code, by running the blocking function `begin` in a new thread.
 
-    If the caller is cancelled, the transaction may still open later. `undo` then rolls it back at once, so that it does
-    not block other writers.
+    The calling thread becomes the transaction's owner. Cancelling the caller does not stop `begin`, so the transaction
+    may still open. `undo` then rolls it back at once, so that it does not block other writers.
     """
     owner = get_ident()
+    # The hand-over and the caller's cancellation each try to take this lock, and the first one keeps it. The thread
+    # that owns the transaction must also roll it back, or its next store call would be mistaken for a deadlock.
+    decided = Lock()
 
     def begin_and_hand_over() -> L:
         transaction = begin()
-        # Make the caller's thread the transaction's owner before this helper thread exits. Otherwise a new thread that
-        # reuses this thread's id would be mistaken for the owner.
-        transaction.take_over(owner)
+        if decided.acquire(blocking=False):
+            # Hand the transaction to the caller's thread before this helper thread exits.
+            # Owners are recorded by thread id, and a later thread could be given the helper's id.
+            transaction.take_over(owner)
+        else:
+            undo()
         return transaction
 
     import asyncio
@@ -60,7 +66,9 @@ async def begin_in_own_thread(begin: Callable[[], L], undo: Callable[[], object]
     try:
         return await asyncio.wrap_future(future)
     except asyncio.CancelledError:
-        future.add_done_callback(lambda late: late.cancelled() or late.exception() or undo())
+        if not decided.acquire(blocking=False):
+            future.result()  # The helper thread is handing the transaction over, and has nothing else left to do.
+            undo()
         raise
 
 

@@ -8,7 +8,16 @@ from contextlib import suppress
 from threading import Lock, get_ident
 from uuid import UUID
 
-from relet.errors import NotFound, OutcomeUnknown, Refused, ReletError, StoreError, Unconfirmed, UniqueConflict
+from relet.errors import (
+    Contended,
+    NotFound,
+    OutcomeUnknown,
+    Refused,
+    ReletError,
+    StoreError,
+    Unconfirmed,
+    UniqueConflict,
+)
 from relet.job.job import NewBatch, NewJob
 from relet.runtime.clock import pause
 from relet.store.db.db_connection import SelfDeadlock
@@ -20,6 +29,12 @@ RETRY_DELAYS_US = (20_000, 200_000, 1_000_000, 3_000_000)
 
 These retries reuse the job ids, so they cannot create duplicates. A retry by the application could, because each new
 call creates new ids.
+"""
+
+MAX_LOCK_TIMEOUTS = 3
+"""How many requests of one group may each time out while waiting for a unique key.
+
+After that, the group's other requests with a unique key fail at once, so that the total wait is bounded.
 """
 
 
@@ -55,7 +70,7 @@ class EnqueueTicket:
         self.wake()
 
     def fail(self, error: Exception) -> None:
-        """Record that the jobs were not written, or that the outcome is unknown, and wake the caller."""
+        """Wake the caller of this enqueue with an error: the write has failed, or its outcome is unknown."""
         self.error = error
         self.done = True
         self.wake()
@@ -68,25 +83,26 @@ class EnqueueTicket:
 
 
 class CommitLeadership:
-    """Lets one thread (the leader) commit the enqueue requests of all threads, while the other threads sleep.
+    """Chooses one thread, the leader, to commit for all threads that are enqueuing jobs at the same time.
 
-    Simply letting all threads wait for the connection's lock would be slower. Each would have to acquire the lock just
-    to read its result, and a new thread could get in between and commit only its own jobs.
+    The other threads sleep until their jobs are written. If they competed for the connection's lock instead, each would
+    have to acquire it only to find its jobs already written. A newly arrived thread could also get the lock first, and
+    commit only its own jobs.
 
-    Correctness depends only on that lock, not on this class. A thread that is never woken tries the lock after a
-    timeout.
+    This class is only an optimization, and the lock still protects the connection. If a sleeping thread is never woken,
+    it times out and tries to take the lock itself.
     """
 
     def __init__(self) -> None:
         self._leader: tuple[EnqueueTicket, int] | None = None
-        """The leader, which is the thread that commits for all waiting threads: its own enqueue request and thread id.
-        """
+        """The (enqueue request, thread id) of the thread that is now committing for all threads, or None."""
         self._asleep: deque[EnqueueTicket] = deque()
 
     def wait_for_result_or_leadership(self, ticket: EnqueueTicket, seconds: float) -> None:
-        """Block until this enqueue request has its result, or until the caller must commit the waiting requests itself.
+        """Sleep while another thread commits the pending enqueues of all threads, including this one's (`ticket`).
 
-        Also returns if `seconds` pass without a wake-up.
+        If `ticket` is done when this returns, the caller has its result. Otherwise the caller must do the commit
+        itself. That happens if no other thread is committing, or if nothing has woken this thread within `seconds`.
         """
         while not ticket.done:
             if (leader := self._leader) is None:
@@ -99,19 +115,21 @@ class CommitLeadership:
         waiter.acquire()
         ticket.waiter = waiter
         self._asleep.append(ticket)
-        try:  # Recheck before sleeping, because a committing thread that has just finished will not wake this caller.
+        # Check again before sleeping. If the committing thread has just finished, nothing would wake this one.
+        try:
             return self._leader is None or ticket.done or waiter.acquire(timeout=seconds)
         finally:
             ticket.waiter = None
 
     def step_down(self, ticket: EnqueueTicket) -> None:
-        """Give up the role of committing for all waiting threads, if the thread that made this enqueue request has it.
+        """Give up the role of leader, the one thread that commits the enqueues of all threads.
 
-        If no thread has the role afterwards, the one that has slept longest is woken to take it over.
+        The thread that has waited longest is woken to take over. `ticket` is the caller's enqueue request. Nothing
+        changes if another thread is the leader.
         """
         if (leader := self._leader) is not None and leader[0] is ticket:
             self._leader = None
-        with suppress(IndexError):  # Another thread may have woken the last sleeping caller.
+        with suppress(IndexError):  # Another thread may have just emptied the deque.
             while self._asleep and self._leader is None and not self._asleep.popleft().wake():
                 pass
 
@@ -119,7 +137,7 @@ class CommitLeadership:
 def commit_group(get_store: Callable[[], Store], tickets: Sequence[EnqueueTicket]) -> None:
     """Open the store, write the jobs of all these enqueue requests, and give each request its result.
 
-    A store error fails all of them.
+    An error of the whole store, such as an outage, fails all of them.
     """
     try:
         _write_together_or_separately(get_store(), tickets)
@@ -132,31 +150,53 @@ def commit_group(get_store: Callable[[], Store], tickets: Sequence[EnqueueTicket
 
 
 def _write_together_or_separately(store: Store, tickets: Sequence[EnqueueTicket]) -> None:
-    """Write all these enqueue requests in one transaction. If that is refused, write each separately, so that only the
-    invalid one fails.
+    """Write all these enqueue requests in one transaction. Raises StoreError.
 
-    Raises StoreError.
+    If one request is invalid, the requests are written one by one instead, so that only the invalid one fails.
     """
     if len(tickets) > 1 and _try_write_together(store, tickets):
         return
+    lock_timeouts: list[StoreError] = []
     for ticket in tickets:
+        if len(lock_timeouts) == MAX_LOCK_TIMEOUTS and _has_unique_key(ticket):
+            ticket.fail(_copy_error(lock_timeouts[-1]))
+            continue
         try:
             ticket.succeed(_enqueue_with_retries(store, ticket.jobs, ticket.batches))
-        except StoreError:
-            raise
+        except StoreError as error:
+            if not _may_concern_one_key(store, error, [ticket]):
+                raise
+            lock_timeouts.append(error)
+            ticket.fail(error)
         except Exception as error:  # noqa: BLE001  Any other error is raised to this ticket's caller.
             ticket.fail(error)
+
+
+def _has_unique_key(ticket: EnqueueTicket) -> bool:
+    return any(job.options.unique is not None for job in ticket.jobs)
+
+
+def _may_concern_one_key(store: Store, error: StoreError, tickets: Sequence[EnqueueTicket]) -> bool:
+    """Return whether the write may have failed only because another open transaction holds one of its unique keys.
+
+    Requests without that key can then still succeed. On SQLite, an open transaction blocks all of them.
+    """
+    return isinstance(error, Contended) and not store.has_single_writer and any(map(_has_unique_key, tickets))
 
 
 def _try_write_together(store: Store, tickets: Sequence[EnqueueTicket]) -> bool:
     """Try to write all these enqueue requests in one transaction.
 
-    Returns False if the jobs of one request were refused.
+    Returns False if the jobs of one request were refused, or if they may have had to wait too long for a unique key.
     """
     try:
         jobs = [job for ticket in tickets for job in ticket.jobs]
         written = _enqueue_with_retries(store, jobs, [new for ticket in tickets for new in ticket.batches])
-    except (StoreError, SelfDeadlock):
+    except SelfDeadlock:
+        raise
+    except StoreError as error:
+        if _may_concern_one_key(store, error, tickets):
+            return False
         raise
     except Exception:  # noqa: BLE001  Separate writes will show which ticket is at fault.
         return False
@@ -187,8 +227,8 @@ def _retry_after_lost_reply(
         pause(wait_us)
         try:
             return store.enqueue(jobs, batches) if batches else store.enqueue(jobs)
-        # Raise these errors as they are. The store raises them only after it has checked whether the first attempt
-        # wrote the jobs, so there is nothing left to find out.
+        # Unlike other errors, these two leave no doubt about whether the first attempt wrote the jobs.
+        # The store has checked that before raising them, so stop retrying.
         except (Unconfirmed, UniqueConflict):
             raise
         except (Refused, NotFound) as error:
@@ -199,9 +239,9 @@ def _retry_after_lost_reply(
 
 
 def _unknown_outcome_error(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> OutcomeUnknown:
-    """Build the error for an enqueue with an unknown outcome.
+    """Build the error for an enqueue that may or may not have been committed.
 
-    It warns that a new call would create jobs with new ids.
+    The message warns that enqueuing again could create duplicate jobs.
     """
     if not jobs:
         return OutcomeUnknown(

@@ -1,10 +1,13 @@
 """Track which threads of this process are opening a connection or are inside a SQLite transaction.
 
 This has two uses:
-- A fork waits until all other threads are done with both. Otherwise the child could inherit a lock that is never
-  released, and could never write. Such locks are SQLite's file locks, which it tracks per process, SQLite's internal
-  locks during a call, and Python's lock on a module that is being imported.
+
 - A thread that is about to wait for a lock that it holds itself gets an error instead of a deadlock.
+- `os.fork()` is delayed until no other thread is opening a connection or is in a transaction. Otherwise the child would
+  inherit that thread's locks, which are never released there, and could never write.
+
+The locks in question are SQLite's file locks, SQLite's internal locks, and Python's lock on a module that is being
+imported.
 """
 
 from __future__ import annotations
@@ -42,7 +45,7 @@ class WatchedConnection(Protocol):
     def in_long_transaction(self) -> bool:
         """Whether user code has a transaction block, such as `app.transaction()`, open on this connection.
 
-        If this is false, the connection does not necessarily hold the write lock. It may still be waiting for it.
+        This is False during Relet's internal transactions, and while the connection still waits for the write lock.
         """
         ...
 
@@ -58,7 +61,7 @@ class _Unopened:
     in_long_transaction = False
 
     def close(self) -> None:
-        """Do nothing, because there is no connection yet."""
+        """Do nothing, because this object is only a placeholder for a connection that is still being opened."""
 
 
 class OpenTransactions:
@@ -86,8 +89,8 @@ class OpenTransactions:
     def begin(self, connection: WatchedConnection) -> None:
         """Record that this thread begins a transaction. If another thread is forking, wait for the fork first."""
         this_thread = self._owner_threads[connection] = get_ident()
-        # Wait for the fork only if this thread has no other transaction open. The fork waits for open transactions, so
-        # the two would wait for each other.
+        # Do not wait for the fork if this thread already has another transaction open.
+        # The forking thread is waiting for that transaction to end, so the two threads would deadlock.
         while self._forking_thread not in (0, this_thread) and self._count_owned_by(this_thread) == 1:
             del self._owner_threads[connection]
             pause(FORK_POLL_US)
@@ -126,12 +129,11 @@ class OpenTransactions:
             thread == this_thread and other.location == waiting.location
             for other, thread in tuple(self._owner_threads.items())
         ):
-            kind = EventLoopDeadlock if in_async_task() and not in_transaction() else SelfDeadlock
-            raise kind(
+            deadlock_error = EventLoopDeadlock if in_async_task() and not in_transaction() else SelfDeadlock
+            raise deadlock_error(
                 f"SQLite store {waiting.url}: this call would wait forever for a transaction that its own thread has "
-                "open. Nothing was done. Make the call after that transaction, or inside it from the code that "
-                "opened it. In async code, use `async with` and the awaitable methods. A signal handler that "
-                "interrupts a call can only enqueue and read."
+                "open. Nothing was done. Move the call into that transaction's block, or after it. In async code, use "
+                "`async with` and the awaitable methods. In a signal handler, only enqueue jobs and read data."
             ) from error
         if waiting.location in self._locked_by_parent:
             raise SelfDeadlock(
@@ -185,5 +187,5 @@ class OpenTransactions:
 
 @cache
 def open_transactions() -> OpenTransactions:
-    """Return the registry of this process. There is one per process, because SQLite tracks its locks per process."""
+    """Return this process's registry of open SQLite transactions. SQLite, too, tracks its locks per process."""
     return OpenTransactions(register_at_fork)

@@ -24,22 +24,25 @@ MAX_JOBS_PER_COMMIT = 2_000
 
 
 DEADLOCK_CHECK_AFTER_S = 0.25
-"""How long a caller waits for the shared connection before it checks for a deadlock with its own open transaction."""
+"""How long a thread waits for the app's shared database connection before it checks for a deadlock.
+
+In such a deadlock, the waiting thread has a transaction open, which blocks the thread that is using the connection.
+"""
 
 SAVEPOINT_TIMEOUT_US = 30 * SECOND
-"""How long a call waits for concurrent code to leave a nested block (a savepoint) of the same transaction."""
+"""How long a call waits while another thread or coroutine is in a nested block of the same transaction."""
 
 
 class Withdrawn(Exception):
-    """The caller stopped waiting for these jobs, and they were not written."""
+    """An enqueue was cancelled while it waited for its commit, so its jobs were not written."""
 
 
 class SharedConnection:
     """A store connection that several threads can use. Their enqueues are collected and committed together.
 
-    A signal handler, a `__del__` method or a logging handler may call the store while the same thread is already inside
-    a store call. Waiting for the interrupted call would deadlock. The connection's lock is therefore re-entrant, which
-    lets this class detect that case.
+    A thread can call the store in the middle of its own store call, from a signal handler, a `__del__` method or a
+    logging handler. With an ordinary lock, the thread would wait for itself forever. This class uses a re-entrant lock,
+    so that it can detect the nested call.
     """
 
     def __init__(
@@ -50,26 +53,33 @@ class SharedConnection:
         location: str = "",
         is_transaction: bool = False,
     ) -> None:
-        """Set `is_transaction` if `store` has a transaction open, whose writes other connections cannot see yet."""
+        """Wrap a store connection so that several threads can share it.
+
+        Set `is_transaction` if `store` has an open transaction, whose writes other connections cannot see yet.
+        """
         self.location = location
         self.is_transaction = is_transaction
         self.uncommitted_ids: set[bytes] = set()
         """The ids of the jobs and batches that the open transaction has written but not yet committed."""
         self.connection: object = None
-        """The database driver's connection on which the transaction is open.
+        """The database driver's connection, if this object wraps an open transaction. Otherwise None.
 
-        Jobs that are enqueued with that connection as `tx` are written through this `SharedConnection`.
+        If the user passes this connection as the `tx` of an enqueue, Relet must write the jobs through this object.
         """
         self._open = open_store
         self._lock = RLock()
         self._busy = False
         self._savepoint: tuple[int, Condition] | None = None
-        """While a savepoint is open, the id of the thread that will end it and a condition that signals its end."""
+        """Makes other callers wait while one thread has a savepoint open. It is None if no savepoint is open.
+
+        The tuple holds that thread's id and the `Condition` on which the others wait.
+        """
         self._leadership = CommitLeadership()
         self._give_way = False
-        """Set to make the committing thread stop waiting for the database's write lock, in order to break a deadlock.
+        """A flag that breaks a deadlock between two threads, by aborting a wait for the database's write lock.
 
-        A caller sets it if its own open transaction holds that lock while it waits for the committing thread.
+        Thread A holds the write lock in an open transaction, and waits for this connection. Thread B is committing
+        enqueues on this connection, and waits for the write lock. A sets the flag to make B give up.
         """
         self._deferred: deque[EnqueueTicket] = deque()
         """Enqueue requests that interrupted another store call in the same thread, for example from a signal handler.
@@ -114,18 +124,19 @@ class SharedConnection:
         return True
 
     def wait_for_group_commit(self, ticket: EnqueueTicket) -> list[Enqueued]:
-        """Block until this thread or another one has committed the jobs of this enqueue request, and return one result
-        per job.
+        """Wait until the jobs of this enqueue request are committed, and return one result per job.
 
-        A call that interrupted another one in this thread (for example, from a signal handler) returns at once. Its
-        jobs are written when the interrupted call finishes, and any failure is logged.
+        Any of the waiting threads may do the commit.
+
+        Waiting is impossible if this thread is already inside a store call, as can happen in a signal handler. This
+        method then returns at once. The jobs are written after the interrupted call, and a failure is only logged.
         """
         try:
             self._leadership.wait_for_result_or_leadership(ticket, DEADLOCK_CHECK_AFTER_S)
             if not ticket.done and not self._lead_group_commit(ticket):
                 return [Enqueued(job.id, True) for job in ticket.jobs]
         except BaseException:
-            self.withdraw(ticket)  # The wait was interrupted, so the jobs must not be written later.
+            self.withdraw(ticket)  # Cancel the enqueue, or its jobs could be written after this error.
             raise
         finally:
             self._leadership.step_down(ticket)
@@ -137,10 +148,12 @@ class SharedConnection:
         return results
 
     def _lead_group_commit(self, ticket: EnqueueTicket) -> bool:
-        """Lock the connection and commit groups of waiting enqueue requests until this request has its result.
+        """Commit the pending enqueues of all threads, in groups, until this thread's own enqueue (`ticket`) is done.
 
-        Returns False if this call interrupted another one in the same thread, for example from a signal handler. The
-        request is then written later.
+        The connection is locked meanwhile.
+
+        If a signal handler, for example, has interrupted a store call in this thread, the connection is busy. The
+        enqueue is then postponed until that call has finished, and this returns False.
         """
         with self._checked_lock(ticket):
             self._wait_for_savepoint()
@@ -176,16 +189,15 @@ class SharedConnection:
             thread, ended = self._savepoint
             if thread == get_ident():
                 raise UsageError(
-                    "Another coroutine has a nested app.transaction() block open in the same transaction, and cannot "
-                    "finish that block while this synchronous call blocks the thread that both run on. Nothing was "
-                    "done. In async code, use the "
-                    "awaitable methods."
+                    "This synchronous call would deadlock. It must wait for another coroutine to leave a nested "
+                    "app.transaction() block, but waiting would block the event loop that runs that coroutine. Nothing "
+                    "was done. In async code, use the awaitable methods."
                 )
             if not ended.wait(SAVEPOINT_TIMEOUT_US / SECOND):
                 raise Contended(
-                    "Concurrent code has kept a nested app.transaction() block open in the same transaction for "
-                    f"{SAVEPOINT_TIMEOUT_US // SECOND} s. Nothing was done. If that block waits for this call, start "
-                    "the call inside the block."
+                    f"This call timed out after waiting {SAVEPOINT_TIMEOUT_US // SECOND} s for another thread or "
+                    "coroutine to leave a nested app.transaction() block of the same transaction. Nothing was done. If "
+                    "that block waits for this call, start the call inside the block."
                 )
 
     def _checked_lock(self, ticket: EnqueueTicket | None = None) -> AbstractContextManager[bool]:
@@ -207,8 +219,8 @@ class SharedConnection:
             while ticket is not None and not self.withdraw(ticket):
                 if ticket.done:
                     return
-                # The committing thread has already taken this enqueue request. Ask it to put the request back, so that
-                # the request can be cancelled.
+                # This thread holds the database's write lock, and another thread needs that lock to write this request.
+                # Tell the other thread to put the request back in the queue, where it can be cancelled.
                 self._give_way = True
                 pause(MS)
             raise
@@ -230,10 +242,10 @@ class SharedConnection:
                 self._lock.release()
 
     def finish(self) -> None:
-        """Refuse all further calls on this object, because its transaction is about to end.
+        """Block further use of this connection, because its transaction is about to end.
 
-        This first waits for a call in progress. Such a call can exist if an async caller was cancelled while a helper
-        thread was still running its call.
+        If a store call is still running, wait for it first. For example, a call keeps running in its helper thread
+        after its async caller is cancelled.
         """
         with self._lock:
             self.store = None
@@ -263,20 +275,22 @@ class SharedConnection:
                 self.store.set_give_way_check(None)
 
     def _interruptible_store(self) -> Store:
-        """Return the store, set up so that another thread can interrupt its wait for the database's write lock.
+        """Return the store, set up to stop waiting for the database's write lock if that wait would deadlock.
 
-        This prevents a deadlock when a thread holds that lock in an open transaction and waits for this connection.
+        In such a deadlock, this thread has the shared connection and needs the write lock. Another thread has the write
+        lock and needs the shared connection.
         """
         store = self._get_or_open_store()
         store.set_give_way_check(self._should_give_way)
         return store
 
     def _write_deferred(self) -> None:
-        """Write the jobs that were enqueued in the middle of another store call, for example by a signal handler.
+        """Write the jobs whose enqueue interrupted another store call, for example from a signal handler.
 
-        A signal handler can interrupt this method too. Its jobs are then either written at once, if the connection is
-        free, or postponed as well. This method also writes those new jobs, because there may be no later call to do so.
-        After a failed write, it stops picking up new ones.
+        Those jobs had to wait because the connection was busy.
+
+        A signal handler can interrupt this method too. Its jobs are written in the same call, because no further store
+        call may follow.
         """
         remaining = len(self._deferred)
         while remaining and self._deferred:
@@ -292,9 +306,10 @@ class SharedConnection:
             remaining = len(self._deferred) if ticket.error is None else remaining - 1
 
     def _handle_deferred_failure(self, ticket: EnqueueTicket, error: Exception) -> None:
-        """Log the failure of a deferred enqueue request, whose caller has already returned.
+        """Log the failure of a postponed enqueue, and retry it later if the error is temporary.
 
-        Queue it again if the error is temporary.
+        An enqueue is postponed if it interrupts another store call, for example from a signal handler. Its caller has
+        moved on by now, and cannot receive an exception.
         """
         jobs = ", ".join(f"{job.task} ({UUID(bytes=job.id)})" for job in ticket.jobs[:10])
         if isinstance(error, (StoreUnavailable, StoreFull, Contended, OutcomeUnknown)):
@@ -318,9 +333,9 @@ class SharedConnection:
 def transaction_connection(
     store: Store, location: str, connection: object, outer: SharedConnection | None = None
 ) -> SharedConnection:
-    """Return a shared connection for all calls inside the transaction that is open on `store`.
+    """Wrap the open transaction of `store` in a `SharedConnection`, so that store calls can join the transaction.
 
-    `outer` is the enclosing transaction if this one is nested.
+    For a nested transaction, `outer` is the wrapper of the enclosing one.
     """
     shared = SharedConnection(_refuse_reentrant_call, store, location=location, is_transaction=True)
     shared.connection = connection
@@ -332,21 +347,23 @@ def transaction_connection(
 
 def _refuse_reentrant_call() -> Store:
     raise UsageError(
-        "This call interrupted another call in an open transaction, whose connection is busy. Nothing was done. In "
-        "this situation, a signal handler, a __del__ method or a logging handler can only enqueue jobs."
+        "This call cannot use the database, because it interrupted another call in an open transaction. That can "
+        "happen in a signal handler, a __del__ method or a logging handler. Nothing was done. Such code can only "
+        "enqueue jobs, so make this call elsewhere."
     )
 
 
 def _take_next_group(queue: deque[EnqueueTicket]) -> list[EnqueueTicket]:
-    """Remove and return as many enqueue requests from the front of the queue as fit in one commit, but at least one if
-    any exist.
+    """Remove and return the oldest enqueue requests, up to `MAX_JOBS_PER_COMMIT` jobs in total.
+
+    The first request is always taken, even if it alone has more jobs.
     """
     tickets: list[EnqueueTicket] = []
     count = 0
     while queue:
         try:
             ticket = queue.popleft()
-        except IndexError:  # Another thread has just withdrawn the last enqueue request.
+        except IndexError:  # Another thread has withdrawn the last request since the `while` check.
             break
         count += len(ticket.jobs)
         if tickets and count > MAX_JOBS_PER_COMMIT:

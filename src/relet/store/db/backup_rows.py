@@ -12,13 +12,22 @@ COLUMNS = {
     "usage": "job_id epoch n at kind amount unit details",
     "edge": "child_id parent_id place need hold outcome",
 }
-"""The columns of each table, starting with the job id. Add new columns last, because older backups lack them."""
+"""The columns that a job's backup contains, by table, starting with the job id.
+
+Add new columns last, because older backups lack them.
+"""
+
+BATCH_COLUMNS = {
+    "batch": "id created_at ended_at total open succeeded dead cancelled label abandoned",
+    "member": "batch_id job_id",
+}
+"""The columns that the backup of a batch contains, by table, starting with the batch id."""
 
 
 def backup_statements() -> dict[str, str]:
     """Generate two statements per table: `backup_TABLE` selects a job's rows, and `restore_TABLE` inserts one row."""
     statements: dict[str, str] = {}
-    for table, columns in COLUMNS.items():
+    for table, columns in (COLUMNS | BATCH_COLUMNS).items():
         names = columns.split()
         column_list = ", ".join(names)
         values = ", ".join(f":{name}" for name in names)
@@ -27,4 +36,5 @@ def backup_statements() -> dict[str, str]:
             f"insert into relet.{table} ({column_list}) values ({values}) on conflict do nothing"
         )
     statements["restore_job"] += " returning id"
+    statements["restore_batch"] += " returning id"
     return statements

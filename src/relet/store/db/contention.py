@@ -15,7 +15,7 @@ from relet.store.port.isolation import NO_LIMIT, Isolation, Selection
 
 
 class HasRealClock(Protocol):
-    """The part of a store that `retry_transient` needs."""
+    """A store that has a clock for timing the waits between retries (see `retry_transient`)."""
 
     real_clock: Clock
     """The clock that measures waits. They take real time even if the store's own clock is a manual test clock."""
@@ -26,29 +26,29 @@ R = TypeVar("R")
 S = TypeVar("S", bound=HasRealClock)
 
 BatchWork = Callable[[Tx, Selection], R]
-"""A function that does one batch of maintenance work in a transaction.
+"""A function that does one batch of background work, such as deleting old jobs, in a transaction.
 
-It reads the rows that need work, and lets its `Selection` argument filter them. Through that filter, the caller can
-leave out rows that have caused errors.
+It must filter its rows through `Selection.take` before it processes them. That filter drops the rows that have caused
+errors before.
 """
 
 RETRY_DELAYS_US = (5_000, 20_000, 80_000, 300_000)
 SLOW_ATTEMPT_US = SECOND
 """A failed store call that took longer than this is not retried.
 
-It has already waited for a lock or for the server, and a retry would only double that wait. Deadlocks are the
-exception, because a deadlock is over once it is reported.
+Such a call has already waited for a lock or for the server, and a retry would probably wait as long again. A deadlock
+is still retried, because the database has already ended it by the time that it reports the error.
 """
 
 
 def retry_transient(method: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P], R]:
     """Decorate a store method so that it is retried after a temporary error, if it is certain that nothing was written.
 
-    After a deadlock, a conflict with another transaction or a lock timeout, there are several retries. After a lost
-    connection, or if the server turns out to be read-only, there is one. The last error is raised to the caller.
+    - A deadlock, a conflict with another transaction or a lock timeout is retried several times.
+    - A lost connection, or a server that has become read-only, is retried once.
 
-    Use this for methods that applications and operators call. Methods that only workers call do not need it, because
-    the workers' loops have their own backoff.
+    The last error is raised to the caller. Use this for methods that applications and operators call. Methods that only
+    workers call do not need it, because the workers' loops have their own backoff.
     """
 
     @wraps(method)
@@ -74,7 +74,7 @@ def retry_transient(method: Callable[Concatenate[S, P], R]) -> Callable[Concaten
 
 
 def one_statement(name: str, /, **params: Any) -> BatchWork[int]:
-    """Return a maintenance function that runs the named SQL statement and returns the number of rows written."""
+    """Return a function that runs the named SQL statement on a batch of rows, and returns the number written."""
     return lambda tx, _selection: tx.run(name, **params)
 
 
@@ -86,9 +86,9 @@ class StoreMethods:
     isolation = Isolation()
 
     def _write_batch(self, name: str, work: BatchWork[R], limit: int = NO_LIMIT) -> list[R]:
-        """Run a batch of maintenance work in one write transaction, or in several if some of its rows cause errors.
+        """Run background work, such as deleting old jobs, on up to `limit` rows in one write transaction.
 
-        See `Isolation.batch`.
+        If a row causes an error, the other rows are processed in smaller transactions. See `Isolation.batch`.
         """
         return self.isolation.batch(name, partial(self._write_selected, work), limit)
 
@@ -97,7 +97,7 @@ class StoreMethods:
             return work(tx, selection)
 
     def _write_independent(self, name: str, pieces: Mapping[str, BatchWork[int]], limit: int) -> dict[str, int]:
-        """Run several independent maintenance functions, and return the count that each one returns, by name.
+        """Run several independent pieces of background work, and return the count that each one returns, by name.
 
         They normally run in one transaction. If one of them keeps failing, each runs in its own transaction, so that
         the others still succeed.
@@ -139,10 +139,15 @@ class Reconnecting:
 
 
 def retry_after_disconnect(real: Clock, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-    """Call a function that is safe to repeat, and call it once more if it quickly fails with a lost connection."""
+    """Call a function that is safe to repeat, and call it once more if it quickly fails with a lost connection.
+
+    It is also called again after a deadlock. Even a read can deadlock, with the removal of an old table partition.
+    """
     began = real.steady()
     try:
         return function(*args, **kwargs)
+    except Deadlocked:
+        pass
     except StoreUnavailable:
         if real.steady() - began > SLOW_ATTEMPT_US:
             raise

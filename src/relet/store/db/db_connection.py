@@ -1,6 +1,6 @@
-"""The protocols of a database connection that runs named SQL statements.
+"""The `Protocol` classes for a database connection that runs SQL statements by name.
 
-Code above them is the same for all engines.
+Code that uses them works with every database engine.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ class Tx(Protocol):
     """
 
     cipher: Cipher | None
-    """The connection's cipher. It encrypts the parameters and decrypts the rows of `all`, `run`, `many` and `each`."""
+    """The cipher that encrypts this transaction's SQL parameters and decrypts its result rows, if any.
+
+    The methods `all`, `run`, `many` and `each` apply it automatically.
+    """
 
     def all(self, name: str, **params: Any) -> list[Row]:
         """Run one statement and fetch its rows."""
@@ -55,6 +58,10 @@ class Tx(Protocol):
 
         This takes one round trip if the engine supports that.
         """
+        ...
+
+    def would_block(self, name: str, **params: Any) -> bool:
+        """Return whether another transaction would block the SQL statement `name`. Nothing is changed."""
         ...
 
     @property
@@ -103,7 +110,7 @@ class DbConnection(Protocol):
         ...
 
     def take_over(self, thread: int) -> None:
-        """Record that `thread` is now responsible for ending the transaction that `long_transaction` opened."""
+        """Hand the open transaction over to `thread`, which must then end it. See `long_transaction`."""
         ...
 
     def time_limit(self, us: int) -> AbstractContextManager[None]:
@@ -139,9 +146,10 @@ class Deadlocked(Contended):
 
 
 class SelfDeadlock(UsageError):
-    """The caller would wait forever for a lock that it holds itself.
+    """Raised when a thread would wait forever for a lock that it already holds.
 
-    If the enqueues of several threads were being committed together, only the thread with the lock gets this error.
+    If Relet has combined the enqueues of several threads into one commit, only the thread that holds the lock gets this
+    error, and not the others.
     """
 
 
@@ -153,8 +161,9 @@ class EventLoopDeadlock(SelfDeadlock):
 
 
 class EnqueueGaveWay(BaseException):
-    """Aborts an enqueue that is waiting for the write lock, in order to break a deadlock.
+    """Aborts an enqueue in order to break a deadlock between two threads.
 
-    The deadlock arises when one thread holds that lock in an open transaction and waits for the shared connection, on
-    which another thread's enqueue waits for the lock. Nothing has been written. This exception never reaches user code.
+    Thread A is enqueuing on the shared connection, and waits for the database's write lock. Thread B holds that lock in
+    an open transaction, and waits for the shared connection. This exception is raised in thread A, which has written
+    nothing yet. It never reaches user code.
     """

@@ -64,10 +64,9 @@ class Keyring:
         """The fingerprint of the key that encrypts, or None if values are written unencrypted."""
 
     def encrypt(self, text: str, terms: Iterable[str] = ()) -> str:
-        """Encrypt a value for storage. Hashes of the search terms `terms` are attached, so that it can be found by
-        them.
+        """Encrypt a value for storage, unless it is already encrypted.
 
-        A value that is already encrypted is returned unchanged.
+        Hashes of `terms` are stored with it, so that a search for one of those terms still finds the value.
         """
         if self.current is None or not text or parts_of(text):
             return text
@@ -91,8 +90,9 @@ class Keyring:
             return stored
 
     def hashes(self, term: str) -> list[str]:
-        """Return the hashes that an encrypted value contains if it matches this search term, one for each encryption
-        key.
+        """Hash a search term with each encryption key.
+
+        Encrypted values are stored with such hashes, so that a search can match them without decrypting them.
         """
         return [key.hash(term) for key in self._keys.values()]
 
@@ -107,13 +107,18 @@ def keyring_of(setting: str) -> Keyring:
 
 
 def _call_key_function(function: str) -> list[str]:
-    if "" not in sys.path:  # A command that loads no app has not added the project's directory to the import path.
+    if "" not in sys.path:  # Make the project's modules importable, even if this command has loaded no app.
         sys.path.append("")
-    failed = f"The function {function} did not return any encryption keys. The store was not opened."
     try:
         keys = parse_key_list(resolve_name(function)(), "what it returned")
     except Exception as error:
-        raise SettingsError(f"{failed} {describe(error)}") from error
+        raise SettingsError(
+            f"The function {function} did not return any encryption keys. The store was not opened. Fix this error: "
+            f"{describe(error)}"
+        ) from error
     if not keys:
-        raise SettingsError(f"{failed} Make it return a list of keys, the current one first.")
+        raise SettingsError(
+            f"The function {function} did not return any encryption keys. The store was not opened. Make it return a "
+            "list of keys, the current one first."
+        )
     return keys

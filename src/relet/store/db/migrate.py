@@ -1,8 +1,10 @@
 """The schema migrations, which are the files `steps/NNNN_name.ENGINE.sql`. They cannot be reverted.
 
-Each step runs once, in one transaction. A step also has a "floor": code that knows only schema versions below the floor
-may no longer write to the store. A step adds the new parts of the schema, and obsolete parts are removed a release
-later. Old and new code can therefore run side by side across one step.
+Each migration runs once, in one transaction. It also sets the store's "floor": code that was built for a schema version
+below the floor may no longer write.
+
+Old and new code can run side by side during an upgrade, because obsolete parts of the schema are removed only a release
+later.
 """
 
 from __future__ import annotations
@@ -15,7 +17,10 @@ from relet.errors import SchemaMismatch
 from relet.store.db.statements import folder
 
 FLOORS = {1: 1, 2: 1, 3: 3, 4: 4, 5: 5, 6: 5, 7: 7, 8: 7} | dict.fromkeys(range(9, 34), 9)
-"""Maps each schema version to the oldest version whose code may still write to a store with that schema."""
+"""Says how old a program may be and still write to a store.
+
+For example, `6: 5` means that a store with schema version 6 accepts writes from code built for version 5 or later.
+"""
 
 
 class SchemaStep(NamedTuple):
@@ -27,7 +32,7 @@ class SchemaStep(NamedTuple):
 
     @property
     def floor(self) -> int:
-        """The oldest schema version that code must support in order to write to the store after this step."""
+        """The minimum schema version that a Relet release must support in order to write after this migration."""
         return FLOORS[self.version]
 
 
@@ -60,8 +65,9 @@ def check(engine: str, version: int, floor: int, url: str) -> None:
     supported = newest(engine)
     if version == 0:
         raise SchemaMismatch(
-            f"Store {url} has none of Relet's tables. Nothing was written. If the store has held jobs before, check the "
-            "URL, or restore a backup because its schema has been dropped. Create an empty store with: relet migrate"
+            f"Store {url} has none of Relet's tables. Nothing was written. If the store has held jobs before, check "
+            "the URL. If the URL is correct, its schema has been dropped, so restore a backup. Create an empty store "
+            "with: relet migrate"
         )
     if version < supported:
         raise SchemaMismatch(
@@ -70,8 +76,9 @@ def check(engine: str, version: int, floor: int, url: str) -> None:
         )
     if floor > supported:
         raise SchemaMismatch(
-            f"Store {url} has schema version {version}, which needs code that knows version {floor} or later; the "
-            f"installed Relet only knows {supported}. Nothing was written. Install the newer Relet here."
+            f"Store {url} has schema version {version}, which is too new. The installed Relet only knows schemas up to "
+            f"version {supported}. Nothing was written. Install the newer Relet on this machine. It must support "
+            f"schema version {floor} or later."
         )
 
 

@@ -25,25 +25,36 @@ def with_false_start(text: str | None) -> str | None:
 
 
 def without_time_limits(text: str | None, us: int) -> str | None:
-    """Return a job's options JSON without an expiry or deadline that is due within `us` microseconds of its enqueue.
+    """Keep a job from expiring just because an operator has postponed or retried it.
 
-    The task's definition may have such time limits too. `us` is therefore saved in the options, so that the worker also
-    ignores those. Unreadable JSON is returned unchanged.
+    Takes the job's options as JSON (`text`), and returns the updated JSON. Unreadable JSON is returned unchanged.
+
+    An expiry or deadline is removed if it falls within `us` microseconds of the enqueue. For example, a job that
+    expires after one hour and is postponed by two loses its expiry.
+
+    The task may also have a default expiry or deadline, which only workers know. `us` is saved in the options, so that
+    they can apply the same rule.
     """
     options = options_of(text)
     if text is not None and options == Options():
         return text
     options = replace(options, lifted_us=max(us, options.lifted_us or 0))
-    expires_us = None if options.bound(options.expires_us, None) is None else options.expires_us
-    deadline_us = None if options.bound(options.deadline_us, None) is None else options.deadline_us
-    return encode_options(replace(options, expires_us=expires_us, deadline_us=deadline_us))
+    # Current workers ignore an expiry or deadline within `lifted_us`, but older versions of Relet would enforce it.
+    # Move such values to the `original_*` fields, which older workers do not read.
+    if options.bound(options.expires_us, None) is None:
+        expires_us = options.original_expires_us or options.expires_us
+        options = replace(options, expires_us=None, original_expires_us=expires_us)
+    if options.bound(options.deadline_us, None) is None:
+        deadline_us = options.original_deadline_us or options.deadline_us
+        options = replace(options, deadline_us=None, original_deadline_us=deadline_us)
+    return encode_options(options)
 
 
 def with_time_limits(text: str | None, limits: TimeLimits) -> str | None:
-    """Return a job's options JSON with its earlier expiry and deadline (`limits`) restored.
+    """Restore a job's expiry and deadline from `limits`, and return the job's updated options as JSON.
 
-    This reverses `without_time_limits`. An expiry or deadline that the job has now is kept, because a duplicate enqueue
-    may have extended it in the meantime.
+    This reverses `without_time_limits`. If the job has gained a new expiry or deadline since then, the new value is
+    kept. That can happen when a duplicate of the job is enqueued.
     """
     options = options_of(text)
     if options.time_limits == limits:

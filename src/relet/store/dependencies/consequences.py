@@ -32,6 +32,7 @@ from relet.store.db.db_connection import Row
 from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.dependencies import order_keys, undo_keys
+from relet.store.dependencies.next_runs import keep_behind_duplicates
 from relet.store.limits.keyed_limits import defer_admission, pass_gates
 from relet.store.limits.shares import free_shared, newly_shared
 from relet.store.port.values import LimitPause
@@ -39,25 +40,29 @@ from relet.store.port.values import LimitPause
 FAILED = "failed"
 """The outcome of a finished batch in which at least one job is dead or was cancelled."""
 RETRYABLE = "retryable"
-"""The outcome of a batch that has failed, but could still succeed if its dead jobs were retried.
+"""The outcome of a finished batch that has dead jobs, and could still succeed if they were retried.
 
-A job that depends on the batch keeps waiting if it has the option `hold`, which means "wait for a retry". All other
-dependent jobs treat the batch as failed.
+A job that depends on the batch treats this as a failure. If the dependency has the option `hold`, the job keeps waiting
+for the retry instead.
 """
 GONE = "gone"
-"""The outcome recorded for a parent that no longer exists in the store."""
+"""The outcome recorded for a dependency when the awaited job or batch no longer exists in the store."""
 DELETED = "deleted"
-"""The outcome recorded for a parent that was deleted from the dead letters and so can never be retried."""
+"""The outcome that dependent jobs receive when the job that they wait for is deleted from the dead letters.
+
+A dead job could still succeed after a retry. A deleted one cannot, so its dependent jobs stop waiting.
+"""
 
 MAX_CHILDREN_NOTIFIED = 500
-"""The most dependent jobs (children) that one transaction updates when the jobs that they wait for end.
+"""When jobs end, one transaction updates at most this many of the jobs that depend on them.
 
-There is one exception. Children that wait for the first failure in a batch are updated first, and all at once.
+A batch's failure callbacks, the jobs that run as soon as the batch has a failure, are exempt. They are all updated
+first, however many there are.
 """
 FAILURE = "failure"
-"""The outcome reported for a batch that is still running although one of its jobs has failed.
+"""The outcome that triggers a batch's failure callbacks, which are the jobs that run if the batch fails.
 
-It is delivered only to dependent jobs that are set to run when the batch fails, of which there are usually few.
+It is sent as soon as one job in the batch fails. Only those callbacks receive it, and there are usually few of them.
 """
 
 _SCHEDULE_STATEMENTS = {
@@ -67,37 +72,39 @@ _SCHEDULE_STATEMENTS = {
 }
 
 CONSEQUENCE_FLAGS = int(Flag.PARENT | Flag.BATCH | Flag.FIRED | Flag.GATED | Flag.NOTIFY | Flag.ORDERED | Flag.UNDO)
-"""The job flags which mean that more work is needed when the job ends, such as releasing its children.
+"""The bit flags that mark a job whose end requires further updates, such as unblocking dependent jobs.
 
 A job with none of them affects nothing else.
 """
 
 ADMISSION_FLAGS = int(Flag.GATED | Flag.ORDERED)
-"""The job flags for "has a per-key limit" and "must run in order with other jobs". They are set at enqueue.
+"""The two job flags that mean "when this job ends, let the next waiting job proceed".
 
-They are a subset of `CONSEQUENCE_FLAGS`. When a job that has no other flags ends, the only extra work is to let the
-next waiting job proceed.
+- GATED: the job uses a named concurrency or rate limit, so other jobs may be waiting for capacity.
+- ORDERED: the job has an order key, so later jobs with that key must wait for it.
+
+Both are set at enqueue. They are part of `CONSEQUENCE_FLAGS`, whose other flags cause more work when a job ends.
 """
 
 _FAIR = int(Flag.FAIR)
 _GATED = int(Flag.GATED)
 _ORDERED = int(Flag.ORDERED)
 _KEY_FLAGS = int(Flag.UNIQUE | Flag.ORDERED)
+_UNIQUE = int(Flag.UNIQUE)
 _UNDO = int(Flag.UNDO)
 _FLAGS_EXCEPT_ORDERED = CONSEQUENCE_FLAGS & ~_ORDERED
 _KEEPS_SLOTS = (State.READY, State.RUNNING, State.WAITING)
-"""The new job states that free no capacity in a per-key concurrency limit.
+"""The new states that do not give a job's slot in a concurrency limit to another job.
 
-A ready or running job still counts against its limits, and a waiting job does not count yet.
+A job that becomes ready or running keeps its slot. A job that becomes waiting has no slot yet.
 """
 
 
 class Moved(NamedTuple):
-    """A state change of a job: its id, the flags that it had before, and its new state.
+    """A change of a job's state. `to` is the new state, and `flags` is the job's `Flag` bit mask before the change.
 
-    The new state `waiting` has a special meaning here: the job's dependencies are met, but it cannot become ready
-    directly. It must first pass its per-key limits, or be given its place among other tenants' jobs in a fair-share
-    queue.
+    `to=State.WAITING` means that the job is almost ready. It waits for no other job, but one step remains: it needs
+    room under a concurrency or rate limit, or a position in a queue that tenants share.
     """
 
     job_id: bytes
@@ -108,15 +115,18 @@ class Moved(NamedTuple):
 def consequences(
     moves: Iterable[Moved], due: Iterable[Row] = (), pauses: Sequence[LimitPause] = (), *, later: bool = False
 ) -> SqlScript[Counter[str]]:
-    """Update the other jobs that are affected by these state changes of jobs.
+    """Update the other jobs that are affected by the state changes in `moves`.
 
-    First, dependent jobs are released or cancelled. A cancellation can in turn affect further jobs. Next, jobs that
-    wait for a per-key limit are admitted if there is capacity now. Last, jobs in fair-share queues are given their
-    places in the queue. Returns the number of jobs that the limits admitted, by queue.
+    1. Jobs that depend on an ended job are unblocked or cancelled. A cancellation can cascade to further jobs.
+    2. Waiting jobs become ready if their concurrency or rate limit now has room.
+    3. In a queue that tenants share fairly, the unblocked jobs get their positions.
 
-    `due` lists further (limit name, key) pairs to check, and `pauses` lists limits to pause. With `later`, checking the
-    limits is left to the next `resolve_dependencies`. Use that if the caller still has to lock more jobs, or if the
-    transaction may stay open for long.
+    Returns, for each queue, how many jobs stopped waiting for a limit.
+
+    - `due`: more limits to check for room in step 2, as (limit name, key).
+    - `pauses`: limits to pause, so that none of their jobs starts for a while.
+    - `later`: leave step 2 to the next `resolve_dependencies` call. Use this if the transaction will lock more jobs, or
+      may stay open for long.
     """
     pending = list(moves)
     fired: list[Moved] = []
@@ -147,8 +157,8 @@ def consequences(
         yield SqlStep(
             "outbox_notify", [{"job_id": job_id, "event": f"job.{to}"} for job_id, _, to in sorted(to_notify)]
         )
-    # Jobs with the same order key run one at a time, so release the next one. With `later`, periodic maintenance does
-    # that instead.
+    # Jobs with the same order key run one at a time, so unblock the next job when one ends.
+    # If the caller passed `later=True`, a worker's periodic maintenance unblocks the next job instead.
     if ordered and not later:
         unblocked += yield from _advance_order_keys(ordered, successors)
     return (yield from _admit(unblocked, left, due, pauses, later=later))
@@ -159,15 +169,19 @@ def _is_failed_flow_with_keys(moved: Moved) -> bool:
 
 
 def admission_flags_of(flag_values: Collection[int]) -> int:
-    """Return the flags of `ADMISSION_FLAGS` that occur in any of these flag values."""
+    """Return a bit mask that tells whether any of these jobs has a limit or an order key.
+
+    `flag_values` holds the jobs' flags. The result contains `Flag.GATED` if any job has a concurrency or rate limit,
+    and `Flag.ORDERED` if any job has an order key.
+    """
     return sum(flag for flag in (_GATED, _ORDERED) if any(flags & flag for flags in flag_values))
 
 
 def admit_successors(successes: Sequence[Settle]) -> SqlScript[None]:
-    """Release the jobs that were waiting for these successful jobs to get out of their way.
+    """Unblock the jobs that are queued behind these successful jobs.
 
-    A released job is either the next one with the same order key, or was waiting for capacity in a per-key limit. This
-    is a faster form of `consequences` for jobs whose end has no other effects.
+    A job is queued behind another if they share an order key, a concurrency limit or a rate limit. This fast path
+    handles nothing else. Use `consequences()` if more must be updated, such as dependent jobs or a batch.
     """
     heads = yield from order_keys.leave([settle.job_id for settle in successes if settle.flags & _ORDERED])
     unblocked = (yield from release_jobs(heads)) if heads else []
@@ -182,10 +196,13 @@ def _admit(
     *,
     later: bool = False,
 ) -> SqlScript[Counter[str]]:
-    """Make jobs ready whose dependencies are met, as far as their per-key limits allow.
+    """Make waiting jobs ready, as far as their concurrency and rate limits allow.
 
-    Jobs in fair-share queues are also given their places among the other tenants' jobs. `left` lists jobs that no
-    longer use capacity in their limits. Returns the number of jobs that the limits admitted, by queue.
+    - `unblocked`: the jobs whose dependencies have just been met.
+    - `left`: the jobs that have just stopped counting against a limit, which makes room for others.
+
+    In a queue where tenants take turns, the newly ready jobs are interleaved with those of other tenants. Returns how
+    many jobs the limits let through, by queue.
     """
     newcomers = [moved.job_id for moved in unblocked if moved.flags & _GATED]
     admission = defer_admission(newcomers, left) if later else pass_gates(newcomers, left, due, pauses)
@@ -195,11 +212,13 @@ def _admit(
 
 
 def _advance_order_keys(ended: Sequence[Moved], successors: undo_keys.Successors) -> SqlScript[list[Moved]]:
-    """Release the next job after each of these ended jobs, among jobs that run one at a time by order key.
+    """Unblock the jobs that waited for the jobs in `ended` because they have the same order key.
 
-    If an ended job is a flow that must be rolled back, the job that rolls it back goes next, as given in `successors`.
-    Returns the released jobs that cannot become ready directly, because they have per-key limits or are in a fair-share
-    queue.
+    Jobs with the same order key run one at a time. If a flow has failed, the job that undoes its steps runs next.
+    `successors` is {failed flow's id: undo job's id}.
+
+    Some unblocked jobs are not ready yet, because they have a concurrency or rate limit, or their queue is shared
+    between tenants. Those are returned for the caller to handle.
     """
     if undos := [moved.job_id for moved in ended if moved.flags & _UNDO and moved.to is not State.DEAD]:
         successors = successors | (yield from undo_keys.blocking_flows(undos))
@@ -214,13 +233,15 @@ def _advance_order_keys(ended: Sequence[Moved], successors: undo_keys.Successors
 def notify_children(
     outcomes: Mapping[bytes, str], failing: Sequence[bytes] = (), fan_out: ChildFanOut | None = None
 ) -> SqlScript[list[Moved]]:
-    """Pass the outcomes of ended jobs and batches to the jobs that depend on them (their children).
+    """Unblock or cancel the jobs that depend on jobs or batches that have just ended.
 
-    `failing` lists batches that are still running but have had a failure. Very many children are handled in chunks (see
-    `ChildFanOut`).
+    - `outcomes`: how each job or batch ended, by id.
+    - `failing`: unfinished batches in which a job has failed.
+    - `fan_out`: limits how many dependent jobs are handled now. Later transactions handle the rest.
 
-    Returns the state changes that the caller must process further. These are the children that were cancelled, and the
-    released children that have per-key limits or are in a fair-share queue.
+    Returns the jobs that the caller must process further:
+    - all cancelled jobs;
+    - unblocked jobs that are subject to a concurrency limit, a rate limit or fair sharing among tenants.
     """
     waiting, unfinished_parents = yield from (fan_out or ChildFanOut()).take_chunk(outcomes, failing)
     if not waiting:
@@ -234,37 +255,45 @@ def notify_children(
 
 
 def record_outcomes(ends: Iterable[tuple[bytes, bytes, str]]) -> SqlScript[list[Row]]:
-    """Store the outcomes of parent jobs in the table `edge`, which has one row for each dependency.
+    """Record, for each waiting job, how a job that it depends on has ended.
 
-    `ends` holds (child, parent, outcome) tuples. Returns the rows that had no outcome before.
+    Each item of `ends` is (waiting job, ended job, outcome). Returns the dependencies (rows of the table `edge`) that
+    got an outcome for the first time.
     """
     rows = [{"child_id": child, "parent_id": parent, "outcome": outcome} for child, parent, outcome in sorted(ends)]
     return (yield SqlStep("edge_end_one", rows, fetch=True))
 
 
 def lock_children(children: Iterable[bytes], name: str = "waiting_lock") -> SqlScript[dict[bytes, int]]:
-    """Lock the jobs that are still waiting, and return their flags by job id."""
+    """Lock the rows of the given dependent jobs, skipping any job that has left the state `waiting`.
+
+    Returns a dict from each locked job's id to its bit mask of `Flag` values.
+    """
     rows = yield from _fetch(name, "job_id", sorted(set(children)))
     return dict(rows)  # type: ignore[arg-type]  # two columns
 
 
 def apply_ended_edges(edges: Sequence[Row], flags: dict[bytes, int]) -> SqlScript[list[Moved]]:
-    """Release or cancel child jobs whose parents have just ended.
+    """Unblock or cancel child jobs, now that the parent jobs that they depend on have ended.
 
-    Each of `edges` is one dependency: (child, parent, required outcome, actual outcome). Returns the children that were
-    cancelled, and the released children that cannot become ready directly, because they have per-key limits or are in a
-    fair-share queue.
+    `edges` lists the dependencies as (child, parent, required outcome, actual outcome).
+
+    Returns the children that the caller must process further:
+
+    - cancelled children
+    - unblocked children that must still pass a concurrency limit, a rate limit or fair scheduling among tenants
     """
     if not edges:
         return []
     done = Counter(child for child, *_ in edges)
     late = done.keys() - flags.keys()
-    if late:  # These children are not locked yet, because their dependencies were committed after the first query.
+    # The caller has locked the dependent jobs, but another transaction may have added more since then.
+    if late:
         flags = flags | (yield from lock_children(late))
     failed = {child: (parent, outcome) for child, parent, need, outcome in edges if not satisfied(need, outcome)}
     merged = sorted(child for child in failed if flags.get(child, 0) & Flag.MERGED)
-    # Several enqueue calls with the same unique key may have been merged into one job, each with its own parents. That
-    # job still runs if the parents of at least one call have not failed.
+    # A merged job stands for several enqueue calls with the same unique key, each with its own dependencies.
+    # Keep the job if at least one of those calls has no failed dependency.
     for (child,) in (yield from _fetch("edge_has_viable_call", "job_id", merged)):
         del failed[child]
     still_viable = [child for child in sorted(done) if child in flags and child not in failed]
@@ -275,11 +304,16 @@ def apply_ended_edges(edges: Sequence[Row], flags: dict[bytes, int]) -> SqlScrip
 
 
 def release_jobs(children: Mapping[bytes, int]) -> SqlScript[list[Moved]]:
-    """Move jobs whose dependencies are met from `waiting` to `scheduled` or `ready`.
+    """Unblock jobs whose dependencies are met, by moving them from `waiting` to `scheduled` or `ready`.
 
-    `children` maps job ids to flags. Jobs that have per-key limits or are in a fair-share queue stay in `waiting` and
-    are returned. The caller must check their limits, or give them their places among the other tenants' jobs.
+    `children` maps each job's id to its `Flag` bits.
+
+    A job cannot be moved yet if it has a concurrency or rate limit, or if its queue is shared fairly between tenants.
+    Such jobs are returned, and the caller passes them to `consequences`.
     """
+    if unique := sorted(child for child in children if children[child] & _UNIQUE):
+        delayed = yield from keep_behind_duplicates(unique)
+        children = {child: flags for child, flags in children.items() if child not in delayed}
     plain = [child for child in sorted(children) if not children[child] & (_FAIR | _GATED)]
     fair = yield from newly_shared(plain)
     if rows := [{"job_id": child} for child in plain if child not in fair]:
@@ -290,8 +324,10 @@ def release_jobs(children: Mapping[bytes, int]) -> SqlScript[list[Moved]]:
 
 
 def stop_waiting(children: Iterable[bytes]) -> SqlScript[None]:
-    """Clean up after jobs that end while waiting: remove their unique keys, cancel requests and `waiting` rows, and
-    close their dependencies on parents.
+    """Clean up after jobs that end while they are still waiting, for example because they were cancelled.
+
+    This removes their unique keys, their cancel requests and their rows in the table `waiting`. It also records that
+    they no longer wait for their parent jobs.
     """
     rows = [{"job_id": child} for child in children]
     for name in ("cancel_unique", "erase_control", "free_waiting", "edge_close_all"):
@@ -299,7 +335,7 @@ def stop_waiting(children: Iterable[bytes]) -> SqlScript[None]:
 
 
 def record_uncounted(ended: Iterable[tuple[bytes, RunResult]]) -> SqlScript[None]:
-    """Record jobs that ended outside of a worker, so that a maintenance task adds them to the statistics later.
+    """Note down jobs that ended without a worker, such as cancelled ones, so that the statistics count them later.
 
     This only inserts rows, so it blocks no other transaction.
     """
@@ -307,8 +343,9 @@ def record_uncounted(ended: Iterable[tuple[bytes, RunResult]]) -> SqlScript[None
 
 
 def _skip(failed: Mapping[bytes, tuple[bytes, str]], flags: Mapping[bytes, int]) -> SqlScript[list[Moved]]:
-    """Cancel the children whose dependency has failed, and return their state changes."""
-    # The job that undoes a flow's steps is internal, so delete an unneeded one instead of cancelling it.
+    """Cancel jobs because a job that they depend on did not end as required. Return their state changes."""
+    # The job that would undo a flow's steps is created in advance, and often turns out to be unneeded.
+    # Delete it instead of cancelling it, so that users do not see it among the cancelled jobs.
     if unneeded := [{"job_id": child} for child in failed if flags[child] & Flag.UNDO]:
         for name in ("free_waiting", "erase_edges", "erase_control", "erase_flow", "erase_job"):
             yield SqlStep(name, unneeded)
@@ -337,10 +374,12 @@ _OUTCOME_TEXTS = {
 
 
 def _count_in_batches(ended: Sequence[Moved]) -> SqlScript[tuple[dict[bytes, str], list[bytes]]]:
-    """Update the counters of the batches to which these ended jobs belong.
+    """Update the counters of the batches that these finished jobs belong to.
 
-    If a job was started by a flow, its outcome is also passed to that flow. Returns two values: the outcome of each
-    batch that is now complete, and the ids of the batches that are still running but have just had a failure.
+    Returns the outcomes of the batches that are now complete, and the ids of unfinished batches with a newly failed
+    job.
+
+    If a flow started one of the jobs, this function also reports that job's outcome to the flow.
     """
     if not ended:
         return {}, []
@@ -391,20 +430,22 @@ def _update_schedules(fired: Sequence[Moved]) -> SqlScript[None]:
 
 
 def close_batches(batches: Sequence[bytes]) -> SqlScript[dict[bytes, str]]:
-    """Mark batches as complete if all their jobs have ended, and return the outcomes of those batches.
+    """Mark each batch as complete if all its jobs have ended, and return the outcomes of the completed batches.
 
-    A batch can complete a second time, after its dead jobs were retried. The new outcome then reaches only the
-    dependent jobs that are still waiting for the batch.
+    If a batch's dead jobs are retried, the batch can complete again with a new outcome. That outcome affects only jobs
+    that are still waiting for the batch.
     """
     rows = yield from _fetch("batch_close", "batch_id", sorted(batches))
     return {batch: batch_outcome(dead, given_up) for batch, dead, given_up in rows}
 
 
 def batch_outcome(dead: int, given_up: int) -> str:
-    """Return the outcome of a batch whose jobs have all ended.
+    """Return the outcome of a finished batch: "succeeded", `RETRYABLE` or `FAILED`.
 
-    `dead` counts its dead jobs, which could still be retried. `given_up` is nonzero if a job can never succeed, because
-    it was cancelled, or was deleted after it died.
+    `dead` counts the batch's dead jobs. Retrying them could still make the batch succeed.
+
+    `given_up` is nonzero if one of its jobs was cancelled, or was deleted from the dead letters. The batch can then
+    never succeed.
     """
     if given_up:
         return FAILED
@@ -416,14 +457,14 @@ def _fetch(name: str, column: str, values: Sequence[bytes]) -> SqlScript[list[Ro
 
 
 class ChildFanOut:
-    """Updates very many dependent jobs (children) in chunks, so that no transaction blocks other writers for long.
+    """Updates the jobs that depend on a finished job in chunks, so that no transaction holds its locks for long.
 
-    One transaction updates at most `MAX_CHILDREN_NOTIFIED` children, however many parents end in it. Only children that
-    wait for the first failure in a batch may exceed that number.
+    For example, 100,000 jobs may wait for one parent job. The transaction that ends the parent updates the first
+    `MAX_CHILDREN_NOTIFIED` of them, and saves its progress in the table `crowd`. Later transactions continue from
+    there, even after a crash. Each dependency is marked when it is handled, so no job is updated twice.
 
-    The transaction that ends the parent handles the first chunk, and saves its progress in the table `crowd`. Later
-    transactions continue from there, even after a crash. No child is updated twice, because its dependency row shows
-    whether it already has the parent's outcome.
+    If several parents end in one transaction, they share that maximum. Only jobs that wait for a batch's first failure
+    may exceed it, because they must run at once.
     """
 
     def __init__(self) -> None:
@@ -432,10 +473,12 @@ class ChildFanOut:
     def take_chunk(
         self, outcomes: Mapping[bytes, str], failing: Collection[bytes]
     ) -> SqlScript[tuple[list[Row], set[bytes]]]:
-        """Choose which dependent jobs this transaction tells about their parents' outcomes.
+        """Choose which dependent jobs this transaction updates, now that the jobs that they waited for have ended.
 
-        Returns the chosen (child, parent) pairs, and the parents that have children left over. For those parents, the
-        progress is saved so that a later transaction can continue.
+        There may be too many for one transaction. In that case, this saves where it stopped, and a later transaction
+        continues from there.
+
+        Returns the chosen jobs as (dependent job, ended job), and the ended jobs that have more dependent jobs left.
         """
         ends = {**outcomes, **dict.fromkeys(failing, FAILURE)}
         rows = [{"parent_id": p, "outcome": ends[p], "most": self._remaining + 1} for p in sorted(ends)]
@@ -456,10 +499,13 @@ class ChildFanOut:
         return chunk, unfinished
 
     def _first_chunk(self, edges: list[Row], failing: Collection[bytes]) -> list[Row]:
-        """Choose the (child, parent) dependencies to update now, when there are too many for one transaction.
+        """Choose which dependent jobs to update now, when there are too many for one transaction.
 
-        All children of the batches in `failing` are included, even beyond the limit. The remaining room goes first to
-        the parents with the fewest children, with ties broken by id.
+        `edges` lists (dependent job, parent) pairs. `failing` lists the unfinished batches in which a job has just
+        failed.
+
+        The failure handlers of those batches come first, and are all chosen, however many there are. The other jobs
+        follow parent by parent, starting with the parent that has the fewest dependent jobs. Ties are broken by id.
         """
         sizes = Counter(parent for _, parent in edges)
         order = sorted(edges, key=lambda edge: (edge[1] not in failing, sizes[edge[1]], edge[1], edge[0]))

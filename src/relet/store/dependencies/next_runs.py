@@ -12,19 +12,8 @@ from typing import Any
 from relet.job.job import ParentEnd
 from relet.store.db.db_connection import Row
 from relet.store.db.script import SqlScript, SqlStep
-from relet.store.dependencies.consequences import lock_children
-from relet.store.dependencies.waits import waits_for
-
-_SEPARATOR = "\x1f"
-
-
-def next_key(key: str) -> str:
-    """Return the unique key under which to store a duplicate job that waits behind the job stored under `key`.
-
-    The result is the original unique key with the next sequence number as a suffix.
-    """
-    base, _, nth = key.partition(_SEPARATOR)
-    return f"{base}{_SEPARATOR}{int(nth or 0) + 1:09}"
+from relet.store.dependencies.stored_keys import base_key, key_range, next_key
+from relet.store.dependencies.waits import waits_for, waits_for_dead_job
 
 
 def edge_params(
@@ -36,42 +25,71 @@ def edge_params(
     return {"child_id": child, "parent_id": parent, "place": place, "need": need.value, "hold": int(hold)}
 
 
-def key_range(task: str, key: str) -> dict[str, Any]:
-    """Return the SQL parameters for a range query that finds all jobs with this unique key.
+def keep_behind_duplicates(job_ids: Iterable[bytes]) -> SqlScript[set[bytes]]:
+    """Make each of these jobs wait if it could otherwise run at the same time as a job with the same unique key.
 
-    The range, from `key` up to `key_end`, includes the duplicates that are stored with a numbered suffix.
+    Returns the ids of the jobs that must keep waiting. The caller must have locked the jobs.
+
+    Jobs with the same unique key normally form a chain: C waits for B, and B waits for A. The chain can break in two
+    ways:
+
+    - B is cancelled, so C could start while A is still running.
+    - B and C are enqueued at almost the same time, and C's transaction does not see B.
     """
-    return {"task": task, "key": key, "key_end": f"{key} "}
-
-
-def serialize_next_runs(jobs: Iterable[Row]) -> SqlScript[set[bytes]]:
-    """Add dependencies so that jobs with the same unique key never run at once, even if enqueued concurrently.
-
-    `jobs` lists (id, task, stored key) of waiting jobs that the caller has locked. Only those that were queued behind a
-    duplicate are changed. Each is made to wait for all other jobs with its key, unless that would create a cycle.
-    Returns the ids of the jobs that got a new dependency.
-    """
+    keys = yield SqlStep("unique_key_of", [{"job_id": job_id} for job_id in job_ids], fetch=True)
+    unseen_runs = yield SqlStep("unique_later_runs", [_key_params(*row) for row in keys], fetch=True)
+    # Lock the waiting jobs that share a unique key, so that two transactions cannot make them wait for each other.
+    yield SqlStep("waiting_lock", [{"job_id": run} for run in sorted({run for _, run in unseen_runs})], fetch=True)
+    with_unseen_runs = {job_id for job_id, _ in unseen_runs}
     delayed: set[bytes] = set()
-    for job_id, task, key in jobs:
-        if _SEPARATOR not in key:
-            continue
-        params = key_range(task, key.partition(_SEPARATOR)[0]) | {"job_id": job_id, "own_key": key}
-        others = [other for (other,) in (yield SqlStep("unique_beside", [params], fetch=True))]
-        some_wait = yield from waits_for(others, job_id)
-        for other in others:
-            if not (some_wait and (yield from waits_for([other], job_id))):
-                delayed |= yield from _wait_for_run([job_id], other)
+    for job_id, task, key in keys:
+        if key != base_key(key) or job_id in with_unseen_runs:
+            delayed |= yield from _wait_for_duplicates(job_id, task, key)
+    yield SqlStep("resolve_again", [{"job_id": job_id} for job_id in sorted(delayed)])
     return delayed
 
 
+def serialize_next_runs(jobs: Iterable[Row]) -> SqlScript[set[bytes]]:
+    """Make each of these jobs wait for the other jobs with its unique key, so that they run one at a time.
+
+    A unique key normally has only one job. But an option such as `rerun=True` keeps a duplicate to run later, and
+    concurrent enqueues cannot see each other's duplicates. This adds the dependencies that they missed.
+
+    `jobs` lists waiting jobs as (id, task, stored unique key). The caller must have locked them. Returns the ids of the
+    jobs that got a new dependency.
+    """
+    delayed: set[bytes] = set()
+    for job_id, task, key in jobs:
+        if key != base_key(key):
+            delayed |= yield from _wait_for_duplicates(job_id, task, key)
+    return delayed
+
+
+def _wait_for_duplicates(job_id: bytes, task: str, key: str) -> SqlScript[set[bytes]]:
+    """Make a job wait for all other jobs with the same unique key, except where that would create a dependency cycle.
+
+    The job must already be locked. Returns `{job_id}` if a dependency was added, and otherwise an empty set.
+    """
+    delayed: set[bytes] = set()
+    others = [other for (other,) in (yield SqlStep("unique_beside", [_key_params(job_id, task, key)], fetch=True))]
+    some_wait = yield from waits_for(others, job_id)
+    for other in others:
+        if not (some_wait and (yield from waits_for([other], job_id))):
+            delayed |= yield from _wait_for_run([job_id], other)
+    return delayed
+
+
+def _key_params(job_id: bytes, task: str, stored_key: str) -> dict[str, Any]:
+    return key_range(task, base_key(stored_key)) | {"job_id": job_id, "own_key": stored_key}
+
+
 def run_first(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
-    """Take a dead job's unique key again so that the job can be retried.
+    """Give a dead job its unique key back, so that it can be retried. Return None on success.
 
-    Returns None on success, or the id of another job that has the key now.
+    A newer job may have taken the key in the meantime. The call then fails, and returns that job's id.
 
-    There is one exception. The other job may itself be waiting for the dead job, for example because they must run in
-    order. Refusing the retry would then block both forever. So the retried job gets the key, and the other job is
-    queued behind it.
+    There is one exception. If the newer job is itself waiting for the dead job, neither could ever run. The dead job
+    then gets the key, and the newer job runs after it.
     """
     take_key = SqlStep("retry_unique", [{"task": task, "key": key, "job_id": job_id}], fetch=True)
     ((first,),) = yield take_key
@@ -79,8 +97,9 @@ def run_first(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
     others = {other: stored_key for other, stored_key in runs if other != job_id}
     if not others:
         return None
-    can_go_first = yield from waits_for([next(iter(others))], job_id)
-    if not can_go_first or (yield from lock_children(others)).keys() != others.keys():
+    can_go_first = yield from waits_for_dead_job(next(iter(others)), job_id)
+    lock_others = SqlStep("waiting_lock", [{"job_id": other} for other in sorted(others)], fetch=True)
+    if not can_go_first or len((yield lock_others)) != len(others):
         yield SqlStep("cancel_unique", [{"job_id": job_id}])
         return next(reversed(others))
     if first != job_id:
@@ -93,9 +112,10 @@ def run_first(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
 
 
 def _wait_for_run(job_ids: Iterable[bytes], earlier_run: bytes) -> SqlScript[set[bytes]]:
-    """Make these waiting jobs depend on `earlier_run`, an earlier job with the same unique key.
+    """Make these jobs wait for the job `earlier_run`, which has the same unique key.
 
-    The caller must have locked the jobs. Returns those for which the dependency is new.
+    The jobs must be locked and in the state `waiting`. Returns the ids of the jobs that did not already depend on
+    `earlier_run`.
     """
     rows = [{"child_id": job_id, "parent_id": earlier_run} for job_id in job_ids]
     delayed = [job_id for (job_id,) in (yield SqlStep("next_run_edge", rows, fetch=True))]

@@ -20,17 +20,18 @@ from relet.store.db.script import SqlScript, SqlStep
 from relet.store.limits.keyed_limits import make_ready
 
 MAX_JOBS_PER_JOIN = 1_000
-"""The most jobs that one execution of the SQL statement `order_join` may append to their order keys.
+"""The most jobs that one SQL statement adds to the lines of their order keys.
 
-The statement numbers them from one value of the database sequence `order_seq`, so this must not exceed that sequence's
-increment.
+Each job gets a number that decides when it runs. The statement takes one value from the database sequence `order_seq`,
+and counts up from it. The sequence's increment must therefore be at least this large, or two statements could assign
+the same number.
 """
 
 Heads = dict[bytes, int]
-"""Jobs whose turn has just come among the jobs with their order key, as a map from job id to flags.
+"""The jobs that have just become the first with their order key, as {job id: the job's flags}.
 
-They are still in the state `waiting`, and are locked. The caller must release them, which checks their due time, limits
-and fair share.
+These jobs are locked, and still in the state `waiting`. Pass them to `release_jobs` to unblock them. A job may then
+still have to wait for its due time, for a concurrency or rate limit, or for other tenants' jobs.
 """
 
 
@@ -40,11 +41,13 @@ def keys_of(jobs: Iterable[NewJob]) -> list[tuple[bytes, str]]:
 
 
 def join(jobs: Sequence[tuple[bytes, str]]) -> SqlScript[None]:
-    """Queue each new job behind the other jobs with its order key. Such jobs run one at a time.
+    """Put each new job in line behind the jobs with the same order key, so that they run one at a time.
 
-    `jobs` holds (id, order key) pairs of jobs that were just written to the table `waiting`. Other ids are ignored. The
-    jobs keep the given order, and get their final places when the transaction commits. No order key is locked, because
-    the application's transaction may stay open for long.
+    `jobs` holds (job id, order key) pairs, in the order in which to run them. A job is ignored unless the caller has
+    just inserted it into the table `waiting`.
+
+    The jobs get their final positions only at the commit. Assigning them now would lock the order keys for the rest of
+    the transaction, which the application may keep open for a long time.
     """
     for first in range(0, len(jobs), MAX_JOBS_PER_JOIN):
         yield SqlStep(
@@ -53,22 +56,23 @@ def join(jobs: Sequence[tuple[bytes, str]]) -> SqlScript[None]:
 
 
 def start(keys: Iterable[str]) -> SqlScript[Heads]:
-    """For each of these order keys that has no current job, make its first waiting job the current one.
+    """Choose the first job to run for each of these order keys, unless one is chosen already.
 
-    Jobs with the same order key run one at a time.
+    Jobs with the same order key, such as `account:7`, run one at a time.
     """
     return (yield from _advance((yield from _lock_or_create(keys))))
 
 
 def rejoin(jobs: Mapping[bytes, str], awaited: Collection[bytes]) -> SqlScript[Heads]:
-    """Queue retried jobs again under their order keys, after later jobs with those keys have gone ahead of them.
+    """Put retried jobs back in line with the other jobs that have the same order key, such as `account:7`.
 
-    Jobs with the same order key run one at a time. `jobs` maps job ids to order keys, and these jobs must just have
-    been written to the table `waiting`.
+    `jobs` maps job ids to order keys. The caller must just have written these jobs to the table `waiting`.
 
-    A retried job normally goes to the end. The jobs in `awaited` go to the front, because other jobs depend on them,
-    and a dependent job ahead of them would wait forever. They even go before the key's current job, if that job is
-    still waiting for its parents. Raises Contended if another transaction has locked that job.
+    A retried job normally goes to the back of the line. But if a job ahead of it depends on it, neither could run. The
+    jobs in `awaited` have such dependent jobs, and therefore go to the front.
+
+    They overtake the line's first job only if it is still waiting for its dependencies. Raises Contended if another
+    transaction has locked that job.
     """
     yield SqlStep("order_requeue", [{"job_id": job_id} for job_id in jobs])
     yield from join([(job_id, key) for job_id, key in jobs.items() if job_id not in awaited])
@@ -80,8 +84,8 @@ def rejoin(jobs: Mapping[bytes, str], awaited: Collection[bytes]) -> SqlScript[H
     heads = yield SqlStep("order_held_back", [{"key": key} for key in keys], fetch=True)
     if not all(is_ours for *_, is_ours in heads):
         raise Contended(
-            "This job must run in order with other jobs that have the same order key, and another transaction is "
-            "changing the first of those jobs right now. Nothing was retried. Try again."
+            "The job cannot be retried right now, because another transaction is changing a job with the same order "
+            "key (the option order=). Nothing was retried. Try again."
         )
     back = [{"job_id": job_id, "key": key} for key, job_id, _ in heads]
     yield SqlStep("order_step_back", back)
@@ -90,13 +94,12 @@ def rejoin(jobs: Mapping[bytes, str], awaited: Collection[bytes]) -> SqlScript[H
 
 
 def overtaken(parents: Collection[bytes]) -> SqlScript[dict[bytes, set[bytes]]]:
-    """Find retried jobs that may be deadlocked with a job that depends on them, and return them by parent id.
+    """Find retried jobs that may be deadlocked with a job that depends on them.
 
-    Jobs with the same order key run one at a time. Suppose that job B depends on the retried job A and has the same
-    key. The retry normally puts A in front of B. But if the retry and B's enqueue commit at the same time, the retry
-    does not see B, and A goes to the end. If B is then ahead, neither can ever run.
+    For example, jobs A and B share an order key, so they run one at a time, and B depends on A. If A is retried just as
+    B is enqueued, A can end up behind B instead of ahead of it. A then waits for its turn, while B waits for A.
 
-    Only the jobs in `parents`, and the members of the batches in `parents`, are checked.
+    `parents` holds the ids of the jobs and batches to check. The result maps each id to its stuck jobs, such as A.
     """
     rows = [{"parent_id": parent} for parent in sorted(parents)]
     by_parent: dict[bytes, set[bytes]] = {}
@@ -107,10 +110,13 @@ def overtaken(parents: Collection[bytes]) -> SqlScript[dict[bytes, set[bytes]]]:
 
 
 def bring_forward(parents: Collection[bytes]) -> SqlScript[Heads]:
-    """Move retried jobs ahead of all other jobs with their order key, if they may be stuck behind a dependent job.
+    """Break deadlocks by moving retried jobs ahead of the other jobs with their order key.
 
-    The function `overtaken` finds such jobs among `parents`. Those that are locked are skipped. Raises Contended if
-    another transaction has locked a job that would have to move back.
+    Jobs with the same order key run one at a time. Suppose that the retried job A is queued behind job B, and B depends
+    on A. Neither can run until A moves to the front.
+
+    `parents` holds the ids of the jobs and batches to check. If A is locked by another transaction, it is skipped. If B
+    is locked, this raises Contended.
     """
     late = sorted(set[bytes]().union(*(yield from overtaken(parents)).values()))
     held = yield SqlStep("order_lock_waiting", [{"job_id": job_id} for job_id in late], fetch=True)
@@ -119,39 +125,45 @@ def bring_forward(parents: Collection[bytes]) -> SqlScript[Heads]:
 
 
 def lock(job_ids: Sequence[bytes]) -> SqlScript[dict[bytes, str]]:
-    """Lock each order key whose current job is one of these jobs. Return the keys by job id.
+    """Lock the order keys of these jobs, so that no other transaction can change which job runs next.
 
-    Jobs with the same order key run one at a time, and the current job is the one whose turn it is.
+    Jobs with the same order key, such as `account:7`, run one at a time. A key is locked only if the given job is the
+    first in its line. Returns {job id: order key} for the locked keys.
     """
     rows = yield SqlStep("order_lock", [{"job_id": job_id} for job_id in job_ids], fetch=True)
     return {job_id: key for key, job_id in rows}
 
 
 def leave(job_ids: Sequence[bytes]) -> SqlScript[Heads]:
-    """End the turn of these jobs, each of which is first in its order key. Return the jobs whose turn it is now.
+    """Unblock the jobs that are next in line behind these ended jobs.
 
-    Jobs with the same order key run one at a time.
+    Jobs with the same order key run one at a time. Returns the unblocked jobs that the caller must still move to the
+    state `ready`.
     """
     rows = yield SqlStep("order_leave", [{"job_id": job_id} for job_id in job_ids], fetch=True)
     return (yield from _advance(sorted(key for (key,) in rows)))
 
 
 def continuing(dead: Sequence[bytes]) -> SqlScript[list[bytes]]:
-    """Return the dead jobs whose options let later jobs with the same order key run."""
+    """Return the dead jobs that do not block the later jobs with the same order key.
+
+    A dead job blocks those jobs by default, but not if its option `order_continues` is set.
+    """
     rows = yield SqlStep("job_options", [{"job_id": job_id} for job_id in dead], fetch=True)
     return [job_id for job_id, options in rows if options_of(options).order_continues]
 
 
 def _lock_or_create(keys: Iterable[str]) -> SqlScript[list[str]]:
-    """Lock the database row of each of these order keys, and create the rows that are missing.
+    """Lock the database row of each order key, and create the rows that are missing.
 
-    Returns the keys whose rows were created. No job has been chosen to run first for those yet.
+    Jobs with the same order key run one at a time, and the row records which job is first. Returns the keys of the new
+    rows, which name no job yet.
     """
     return [key for (key,) in (yield SqlStep("order_open", [{"keys": _json(sorted(set(keys)))}], fetch=True))]
 
 
 def _advance(keys: Sequence[str]) -> SqlScript[Heads]:
-    """Give the turn to the next job of each of these order keys, and delete the keys that have no jobs left.
+    """Choose the next job to run for each of these order keys, and delete the keys that have no jobs left.
 
     Jobs with the same order key run one at a time. The caller must have locked the keys.
     """

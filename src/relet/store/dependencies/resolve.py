@@ -1,8 +1,10 @@
 """Connect newly enqueued jobs to the jobs that they depend on (their parents), and repair broken dependencies.
 
-An enqueue only inserts rows. The rest, called resolving, happens after its commit. An unfinished parent is flagged, so
-that it updates its children when it ends. If a parent has already finished, its outcome is copied to the dependency's
-row in the table `edge`.
+An enqueue only inserts the new job and its dependencies. After the commit, this module "resolves" the job by looking up
+each parent:
+
+- An unfinished parent gets a flag, so that it updates its children when it ends.
+- A finished parent's outcome is copied to the dependency's row in the table `edge`.
 """
 
 from __future__ import annotations
@@ -37,6 +39,7 @@ from relet.store.dependencies.consequences import (
 )
 from relet.store.dependencies.next_runs import serialize_next_runs
 from relet.store.dependencies.order_key_methods import advance, start_arrivals, start_selected_lines
+from relet.store.dependencies.stored_keys import base_key
 from relet.store.limits.keyed_limits import free_marked
 from relet.store.port.isolation import Selection
 from relet.store.port.values import ReadyPosition, VerifyResult
@@ -48,19 +51,20 @@ Each job state has its own table, so a search can miss a job that changes its st
 """
 
 RETRY_DELAYS_US = (5_000, 25_000)
-"""The delays between attempts to connect new jobs to their parent jobs, while those parents are locked.
+"""The delays between attempts to link a new job to the jobs that it depends on.
 
-After the last attempt, a periodic maintenance task takes over.
+An attempt fails if another transaction has locked those jobs. If all attempts fail, a worker makes the link later, in
+the background.
 """
 
 MAX_AWAITED_VISITS = 200
-"""The most jobs that `ready_prerequisites` visits when it follows the dependencies of a job."""
+"""The most jobs to examine when searching a job's direct and indirect dependencies for jobs that are ready to run."""
 
 _MARK_STATEMENTS = ("parent_mark_running", "parent_mark_waiting", "parent_mark_scheduled", "parent_mark_ready")
 
 
 class _ResolveResult(NamedTuple):
-    """The result of one transaction that resolves the dependencies of new jobs."""
+    """The result of one transaction that connects new jobs to the jobs that they depend on."""
 
     found: int
     busy_parents: set[bytes]
@@ -84,12 +88,12 @@ class DependencyMethods(StoreMethods):
     def _resolve_once(self, limit: int) -> tuple[int, bool]:
         attempts = self._write_batch("new waiting jobs", _resolve_new_jobs, limit)
         busy = set[bytes]().union(*(result.busy_parents for result in attempts))
-        # The remaining steps each get their own transaction, so that they start without holding locks on jobs.
+        # Each update below gets its own transaction, so that its row locks are released before the next update starts.
         if not attempts or attempts[-1].has_marked_slots:
             self._write_batch("slots to free", _free_marked_slots, limit)
         arrived = self._start_order_keys(limit) if not attempts or attempts[-1].has_arrivals else 0
         if busy:
-            # A lock conflict is harmless, because these dependencies are resolved again later.
+            # Ignore a lock conflict, because a later dependency check tries this update again.
             with suppress(Contended):
                 self._write_batch("retried parents", partial(_bring_forward, sorted(busy)))
         found = sum(result.found for result in attempts)
@@ -146,7 +150,10 @@ class DependencyMethods(StoreMethods):
         return VerifyResult((batch,) if any(was_wrong) else (), batch)
 
     def ready_prerequisites(self, job_ids: Sequence[bytes]) -> list[ReadyPosition]:
-        """Follow the dependencies of these jobs upwards, and return the ready jobs that they are waiting for."""
+        """Return the ready jobs that the given jobs depend on, directly or indirectly.
+
+        A given job that is itself ready is returned too.
+        """
         ready: list[ReadyPosition] = []
         seen = set(job_ids)
         to_visit = deque(job_ids)
@@ -190,9 +197,10 @@ def _repair_waiting(job_ids: Sequence[bytes], tx: Tx, selection: Selection) -> l
 
 
 def notify_remaining_children(db: DbConnection, parents: Iterable[bytes]) -> None:
-    """Finish passing the outcomes of these ended jobs, and of their batches, to the jobs that depend on them.
+    """Finish updating the jobs that depend on the ended jobs in `parents`, or on their batches.
 
-    A job with very many dependent jobs does that in chunks. Call this before such a job is retried or deleted.
+    When a job ends, its dependent jobs are updated in chunks, so some may not have been updated yet. Call this before
+    retrying or deleting the ended job.
     """
     with db.read() as tx:
         unfinished = tx.each("fan_out_exists", [{"parent_id": parent} for parent in parents])
@@ -208,20 +216,27 @@ def notify_remaining_children(db: DbConnection, parents: Iterable[bytes]) -> Non
 
 
 def _notify_selected_children(parent: bytes, tx: Tx, selection: Selection) -> bool:
-    """Pass an ended job's outcome to the dependent jobs that `selection` allows. Return whether there were any."""
+    """Tell the jobs that depend on `parent` that it has ended. Return whether any job was updated.
+
+    This is the fallback after an error. `selection` leaves out any job whose update keeps failing, so that one bad job
+    does not block the rest.
+    """
     for _, outcome, past in tx.all("isolated_fan_out", parent_id=parent):
         _notify_chunk(tx, parent, outcome, past, selection)
     return bool(selection.taken)
 
 
 def _notify_chunk(tx: Tx, parent: bytes, outcome: str, past: bytes, selection: Selection) -> bool:
-    """Notify the next chunk of children of a parent that has ended. Return False if these were the last children."""
+    """Tell the jobs that depend on `parent` how it ended, one chunk of jobs per call.
+
+    `past` is the last job id of the previous chunk. Returns True if another call is needed.
+    """
     rows = tx.all("fan_out_children", parent_id=parent, outcome=outcome, past=past, limit=selection.read_limit)
     children = [child for (child,) in selection.take(rows, "job")]
     more = len(rows) == selection.read_limit or not selection.took_all
     if not more:
         tx.run("fan_out_delete", parent_id=parent)
-    # Save the progress only if no child job was skipped, or the skipped child would never be notified.
+    # If any job was skipped, do not move past this chunk, so that a later call reads that job again.
     elif selection.took_all:
         tx.run("fan_out_advance", parent_id=parent, past=children[-1])
     flags = run_script(tx, lock_children(children))
@@ -231,12 +246,13 @@ def _notify_chunk(tx: Tx, parent: bytes, outcome: str, past: bytes, selection: S
 
 
 def _resolve_jobs(tx: Tx, untold: Sequence[bytes]) -> tuple[set[bytes], set[bytes]]:
-    """Connect these new jobs to the jobs that they depend on (their parents).
+    """Link the new jobs in `untold` to their parents, which are the jobs that they depend on.
 
-    Returns two sets that must be handled later:
-    - Parents that another transaction has locked, or that must first move ahead of other jobs with their order key.
-      Their children are left for later too.
-    - New jobs that have just gained another dependency.
+    Some jobs cannot be linked yet, and are left for a later call. The result tells why, as two sets of ids:
+
+    - Busy parents, whose children were skipped. A parent is busy if another transaction has locked it, or if it was
+      retried and is stuck behind another job with its order key.
+    - New jobs that were skipped because they may have gained another parent during this call.
     """
     edges = _open_edges(tx, untold)
     parents = {parent for _, parent in edges}
@@ -255,10 +271,13 @@ def _open_edges(tx: Tx, job_ids: Sequence[bytes]) -> list[Row]:
 
 
 def _with_new_edges(tx: Tx, unique_jobs: Sequence[bytes], known_edges: Sequence[Row]) -> set[bytes]:
-    """Return the jobs in `unique_jobs` that now have more dependencies than those listed in `known_edges`.
+    """Return the jobs that may have more dependencies than the caller has read into `known_edges`.
 
-    This can happen to jobs with a unique key in two ways. A duplicate enqueue may have added parents before the job was
-    locked. Or this function makes the job wait for another job with the same key.
+    A job with a unique key can gain a dependency in three ways:
+
+    - Another transaction has just merged a duplicate into the job, together with the duplicate's dependencies.
+    - Another job has the same unique key. This function then makes the job wait for it.
+    - Another job with that key is not committed yet. The job must wait for it too, but that can only be saved later.
 
     The caller must have locked the jobs, or a concurrent transaction could count a dependency twice.
     """
@@ -266,20 +285,41 @@ def _with_new_edges(tx: Tx, unique_jobs: Sequence[bytes], known_edges: Sequence[
         return set()
     merged = {child for child, _ in set(_open_edges(tx, unique_jobs)).difference(known_edges)}
     keys = tx.each("unique_key_of", [{"job_id": job_id} for job_id in unique_jobs])
-    return merged | run_script(tx, serialize_next_runs(keys))
+    contested = {job_id for job_id, task, key in keys if _has_uncommitted_duplicate(tx, job_id, task, key)}
+    return merged | contested | run_script(tx, serialize_next_runs(keys))
+
+
+def _has_uncommitted_duplicate(tx: Tx, job_id: bytes, task: str, key: str) -> bool:
+    """Return whether another transaction is enqueuing a job with the same unique key, and has not committed yet.
+
+    Two jobs with one unique key must not run at the same time. A query cannot see an uncommitted job, so this checks
+    whether inserting the key would block. For example:
+
+    1. Job A is running. One transaction enqueues job B (`job_id`) with the same key, to run after A.
+    2. A finishes before B is committed, so the key looks free.
+    3. A second transaction takes the key for job C. B must now wait for C.
+    """
+    params = {"task": task, "key": base_key(key)}
+    if key == params["key"] or tx.all("unique_holder", **params):
+        return False
+    unused_id = job_id[::-1]
+    return tx.would_block("unique_probe", id=unused_id, **params)
 
 
 def _finish_resolving(flags: dict[bytes, int], ended: Sequence[tuple[bytes, bytes, str]]) -> SqlScript[None]:
-    """Store the outcomes of parents that have already ended, and release the new jobs that need not wait any longer.
+    """Finish the dependency check of newly enqueued jobs, and unblock the jobs that have nothing to wait for.
 
-    `flags` maps the ids of the new jobs, which are locked, to their flags. All of them are marked as checked. `ended`
-    holds (child, parent, outcome) tuples.
+    - `flags`: maps the id of each new job to its `Flag` bits. The caller must have locked these jobs.
+    - `ended`: the outcomes to save for parents that have already ended, as (new job id, parent id, outcome).
     """
-    edges = yield from record_outcomes(end for end in ended if end[0] in flags)
-    moves: list[Moved] = yield from apply_ended_edges(edges, flags)
+    # Mark the jobs as checked first, and unblock them second.
+    # Unblocking can find that a job must still wait for a duplicate, and then asks for another check.
+    # In the opposite order, the mark would overwrite that request.
     rows = [{"job_id": job_id} for job_id in sorted(flags)]
     edge_counts = yield SqlStep("resolve_done", rows, fetch=True)
-    # Exclude the jobs with an ended parent, which `apply_ended_edges` has already released if they can run.
+    edges = yield from record_outcomes(end for end in ended if end[0] in flags)
+    moves: list[Moved] = yield from apply_ended_edges(edges, flags)
+    # `apply_ended_edges` has handled the jobs with an ended parent. Unblock the others if they wait for nothing.
     resolved = {child for child, *_ in edges}
     free = [job_id for job_id, count in edge_counts if count <= 0 and job_id not in resolved]
     moves += yield from release_jobs({job_id: flags[job_id] for job_id in free})
@@ -287,17 +327,19 @@ def _finish_resolving(flags: dict[bytes, int], ended: Sequence[tuple[bytes, byte
 
 
 def mark_parents(tx: Tx, parents: set[bytes]) -> tuple[dict[bytes, str], set[bytes]]:
-    """Flag these parent jobs, so that they update their dependent jobs when they end.
+    """Set a flag on each of these parent jobs, so that it updates its dependent jobs when it ends.
 
-    Returns the outcomes of the parents that have already ended, and the ids of those that another transaction has
-    locked.
+    Returns the outcomes of the parents that have already ended, and the ids of the parents that were skipped.
 
-    Parents that are batches are locked first, while this transaction holds no other lock. It is safe to wait for them,
-    because a batch is only ever locked briefly. It is not safe to wait for a job. The other transaction may need one of
-    the other parents, or may be the application's own and stay open.
+    A parent is skipped if another transaction has locked it. Waiting for that lock could deadlock, because the other
+    transaction may need a parent that this one has locked. The wait could also be long, if the lock is the
+    application's.
 
-    Each job state has its own table. These are searched in the order in which jobs pass through them, each with a new
-    snapshot.
+    A batch can be a parent too, and is never skipped. Waiting for it is safe, because batch locks are brief and this
+    transaction has no other locks yet.
+
+    Each job state has its own table, and a parent may change state during the search. The tables are therefore read one
+    by one, in the order in which jobs pass through them.
     """
     batches = _for_each_parent(tx, "parent_lock_batch", parents)
     outcomes: dict[bytes, str] = {

@@ -1,12 +1,15 @@
-"""Keep the next flow with the same unique key or order key waiting while a failed flow is rolled back.
+"""Make a new flow wait while a failed flow with the same unique key or order key is being undone.
 
-The rollback is done by a separate job, the flow's undo job. If the next flow started meanwhile, its work could be
-undone too. The undo job therefore takes over both keys:
-- Order key: the undo job takes the flow's place at the front of the jobs with that key. If the dead flow is meant to
-  block those jobs, it gets its place back when the undo job has finished.
-- Unique key: the undo job holds the key under its own task name, so that a new enqueue of the flow is not treated as
-  its duplicate. When the new flow is first claimed, it looks for the undo job and waits for it. The old flow's end is
-  committed by then, so this check has no race, whichever version of Relet enqueued the new flow.
+When a flow fails, a separate undo job reverses its steps. If a new flow ran meanwhile, its work could be reversed too.
+The undo job therefore inherits both keys.
+
+Order key: jobs with the same order key run one at a time. The undo job takes the failed flow's place at the front of
+the line. After the undo, the failed flow takes that place back if its failure is meant to block the later jobs.
+
+Unique key: a new flow can still be enqueued during the undo, because keys are unique per task and the undo job has its
+own task name. The worker that starts the new flow looks for an undo job with the key, and makes the flow wait for it.
+The worker cannot miss the undo job, because the old flow's failure is already committed. This works whichever version
+of Relet enqueued the new flow.
 
 This module does no I/O.
 """
@@ -23,18 +26,23 @@ from relet.store.db.script import SqlScript, SqlStep
 from relet.store.dependencies import order_keys
 
 Successors = dict[bytes, bytes]
-"""Maps a job that is first among the jobs with its order key to the job that takes over that place."""
+"""Maps a job's id to the id of the job that inherits its place in line.
+
+For example, a flow fails while other jobs are waiting to run after it. Its undo job inherits its place, so those jobs
+keep waiting until the flow has been undone.
+"""
 
 
-def inherit_keys(flow_ids: Iterable[bytes]) -> SqlScript[Successors]:
-    """Give each failed flow's unique key and order key to the job that will reverse the flow's steps (its undo job).
+def inherit_keys(flow_ids: Iterable[bytes], *, joins_last: bool = True) -> SqlScript[Successors]:
+    """Copy each failed flow's unique key and order key to its undo job, which reverses the flow's steps.
 
-    These keys keep two flows from working on the same data at once. When the undo job has them, the next flow with the
-    same key waits until the steps are reversed.
+    Later jobs with those keys then keep waiting until the undo is done. Call this before they are unblocked.
 
-    Call this before the undo jobs are released to run. The result maps each flow to the undo job that takes its place
-    as the first job of its order key. Pass it to `pass_lines` later in the transaction, because order keys must be
-    locked after other rows to avoid deadlocks.
+    Jobs with the same order key run one at a time, so the undo job needs a place in their line:
+
+    - If the flow was first in line, the undo job takes its place. Doing that now could deadlock, so these pairs are
+      returned as {flow id: undo job id}. Pass them to `pass_lines` later in the transaction.
+    - Otherwise the undo job joins the end of the line. Pass `joins_last=False` to place it yourself.
     """
     successors: Successors = {}
     rows = yield SqlStep("undo_to_release", [{"job_id": flow_id} for flow_id in flow_ids], fetch=True)
@@ -52,27 +60,34 @@ def inherit_keys(flow_ids: Iterable[bytes]) -> SqlScript[Successors]:
             yield SqlStep("undo_take_key", [undo | {"task": task + UNDO_SUFFIX, "key": flow.unique}])
         if is_head:
             successors[flow_id] = undo_id
-        # Later jobs with the flow's order key have already gone ahead, so the job that rolls the flow back goes last.
+        # The failed flow is no longer first in line for its order key, so its undo job must wait for its turn.
         elif flow.order is not None:
             yield SqlStep("order_step_back", [undo])
-            yield from order_keys.join([(undo_id, flow.order)])
+            if joins_last:
+                yield from order_keys.join([(undo_id, flow.order)])
     return successors
 
 
 def blocking_flows(undo_ids: Iterable[bytes]) -> SqlScript[Successors]:
-    """Return the dead flows that must still block later jobs with their order key, now that their rollback has ended.
+    """Return the dead flows that must block later jobs again, now that their undo jobs (`undo_ids`) have ended.
 
-    `undo_ids` are the jobs that did the rollbacks. The result maps each such job to its flow.
+    Jobs with the same order key run one at a time, and a dead job blocks the later ones. A dead flow does so even after
+    its steps have been undone, unless it has the option `order_continues`.
+
+    The result is {undo job id: flow id}.
     """
     rows = yield SqlStep("undo_dead_flow", [{"job_id": undo_id} for undo_id in undo_ids], fetch=True)
     return {undo_id: flow_id for undo_id, flow_id, options in rows if not options_of(options).order_continues}
 
 
 def pass_lines(successors: Mapping[bytes, bytes], also_lock: Sequence[bytes] = ()) -> SqlScript[None]:
-    """Let other jobs take over the first place among the jobs with an order key.
+    """Let one job take over another job's place as first in line for an order key.
 
-    `successors` maps each job that is first now to its replacement. To avoid deadlocks, a transaction must lock all
-    order keys that it changes at once. `also_lock` lists the first jobs of the other keys that it will change.
+    Jobs with the same order key run one at a time. For example, a failed flow hands its place to the job that undoes
+    its steps. `successors` is {old job id: new job id}.
+
+    If the transaction will change other order keys too, pass the first job of each as `also_lock`. All the keys are
+    then locked together, which avoids deadlocks.
     """
     if successors:
         yield from order_keys.lock(sorted({*successors, *also_lock}))

@@ -1,51 +1,80 @@
 """Detect dependency cycles, so that no change makes a job wait for itself.
 
 These are all the ways of waiting:
+
 - A job waits for its unfinished parents, which are jobs or batches.
-- A duplicate job can wait for earlier jobs with its unique key. These are stored as its parents.
+- A duplicate job can wait for earlier jobs with its unique key. These become its parents after its enqueue.
 - A job with an order key waits for the earlier jobs with that key.
 - A batch waits for its members.
 - A flow waits for its child jobs.
-- A flow waits for a job that has the unique key that one of its child jobs needs. The flow checks for a cycle each time
-  it tries again.
+- A flow waits for a job that holds the unique key of a child job that the flow wants to enqueue. The flow checks for a
+  cycle each time it retries that enqueue.
 
-A new job cannot close a cycle, because nothing waits for it yet, and `relet.job.dependencies` checks the jobs of one
-call against each other. Every change that makes an existing job wait for something more must call this module first.
-The retry of a dead job instead calls `find_cycle` afterwards, in the same transaction.
+Who checks for cycles:
+
+- A new job needs no check here, because no stored job waits for it yet. `relet.job.dependencies` checks the jobs of one
+  enqueue call against each other.
+- Code that gives an existing job something more to wait for must call this module first.
+- The retry of a dead job makes its changes first, and then calls `find_cycle` in the same transaction.
+- A flow and a concurrent enqueue can create a cycle that neither sees. `jobs/deadlocks.py` ends it later.
 
 The functions here are generators that yield SQL statements and do no I/O.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
+from math import inf
 
 from relet.job.job import Options
 from relet.job.steps import awaited_key_holder
 from relet.store.db.db_connection import Row
 from relet.store.db.script import SqlScript, SqlStep
+from relet.store.dependencies.stored_keys import base_key, key_range
 
 _LINE_START = -(2**62)
 _LINE_END = 2**62
 
+MoreWaits = Callable[[Collection[bytes]], SqlScript[set[bytes]]]
+"""A callback that takes job ids and returns extra jobs that they wait for. It is used to detect dependency cycles."""
 
-def waits_for(waiters: Collection[bytes], awaited: bytes) -> SqlScript[bool]:
-    """Return whether any of these jobs or batches is the job `awaited`, or waits for it directly or indirectly."""
-    return (yield from _Search({awaited}).starting_at(waiters))
+
+def waits_for(waiters: Collection[bytes], awaited: bytes, more_waits: MoreWaits | None = None) -> SqlScript[bool]:
+    """Return whether any job or batch in `waiters` waits for the job `awaited`, directly or indirectly.
+
+    The result is also True if `waiters` contains `awaited` itself.
+    """
+    return (yield from _Search({awaited}, more_waits=more_waits).starting_at(waiters))
+
+
+def waits_for_any(waiters: Collection[bytes], awaited: Collection[bytes], max_depth: int) -> SqlScript[bool]:
+    """Return whether any of these jobs waits for a job in `awaited`, through at most `max_depth` dependencies."""
+    return (yield from _Search(awaited).starting_at(waiters, max_depth=max_depth))
+
+
+def waits_for_dead_job(waiter: bytes, dead_job: bytes) -> SqlScript[bool]:
+    """Return whether the job `waiter` depends, directly or indirectly, on a dead job that is being retried.
+
+    The retry has just given `dead_job` its unique key back, so other jobs with that key now appear to wait for it. That
+    alone does not count as a dependency.
+    """
+    return (yield from _Search({dead_job}, retried={dead_job}).starting_at([waiter]))
 
 
 def line_waits_for(order_key: str, awaited: Collection[bytes]) -> SqlScript[bool]:
-    """Return whether a new job with this order key would have to wait for one of the jobs or batches in `awaited`.
+    """Return whether a new job with this order key would end up waiting for a job or batch in `awaited`.
 
-    The new job would wait for all earlier jobs with the key, and so also for everything that those wait for.
+    Jobs with the same order key run one at a time. The new job would therefore wait for all earlier ones, and
+    indirectly for their dependencies.
     """
     return bool(awaited) and (yield from _Search(awaited).starting_at((), order_key))
 
 
 def find_cycle(job_id: bytes) -> SqlScript[bytes | None]:
-    """Return a job that this job waits for and that in turn waits for this job, or None if there is none.
+    """Check whether this job is part of a dependency cycle. Return the id of the next job in the cycle, or None.
 
-    Call this after a change that can create a cycle in several ways, and roll the change back if it has.
+    Use this for a change that could create a cycle in several ways: make the change, call this function, and roll back
+    if it finds a cycle.
     """
     awaited = yield from _Search({job_id}).awaited_by([job_id])
     if awaited and (yield from waits_for(awaited, job_id)):
@@ -56,18 +85,18 @@ def find_cycle(job_id: bytes) -> SqlScript[bytes | None]:
 
 
 def would_wait_for_itself(job_id: bytes, options: Options, parents: Collection[bytes]) -> SqlScript[bool]:
-    """Return whether adding these parents to an existing job would create a dependency cycle.
+    """Return whether making an existing job wait for `parents` would create a dependency cycle.
 
-    If the answer is no, it stays true until this transaction commits, because other transactions that could complete a
-    cycle are blocked until then.
+    A result of False remains valid until this transaction commits. Until then, any other transaction that could create
+    such a cycle has to wait.
     """
     if job_id in parents:
         return True
     new_parents = yield from _without_parents_of(job_id, set(parents))
     if not new_parents:
         return False
-    # Skip the search if nothing can be waiting for this job. A parent with a unique key might be, because a concurrent
-    # duplicate enqueue can add a dependency to that parent.
+    # A job that nothing waits for cannot be part of a cycle, so the search can be skipped.
+    # Search anyway if a new parent has a unique key, because a concurrent duplicate could give it dependencies.
     may_be_awaited = options.order is not None or options.batch is not None or (yield from is_awaited(job_id, options))
     if not may_be_awaited and not (yield from _fetch("unique_key_of", new_parents)):
         return False
@@ -77,9 +106,10 @@ def would_wait_for_itself(job_id: bytes, options: Options, parents: Collection[b
 
 
 def is_awaited(job_id: bytes, options: Options) -> SqlScript[bool]:
-    """Return whether a flow or a dependent job waits for this job, or a dependent job waits for its batch.
+    """Return whether anything is waiting for this job to end.
 
-    Jobs that only run after this job because they share its order key do not count.
+    That can be the flow that started it, a job that depends on it, or a job that depends on its batch. A job that
+    is merely queued behind it under the same order key does not count.
     """
     if options.flow is not None:
         return True
@@ -90,23 +120,42 @@ def is_awaited(job_id: bytes, options: Options) -> SqlScript[bool]:
 class _Search:
     """A breadth-first search of the dependency graph of jobs and batches, for any of the `targets`."""
 
-    def __init__(self, targets: Collection[bytes]) -> None:
+    def __init__(
+        self, targets: Collection[bytes], retried: Collection[bytes] = (), more_waits: MoreWaits | None = None
+    ) -> None:
+        self._more_waits = more_waits
         self._targets = set(targets)
+        self._retried = set(retried)
+        """The ids of the dead jobs that this transaction is retrying.
+
+        The search normally assumes that a job waits for the older jobs with its unique key. It does not count such a
+        wait for one of these jobs, because they got their keys back only through the retry.
+        """
         self._target_positions: list[Row] | None = None
         self._searched_before: dict[str, int] = {}
-        """For each order key, how far its jobs have been searched. All jobs before this position are done."""
+        """Remembers which jobs of each order key the search has already visited, so that it visits none twice.
+
+        Jobs with the same order key run one at a time, and are numbered in that order. For example, `{"account:7": 5}`
+        means that the jobs of "account:7" with numbers below 5 have been visited.
+        """
         self._unplaced: dict[bytes, str] | None = None
 
-    def starting_at(self, waiters: Collection[bytes], order_key: str | None = None) -> SqlScript[bool]:
-        """Return whether any job in `waiters` waits, directly or indirectly, for one of the jobs that are searched for.
+    def starting_at(
+        self, waiters: Collection[bytes], order_key: str | None = None, max_depth: float = inf
+    ) -> SqlScript[bool]:
+        """Return whether any job in `waiters` waits, directly or indirectly, for a job in `self._targets`.
 
-        If `order_key` is given, the same is checked for a new job that would run after all jobs with that key.
+        With `order_key`, search as if `waiters` also contained a new job with that order key.
         """
         level = set(waiters)
         if order_key is not None:
             level |= yield from self._ahead_of_line_end(order_key)
         seen = set[bytes]()
+        depth = 0
         while level and level.isdisjoint(self._targets):
+            depth += 1
+            if depth > max_depth:
+                return False
             seen |= level
             if len(self._targets) == 1:
                 level = yield from _without_parents_of(min(self._targets), level)
@@ -114,10 +163,17 @@ class _Search:
         return bool(level)
 
     def awaited_by(self, waiters: Collection[bytes]) -> SqlScript[set[bytes]]:
-        """Return the jobs and batches that `waiters` wait for directly, and that can lead to a target."""
+        """Return the jobs and batches that `waiters` directly wait for. This is one step of the search for a cycle.
+
+        To save work, the result may omit jobs that cannot lead to a job in `self._targets`.
+        """
         awaited: set[bytes] = {node for (node,) in (yield from _fetch("waits_directly", waiters))}
         awaited |= yield from _awaited_key_holders(waiters)
-        for job_id, key, place in (yield from _fetch("waits_position", waiters)):
+        if self._more_waits is not None:
+            awaited |= yield from self._more_waits(waiters)
+        positions = yield from _fetch("waits_position", waiters)
+        awaited |= (yield from _earlier_duplicates([job_id for job_id, *_ in positions])) - self._retried
+        for job_id, key, place in positions:
             if key is not None:
                 awaited |= yield from self._ahead_of_position(key, place)
             elif unplaced_key := (yield from self._unplaced_jobs()).get(job_id):
@@ -125,9 +181,10 @@ class _Search:
         return awaited
 
     def _ahead_of_position(self, key: str, place: int) -> SqlScript[set[bytes]]:
-        """Return the jobs to search next. They have this order key, and run before position `place`.
+        """Return the jobs that are ahead of position `place` among the jobs with this order key.
 
-        Only the jobs that are searched for, or that could lead to one of them, are included.
+        A job at that position waits for all of them, so the search for a cycle must visit them. Jobs that cannot add
+        anything to the search are left out, such as those already visited.
         """
         start = self._searched_before.get(key, _LINE_START)
         if place <= start:
@@ -142,9 +199,10 @@ class _Search:
         return {job_id for (job_id,) in rows}
 
     def _ahead_of_line_end(self, key: str, job_id: bytes | None = None) -> SqlScript[set[bytes]]:
-        """Return the jobs to search next. They would run before a new job with this order key.
+        """Return the jobs that a new job with this order key would have to wait for.
 
-        `job_id` is that new job, if this transaction has already written it.
+        The search for a cycle visits these jobs next, so those already visited are left out. If this transaction has
+        already inserted the new job, pass its id as `job_id`.
         """
         ahead = yield from self._ahead_of_position(key, _LINE_END)
         for other, other_key in (yield from self._unplaced_jobs()).items():
@@ -160,10 +218,23 @@ class _Search:
         return self._unplaced
 
 
-def _awaited_key_holders(flows: Collection[bytes]) -> SqlScript[set[bytes]]:
-    """Return the jobs that these flows are waiting for because of a unique key conflict.
+def _earlier_duplicates(job_ids: Collection[bytes]) -> SqlScript[set[bytes]]:
+    """Return the earlier jobs that these jobs must wait for because they share a unique key.
 
-    Each such job has the unique key of a child job that one of the flows wants to enqueue.
+    The jobs are looked up by their key, because the stored dependencies may be incomplete. For example, if A, B and C
+    share a key, C waits for both A and B. But C's enqueue stores only "C waits for B", and "C waits for A" is added
+    after the commit.
+    """
+    stored = sorted((task, key) for _, task, key in (yield from _fetch("unique_key_of", job_ids)))
+    last_keys = {(task, base_key(key)): key for task, key in stored if key != base_key(key)}
+    ranges = [key_range(task, base) | {"key_end": key} for (task, base), key in last_keys.items()]
+    return {job_id for job_id, _ in (yield SqlStep("unique_runs", ranges, fetch=True))}
+
+
+def _awaited_key_holders(flows: Collection[bytes]) -> SqlScript[set[bytes]]:
+    """Return the jobs that keep these flows from enqueueing a child job.
+
+    If another job already has the child's unique key, the flow waits for that job.
     """
     reasons = yield from _fetch("waits_refused_children", flows)
     holders = {holder for (reason,) in reasons if (holder := awaited_key_holder(reason))}
@@ -171,10 +242,10 @@ def _awaited_key_holders(flows: Collection[bytes]) -> SqlScript[set[bytes]]:
 
 
 def _without_parents_of(job_id: bytes, nodes: set[bytes]) -> SqlScript[set[bytes]]:
-    """Return `nodes` without the jobs that this job already depends on.
+    """Return the ids in `nodes`, except for the direct parents of the job `job_id`.
 
-    Those cannot be waiting for this job, so the search for cycles can skip them. Otherwise it would walk a long chain
-    of jobs again for each new dependency.
+    The search for a cycle asks which nodes wait for the job. Its parents cannot, because the job already waits for them
+    and no cycle exists yet. Skipping them saves walking a long chain of jobs for each new dependency.
     """
     rows = [{"child_id": job_id, "parent_id": node} for node in sorted(nodes)]
     return nodes - {parent for (parent,) in (yield SqlStep("edge_open", rows, fetch=True))}

@@ -35,8 +35,8 @@ class AsyncpgConnection:
     def require_transaction(self) -> None:
         if not self._connection.is_in_transaction():
             raise UsageError(
-                "The asyncpg connection passed as tx has no open transaction, so the job could not be rolled back. "
-                f"{NO_TRANSACTION_ADVICE} To begin one, use: async with connection.transaction()"
+                "The asyncpg connection passed as tx has no open transaction, so a rollback would not remove the job. "
+                f"Nothing was written. {NO_TRANSACTION_ADVICE} To begin one, use: async with connection.transaction()"
             )
 
     async def execute(self, sql: str, params: Params) -> Iterable[Iterable[Any]]:

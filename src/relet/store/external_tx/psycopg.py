@@ -45,15 +45,16 @@ class _PsycopgAdapter(Generic[C]):
     def _is_pipelined(self) -> bool:
         """Whether the connection is in psycopg's pipeline mode.
 
-        In that mode, the results of a statement arrive only when a `pipeline()` block ends. A nested block is enough.
+        In that mode, results arrive only when a `pipeline()` block ends. To get them at once, Relet runs its statement
+        in a nested block.
         """
         return bool(self._connection.pgconn.pipeline_status)
 
     def require_transaction(self) -> None:
         if self._connection.autocommit and not self.in_transaction:
             raise UsageError(
-                "The psycopg connection passed as tx is in autocommit mode and has no open transaction, so the job "
-                f"could not be rolled back. {NO_TRANSACTION_ADVICE}"
+                "The psycopg connection passed as tx is in autocommit mode and has no open transaction, so a rollback "
+                f"would not remove the job. Nothing was written. {NO_TRANSACTION_ADVICE}"
             )
 
 

@@ -30,8 +30,9 @@ def adapt(
 ) -> SqlalchemyConnection:
     """Wrap a SQLAlchemy connection, or a session's connection to the store's database, so that Relet can use it.
 
-    `is_store` tells whether a connection leads to the store's database. If a session has several binds, the default
-    bind is preferred. Otherwise exactly one bind must lead there, or UsageError is raised.
+    A session can be bound to several databases. `is_store` then tells which connection leads to the store. The
+    session's default bind is tried first. If it does not lead there, exactly one other bind must, or UsageError is
+    raised.
     """
     if isinstance(source, Connection):
         return SqlalchemyConnection(source)
@@ -58,7 +59,10 @@ def adapt(
 
 
 def _binds_of(session: Session) -> list[Any]:
-    """Return the distinct engines and connections of `Session(binds=…)`. The attribute is private before SQLAlchemy 2.1."""
+    """Return the engines and connections that were passed as `Session(binds=…)`, without duplicates.
+
+    Before SQLAlchemy 2.1, they are available only through a private attribute.
+    """
     binds: dict[Any, Any] = getattr(session, "binds", None) or getattr(session, "_Session__binds", {})
     return list(dict.fromkeys(binds.values()))
 
@@ -70,7 +74,10 @@ def _run_after_commit(session: Session, connection: Connection, sql: str, params
 
 
 def _run_pending(session: Session) -> None:
-    """Run the statements that waited for this commit, before the session returns its connections to the pool."""
+    """Run the SQL statements that Relet has put off until after this SQLAlchemy session's commit.
+
+    At this point, the session has not yet returned its connections to the pool.
+    """
     if session.in_nested_transaction():  # SQLAlchemy also reports the release of a savepoint as a commit.
         return
     pending: list[tuple[Connection, str, Params]] = session.info.get(_PENDING, [])
@@ -102,7 +109,10 @@ class SqlalchemyConnection:
         return _ENGINES[name]
 
     def is_engine(self, engine: Engine) -> bool:
-        """Return whether the connection is to this engine. Unlike `engine`, this accepts any other database too."""
+        """Return whether the connection uses the given kind of database, SQLite or PostgreSQL.
+
+        For an unsupported database this returns False, whereas the property `engine` raises.
+        """
         return _ENGINES.get(self._connection.dialect.name) == engine
 
     @property
@@ -122,8 +132,8 @@ class SqlalchemyConnection:
 
     @property
     def after_commit(self) -> AfterCommit | None:
-        # Only a Session has an after-commit hook. If the Session is bound to a connection, the hook is unreliable,
-        # because the real commit may come later, from an outer transaction.
+        # Only a Session has an after-commit hook.
+        # If the Session is bound to a Connection, the hook can run before the real commit, so it is not used.
         session = self._session
         if session is None or session.twophase or self._connection in (session.bind, *_binds_of(session)):
             return None
@@ -132,8 +142,8 @@ class SqlalchemyConnection:
     def require_transaction(self) -> None:
         if self._connection.get_execution_options().get("isolation_level") == "AUTOCOMMIT":
             raise UsageError(
-                "The SQLAlchemy connection passed as tx is in AUTOCOMMIT mode, so the job could not be rolled back. "
-                f"{NO_TRANSACTION_ADVICE}"
+                "The SQLAlchemy connection passed as tx is in AUTOCOMMIT mode, so a rollback would not remove the "
+                f"job. Nothing was written. {NO_TRANSACTION_ADVICE}"
             )
         if self.engine == "sqlite" and not self.in_transaction:
             # SQLite drivers begin a transaction before a write, but not before a savepoint.

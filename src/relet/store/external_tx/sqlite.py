@@ -35,8 +35,8 @@ class SqliteConnection:
         autocommit = getattr(self._connection, "autocommit", None) is True
         if autocommit or isinstance(self._connection, apsw.Connection) or self._connection.isolation_level is None:
             raise UsageError(
-                "The SQLite connection passed as tx has no open transaction, so the job could not be rolled back. "
-                f"{NO_TRANSACTION_ADVICE}"
+                "The SQLite connection passed as tx has no open transaction, so a rollback would not remove the job. "
+                f"Nothing was written. {NO_TRANSACTION_ADVICE}"
             )
         # sqlite3 begins a transaction before a write, but not before a savepoint.
         # A savepoint outside of a transaction would commit as soon as it is released.

@@ -1,8 +1,12 @@
-"""Reset the saved steps of a dead flow, from a chosen step onwards, so that a retry runs them again.
+"""Let an operator retry a failed flow from a chosen step, by resetting that step and all later ones.
 
-The steps' rows are not deleted. Their column `round` is made negative, which hides them from event delivery, rollbacks
-and displays. A step that runs again gets a new row. The hidden row is still needed to give that step a new idempotency
-key, and to tell a waiting step which events are too old for it.
+A reset soft-deletes the steps' rows: it makes their `round` column negative. Event delivery, undo jobs and displays
+ignore such rows. A step that runs again gets a new row.
+
+The old rows are kept for two reasons:
+
+- A repeated step must get a different idempotency key than before.
+- A repeated wait for an event must ignore the events from before the reset.
 """
 
 from __future__ import annotations
@@ -20,19 +24,25 @@ from relet.job.why.words import listed
 from relet.store.db.db_connection import Tx
 from relet.store.flows.reading import flows_among, steps_of_round
 from relet.store.flows.requirement import require_current_workers
+from relet.store.flows.undo import discard_children
 from relet.store.port.flows import FlowRow
 
 
 def records_to_reset(tx: Tx, job_id: bytes, step: str) -> list[StepRow]:
-    """Return the saved steps that run again if a dead flow is retried from the step labelled `step`.
+    """Return the saved steps that must run again when a user retries a dead flow from a chosen step.
 
-    They are that step and all steps first requested after it. Raises NotFound if the flow has no such step, and Refused
-    if the steps cannot be reset.
+    `step` is the label of the chosen step. The result holds that step, and every step that the flow reached after it.
+    Raises NotFound if the flow has no such step, and Refused if the steps cannot be reset.
     """
     flow = next(iter(flows_among(tx, [job_id])), None)
     if flow is None or flow.undoes is not None:
-        problem = "has no recorded steps" if flow is None else "is an undo job"
-        raise Refused(f"Job {id_text(job_id)} {problem}. Nothing was changed. Retry it without choosing a step.")
+        has_no_steps_or_is_undo_job = (
+            "has no recorded steps" if flow is None else "is an undo job, which reverses a flow"
+        )
+        raise Refused(
+            f"Job {id_text(job_id)} cannot be retried from a chosen step, because it {has_no_steps_or_is_undo_job}. "
+            "Nothing was changed. Retry it without choosing a step."
+        )
     if flow.released:
         raise Refused(
             f"Flow {id_text(job_id)} has failed, and Relet has started to undo its steps, so it can only be retried "
@@ -46,8 +56,11 @@ def records_to_reset(tx: Tx, job_id: bytes, step: str) -> list[StepRow]:
 
 
 def _refuse_lost_effects(tx: Tx, flow: FlowRow, rows: Sequence[StepRow]) -> None:
-    """Raise Refused if resetting these flow steps would lose track of a running job or of work to roll back."""
-    prefix = f"Flow {id_text(flow.job_id)} cannot be retried from {rows[0].label}"
+    """Raise Refused if it is unsafe to discard these saved steps in order to retry a flow from an earlier point.
+
+    It is unsafe if a step's child job has not ended, or if a step's saved result is still needed to undo the step.
+    """
+    cannot_retry_from_step = f"Flow {id_text(flow.job_id)} cannot be retried from {rows[0].label}"
     children = {row.child_id: row for row in rows if row.child_id is not None}
     child_flows = flows_among(tx, children)
     undo_ids = {child.undo_id: child.job_id for child in child_flows if child.undo_id and child.released}
@@ -55,31 +68,37 @@ def _refuse_lost_effects(tx: Tx, flow: FlowRow, rows: Sequence[StepRow]) -> None
     active: list[bytes] = [job_id for state, job_id in states if not State(state).ended]
     if unfinished := [undo_ids.get(job_id, job_id) for job_id in active]:
         raise Refused(
-            f"{prefix}: these child jobs have not ended: {listed([children[job_id].label for job_id in unfinished])}. "
-            "Nothing was changed. Wait for them or cancel them, then retry."
+            f"{cannot_retry_from_step}: these child jobs have not ended: "
+            f"{listed([children[job_id].label for job_id in unfinished])}. Nothing was changed. Wait for them or "
+            "cancel them, then retry."
         )
     held = {child.job_id for child in child_flows if child.undo_state is State.WAITING}
     needed = [children[job_id] for (job_id,) in tx.each("undo_needed", [{"job_id": job_id} for job_id in held])]
-    if in_effect := [*steps_to_undo(rows), *needed]:
+    if undoable_steps := [*steps_to_undo(rows), *needed]:
         raise Refused(
-            f"{prefix}: the retry would discard the saved results of these steps, so their effects could then no "
-            f"longer be undone: {listed([row.label for row in in_effect])}. Nothing was changed. Choose a later step, "
-            f"or undo the flow and retry it from the beginning: relet dead undo {id_text(flow.job_id)}"
+            f"{cannot_retry_from_step}: these steps could then no longer be undone: "
+            f"{listed([row.label for row in undoable_steps])}. Undoing them needs their saved results, which the retry "
+            "would discard. Nothing was changed. Choose a later step, or undo the flow and retry it from the "
+            f"beginning: relet dead undo {id_text(flow.job_id)}"
         )
 
 
 def reset_records(tx: Tx, rows: Sequence[StepRow]) -> None:
-    """Mark these saved steps of a dead flow as reset, so that a retry runs them again.
+    """Reset these saved steps of a failed flow, so that they run again when the flow is retried.
 
-    The caller must have numbered all new events with `assign_positions`, and locked the flow's dead letter.
+    Before this call:
+
+    - Number all new events with `assign_positions`, so that the flow can ignore those from before its retry.
+    - Lock the flow's dead-letter row.
     """
     params = [asdict(row) | {"n": int(row.has_succeeded)} for row in sorted(rows, key=lambda row: (row.name, row.key))]
+    discard_children(tx, rows)
     for name in ("step_keep_reset", "wait_erase"):
         tx.many(name, params)
     (flow,) = flows_among(tx, [rows[0].job_id])
     tx.run("flow_mark_reset", job_id=flow.job_id)
-    # A reset step gets a new idempotency key. Workers with an older version of Relet would run it, or roll it back,
-    # under the old key, so keep them from claiming the flow.
+    # The steps that will run again need new idempotency keys.
+    # Older versions of Relet would reuse the old keys, so keep their workers from running this flow.
     require_current_workers(tx, flow.job_id)
     if flow.undo_id is not None and tx.all("round_lock_undo", job_id=flow.undo_id):
         require_current_workers(tx, flow.undo_id)

@@ -1,4 +1,4 @@
-"""End a flow's sleep, or the timeout of one of its waits, ahead of time."""
+"""Wake a waiting flow early, by ending its `flow.sleep` or making its `flow.wait_for` time out."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ def skip_step(tx: Tx, job_id: bytes, step: str, by: str) -> StepRow:
     flow = next(iter(flows_among(tx, [job_id])), None)
     if flow is None or flow.state.ended:
         problem = "has no recorded steps" if flow is None else f"has ended (it is {flow.state})"
-        raise Refused(f"Job {id_text(job_id)} {problem}, so there is nothing to skip. Nothing was changed.")
+        raise Refused(
+            f"No step of job {id_text(job_id)} can be skipped, because the job {problem}. Nothing was changed."
+        )
     rows = steps_of_round(tx, flow)
     open_rows = [row for row in rows if row.state is StepState.OPEN]
     row = find_step(rows if any(row.label == step for row in rows) else open_rows, step, "unfinished step")

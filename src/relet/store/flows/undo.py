@@ -1,6 +1,6 @@
-"""Create and start the job that rolls back a failed flow's completed steps (its "undo job").
+"""Create and start undo jobs. An undo job reverses the completed steps of a failed flow.
 
-This module also refuses to retry or delete a flow if that would conflict with its rollback.
+This module also refuses to retry or delete a flow if that would conflict with its undo.
 """
 
 from __future__ import annotations
@@ -8,21 +8,29 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from relet.errors import Refused, UniqueConflict
 from relet.job.ids import id_text
-from relet.job.job import Flag
+from relet.job.job import Flag, Options, encode_options, options_of
 from relet.job.state import State
+from relet.job.steps import StepRow
 from relet.store.db.arguments import set_arguments
 from relet.store.db.db_connection import Tx
-from relet.store.db.script import run_script
+from relet.store.db.script import SqlScript, run_script
+from relet.store.dependencies import order_keys
+from relet.store.dependencies.consequences import consequences, notify_children, release_jobs
+from relet.store.dependencies.undo_keys import inherit_keys, pass_lines
+from relet.store.dependencies.waits import line_waits_for
+from relet.store.flows.reading import steps_of_round
 from relet.store.flows.undo_conflicts import rival_of_undo
 from relet.store.port.flows import FlowRow, StepRecord
 
 
 def enqueue_undo(tx: Tx, records: Mapping[bytes, StepRecord]) -> None:
-    """Create the job that can roll back each of these flows, unless the flow already has one.
+    """Give each of these flows a job that will undo its steps if the flow fails. Until then, that job only waits.
 
-    That job stays idle until its flow fails. The caller must have locked the flows' rows in the table `running`.
+    Flows that already have such a job are skipped. The caller must have locked the flows' rows in the table `running`.
     """
     created = tx.each("undo_name", [{"job_id": flow, "id": records[flow].undo_id} for flow in sorted(records)])
     rows = [
@@ -32,31 +40,57 @@ def enqueue_undo(tx: Tx, records: Mapping[bytes, StepRecord]) -> None:
     if rows:
         for name in ("undo_job", "undo_flow", "undo_waiting", "undo_edge", "flow_flag"):
             tx.many(name, rows)
-        # The rollback job has no arguments, but encrypt them anyway. Only a worker that has the encryption key, and so
-        # can read the flow's steps, will then claim it.
+        # Only a worker with the encryption key can read the flow's steps and undo them.
+        # Encrypt the undo job's empty arguments, because workers without the key then leave the job alone.
         if tx.cipher is not None:
             run_script(tx, set_arguments({undo: tx.cipher.keys.encrypt("{}") for _, undo in created}))
 
 
 def release_needed_undos(tx: Tx, job_ids: Iterable[bytes]) -> None:
-    """Start rolling back these flows, which are failing on purpose and will not be retried.
+    """Start undoing the completed steps of these failed flows. Skip flows that have nothing to undo.
 
-    A flow with no steps to roll back is skipped.
+    Call this for flows that failed permanently because they raised `Reject`, or because a step or child job failed.
     """
     for (job_id,) in tx.each("undo_needed", [{"job_id": job_id} for job_id in sorted(job_ids)]):
         release_undo(tx, job_id)
 
 
 def release_undo(tx: Tx, job_id: bytes) -> bool:
-    """Start the rollback of a dead flow, by letting the job that undoes its steps run.
+    """Start undoing a dead flow, by letting its undo job run.
 
     Returns False if the flow has no such job, or if that job is no longer waiting to be started.
     """
     return bool(tx.all("undo_unhold", job_id=job_id)) and tx.run("undo_released", job_id=job_id) > 0
 
 
+def start_undo(flow: FlowRow, order_key: str | None) -> SqlScript[None]:
+    """Start the job that undoes the steps of a permanently failed flow. Call `release_undo` first.
+
+    The undo job inherits the flow's unique key and order key. Jobs with the same order key run one at a time, so the
+    undo job needs a place in their line:
+
+    - If the flow is still first in line, the undo job takes its place.
+    - Otherwise it goes to the end.
+    - But it goes to the front if a job in the line is waiting for the flow to be retried. The flow can be retried only
+      after the undo, so the undo job would never get its turn.
+    """
+    goes_first: dict[bytes, str] = {}
+    if order_key is not None and flow.undo_id is not None and (yield from line_waits_for(order_key, [flow.job_id])):
+        goes_first[flow.undo_id] = order_key
+    successors = yield from inherit_keys([flow.job_id], joins_last=not goes_first)
+    released = yield from notify_children({flow.job_id: State.DEAD.value})
+    if successors:
+        yield from pass_lines(successors)
+    elif goes_first:
+        released += yield from release_jobs((yield from order_keys.rejoin(goes_first, goes_first)))
+    yield from consequences(released)
+
+
 def refuse_undo_if_key_is_held(tx: Tx, flow: FlowRow, key: str | None) -> None:
-    """Raise UniqueConflict if another job has taken the unique key of this dead flow."""
+    """Refuse to undo a failed flow if another job now has the same deduplication key (`unique`).
+
+    Both may work on the same data, so the undo could reverse the other job's work too. Raises UniqueConflict.
+    """
     if key is None or flow.undo_id is None:
         return
     if rival := run_script(tx, rival_of_undo(flow.job_id, flow.undo_id, flow.task, key)):
@@ -93,17 +127,31 @@ def refuse_retry(flow: FlowRow, *, other_arguments: bool = False) -> None:
         )
 
 
-def refuse_child_retry(tx: Tx, job_id: bytes, flow: str | None) -> None:
-    """Raise Refused if this dead job is the child of a flow that was cancelled or undone.
-
-    `flow` is the flow id from the job's options.
-    """
-    if flow is not None and tx.all("flow_gave_up", job_id=(flow_id := bytes.fromhex(flow)), child_id=job_id):
+def refuse_child_retry(tx: Tx, job_id: bytes, options: Options) -> None:
+    """Raise Refused if this dead job is the child of a flow that was cancelled or undone."""
+    if options.flow is None:
+        return
+    flow_id = bytes.fromhex(options.flow)
+    if options.discarded or tx.all("flow_gave_up", job_id=flow_id, child_id=job_id):
         raise Refused(
-            f"Job {id_text(job_id)} cannot be retried: its flow {id_text(flow_id)} was cancelled or undone, or "
-            "retried from an earlier step, and no longer uses this job. Nothing was changed. Mark the job as "
-            "resolved, or delete it. A retry of the flow creates a new job for this work."
+            f"Job {id_text(job_id)} cannot be retried: its flow {id_text(flow_id)} no longer uses this job. The flow "
+            "was cancelled or undone, or retried from an earlier step. Nothing was changed. Mark the job as resolved, "
+            "or delete it. A retry of the flow creates a new job for this work."
         )
+
+
+def discard_children(tx: Tx, steps: Iterable[StepRow]) -> None:
+    """Mark the unsuccessful child jobs of these flow steps so that they can no longer be retried.
+
+    The flow is about to repeat the steps with new child jobs, so retrying an old child would do the work twice. The
+    mark is stored on the child job itself, because its step may be deleted first.
+    """
+    children = sorted(step.child_id for step in steps if step.child_id is not None and not step.has_succeeded)
+    rows = [
+        {"job_id": job_id, "options": encode_options(replace(options_of(text), discarded=True))}
+        for job_id, text in tx.each("job_options", [{"job_id": job_id} for job_id in children])
+    ]
+    tx.many("retry_options", rows)
 
 
 def reopen_flow(tx: Tx, flow: FlowRow) -> list[bytes]:
@@ -112,11 +160,12 @@ def reopen_flow(tx: Tx, flow: FlowRow) -> list[bytes]:
     A flow that was undone restarts from the beginning. Any other flow resumes at the steps that made it fail.
     """
     if flow.released:
+        discard_children(tx, steps_of_round(tx, flow))
         for name in ("flow_next_round", "round_new_mark", "cursor_erase_all"):
             tx.run(name, job_id=flow.job_id)
         return []
-    # The job that would roll this flow back was cancelled, so forget it. A new one is created when the flow saves its
-    # next step.
+    # If the job that would undo this flow was cancelled, unlink it from the flow.
+    # The flow gets a new undo job when it saves its next step.
     if flow.undo_state is not State.WAITING:
         tx.run("flow_without_undo", job_id=flow.job_id)
     tx.all("step_lock_children", job_id=flow.job_id)
@@ -127,13 +176,13 @@ def reopen_flow(tx: Tx, flow: FlowRow) -> list[bytes]:
 
 
 def refuse_delete(tx: Tx, flow: FlowRow) -> None:
-    """Raise Refused if this flow's stored steps are still needed in order to undo them."""
+    """Refuse to delete a flow whose undo is unfinished or may still be needed. Raises Refused."""
     job_id = flow.job_id
     if flow.undo_id is None or flow.undo_state in (State.SUCCEEDED, State.CANCELLED):
         return
     undo = id_text(flow.undo_id)
     is_needed = bool(tx.all("undo_needed", job_id=job_id))
-    # An undo job that was started can still be waiting, behind other jobs with the flow's order key.
+    # Also refuse if the flow's undo has been requested, but is still waiting for other jobs.
     if flow.undo_state is not State.WAITING or (is_needed and flow.released):
         raise Refused(
             f"Flow {id_text(job_id)} was not deleted, because it is being undone. Job {undo}, which reverses its "

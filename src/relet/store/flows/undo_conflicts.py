@@ -1,39 +1,44 @@
-"""Keep a flow from running while another flow with the same unique key is being rolled back.
+"""Keep a flow from running while a failed flow with the same unique key is being undone.
 
-`relet.store.dependencies.undo_keys` describes how the undo job gets the key. This module does no I/O.
+A separate job undoes the failed flow's steps, and holds the unique key meanwhile (see
+`relet.store.dependencies.undo_keys`). This module does no I/O.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from relet.job.job import options_of
 from relet.job.steps import UNDO_SUFFIX
 from relet.store.db.script import SqlScript, SqlStep
-from relet.store.dependencies.next_runs import key_range
+from relet.store.dependencies.stored_keys import key_range
 from relet.store.dependencies.waits import waits_for
 
 
 def undo_holding(task: str, key: str) -> SqlScript[bytes | None]:
-    """Return the job that is still rolling back a flow with this task and unique key, if any."""
+    """Return the id of an unfinished job that undoes a flow's steps, or None if there is none.
+
+    The flow is identified by its task name (`task`) and its unique key (`key`).
+    """
     rows = yield SqlStep("undo_with_key", [{"task": task + UNDO_SUFFIX, "key": key}], fetch=True)
     return rows[0][0] if rows else None
 
 
 def undo_ahead_of(flow_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
-    """Return the job that is rolling back an earlier flow with the same unique key, or None.
+    """Check whether a new flow must wait because an earlier flow with the same unique key is being undone.
 
-    The new flow `flow_id` must wait for that job. None is also returned if the job is itself waiting for the new flow,
-    for example because they must run in order. Waiting would then be a deadlock.
+    Returns the id of the undo job to wait for, or None if the new flow may start. If the undo job is itself waiting for
+    the new flow, the result is None, to avoid a deadlock.
     """
     undo_id = yield from undo_holding(task, key)
     return None if undo_id is None or (yield from waits_for([undo_id], flow_id)) else undo_id
 
 
 def wait_for_undos(flow_ids: Sequence[bytes]) -> SqlScript[None]:
-    """Make these new flows wait until earlier flows with the same unique keys have been rolled back.
+    """Keep flows from continuing while an earlier flow with the same unique key is being undone.
 
-    The new flows must just have moved from `running` to `scheduled`.
+    Each affected flow is made to depend on the earlier flow's undo job. Call this right after the flows in `flow_ids`
+    change from `running` to `scheduled`.
     """
     for flow_id, task, options in (yield SqlStep("flow_unique_key", [{"job_id": job} for job in flow_ids], fetch=True)):
         if undo_id := (yield from undo_ahead_of(flow_id, task, options_of(options).unique or "")):
@@ -46,13 +51,14 @@ def wait_for_undos(flow_ids: Sequence[bytes]) -> SqlScript[None]:
 
 
 def rival_of_undo(flow_id: bytes, undo_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
-    """Return the job that prevents a dead flow from being rolled back now, or None.
+    """Return the id of a job that prevents undoing this failed flow now, or None.
 
-    That is any other job that has the flow's unique key, because it may work on the same data. A job that is waiting
-    for the flow or for its rollback job `undo_id` does not count, because it cannot start first.
+    That is an unfinished job with the flow's unique key. It may work on the same data, so the undo could reverse its
+    work too. A job that is waiting for the flow or for its undo job does not count, because it cannot start until the
+    undo is over.
     """
-    # Take the unique key and release it again, in order to lock it. A concurrent enqueue with that key then waits for
-    # this commit, and so sees the rollback job.
+    # Lock the flow's unique key, by inserting a row for it and deleting that row again.
+    # A concurrent enqueue with this key then waits for this commit, and so sees the undo job.
     yield SqlStep("retry_unique", [{"task": task, "key": key, "job_id": flow_id}], fetch=True)
     yield SqlStep("cancel_unique", [{"job_id": flow_id}])
     for other, _ in (yield SqlStep("unique_runs", [key_range(task, key)], fetch=True)):
@@ -63,10 +69,11 @@ def rival_of_undo(flow_id: bytes, undo_id: bytes, task: str, key: str) -> SqlScr
 
 
 def rival_of_retry(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
-    """Return the job that prevents the retry of this dead job because they have the same unique key, or None.
+    """Return the id of a conflicting job that prevents this job from being retried, or None.
 
-    This covers conflicts between flows and rollback jobs. A flow cannot be retried while another flow with its key is
-    being rolled back. A rollback job cannot be retried while another flow has the key.
+    A flow must not run while another flow with the same unique key is being undone. For two such flows, A and B:
+    - A cannot be retried while B is being undone.
+    - The job that undoes B cannot be retried until A has finished.
     """
     if task.endswith(UNDO_SUFFIX):
         for (flow_id,) in (yield SqlStep("undo_of_flow", [{"job_id": job_id}], fetch=True)):
@@ -75,18 +82,36 @@ def rival_of_retry(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None
 
 
 def unfinished_descendant(flow_id: bytes, undo_id: bytes) -> SqlScript[bytes | None]:
-    """Return a job that still works on behalf of this flow, or None.
+    """Return the id of an unfinished job that this flow has started, or None if all have ended.
 
-    That is an unfinished child job, or an unfinished rollback of a child flow at any depth. The flow's unique key and
-    order key stay taken until all such jobs have ended. Jobs that wait for the flow's own rollback job `undo_id` are
-    ignored, because they cannot end before it.
+    This covers the flow's child jobs, the jobs of nested flows, and the jobs that undo nested flows. Until they have
+    all ended, the next job with the flow's unique key or order key must wait.
+
+    `undo_id` is the job that undoes this flow. A job that is itself waiting for `undo_id` is ignored, because waiting
+    for it would deadlock.
     """
-    flows = [flow_id]
+    for job_id in (yield from _unfinished_descendants([flow_id])):
+        if not (yield from waits_for([job_id], undo_id, _awaited_by_undo_jobs)):
+            return job_id
+    return None
+
+
+def _awaited_by_undo_jobs(job_ids: Collection[bytes]) -> SqlScript[set[bytes]]:
+    """Return the jobs that the undo jobs in `job_ids` are waiting for: their flows' unfinished descendants.
+
+    Only the deadlock check of undo jobs needs to know about these waits. If such a wait becomes part of a cycle, the
+    undo job notices that and stops waiting.
+    """
+    flows = yield SqlStep("undo_of_flow", [{"job_id": job_id} for job_id in sorted(job_ids)], fetch=True)
+    return set((yield from _unfinished_descendants([flow_id for (flow_id,) in flows])))
+
+
+def _unfinished_descendants(flows: Sequence[bytes]) -> SqlScript[list[bytes]]:
+    unfinished: list[bytes] = []
     while flows:
         rows = yield SqlStep("undo_unfinished_children", [{"job_id": flow} for flow in flows], fetch=True)
         for child, child_is_open, child_undo, undo_is_open in rows:
-            job_id = child if child_is_open else child_undo if undo_is_open else None
-            if job_id is not None and not (yield from waits_for([job_id], undo_id)):
-                return job_id
+            if child_is_open or undo_is_open:
+                unfinished.append(child if child_is_open else child_undo)
         flows = [child for child, _, child_undo, _ in rows if child_undo is not None]
-    return None
+    return unfinished

@@ -55,7 +55,8 @@ class BulkMethods(StoreMethods):
 
 
 def _write_items(tx: Tx, row: BulkRow, items: Sequence[BulkItem]) -> None:
-    latest = {item.job_id: item for item in items}  # A job that changed its state during the selection appears twice.
+    # Remove duplicates: a job is listed twice if its state changed while the jobs were being selected.
+    latest = {item.job_id: item for item in items}
     tx.many("bulk_item_put", [{"id": row.id, **item._asdict()} for item in latest.values()])
 
 
@@ -103,8 +104,10 @@ class BulkReading(StoreMethods):
     def job_ties(self, job_ids: Sequence[bytes]) -> dict[bytes, JobTies]:
         with self._db.read() as tx:
             return {
-                job_id: JobTies(bool(has_parents), bool(is_flow), (postponed_by or "").startswith(HOLD))
-                for job_id, has_parents, is_flow, postponed_by in tx.each("bulk_job_ties", job_params(job_ids))
+                job_id: JobTies(
+                    bool(has_parents), bool(is_flow), None if (postponed_by or "").startswith(HOLD) else run_at
+                )
+                for job_id, has_parents, is_flow, run_at, postponed_by in tx.each("bulk_job_ties", job_params(job_ids))
             }
 
     def bulk_counts(self, action_id: bytes) -> dict[str, int]:

@@ -42,9 +42,10 @@ ERROR_PAGE_SIZE = 1_000
 """The number of errors that one query reads when dead letters are filtered by their error text."""
 
 _NEEDS_ADMISSION = int(Flag.GATED | Flag.FAIR)
-"""The flags that send a retried job to the state `waiting` instead of `ready`.
+"""The flags of jobs that cannot become `ready` directly when they are retried, and first go to `waiting`.
 
-Such a job must first pass a per-key limit, or be given its place among other tenants' jobs in a fair-share queue.
+- `GATED`: the job must wait for room under a concurrency or rate limit.
+- `FAIR`: the job must be given its place in a queue where tenants take turns.
 """
 
 _UNRESOLVED = DeadFilter(resolved=False)
@@ -54,16 +55,18 @@ class DeadLetterMethods(StoreMethods):
     """Store methods that retry, resolve and delete dead letters."""
 
     @retry_transient
-    def retry_dead(self, job_id: bytes, args: str | None, by: str, unique: str | None = None) -> bool:
+    def retry_dead(self, job_id: bytes, args: str | None, by: str, keys: Mapping[str, Any] | None = None) -> bool:
         notify_remaining_children(self._db, [job_id])
         with self._db.write() as tx:
             letters = _lock_letters(tx, [job_id])
             for flow in flows_among(tx, [letter.job_id for letter in letters]):
                 refuse_retry(flow, other_arguments=args is not None)
             for letter in letters:
-                refuse_child_retry(tx, letter.job_id, options_of(letter.options).flow)
-            if unique is not None:
-                letters = [letter.with_key(unique) for letter in letters]
+                refuse_child_retry(tx, letter.job_id, options_of(letter.options))
+            if keys and letters:
+                letters = [letter.with_keys(keys) for letter in letters]
+                if "order" in keys:
+                    run_script(tx, consequences([_leaves_line(job_id)]))
             unique_flags = {letter.job_id: _take_unique(tx, *letter) for letter in letters}
             if letters and args is not None:
                 stored = (
@@ -81,11 +84,12 @@ class DeadLetterMethods(StoreMethods):
         notify_remaining_children(self._db, [job_id])
         with self._db.write() as tx:
             if tx.all("event_without_position"):
-                # Number the existing events now, so that the steps being reset receive only later events.
+                # Number any new events now, so that the retried flow can tell which were sent before its retry.
+                # The flow ignores those events.
                 assign_positions(tx)
             if not (letters := _lock_letters(tx, [job_id])):
                 return None
-            refuse_child_retry(tx, job_id, options_of(letters[0].options).flow)
+            refuse_child_retry(tx, job_id, options_of(letters[0].options))
             rows = records_to_reset(tx, job_id, step)
             unique_flags = {job_id: _take_unique(tx, *letters[0])}
             reset_records(tx, rows)
@@ -136,7 +140,10 @@ class DeadLetterMethods(StoreMethods):
 
 
 class _RetryWouldDeadlock(Refused):
-    """A retry was rolled back, because the job `job_id` or one of its child jobs would have waited for itself."""
+    """Raised when retrying the job `job_id` would create a dependency cycle. The retry is rolled back.
+
+    The cycle may involve the job itself or one of its child jobs.
+    """
 
     job_id = b""
 
@@ -148,8 +155,13 @@ class _LockedLetter(NamedTuple):
     task: str
     options: str | None
 
-    def with_key(self, unique: str) -> _LockedLetter:
-        return self._replace(options=encode_options(replace(options_of(self.options), unique=unique)))
+    def with_keys(self, keys: Mapping[str, Any]) -> _LockedLetter:
+        return self._replace(options=encode_options(replace(options_of(self.options), **keys)))
+
+
+def _leaves_line(job_id: bytes) -> Moved:
+    """Describe the change by which a dead job stops blocking the later jobs with its order key."""
+    return Moved(job_id, Flag.ORDERED, State.CANCELLED)
 
 
 def _lock_letters(tx: Tx, job_ids: Iterable[bytes]) -> list[_LockedLetter]:
@@ -159,14 +171,17 @@ def _lock_letters(tx: Tx, job_ids: Iterable[bytes]) -> list[_LockedLetter]:
 
 
 def _delete_letters(tx: Tx, job_ids: Sequence[bytes]) -> None:
-    """Delete these dead jobs, which the caller has locked, and update the jobs that were waiting for them.
+    """Delete these dead jobs, and update the jobs that were waiting for them. The caller must have locked them.
 
-    Dependent jobs that were waiting for a retry are cancelled. So are those that wait for a deleted job's batch, if all
-    other jobs of that batch have ended. Later jobs with the same order key, which the dead job was blocking, may run.
+    A deleted job can never be retried, which affects other jobs:
+
+    - Jobs that were waiting for it to succeed are cancelled.
+    - So are jobs that were waiting for its batch to succeed, if the batch's other jobs have ended.
+    - Later jobs with the same `order` key are no longer blocked.
     """
     outcomes = dict.fromkeys(job_ids, DELETED) | dict.fromkeys(abandon_batches(tx, job_ids), FAILED)
     skipped = run_script(tx, notify_children(outcomes))
-    run_script(tx, consequences([*skipped, *(Moved(job_id, Flag.ORDERED, State.CANCELLED) for job_id in job_ids)]))
+    run_script(tx, consequences([*skipped, *map(_leaves_line, job_ids)]))
     erase(tx, job_ids)
 
 
@@ -183,17 +198,19 @@ def _retry_all(tx: Tx, job_ids: Sequence[bytes], by: str, *, with_flow: bool = F
             if letter.job_id in flows:
                 refuse_retry(flows[letter.job_id])
             if not with_flow:
-                refuse_child_retry(tx, letter.job_id, options_of(letter.options).flow)
+                refuse_child_retry(tx, letter.job_id, options_of(letter.options))
             unique_flags[letter.job_id] = _take_unique(tx, *letter)
     _requeue(tx, [letter for letter in letters if letter.job_id in unique_flags], unique_flags, by)
     return list(unique_flags)
 
 
 def _requeue(tx: Tx, letters: Sequence[_LockedLetter], unique_flags: Mapping[bytes, int], by: str) -> None:
-    """Put these dead jobs, which the caller has locked, back into their queues.
+    """Put these dead jobs back into their queues. The caller must have locked them.
 
-    A job goes to `waiting` instead if it must first pass a per-key limit, or get a position in a queue that tenants
-    share. Raises Refused if a job would then wait for itself. The caller must let that roll the transaction back.
+    Some jobs go to the state `waiting` first: jobs with a per-key concurrency or rate limit, and jobs in a queue that
+    is shared fairly between tenants.
+
+    Raises Refused if this creates a dependency cycle. The caller must then roll the transaction back.
     """
     if not letters:
         return
@@ -233,7 +250,11 @@ def _requeue(tx: Tx, letters: Sequence[_LockedLetter], unique_flags: Mapping[byt
 
 
 def _retry_children(tx: Tx, flow_by_child: Mapping[bytes, bytes], by: str) -> None:
-    """Retry the dead child jobs that made their flows fail. If one would wait for itself, its flow is refused."""
+    """Retry the dead child jobs of flows, as part of retrying the flows themselves.
+
+    Raises `_RetryWouldDeadlock` if retrying a child would create a dependency cycle. The exception names the child's
+    flow, because the whole retry of that flow fails.
+    """
     try:
         _retry_all(tx, list(flow_by_child), by, with_flow=True)
     except _RetryWouldDeadlock as refusal:
@@ -242,10 +263,13 @@ def _retry_children(tx: Tx, flow_by_child: Mapping[bytes, bytes], by: str) -> No
 
 
 def _refuse_cycle(tx: Tx, letter: _LockedLetter) -> None:
-    """Raise Refused if this retried job now waits for a job that is waiting for it.
+    """Raise Refused if retrying this dead job has created a deadlock.
 
-    That can happen in two ways. A job rejoins its order key behind a flow that waits for the job. Or a flow waits again
-    for a child job that has meanwhile begun to wait for the flow.
+    That can happen in two ways:
+
+    - The job is a flow's child, and has the flow's order key. It must wait until the flow ends, but the flow is waiting
+      for the job's result.
+    - The job is a flow, and one of its child jobs now waits for it, while the flow waits for that child.
     """
     if (other := run_script(tx, find_cycle(letter.job_id))) is None:
         return
@@ -263,11 +287,16 @@ def _refuse_cycle(tx: Tx, letter: _LockedLetter) -> None:
 def _rejoin_order_keys(
     tx: Tx, letters: Sequence[_LockedLetter], moves: Sequence[Moved]
 ) -> tuple[list[Moved], order_keys.Heads, set[bytes]]:
-    """Put retried jobs back in the queues of their order keys, if later jobs with those keys have proceeded without
-    them.
+    """Put retried dead jobs back in line with the other jobs that have their order key, and so run one at a time.
 
-    Returns the state changes of the jobs that did not have to rejoin, the jobs that are now first for their order key,
-    and the jobs that were put ahead of all waiting jobs because another job waits for them.
+    A job that is still first in its line stays there. Any other job goes to the back, or to the front if other jobs
+    depend on it.
+
+    Returns three values:
+
+    - The items of `moves` for the jobs that did not have to rejoin a line. The caller must still requeue these.
+    - The jobs that have become first in their line, which the caller must unblock.
+    - The ids of the retried jobs that went to the front.
     """
     ordered = {
         letter.job_id: options for letter in letters if (options := options_of(letter.options)).order is not None
@@ -284,10 +313,10 @@ def _rejoin_order_keys(
 
 
 def _reopen_related(tx: Tx, letters: Sequence[_LockedLetter]) -> dict[bytes, int]:
-    """Count retried jobs as unfinished again in their batches and schedules, and return each job's new flags.
+    """Update the batches and schedules of these retried dead jobs, so that they count the jobs as unfinished.
 
-    The flags switch on the extra handling that a job needs. Examples are updating its dependent jobs when it ends,
-    checking its limits, and placing it in a fair-share queue.
+    Returns a map from job id to the job's `Flag` bits. Each bit marks a feature that the job uses, such as dependent
+    jobs or a rate limit.
     """
     rows = [{"job_id": letter.job_id} for letter in letters]
     awaited = {job_id for (job_id,) in tx.each("edge_awaited", rows)}
@@ -317,7 +346,7 @@ def _reopen_related(tx: Tx, letters: Sequence[_LockedLetter]) -> dict[bytes, int
 
 
 def _take_unique(tx: Tx, job_id: bytes, task: str, options: str | None) -> int:
-    """Acquire a retried job's unique key again, if it has one, and return the job's new flags."""
+    """Reserve a retried job's unique key again. Return `Flag.UNIQUE`, or `Flag.NONE` if the job has no unique key."""
     key = options_of(options).unique
     if key is None:
         return Flag.NONE

@@ -32,10 +32,11 @@ def enqueue_script(
 ) -> EnqueueScript:
     """Yield the SQL statements that enqueue all of the jobs or none, and return the result for each job, in order.
 
-    Set `external` if the transaction is the application's own and may stay open for long. Jobs in fair-share queues
-    then get their places in the queue only after the commit. `flow_id` is the flow that enqueues the jobs, if any.
+    - `external`: the transaction is the application's own, and may stay open for long. If a queue is shared fairly
+      between tenants, its new jobs then get their positions only after the commit.
+    - `flow_id`: the flow that enqueues the jobs, if any.
 
-    Raises Refused for a closed queue, NotFound for a missing parent, UsageError for a dependency cycle, or
+    Raises Refused for a closed queue, NotFound for a missing dependency, UsageError for a dependency cycle, or
     UniqueConflict. The transaction must then be rolled back.
     """
     jobs = mark_shared(mark_parents(jobs), (yield from check_queues_open(jobs, flow_id)))
@@ -62,10 +63,10 @@ def enqueue_in(
 
 
 def replaced_within_call(jobs: Sequence[NewJob]) -> dict[bytes, Enqueued]:
-    """Find the jobs that are replaced by a later job with the same unique key in the same enqueue call.
+    """Find the jobs that need not be stored, because a later job in `jobs` has the same unique key and replaces them.
 
-    Returns a map from each replaced job's id to the result that names its replacement. `jobs` must be sorted by unique
-    key.
+    Returns an `Enqueued` result for each replaced job, by job id. The result holds the id of the later job. `jobs` must
+    be sorted by unique key.
     """
     newest: dict[tuple[str, str | None], bytes] = {}
     replacements: dict[bytes, Enqueued] = {}
@@ -86,11 +87,13 @@ def write_waiting_jobs_and_batches(
     *,
     external: bool = False,
 ) -> SqlScript[None]:
-    """Do the second half of an enqueue, after the jobs that need not wait have been written.
+    """Finish an enqueue by inserting its blocked jobs and then its batches.
 
-    This writes the jobs that wait for parents or limits, and then the batches. Last, jobs in fair-share queues get
-    their places among the other tenants' jobs. In the application's own transaction (`external`), that last part
-    happens after the commit instead.
+    A job is blocked if it must wait for another job, or for a concurrency or rate limit. The caller has already
+    inserted all other jobs.
+
+    If tenants take turns in a queue, this also assigns the new jobs their positions in that queue. In the application's
+    own transaction (`external=True`), the positions are assigned only after the commit.
     """
     gated = [job for job in jobs if job.waits and not job.after and job.options.unique is None]
     rows = [waiting_params(job) for job in gated]
@@ -101,8 +104,8 @@ def write_waiting_jobs_and_batches(
     unlinked: list[NewJob] = []
     for job in topological_order(jobs) if any(map(starts_waiting, jobs)) else ():
         if starts_waiting(job) and job.id not in answers:
-            # If this job's unique key is taken, the conflict handling searches for dependency cycles. That search must
-            # see the batches and order keys of the jobs written so far, so store those first.
+            # Writing a job with a unique key may include a search for dependency cycles.
+            # That search must see the batches and order keys of this call's earlier jobs, so save them first.
             if job.options.unique is not None and (job.after or job.options.order is not None):
                 yield from _link_to_batches_and_lines(unlinked, answers)
                 unlinked = []
@@ -113,13 +116,14 @@ def write_waiting_jobs_and_batches(
     yield from _refuse_waiting_for_own_flow(jobs)
     if not external:
         tenant_jobs = [job for job in jobs if has_share(job) and not job.waits]
-        # This includes a job that has got parents from a later call with the same unique key.
+        # A duplicate later in this call may have been merged into a job, and given it dependencies.
+        # Keep such a job waiting until those dependencies have been checked after the commit.
         unresolved = {answer.job_id for answer in answers.values() if needs_resolving(answer)}
         yield from free_shared(job.id for job in tenant_jobs if answers[job.id].created and job.id not in unresolved)
 
 
 def _link_to_batches_and_lines(jobs: Sequence[NewJob], answers: Mapping[bytes, Enqueued]) -> SqlScript[None]:
-    """Add these newly written jobs to their batches, and queue each behind the earlier jobs with its order key."""
+    """Add these new jobs to their batches, and queue each behind any earlier jobs with the same `order` key."""
     created = [job for job in jobs if answers[job.id].created]
     members = [{"batch_id": bytes.fromhex(job.options.batch), "job_id": job.id} for job in created if job.options.batch]
     yield SqlStep("member_new", members)
@@ -166,11 +170,15 @@ def batch_members(
 
 
 def _count_replaced(jobs: Sequence[NewJob], totals: Mapping[bytes, Sequence[bytes]]) -> SqlScript[dict[bytes, int]]:
-    """Count, for each batch, its jobs that have already been cancelled within this enqueue call.
+    """Return, for each new batch, how many of its jobs are already cancelled before the batch is inserted.
 
-    That happens when a later job in the same call has the same unique key and replaces the earlier job.
+    A job can be cancelled by a later job in the same enqueue call. For example, A and B have the same unique key, and B
+    has `on_conflict="replace"`. B then cancels A, and possibly the jobs that depend on A. B also cancels A if A has
+    expired.
+
+    `totals` lists the job ids of each batch.
     """
-    if not any(job.on_conflict == "replace" and job.options.unique is not None for job in jobs):
+    if all(job.options.unique is None for job in jobs):
         return {}
     batch_of = {job_id: batch for batch, job_ids in totals.items() for job_id in job_ids}
     ended = yield SqlStep("job_ended", [{"job_id": job_id} for job_id in batch_of], fetch=True)
@@ -178,9 +186,10 @@ def _count_replaced(jobs: Sequence[NewJob], totals: Mapping[bytes, Sequence[byte
 
 
 class KeyOwners:
-    """Points dependencies at the right job when a parent in the same enqueue call turns out to be a duplicate.
+    """Corrects the dependencies between jobs that are enqueued together, when some of the jobs are duplicates.
 
-    Such a parent is not created. Its children wait for the existing job with the same unique key instead.
+    Suppose that job B depends on job A, but A is not created because an existing job has its unique key. B must then
+    wait for that existing job.
     """
 
     def __init__(self, jobs: Sequence[NewJob], answers: Mapping[bytes, Enqueued]) -> None:
@@ -189,12 +198,12 @@ class KeyOwners:
         self._members: dict[bytes, list[bytes]] | None = None
 
     def with_actual_parents(self, job: NewJob) -> NewJob:
-        """Return the job with its dependencies corrected for parents that were not created because they are duplicates.
+        """Return the job with its dependencies redirected from dropped duplicates to the jobs that were kept.
 
-        Each such parent is replaced by the existing job with the same unique key.
+        Suppose that job A was not enqueued, because the existing job B has the same unique key:
 
-        Duplicates are also left out of their batch. A job that depends on a batch is therefore made to wait for those
-        existing jobs as well, unless it is waiting for the batch to fail.
+        - A job that depends on A now depends on B.
+        - A job that waits for A's batch now waits for B as well. The batch's failure callbacks are left unchanged.
         """
         after: dict[bytes, After] = {}
         for parent in job.after:
@@ -208,7 +217,11 @@ class KeyOwners:
         return job if placed == job.after else replace(job, after=placed)
 
     def _holders_for_batch(self, batch: bytes) -> Iterator[bytes]:
-        """For each job of this batch that was skipped as a duplicate, yield the existing job with its unique key."""
+        """Yield the ids of existing jobs that do part of this new batch's work, without being members of it.
+
+        If a job of the batch has the same unique key as an existing job, it is not created. The existing job runs in
+        its place.
+        """
         if self._members is None:
             self._members = {}
             for job in self._jobs:
@@ -221,8 +234,8 @@ class KeyOwners:
 
 
 def _write_waiting_job(job: NewJob) -> SqlScript[Enqueued]:
-    # Only insert the job here, because its parents may be from an earlier enqueue call.
-    # The job is linked to its parents and checked against its limits after the commit.
+    # Store the job as waiting, without checking yet whether it can run.
+    # Its limits and dependencies, which may be jobs from earlier enqueues, are checked after the commit.
     if job.options.unique is not None:
         return (yield from enqueue_unique(job))
     params = waiting_params(job)
@@ -245,10 +258,12 @@ def check_parents_exist(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> 
 
 
 def check_queues_open(jobs: Sequence[NewJob], flow_id: bytes | None = None) -> SqlScript[list[str]]:
-    """Raise Refused if one of the jobs' queues is closed to new jobs.
+    """Check that the jobs' queues accept new jobs, and raise Refused if one is closed.
 
-    The flow `flow_id` may still enqueue into some closed queues (see `admits_flow`). Returns the names of those of the
-    queues that use fair sharing between tenants.
+    If a flow enqueues the jobs, pass its id as `flow_id`. Some closed queues still accept jobs from a running flow, so
+    that the flow can finish (see `admits_flow`).
+
+    To save a query, this also returns the names of the queues in which tenants take turns (fair sharing).
     """
     queue_rows = yield SqlStep(
         "enqueue_closed", [{"queue": name} for name in sorted({job.queue for job in jobs})], fetch=True
@@ -262,7 +277,8 @@ def check_queues_open(jobs: Sequence[NewJob], flow_id: bytes | None = None) -> S
 def starts_waiting(job: NewJob) -> bool:
     """Return whether a new job starts in the state `waiting`.
 
-    That is the case if it depends on other jobs, has per-key limits, or goes to a fair-share queue.
+    That is the case if it depends on other jobs, uses a named concurrency or rate limit, or goes to a queue in which
+    tenants take turns.
     """
     return job.waits or has_share(job)
 
@@ -277,7 +293,7 @@ def queue_closed_error(name: str, by: str, reason: str) -> Refused:
 
 def _write_plain_jobs(jobs: Sequence[NewJob]) -> SqlScript[None]:
     distinct: dict[bytes, NewJob] = {}
-    # Remove repeated ids here, because the SQL statements insert all rows at once and would not notice them.
+    # Keep one job per id, because the bulk inserts below do not detect duplicates among their own rows.
     for job in jobs:
         distinct.setdefault(job.id, job)
     rows = [job_params(job) for job in distinct.values()]

@@ -30,13 +30,13 @@ class SingleResult(NamedTuple):
     answer: Enqueued | None
     """The result of the enqueue. None if this fast path wrote nothing, so the caller must use the general one."""
     notifications: str | None = None
-    """The notifications that the caller must send after its commit, if any."""
+    """The PostgreSQL notifications that wake workers for the new job, if the caller must send them after its commit."""
     was_cancelled: bool = False
     """Whether the server has cancelled the statement, on request or because of its `statement_timeout`."""
 
 
 def single_job(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> NewJob | None:
-    """Return the only job of an enqueue if `enqueue_single` supports its options, and otherwise None."""
+    """Return the job if exactly one is being enqueued and the fast path supports its options. Otherwise return None."""
     if len(jobs) != 1 or batches:
         return None
     job = jobs[0]
@@ -46,8 +46,8 @@ def single_job(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> NewJob | 
 def enqueue_single(job: NewJob, *, external: bool, hold_notifications: bool = False) -> SqlScript[SingleResult]:
     """Yield the one SQL statement that enqueues the job.
 
-    Set `external` if the transaction is the application's own and may stay open for long. The job's per-key limits are
-    then checked only after the commit.
+    Pass `external=True` inside the application's own transaction, which may stay open for long. Limits such as "5 jobs
+    at once per customer" are then checked only after the commit.
     """
     params = job_params(job) | {
         "key": job.options.unique,
@@ -56,7 +56,10 @@ def enqueue_single(job: NewJob, *, external: bool, hold_notifications: bool = Fa
         "admit": int(not external),
         "hold": int(hold_notifications),
     }
-    ((outcome, holder, holder_options, notifications),) = yield SqlStep("enqueue_single", [params], fetch=True)
+    rows = yield SqlStep("enqueue_single", [params], fetch=True)
+    if not rows:
+        return SingleResult(None)
+    ((outcome, holder, holder_options, notifications),) = rows
     if outcome == "created":
         return SingleResult(Enqueued(job.id, True), notifications)
     if outcome == "unresolved":

@@ -21,6 +21,7 @@ from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import CONSEQUENCE_FLAGS, Moved, consequences
 from relet.store.flows.undo import release_needed_undos
 from relet.store.flows.undo_conflicts import wait_for_undos
+from relet.store.limits.refunds import refund_keyed_rates, refund_queue_rates
 from relet.store.port.values import JobUpdates, JobUsage, LimitPause
 
 _INSERT_STATEMENTS = {
@@ -77,19 +78,26 @@ def write_settles(
     before: Sequence[Moved] = (),
     pauses: Sequence[LimitPause] = (),
 ) -> tuple[SettleAnswer, ...]:
-    """Save the outcomes of jobs that a worker has run, and return for each, in order, whether it was accepted.
+    """Save the outcomes of jobs that a worker has run. Return whether each was accepted, in the same order.
 
     An outcome is saved only if the worker still owns the job. If one run has several outcomes, the first counts.
 
-    `pauses` are limits to pause because an external service has asked to slow down. They are saved even if the worker
-    has lost the job, since the request is valid anyway. They already apply to the jobs that wait for the capacity freed
-    here.
+    All the jobs are locked first, and their dependent jobs and batches are updated last. In any other order, two
+    transactions that update the same batches could deadlock.
 
-    Dependent jobs and batches are updated last, also for `before`, the state changes made earlier in this transaction.
-    All changed jobs are locked by then, so two transactions with jobs in the same batches cannot deadlock.
+    - `before`: jobs that changed state earlier in this transaction. Their dependent jobs and batches are updated too.
+    - `pauses`: concurrency or rate limits to pause, because an external service asked a job to slow down. They are
+      paused before any waiting job can start, and even if that job's outcome is rejected.
     """
     answers, moves = _write_outcomes(tx, session_id, settles)
+    postponed = [
+        settle
+        for settle, answer in zip(settles, answers, strict=True)
+        if not settle.started and settle.ended is Ended.SNOOZE and answer is SettleAnswer.ACCEPTED
+    ]
+    refund_keyed_rates(tx, postponed)
     run_script(tx, consequences([*before, *moves], pauses=pauses))
+    refund_queue_rates(tx, postponed)
     return answers
 
 
@@ -120,10 +128,13 @@ def _write_outcomes(
 
 
 def _handle_false_starts(tx: Tx, settles: Sequence[Settle], answers: Sequence[SettleAnswer]) -> None:
-    """Record in each job's options if the worker claimed it but never called its function (a "false start").
+    """Update the jobs that a worker claimed but gave back without running them. This is called a "false start".
 
-    Only outcomes that the store has accepted are considered. One cause of a false start is a new flow whose predecessor
-    with the same unique key is still being rolled back. Such a flow is made to wait for that rollback.
+    Each job's count of false starts, which is stored in its options, goes up by one. Jobs whose entry in `answers` is
+    not ACCEPTED are left alone.
+
+    A worker gives back a flow if an older flow with the same unique key is still being undone. This function then also
+    makes the new flow wait for that undo.
     """
     unstarted = [
         settle
@@ -140,10 +151,10 @@ def _handle_false_starts(tx: Tx, settles: Sequence[Settle], answers: Sequence[Se
 def _write_first_outcomes(
     tx: Tx, session_id: bytes, settles: Sequence[Settle], first: set[int]
 ) -> tuple[tuple[SettleAnswer, ...], list[Moved]]:
-    """Save job outcomes from a list that has several outcomes for the same run of a job.
+    """Save the outcomes of jobs when the worker has reported some runs more than once.
 
-    Only the first outcome of each run is saved, and `first` holds their indexes in `settles`. The others get the same
-    answer as an outcome that arrives after the run has ended.
+    Only the first report of each run is saved. `first` holds their indexes in `settles`. Each further report gets the
+    answer that it would get if it had arrived later.
     """
     written, moves = _write_outcomes(tx, session_id, [settles[index] for index in sorted(first)])
     answers = iter(written)
@@ -159,10 +170,10 @@ def _write_group(tx: Tx, to: State, unique: bool, rows: Sequence[Params]) -> Non
 
 
 def delete_claims(tx: Tx, session_id: bytes, settles: Sequence[Settle]) -> list[SettleAnswer]:
-    """Delete the jobs' rows from the table `running`, as the last step of saving their outcomes.
+    """Delete finished jobs from the table `running`, as the last step of saving their results.
 
-    Returns an answer for each outcome. It is accepted if the row was still there. Otherwise the job's history shows
-    whether the outcome is a duplicate or came too late.
+    Returns one answer per job. If the job's row was still in the table, the result is accepted. If the row was gone,
+    the job's history decides the answer: either the result was saved before, or it came too late.
     """
     fences = [fence_of(session_id, settle) for settle in settles]
     deleted = tx.many("settle_running", fences)
@@ -181,10 +192,13 @@ def fence_of(session_id: bytes, settle: Settle) -> dict[str, Any]:
 
 
 def answer_for_invalid_claim(settle: Settle, evidence: Sequence[Row]) -> SettleAnswer:
-    """Decide how to answer a worker that reports the outcome of a job that it no longer owns.
+    """Return the store's reply when a worker reports a result for a job that it no longer owns.
 
-    `evidence` is the stored history of that run. The answer is REPLAYED if an outcome was already saved, and EXPIRED if
-    the job's history has been deleted. Otherwise it is FENCED, which means that the outcome is refused.
+    The reply depends on `evidence`, the stored history of that run:
+
+    - REPLAYED: a result for this run is already saved.
+    - EXPIRED: the job's history has been deleted.
+    - FENCED: in all other cases. The result is rejected.
     """
     if not evidence:
         return SettleAnswer.EXPIRED

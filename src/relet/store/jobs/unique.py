@@ -1,11 +1,11 @@
 """Enqueue jobs that have a unique key, and handle duplicates.
 
-The existing job with the same key is called the "holder". The new job cannot always be dropped in its favour, because
-the holder may have expired, may be being cancelled, or may already be running. The holder is therefore inspected first.
-It is changed only while it is locked.
+A new job is normally dropped if another job (the "holder") already has its unique key. That can be wrong if the holder
+has expired, is being cancelled, or is already running. This module therefore checks the holder first, and locks it
+before changing it.
 
-Sometimes the new job must run after the holder, and is then called a "next run". It gets a dependency on the previous
-job. Its key is stored with a suffix: a separator that no key contains, and a sequence number.
+Sometimes the new job is kept as a "next run", which waits for the previous job with that key. To keep stored keys
+unique, the new job's key gets a suffix: a reserved separator and a sequence number.
 
 The functions here yield SQL statements and do no I/O.
 """
@@ -19,8 +19,9 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.errors import Contended, UniqueConflict, UsageError
+from relet.job.customer import field_value, hold_name
 from relet.job.dependencies import satisfied
-from relet.job.job import After, Flag, NewJob, ParentEnd, encode_options
+from relet.job.job import After, Flag, NewJob, Options, ParentEnd, encode_options
 from relet.job.run_stats import RunResult
 from relet.job.state import State
 from relet.job.unique_conflict import (
@@ -42,16 +43,17 @@ from relet.store.db.db_connection import Row
 from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.dependencies.consequences import Moved, consequences, record_uncounted
-from relet.store.dependencies.next_runs import edge_params, key_range, next_key
+from relet.store.dependencies.next_runs import edge_params
+from relet.store.dependencies.stored_keys import key_range, next_key
 from relet.store.dependencies.waits import line_waits_for, waits_for, would_wait_for_itself
 from relet.store.jobs.insert_params import edge_params_of, waiting_params
 from relet.store.jobs.reorder import CANCEL_STATEMENTS, postpone_until
 from relet.store.port.values import Enqueued
 
 MAX_KEY_ATTEMPTS = 5
-"""The maximum number of attempts to acquire a unique key.
+"""How many times to try enqueuing a job that has a unique key.
 
-An attempt fails if the job with that key finishes or changes.
+Another try is needed if an existing job with the same key finishes or changes during the enqueue.
 """
 
 _REPLACED = "replaced by a newer job with the same unique key"
@@ -68,19 +70,22 @@ _TOO_MANY_PARENTS = (
 
 
 class NeedsResolving(Enqueued):
-    """An enqueue result that tells the caller to run `Store.resolve_dependencies` after the commit.
+    """The result of an enqueue whose job cannot start until its dependencies or limits have been checked.
 
-    The job cannot start until that method has checked its parents or limits.
+    The caller must run that check, `Store.resolve_dependencies`, after the commit.
     """
 
 
 def needs_resolving(answer: Enqueued) -> bool:
-    """Return whether `Store.resolve_dependencies` must run after the enqueue that gave this result."""
+    """Return whether the caller must call `Store.resolve_dependencies` after committing this enqueue.
+
+    That call checks whether the new job's dependencies and limits allow it to run.
+    """
     return type(answer) is NeedsResolving
 
 
 def unique_key_params(job: NewJob) -> dict[str, Any]:
-    """Return the SQL parameters that find the job with this job's unique key, and the duplicates queued behind it."""
+    """Return the SQL parameters that find all stored jobs with the same unique key as `job`."""
     return {"new_id": job.id} | key_range(job.task, job.options.unique or "")
 
 
@@ -108,9 +113,9 @@ def enqueue_unique(job: NewJob) -> SqlScript[Enqueued]:
 
 
 def _try_insert_with_key(job: NewJob, params: Sequence[dict[str, Any]], ahead: Sequence[bytes] = ()) -> SqlScript[bool]:
-    """Try to take the unique key and insert the job, which waits for the earlier jobs in `ahead`.
+    """Insert the job unless another job has its unique key, and return whether it was inserted.
 
-    Returns False if the key is taken.
+    `ahead` lists the jobs that must finish before it.
     """
     named = {after.parent_id for after in job.after}
     edges = edge_params_of(job) + [edge_params(job.id, run, PREVIOUS_RUN_POSITION) for run in ahead if run not in named]
@@ -121,10 +126,25 @@ def _try_insert_with_key(job: NewJob, params: Sequence[dict[str, Any]], ahead: S
     for name in ("enqueue_waiting",) if waits else ("enqueue_scheduled", "enqueue_ready"):
         yield SqlStep(name, params)
     yield SqlStep("unique_untake", params)
-    if not (yield SqlStep("unique_known", params, fetch=True)):
+    inserted = yield SqlStep("unique_known", params, fetch=True)
+    if not inserted:
         return False
+    ((has_old_snapshot, run_at),) = inserted
+    if has_old_snapshot and not waits:
+        yield from _check_again_after_commit(job.id, run_at)
     yield SqlStep("enqueue_edge", edges)
     return True
+
+
+def _check_again_after_commit(job_id: bytes, run_at: int | None) -> SqlScript[None]:
+    """Keep a new unique job in the state `waiting` until a worker has checked again for duplicates.
+
+    The enqueue has already checked once. But a `repeatable read` or `serializable` transaction cannot see a duplicate
+    that was committed after its snapshot was taken.
+    """
+    state = State.READY if run_at is None else State.SCHEDULED
+    for name in (f"recall_{state}", f"cancel_{state}", "resolve_again"):
+        yield SqlStep(name, [{"job_id": job_id, "run_at": run_at}])
 
 
 def _read_holder(params: Sequence[dict[str, Any]]) -> SqlScript[KeyHolder | None]:
@@ -134,9 +154,9 @@ def _read_holder(params: Sequence[dict[str, Any]]) -> SqlScript[KeyHolder | None
 
 
 def holder_of(row: Row) -> KeyHolder | None:
-    """Describe the existing job that has a unique key, from a row of the statement `unique_holder_state`.
+    """Parse a database row about the job that currently owns a unique key. Return None if that job is just finishing.
 
-    Returns None if that job is just finishing.
+    The row comes from the SQL statement `unique_holder_state`.
     """
     _, job_id, key, state, *facts, options, args, cancelled, is_repeat, may_be_skipped = row
     if state is None:
@@ -146,9 +166,9 @@ def holder_of(row: Row) -> KeyHolder | None:
 
 
 def _handle_conflict(job: NewJob, params: Sequence[dict[str, Any]], holder: KeyHolder) -> SqlScript[Enqueued | None]:
-    """Handle an enqueue whose unique key an existing job (`holder`) has.
+    """Handle the enqueue of a duplicate: `job` has the same unique key as the stored job `holder`.
 
-    Returns None if that job has changed and the caller must try again.
+    Returns None if `holder` has changed meanwhile, and the caller must try again.
     """
     action = choose_action(job, holder)
     if action is ConflictAction.REFUSE:
@@ -178,19 +198,22 @@ def _handle_conflict(job: NewJob, params: Sequence[dict[str, Any]], holder: KeyH
 
 
 def _would_close_cycle(job: NewJob, holder: KeyHolder, action: ConflictAction) -> SqlScript[bool]:
-    """Return whether handling a duplicate job with `action` would create a dependency cycle.
+    """Return whether deduplicating the new `job` against the existing job `holder` would create a dependency cycle.
 
-    `holder` is the existing job with the same unique key. The action either merges the new job into it or replaces it.
-    If that would create a cycle, the caller must queue the new job behind the existing one instead. That is always
-    safe, because nothing waits for a new job.
+    The two jobs have the same unique key. `action` says whether `job` would be merged into `holder` or replace it. For
+    example, if `job` depends on `holder`, the merged job would wait for itself.
+
+    If the result is True, the caller must keep both jobs and run the new one second. That cannot create a cycle,
+    because nothing depends on a new job yet.
     """
     parents = [after.parent_id for after in job.after]
     if parents and (yield from would_wait_for_itself(holder.job_id, holder.options, parents)):
         return True
     if action is not ConflictAction.REPLACE or job.options.order is None:
         return False
-    # The new job would run after all other jobs with its order key. It would also inherit the old job's children and
-    # batch, so there is a cycle if one of those earlier jobs waits for them.
+    # The new job replaces `holder`, so the batch and the dependent jobs of `holder` will wait for the new job.
+    # The new job in turn waits for the earlier jobs with its order key.
+    # There is a cycle if one of those earlier jobs waits for that batch or for one of those dependent jobs.
     taken_over = [child for (child,) in (yield SqlStep("edge_open_children", [{"job_id": holder.job_id}], fetch=True))]
     if holder.options.batch is not None:
         taken_over.append(bytes.fromhex(holder.options.batch))
@@ -227,14 +250,15 @@ def _replace_holder(job: NewJob, holder: KeyHolder) -> SqlScript[Enqueued]:
     row = waiting_params(job) | unique_key_params(job) | {"key": holder.key}
     if not (yield from _try_insert_with_key(job, [row], ahead)):
         raise Contended(
-            f"Unique key {job.options.unique!r} was just taken by another job. Nothing was enqueued. Try again."
+            f"Another job has just taken the unique key {job.options.unique!r}. Nothing was enqueued. Try again."
         )
     return NeedsResolving(job.id, True) if ahead else Enqueued(job.id, True)
 
 
 def _merge_into_holder(job: NewJob, holder: KeyHolder) -> SqlScript[Enqueued]:
-    """Merge the new job's arguments, options and parents into the existing job with its unique key, which is locked and
-    not running.
+    """Merge the arguments, options and dependencies of `job` into `holder`, a stored job with the same unique key.
+
+    `holder` must be locked and not running.
     """
     args, options = merge_call(job, holder)
     holder_params = {"job_id": holder.job_id}
@@ -248,10 +272,11 @@ def _merge_into_holder(job: NewJob, holder: KeyHolder) -> SqlScript[Enqueued]:
     edges = len(positions)
     loosened = holder.may_be_skipped and not edges and (yield from _relax_parents(job, holder))
     decrypt = job.decrypt or str
-    # The attempt count is reset if the arguments differ, because the job then does different work.
+    # A job whose arguments are replaced does different work, so its attempt count is reset.
     attempt = 0 if decrypt(args) != decrypt(holder.args) else holder.attempt
     admission_changed = (options.gates, options.fair) != (holder.options.gates, holder.options.fair)
-    if edges or loosened or admission_changed or (flags, attempt) != (holder.flags, holder.attempt):
+    leaves_hold = yield from _leaves_customer_hold(holder, decrypt(args), options)
+    if edges or loosened or admission_changed or leaves_hold or (flags, attempt) != (holder.flags, holder.attempt):
         changes = {"run_at": run_at, "flags": int(flags), "attempt": attempt, "edges": edges}
         resolve_from = positions.start if positions else PREVIOUS_RUN_POSITION
         yield from _move_to_waiting(holder, holder_params | changes | {"place": resolve_from})
@@ -263,10 +288,23 @@ def _merge_into_holder(job: NewJob, holder: KeyHolder) -> SqlScript[Enqueued]:
     return Enqueued(holder.job_id, False)
 
 
-def _move_to_waiting(holder: KeyHolder, row: dict[str, Any]) -> SqlScript[None]:
-    """Move the existing job with the same unique key back to the state `waiting`, after a duplicate was merged into it.
+def _leaves_customer_hold(holder: KeyHolder, args: str, options: Options) -> SqlScript[bool]:
+    """Return whether a duplicate enqueue moves a job away from a customer who is paused or throttled.
 
-    Its parents, its limits and its place in a fair-share queue are then checked again.
+    The job `holder` was postponed because of its customer. The duplicate gives it new `args` and `options`, which may
+    name another customer. The job then has no reason to wait.
+    """
+    if holder.state is not State.SCHEDULED or holder.run_at is not None:
+        return False
+    holds = yield SqlStep("hold_of_job", [{"job_id": holder.job_id}], fetch=True)
+    return any(hold_name(field, field_value(field, args, encode_options(options))) != name for name, field in holds)
+
+
+def _move_to_waiting(holder: KeyHolder, row: dict[str, Any]) -> SqlScript[None]:
+    """Move an existing job back to `waiting`, after a new enqueue with the same unique key has updated it.
+
+    Before the job can run, it is checked again for dependencies, concurrency and rate limits, and fairness between
+    tenants.
     """
     if holder.state in (State.READY, State.SCHEDULED):
         yield SqlStep(f"recall_{holder.state}", [row])
@@ -276,12 +314,12 @@ def _move_to_waiting(holder: KeyHolder, row: dict[str, Any]) -> SqlScript[None]:
 
 
 def _add_parents(job: NewJob, holder: KeyHolder, flags: int) -> SqlScript[tuple[range, int]]:
-    """Make the existing job with the same unique key (`holder`) also wait for the parents of the new, duplicate job.
+    """Make an existing job (`holder`) also wait for the dependencies of its newly enqueued duplicate (`job`).
 
-    Returns the indexes of the added parents in the existing job's list of parents, and that job's new flags.
+    If `holder` was enqueued without dependencies, it waits only for the new ones to end, and runs even if they fail. A
+    duplicate must not get a job cancelled that would otherwise have run.
 
-    If the existing job had no parents at first, it runs even if the new parents fail. A later enqueue must not keep it
-    from running.
+    Returns the positions of the added dependencies in the list of `holder`, and its updated `flags`.
     """
     new = (yield from _new_parents(job, holder)) if job.after else []
     if not new:
@@ -307,10 +345,12 @@ def _add_parents(job: NewJob, holder: KeyHolder, flags: int) -> SqlScript[tuple[
 
 
 def _relax_parents(job: NewJob, holder: KeyHolder) -> SqlScript[bool]:
-    """Let the existing job with the same unique key (`holder`) run even if one of its own parents fails.
+    """Loosen the dependencies of an existing job (`holder`) when a duplicate (`job`) is merged into it.
 
-    The new, duplicate job has been merged into it, so it now does the work of both. A parent that the new job does not
-    have must therefore not cancel or block it by failing. Returns whether any dependency was changed.
+    Suppose that the existing job runs only if job A succeeds, and the duplicate has no such condition. The existing job
+    now does the work of both, so it must run even if A fails.
+
+    Returns whether any dependency was changed.
     """
     holder_params = {"job_id": holder.job_id}
     named = [holder_params | {"parent_id": after.parent_id} for after in job.after]
@@ -319,8 +359,8 @@ def _relax_parents(job: NewJob, holder: KeyHolder) -> SqlScript[bool]:
     ended = yield SqlStep("parent_outcome", [{"parent_id": parent} for parent in others], fetch=True)
     met = {parent for parent, outcome in ended if satisfied(others[parent], outcome)}
     params = {after.parent_id: after.when for after in job.after if after.parent_id not in met}
-    # Nothing to change if several enqueue calls with parents were merged into this job. Each call's parents are tracked
-    # separately, and the job runs if the parents of any one call allow it.
+    # A job that already stands for several enqueue calls keeps each call's dependencies separately.
+    # It runs if those of any one call are met, so there is nothing to loosen.
     if params and holder.flags & Flag.MERGED:
         return False
     needs |= {row[0]: row[1] for row in (yield SqlStep("edge_needs", [holder_params], fetch=True))}
@@ -329,10 +369,10 @@ def _relax_parents(job: NewJob, holder: KeyHolder) -> SqlScript[bool]:
 
 
 def _new_parents(job: NewJob, holder: KeyHolder) -> SqlScript[list[After]]:
-    """Return the parents of the new, duplicate job that must be added to the existing job with the same unique key.
+    """Return the dependencies that the duplicate `job` would add to the existing job `holder`.
 
-    Parents that the existing job already waits for are left out. So are parents that have already finished, unless they
-    finished only after the existing job had started.
+    A dependency that has already finished is normally left out, because `holder` will see its effects anyway. It is
+    kept if it finished after `holder` started running.
     """
     since = holder.now if holder.claimed_at is None else holder.claimed_at
     rows = [{"child_id": holder.job_id, "parent_id": after.parent_id, "since_at": since} for after in job.after]
@@ -348,7 +388,7 @@ def unique_conflict_error(job: NewJob, holder: bytes, why: str = _NOT_ENDED) -> 
 
 
 def flow_deadlock_error(children: Sequence[NewJob]) -> UsageError:
-    """Build the error for a flow's child jobs, of which at least one would wait for the flow."""
+    """Build the error for a deadlock in which a flow and one of its child jobs would wait for each other."""
     tasks = " or ".join(sorted({child.task for child in children}))
     return UsageError(
         f"{tasks} would wait for this flow, through its parents, its order key or its unique key. The flow waits for "

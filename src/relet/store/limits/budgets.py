@@ -3,9 +3,11 @@
 A cost is charged in the transaction that stores it. If that exhausts a budget, the same transaction pauses or closes
 the budget's queues.
 
-A transaction that charges a budget locks its usage rows until the commit, ordered by budget name and key. When two
-workers exhaust a budget at the same moment, one of them is therefore first and pauses the queues. The budget's rule is
-locked before its usage: with a shared lock for charging, and with an exclusive lock for changing the budget.
+Charging locks the budget's usage rows until the commit. If two workers exhaust a budget at the same moment, one of them
+therefore goes first and pauses the queues.
+
+To avoid deadlocks, the budget's rule is locked first: with a shared lock for charging, and with an exclusive lock for
+changing the budget. The usage rows follow, ordered by budget name and key.
 """
 
 from __future__ import annotations
@@ -27,19 +29,19 @@ from relet.store.port.page import ANY_TEXT, page_size
 from relet.store.port.values import LimitPause
 
 USAGE_RETENTION_US = 35 * DAY
-"""How long the record of a budget's spending is kept after its time window ends, if nothing more is spent."""
+"""How long an idle budget's spending total is kept after the end of the period that it covers, such as a day."""
 
 
-# These are the values of the column `budget_use.untold`, which marks an alert that has not been sent yet.
+# These constants say which budget alert still has to be sent. They are stored in the column `budget_use.untold`.
 _ALERT_WARNING = 1
 _ALERT_EXHAUSTED = 2
 
 
 def charge(tx: Tx, sums: Mapping[Spent, int], now: int) -> list[LimitPause]:
-    """Add these costs to the spending budgets that cover them.
+    """Add these costs to the matching spending budgets. If a budget runs out, pause or close its queues.
 
-    If that uses up a budget, its queues are paused or closed. A budget may also have to pause per-key limits. Those are
-    returned for the caller to pause later, because locking them now could deadlock.
+    A budget can also be set to pause a concurrency or rate limit. Pausing a limit here could deadlock, so this function
+    returns those pauses, and the caller applies them later.
     """
     if not sums:
         return []
@@ -93,9 +95,9 @@ def _write_usage(tx: Tx, name: str, key: str, use: BudgetUsage, pending_alert: i
 
 
 def _close_queues(tx: Tx, name: str, key: str, rule: BudgetRule, use: BudgetUsage) -> list[LimitPause]:
-    """Pause or close the queues of an exhausted budget until the budget's time window ends.
+    """Pause or close the queues of a spending budget that has run out, until its next period begins.
 
-    Return the per-key limits that the caller must also pause.
+    A budget can also stop jobs by pausing a concurrency or rate limit. Return any such pause for the caller to apply.
     """
     spent_text = money_text(decimal_of(use.total), rule.unit)
     reason = f"spent {spent_text} of {rule}; to lift the budget, run: relet budgets lift {name}"
@@ -127,18 +129,18 @@ class BudgetMethods(KeyedLimitMethods):
         return sum(self._declare_budget(name, rules[name], by) for name in sorted(rules))
 
     def _declare_budget(self, name: str, rule: BudgetRule, by: str) -> bool:
-        """Store a budget that code declares, and return whether it changed.
+        """Save a spending budget that is defined in the application's code. Return whether anything changed.
 
-        The budget is usually up to date, so it is read before a write transaction is opened. A budget that an operator
-        has set is never overwritten.
+        A budget that an operator has set is never overwritten. Usually nothing has changed, so this checks with a read
+        before it opens a write transaction.
         """
         if not _needs_update(self._read_rows("budget_get", budget=name), rule):
             return False
-        self._resume_limits(self._put_budget(name, rule, CODE, by), by)
+        self._resume_limits(self._put_budget(name, rule, CODE, by))
         return True
 
     def set_budget(self, budget: str, rule: BudgetRule, by: str) -> None:
-        self._resume_limits(self._put_budget(budget, rule, PERSON, by), by)
+        self._resume_limits(self._put_budget(budget, rule, PERSON, by))
 
     @retry_transient
     def _put_budget(self, name: str, rule: BudgetRule, origin: str, by: str) -> list[LimitPause]:
@@ -157,7 +159,7 @@ class BudgetMethods(KeyedLimitMethods):
 
     def forget_budget(self, budget: str) -> bool:
         found, opened = self._forget_budget(budget)
-        self._resume_limits(opened, "")
+        self._resume_limits(opened)
         return found
 
     @retry_transient
@@ -171,9 +173,9 @@ class BudgetMethods(KeyedLimitMethods):
             tx.run("budget_delete", budget=name)
             return True, opened
 
-    def lift_budget(self, budget: str, key: str, by: str) -> bool:
+    def lift_budget(self, budget: str, key: str, by: str) -> bool:  # noqa: ARG002  usage rows store no author
         opened = self._lift_budget(budget, key)
-        self._resume_limits(opened or (), by)
+        self._resume_limits(opened or ())
         return opened is not None
 
     @retry_transient
@@ -181,7 +183,8 @@ class BudgetMethods(KeyedLimitMethods):
         with self._db.write() as tx:
             stored = _lock_all_and_get(tx, name)
             now = now_in(tx)
-            use = _lock_usage(tx, name, key) if stored else None
+            rows = tx.all("budget_usage_lock", budget=name, key=key) if stored else []
+            use = _usage_from_row(rows[0]) if rows else None
             if use is None or not use.closed or use.until_at <= now:
                 return None
             rule = decode_rule(stored[0][0])
@@ -208,25 +211,45 @@ class BudgetMethods(KeyedLimitMethods):
     def _take_alerts_by_budget(self) -> list[BudgetAlert]:
         return [news for batch in self._write_batch("budget alerts", _take_selected_alerts) for news in batch]
 
-    def _resume_limits(self, pauses: Iterable[LimitPause], by: str) -> None:
+    def _resume_limits(self, pauses: Iterable[LimitPause]) -> None:
         for pause in pauses:
-            self.resume_limit(pause.limit_name, pause.key, by)
+            self._end_limit_pause(pause)
+            self._admit_waiting_jobs()
+
+    @retry_transient
+    def _end_limit_pause(self, pause: LimitPause) -> None:
+        """Resume a concurrency or rate limit that was paused because a spending budget ran out.
+
+        `pause` names the limit and the paused key, such as a customer id. The limit stays paused if something else has
+        paused it since, or if a second budget has also run out.
+        """
+        with self._db.write() as tx:
+            tx.all("limit_lock", rule=pause.limit_name)
+            if not tx.run(
+                "gate_resume_for_budget", limit_name=pause.limit_name, key=pause.key, until_at=pause.resume_at
+            ):
+                return
+            for other in exhausted_budgets(tx, pause.limit_name, pause.key):
+                for row in tx.all("budget_usage_get", budget=other, key=pause.key):
+                    tx.run("run_pause_limit", **pause._replace(resume_at=_usage_from_row(row).until_at)._asdict())
 
 
 def _lock_all_and_get(tx: Tx, name: str) -> list[Row]:
-    """Lock all budgets until the commit, and return the named budget's (rule, origin) row as a list of zero or one
-    rows.
+    """Lock all spending budgets until the commit, and return the row of the budget `name`.
 
-    All budgets are locked because several can close the same queue. No other budget may close a queue while this
+    The result is `[(rule, origin)]`, or `[]` if there is no such budget.
+
+    Several budgets can apply to one queue. If only one were locked, another could close the queue just as this
     transaction reopens it.
     """
     return [tuple(columns) for budget, *columns in tx.all("budget_lock_all") if budget == name]
 
 
 def _reopen_all(tx: Tx, name: str, rule: BudgetRule) -> list[LimitPause]:
-    """Reopen the queues that this budget has paused or closed.
+    """Reopen the queues that were paused or closed when this spending budget ran out.
 
-    Return the per-key limits that it has paused, which the caller must resume.
+    A budget can also stop jobs by pausing their concurrency or rate limit. Such pauses are returned for the caller to
+    end.
     """
     _reopen_queues(tx, name, rule.closes)
     closed = tx.all("budget_closed", budget=name) if rule.limit else []
@@ -251,12 +274,18 @@ def _reopen_queues(tx: Tx, name: str, queues: Collection[str]) -> None:
 
 
 def _needs_update(stored: Sequence[Row], rule: BudgetRule) -> bool:
-    """Return whether the stored budget is missing, or was declared by code and differs from `rule`."""
+    """Return whether a budget declared in code (`rule`) is new or has changed, and so must be saved.
+
+    A budget that an operator has set is never overwritten.
+    """
     return not stored or (stored[0][1] == CODE and decode_rule(stored[0][0]) != rule)
 
 
 def exhausted_budgets(tx: Tx, limit: str, key: str) -> list[str]:
-    """Return the names of the exhausted budgets that are pausing the named limit for this key."""
+    """Return the names of the spending budgets that have run out and are set to pause `limit`.
+
+    `limit` names a concurrency or rate limit. `key` says whose spending to check, for example a customer id.
+    """
     return [name for name, rule in tx.all("budget_of_limit", key=key) if decode_rule(rule).limit == limit]
 
 

@@ -44,8 +44,8 @@ def is_working_store(file: Path) -> bool:
 def first_node(cluster: Cluster, file: Path | None) -> Generator[NodeFolder]:
     """Set up the first node of a new cluster with the data from `file`. The `with` block must write `cluster.toml`.
 
-    If the file is a store in normal use, it is made to refuse all further work. That is reverted if the setup fails. A
-    backup or another node's database is left unchanged, so that it can be restored again.
+    If `file` is a live store, the cluster replaces it: the file refuses all further work, unless the setup fails. If
+    `file` is a backup or another node's database, it stays unchanged and can be restored again.
 
     The call can be repeated after a crash. Raises Refused, UsageError or StoreError.
     """
@@ -58,9 +58,9 @@ def first_node(cluster: Cluster, file: Path | None) -> Generator[NodeFolder]:
             source.migrate()
         elif not _is_interrupted_init(source.record, cluster):
             raise Refused(
-                f"{file} is part of a move of jobs to or from {source.record.other_url}, so the jobs in this file may "
-                "be out of date. Nothing was changed. To create a cluster again, use --from with a backup or with a "
-                "node's copy.db."
+                f"A cluster cannot be created from {file}, because its jobs may be out of date. That database is part "
+                f"of a move of jobs to or from {source.record.other_url}. Nothing was changed. To create a cluster "
+                "again, use --from with a backup or with a node's database file, copy.db."
             )
         with source.read() as tx:
             record = MoveRecord(Phase.LEAVING, cluster.config.id, tx.origin(), cluster_url(cluster))

@@ -37,7 +37,7 @@ class Plan(msgspec.Struct, frozen=True):
     jobs: dict[str, int]
     """The number of jobs in each state in the store that is to be moved."""
     settings: dict[str, int]
-    """The number of the source's schedules, limits, budgets, webhooks, alert channels and tokens."""
+    """How many schedules, limits, budgets, webhooks, alert channels and tokens the source database has."""
     replaced: dict[str, int]
     """The counts of the existing data in the target database, which the move will delete."""
     application_tables: list[str]
@@ -68,7 +68,7 @@ def open_database(url: str) -> Database:
 
 @contextmanager
 def open_move(source_url: str, target_url: str) -> Generator[Move]:
-    """Yield the move between two stores, which may have begun earlier. Raises UsageError."""
+    """Yield a `Move` that starts or resumes moving a store from one database to another. Raises UsageError."""
     with closing(open_database(source_url)) as source, closing(open_database(target_url)) as target:
         if source.url == target.url:
             raise UsageError(_SAME_STORE)
@@ -95,14 +95,18 @@ class Move:
 
     @property
     def has_switched(self) -> bool:
-        """Whether the move is complete, and so cannot be rolled back. The history may still have to be copied."""
+        """Whether the new database has taken over the jobs, so that the move can no longer be rolled back.
+
+        Finished jobs may still have to be copied.
+        """
         return self.source.record is not None and self.source.record.phase in (Phase.SWITCHED, Phase.LEFT)
 
     def _load_source(self) -> None:
-        """Read the move's status from the source database.
+        """Read the progress of the move from the source database. Call this only after reading the target's progress.
 
-        Read the target's status before calling this. In the opposite order, a copy that another process has just begun
-        could look abandoned.
+        The order matters, because another process may start the move between the two reads. If the source were read
+        first, it could say "not started" while the target already has copied data. This process would then mistake that
+        data for the remains of an abandoned move.
         """
         source = self.source
         source.load()
@@ -110,8 +114,8 @@ class Move:
             raise NotFound(f"There is no store at {source.url}. Nothing was changed. Check the first URL.")
         if source.record and source.record.phase in TARGET_PHASES:
             raise Refused(
-                f"Store {source.url} is still receiving jobs or history from another store. Nothing was changed. "
-                f"Let that command finish first: relet move {source.record.other_url} {source.url}"
+                f"Store {source.url} is still receiving jobs or history from another store. Nothing was changed. First "
+                f"finish the move that copies them: relet move {source.record.other_url} {source.url}"
             )
         if source.record:
             self._origin = source.record.origin
@@ -128,9 +132,9 @@ class Move:
             return
         if record.phase is Phase.LEAVING:
             raise Refused(
-                f"Store {self.source.url} is being moved to {record.other_url}, but the target that you named does "
-                "not hold the data copied so far. Nothing was changed. Repeat the original command, or undo it with "
-                "--rollback."
+                f"Store {self.source.url} is being moved to {record.other_url}. The target URL in this command does "
+                "not hold the data copied so far, so the move cannot continue with it. Nothing was changed. Repeat "
+                "the original `relet move` command, or undo it with --rollback."
             )
         if record.phase is Phase.SWITCHED or record.other_url != self.target.url or not self._target_has_store():
             raise Refused(
@@ -139,10 +143,10 @@ class Move:
             )
 
     def _target_is_ours(self) -> bool:
-        """Return whether the target database is reserved for the move of this very source store.
+        """Return whether the data in the target database was copied from this source database.
 
-        Once the target has taken over the jobs, it must also contain the same copy of the data that the source has
-        approved.
+        Until the target takes over, this compares the id of the store. Afterwards it compares `copy_id`, because the
+        target must hold exactly the copy to which the source has switched.
         """
         record = self.target.record
         if record is None or record.phase not in TARGET_PHASES:
@@ -158,7 +162,10 @@ class Move:
             return tx.origin() == self._origin
 
     def plan(self, *, count_history: bool = False) -> Plan:
-        """Describe the move without changing anything. Counting the finished jobs takes long in a large store."""
+        """Preview a move to another database, without changing anything.
+
+        With `count_history`, finished jobs are counted too, which is slow in a large database.
+        """
         self._load()
         obstacles = [] if self.has_switched else self._obstacles()
         with self.source.read() as tx:
@@ -196,8 +203,8 @@ class Move:
             with closing(NeededIds()) as needed:
                 with self.source.read() as tx:
                     needed.collect(tx)
-                    # If a bulk action is in progress, copy the finished jobs before switching to the new store too.
-                    # Otherwise the action would miss the jobs that are not copied yet.
+                    # If a bulk action such as "retry all" is running, copy the job history before switching databases.
+                    # A bulk action continues in the new database, where it would miss any jobs not copied yet.
                     wait_for_history |= tx.has_rows("bulk_action", "ended_at is null")
                 self._transfer(Copier(self.source, self.target, needed, report), report, wait_for_history)
         if self._target_is_ours():
@@ -256,8 +263,10 @@ class Move:
     def roll_back(self, *, dry_run: bool = False) -> str:
         """Abort the move: let the source store accept work again, and empty the target.
 
-        Returns the reason why the target could not be emptied, or "". The target keeps refusing work, with an error
-        that names the source. A program that already uses the new URL therefore cannot enqueue jobs there by mistake.
+        The emptied target still refuses work, with an error that names the source. A program that already uses the new
+        URL therefore cannot enqueue jobs there by mistake.
+
+        Returns the reason why the target could not be emptied, or "" on success.
         """
         target_problem = ""
         try:
@@ -268,9 +277,10 @@ class Move:
         if self.has_switched:
             new_url = _record_of(self.source).other_url
             raise Refused(
-                f"The move is complete and cannot be rolled back, because {new_url} may already have accepted or run "
-                "jobs. Nothing was changed. Run the command without --rollback to copy any remaining history, and "
-                f"then move back: relet move {new_url} {self.source.url}"
+                f"The move to the new store is complete and cannot be rolled back, because {new_url} may already have "
+                "accepted or run jobs. Nothing was changed. To return to the old store, first run this command "
+                f"without --rollback, which copies any remaining history. Then move back: relet move {new_url} "
+                f"{self.source.url}"
             )
         if self.source.record is None and not self._target_is_ours():
             raise Refused(target_problem or f"No move of {self.source.url} is in progress. Nothing was changed.")

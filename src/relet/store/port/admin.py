@@ -1,6 +1,7 @@
-"""Store methods for operators' tools. The rules for all store methods are in `store.py`.
+"""The store methods behind the admin commands and pages.
 
-They cover bulk actions, pausing or throttling customers, groups of similar failures, saved searches and app releases.
+They cover bulk actions on jobs, pausing or throttling a customer's jobs, groups of similar failures, saved searches and
+deployed app versions. `store.py` has the rules that apply to all store methods.
 """
 
 from collections.abc import Mapping, Sequence
@@ -18,9 +19,9 @@ OPEN_BULK_STATES = ("selecting", "running", "undoing")
 
 
 class BulkRow(NamedTuple):
-    """A bulk action, which applies one change to many jobs.
+    """A stored bulk action, which applies one change to many jobs.
 
-    The store treats `request` and `position` as opaque text.
+    The store does not interpret `request` (what to do) or `position` (how far the action has got).
     """
 
     id: bytes
@@ -50,9 +51,12 @@ class JobTies(NamedTuple):
 
     has_parents: bool
     is_flow: bool
-    """Whether the job is a flow that has started, or a job that rolls back a flow's completed steps."""
-    is_held: bool
-    """Whether the job was postponed because its customer is paused or throttled."""
+    """Whether the job is a flow that has started, or a job that undoes a flow's completed steps."""
+    scheduled_for: int | None
+    """When the job is due, or None if it is not scheduled for later.
+
+    It is also None if the job is delayed only because an operator has paused or throttled its customer.
+    """
 
 
 class DeadLetterFacts(NamedTuple):
@@ -81,27 +85,28 @@ class AdminPort(Protocol):
         ...
 
     def lease_bulk(self, action_id: bytes, token: bytes, lease_us: int) -> BulkRow | None:
-        """Take the exclusive right to run the next step of a bulk action, for `lease_us`.
+        """Lock a bulk action, such as a mass retry, for `lease_us` microseconds, in order to process its next jobs.
 
-        Returns None if the action has finished, or if another caller has that right (the lease).
+        Returns None if the action has finished, or if another caller has locked it.
         """
         ...
 
     def fence_bulk(self, row: BulkRow, token: bytes) -> AbstractContextManager[list[BulkItem] | None]:
-        """Open a transaction for one step of a bulk action, if the caller still has the lease from `lease_bulk`.
+        """Open a transaction in which a bulk action, such as a mass retry, changes its next jobs.
 
-        Yields a list. The `with` block appends the jobs that it has handled, and these are committed together with all
-        its store calls. Neither the lease nor the bulk action's state can change until the block ends.
+        The `with` block receives an empty list, and must append a `BulkItem` for each job that it handles. The items
+        are committed together with the block's store calls. Until then, no other process can take over the bulk action
+        or change its state.
 
-        Yields None instead if the lease was lost or the bulk action's state has changed.
+        If that has already happened since `lease_bulk`, the block receives None instead of a list.
         """
         ...
 
     def settle_bulk(self, row: BulkRow, token: bytes, items: Sequence[BulkItem], state: str) -> None:
-        """Record the result of one step of a bulk action, and give up the lease from `lease_bulk`.
+        """Save the progress of a bulk action, such as a mass retry, and release the lock taken with `lease_bulk`.
 
-        `state` is the action's new state. It is ignored if an operator has stopped or undone the action in the
-        meantime. Does nothing if the lease was lost.
+        Does nothing if the caller has already lost that lock. `state` becomes the action's new state, unless an
+        operator has stopped or undone the action in the meantime.
         """
         ...
 
@@ -117,15 +122,16 @@ class AdminPort(Protocol):
         ...
 
     def prioritize_many(self, priorities: Mapping[bytes, int]) -> dict[bytes, State | None]:
-        """Do the same as `prioritize` for many jobs in one transaction. Ready jobs are requeued oldest first."""
+        """Change the priorities of many jobs in one transaction. Ready jobs are requeued oldest first."""
         ...
 
     def snooze_many(
         self, due: Mapping[bytes, int | None], limits: Mapping[bytes, TimeLimits] | None = None
     ) -> dict[bytes, State | None]:
-        """Change the due times of many jobs in one transaction, as `snooze` does for one job.
+        """Reschedule many jobs in one transaction, as `snooze` does for one job.
 
-        To restore the expiries and deadlines that an earlier snooze has dropped, pass them as `limits`.
+        If a job is postponed past its expiry or deadline, that expiry or deadline is removed. To restore it when you
+        reverse the postponement, pass the old values as `limits`.
         """
         ...
 
@@ -134,25 +140,29 @@ class AdminPort(Protocol):
     ) -> list[bytes]:
         """Mark several dead letters as resolved or unresolved, and return the ids of those that changed.
 
-        `notes` maps each job's id to its note. `epochs` optionally maps it to the number of the run in which the job
-        died. A job is then skipped if it has since been retried and has died again.
+        - `notes`: the note to save, by job id.
+        - `epochs`: for each job, the number of the failed run that the caller looked at. If the job has been retried
+          and has failed again since then, it is skipped, because the caller has not seen the new failure.
         """
         ...
 
     def delete_many_finished(self, job_ids: Sequence[bytes]) -> dict[bytes, State]:
-        """Delete the jobs that `delete_job` would delete, and return their former states. Skips all others."""
+        """Delete many finished jobs, and return their former states. Skips the jobs that `delete_job` would not delete."""
         ...
 
     def delete_many_dead(self, job_ids: Sequence[bytes]) -> list[bytes]:
-        """Delete the dead letters that `delete_dead` would delete, and return their ids. Skips all others."""
+        """Delete many dead letters, and return their ids. Skips those that `delete_dead` would not delete."""
         ...
 
     def back_up(self, job_ids: Sequence[bytes]) -> dict[bytes, str]:
-        """Serialize all rows of each finished job, except the steps of a flow, into a text that `restore` accepts."""
+        """Serialize each finished job to text, from which `restore` can re-create it. A flow's steps are not included."""
         ...
 
     def restore(self, backups: Mapping[bytes, str]) -> list[bytes]:
-        """Re-create deleted jobs from the texts of `back_up`, and return their ids. Skips a job whose id is in use."""
+        """Re-create deleted jobs from the backups that `back_up()` returned, and return the ids of the restored jobs.
+
+        A job is skipped if its id already exists.
+        """
         ...
 
     def put_hold(self, field: str, value: str, rate: str, until_at: int | None, by: str, reason: str) -> None:
@@ -182,15 +192,15 @@ class AdminPort(Protocol):
         ...
 
     def track_causes(self, since: int = 0) -> None:
-        """Update the history of failure causes (groups of dead letters with similar errors).
+        """Group dead letters by similar errors, and update the history of each group.
 
-        Only the unresolved dead letters that failed at or after `since` are read, and at most the latest 10,000.
-        Webhooks are notified once of each cause that is new or has recurred.
+        Webhooks are notified once when an error first appears, and once each time it comes back. This reads at most the
+        latest 10,000 unresolved dead letters, and skips any that failed before `since`.
         """
         ...
 
     def note_cause(self, cause: str, note: str, by: str) -> bool:
-        """Replace the operator's note on a group of similar failures. Returns False if the group has no history."""
+        """Replace the operator's note on a group of similar failures. Returns False if no such group is stored."""
         ...
 
     def save_view(self, name: str, query: str, by: str) -> None:
@@ -202,14 +212,16 @@ class AdminPort(Protocol):
         ...
 
     def mark_release(self, name: str) -> None:
-        """Record the time at which the first worker of this release started. Later calls change nothing."""
+        """Record the time at which the first worker with this version of the app started. Later calls change nothing."""
         ...
 
     def prune_admin(self, older_us: int, limit: int) -> bool:
-        """Delete bulk actions that finished more than `older_us` ago, and old customer pauses, throttles and failure
-        causes.
+        """Delete old administrative records. Return True if there may be more to delete.
 
-        Returns True if there may be more to delete.
+        These records are:
+        - bulk actions that finished more than `older_us` ago
+        - pauses and throttles of customers
+        - the history of groups of similar failures
         """
         ...
 
@@ -226,14 +238,14 @@ class AdminInsights(Protocol):
         ...
 
     def bulk_items(self, action_id: bytes, outcome: str, limit: int, after: bytes | None = None) -> list[BulkItem]:
-        """Return a page of the bulk action's items that have this outcome, oldest first."""
+        """Return a page of the jobs that a bulk action has handled with this outcome, such as "skipped", oldest first."""
         ...
 
     def waiting_bulk_items(self, action_id: bytes, limit: int, before: bytes | None) -> list[BulkItem]:
-        """Return a page of the jobs that a bulk action has yet to handle and that are in the state `waiting`.
+        """Return a page of a bulk action's unprocessed jobs, keeping only the jobs in the state `waiting`.
 
-        The newest come first, starting before the job id `before`. Only `limit` of the action's pending jobs are
-        examined, so a short page is not necessarily the last.
+        The page starts below the job id `before`, newest first. `limit` is applied before the filter on state, so more
+        pages may follow a short page.
         """
         ...
 
@@ -246,7 +258,12 @@ class AdminInsights(Protocol):
         ...
 
     def job_ties(self, job_ids: Sequence[bytes]) -> dict[bytes, JobTies]:
-        """Return for each job whether it has parents, is a flow, or is postponed by a customer's pause or throttle."""
+        """Return these facts about each job, by job id.
+
+        - Whether it depends on other jobs.
+        - Whether it is a flow.
+        - Whether it is postponed because its customer is paused or throttled.
+        """
         ...
 
     def bulk_counts(self, action_id: bytes) -> dict[str, int]:
@@ -268,21 +285,20 @@ class AdminInsights(Protocol):
     def older_customer_jobs(
         self, state: State, skip: int, without: str, cap: int
     ) -> list[tuple[str, str, str, str | None, str]]:
-        """Return (state, task, args, options, error) for up to `cap` of the oldest jobs that wait to run in this
-        `state`.
+        """Sample the oldest jobs in `state`, to find more customers when one customer has most of the newest jobs.
 
-        `customer_jobs` reads only the newest jobs, and one busy customer may own all of those. This method finds the
-        jobs of the other customers.
+        - `skip`: how many of the newest jobs to ignore, because the caller has already read them with `customer_jobs`.
+        - `without`: the id of that busy customer. A job is ignored if its arguments or options contain this id.
+        - `cap`: the maximum number of jobs to return. At most ten times as many are examined.
 
-        It leaves out the newest `skip` jobs, which the caller has already read. It also leaves out jobs whose arguments
-        or options contain the text `without`, which is the busy customer's id. At most ten times `cap` jobs are
-        examined.
+        Each returned row is (state, task, args, options, error).
         """
         ...
 
     def customer_usage(self, since_at: int, cap: int) -> list[tuple[str, str | None, str, str, str]]:
-        """Return (args, options, kind, unit, amount) of the usage recorded since `since_at`, among the newest `cap`
-        entries.
+        """Return the resource usage, such as tokens, that jobs have reported since `since_at`, for totals by customer.
+
+        Each row is (job arguments, job options, kind, unit, amount). Only the newest `cap` reports are read.
         """
         ...
 
@@ -295,7 +311,10 @@ class AdminInsights(Protocol):
         ...
 
     def releases(self, since_at: int) -> list[tuple[str, int]]:
-        """Return (name, start time of its first worker) of each release since `since_at`, oldest first."""
+        """Return the versions of the app that were deployed since `since_at`, oldest first.
+
+        Each item has the version's name and the time at which its first worker started.
+        """
         ...
 
     def queue_head(self, queue: str, limit: int) -> list[tuple[bytes, str, str | None]]:

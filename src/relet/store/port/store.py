@@ -16,7 +16,7 @@ Every implementation follows these rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
 from relet.job.job import Claim, ClaimKey, NewBatch, NewJob
@@ -67,7 +67,7 @@ class EffectsTransaction(Protocol):
 
     @property
     def store(self) -> Store:
-        """A store whose calls are part of this transaction until it ends."""
+        """A `Store` whose methods run inside this transaction while the transaction is open."""
         ...
 
     def take_over(self, thread: int) -> None:
@@ -86,9 +86,9 @@ class EffectsTransaction(Protocol):
         ...
 
     def commit(self) -> None:
-        """Commit without writing an outcome for the job, which keeps running.
+        """Commit the transaction without marking the job as finished.
 
-        This is used after one step of a flow, whose result was already written through `store`.
+        A flow does this after one of its steps, once the step's result has been written through `self.store`.
         """
         ...
 
@@ -148,9 +148,9 @@ class Notifier(Protocol):
 
 
 KnownClaims = Sequence[ClaimKey] | None
-"""The running jobs that a worker wants confirmed as still its own, as (job id, times the job was claimed).
+"""The jobs for which a worker asks the store, "Do I still own these?" None asks for all jobs that the worker owns.
 
-None means all jobs of the worker's session.
+Each entry is (job id, number of times that the job has been claimed).
 """
 
 
@@ -176,16 +176,20 @@ class Store(
     has_single_writer: bool
     """True if an open write transaction blocks all other writers, as on SQLite."""
     isolation: Isolation
-    """The policy for a job or other object that causes an error during maintenance. By default the error is raised."""
+    """The error policy for background work such as deleting old jobs.
+
+    It decides whether a damaged row is skipped or its error is raised. The default is to raise.
+    """
 
     def raise_if_caller_holds_lock(self) -> None:
         """Raise UsageError if the calling code has its own open transaction that this store would have to wait for."""
         ...
 
     def set_give_way_check(self, should_give_way: Callable[[], bool] | None) -> None:
-        """Set a callback that can abort an enqueue that is waiting for a lock, or clear the callback with None.
+        """Set a callback that can abort an enqueue that is waiting for a database lock, in order to break a deadlock.
 
-        The callback is polled during the wait. When it returns True, the enqueue raises `EnqueueGaveWay`.
+        The enqueue calls `should_give_way()` repeatedly while it waits. If the callback returns True, the enqueue
+        raises `EnqueueGaveWay`. Pass None to remove the callback.
         """
         ...
 
@@ -241,12 +245,12 @@ class Store(
     ) -> TurnResult:
         """Save the outcomes of a worker's finished jobs and claim new jobs for it, normally in one transaction.
 
-        `settles` are the outcomes, and `updates` are the progress reports and logs of running jobs. Outcomes that have
-        `Settle.ran` set are also counted in the statistics. The callback `meanwhile` is called just before waiting for
-        the server or the disk.
+        - `settles`: the outcomes. An outcome is also counted in the statistics if its field `ran` is set.
+        - `updates`: the progress reports and logs of running jobs.
+        - `meanwhile`: a callback that runs just before this method waits for the server or the disk.
 
-        With hundreds of outcomes, an engine may commit the outcomes and the claims separately. After OutcomeUnknown,
-        either part or both may therefore have been written.
+        With hundreds of outcomes, saving and claiming may be two transactions. If this method raises OutcomeUnknown,
+        either or both of them may have committed.
         """
         ...
 
@@ -254,8 +258,8 @@ class Store(
         """Return the details of jobs that this worker has already claimed.
 
         A worker needs this if the reply to its claim request was lost. It gets the job ids from `SessionStatus.held`,
-        and then runs the jobs or gives them back. The result is the same as the lost reply, except that `seq` and
-        `ready_at` are 0.
+        and then runs the jobs or gives them back. The result is the same as the lost reply, except that each job's
+        queue position (`seq`) and ready time (`ready_at`) are 0.
         """
         ...
 
@@ -284,24 +288,24 @@ class Store(
         ...
 
     def reset_for_reuse(self) -> bool:
-        """Undo what user code has changed on the connection during a transaction that has ended.
+        """Reset the connection after user code has run a transaction on it, so that the connection can be reused.
 
-        Returns False if the connection must be closed instead.
+        Returns False if it cannot be reused and must be closed.
         """
         ...
 
     def begin(self) -> StoreTransaction:
-        """Open a general-purpose transaction.
+        """Open a transaction that groups several calls to this store.
 
-        All calls to this store are part of it until it ends, including another `begin`.
+        Until the transaction ends, every call to this store runs inside it. A nested `begin` joins it too.
         """
         ...
 
     def lane_ends(self, lanes: Sequence[Lane]) -> list[int]:
-        """Return the position of the last ready job for each (queue, priority) in `lanes`.
+        """Return the queue position of the last ready job for each (queue, priority) pair in `lanes`.
 
-        A worker that has found no more jobs can start its next search there. The result is never lower than
-        `Lane.after`, where the worker's search starts now.
+        A worker calls this when it cannot run any of the ready jobs, so that its next search can skip them all. A
+        result is never lower than `Lane.after`, so the search never moves backwards.
         """
         ...
 
@@ -323,9 +327,10 @@ class Store(
     def renew(self, session_id: bytes, lease_us: int, beat: SessionStats, known: KnownClaims = None) -> SessionStatus:
         """Extend a worker's lease, and return the jobs that it still owns and any requests from operators.
 
-        If the worker's session has already ended, the lease is not extended. `known` lists the jobs that the worker is
-        running, as (job id, times the job was claimed). If listing all of the worker's jobs would be too slow, the
-        store may check and return only those.
+        The lease is not extended if the worker's session has already ended.
+
+        `known` lists the jobs that the worker believes it owns, as (job id, claim count). The store may check only
+        these jobs if a full search would be too slow.
         """
         ...
 
@@ -351,8 +356,8 @@ class Store(
     def poll_session(self, session_id: bytes, known: KnownClaims = None) -> SessionStatus:
         """Return the jobs that a worker still owns and any requests from operators, without extending its lease.
 
-        With `known`, the store may check only the jobs listed there. That is cheaper on PostgreSQL, where listing all
-        of a worker's jobs also scans the deleted rows that vacuum has not removed yet.
+        If the worker lists its running jobs in `known`, the store may check only those. That is cheaper on PostgreSQL,
+        where listing all of a worker's jobs also scans the deleted rows that vacuum has not removed yet.
         """
         ...
 
@@ -377,22 +382,23 @@ class Store(
     def promote(self, limit: int) -> list[tuple[str, int]]:
         """Move up to `limit` scheduled jobs that are due to `ready`, and return (queue, count) pairs.
 
-        Also brings forward the due time of up to `limit` jobs that were postponed by a circuit breaker that has since
-        closed.
+        If a circuit breaker has closed, up to `limit` of the jobs that it had postponed are also rescheduled to run
+        soon.
         """
         ...
 
     def newer_peers(self, session_id: bytes, most: int) -> int:
-        """Count, up to `most`, the live workers that started later and have the same tasks, queues and version."""
+        """Count the live workers that started after this one and have the same tasks, queues and version, up to `most`."""
         ...
 
     def pending_work(
         self, soon_us: int, depth_us: int, session_id: bytes | None = None, tasks: Sequence[str] = ()
     ) -> frozenset[PendingWork]:
-        """Return the kinds of maintenance work that may be pending now or within `soon_us`, using one statement.
+        """Return the kinds of background work that are due now or within `soon_us`, using one query.
 
-        `depth_us` is the interval at which queue depths are recorded. Job requests in the table `inbox` count only if
-        they are for one of `tasks`.
+        - `depth_us`: how often the queue lengths must be recorded.
+        - `tasks`: the tasks whose jobs the caller can import from the table `inbox`, where other programs insert jobs
+          with plain SQL.
         """
         ...
 
@@ -408,38 +414,45 @@ class Store(
         ...
 
     def resolve_dependencies(self, limit: int) -> int:
-        """Link up to `limit` newly enqueued jobs to their parent jobs, and apply the outcomes of parents that have
-        finished.
+        """Link up to `limit` newly enqueued jobs to the jobs that they depend on. Return how many were processed.
 
-        Returns the number of jobs handled. An enqueue normally does this itself, but not when it runs inside the
-        application's own transaction.
+        If a dependency has already finished, the new job may become ready or be cancelled now. Enqueueing normally does
+        this work itself, but skips it inside the application's own transaction.
         """
         ...
 
     def continue_fan_out(self) -> bool:
-        """Continue to pass the outcome of a finished job or batch on to its dependent jobs, one chunk per call.
+        """Update the next chunk of jobs that were waiting for a job or batch that has now finished.
 
-        This is needed for parents with very many dependent jobs. Returns False if no such parent is pending.
+        A job or batch with very many dependent jobs needs several calls. Returns False if there is nothing left to
+        update.
         """
         ...
 
     def verify_waiting(self, after: bytes, limit: int) -> VerifyResult:
-        """Check that the next `limit` jobs in `waiting` after the id `after` really wait for something.
+        """Repair jobs that are in the state `waiting` although they no longer have anything to wait for.
 
-        Repair any that do not.
+        One call checks the next `limit` waiting jobs after the id `after`.
+        """
+        ...
+
+    def cancel_deadlocked_children(self, after: bytes, limit: int) -> VerifyResult:
+        """Break deadlocks in which a flow's child job depends on that same flow, by cancelling the child.
+
+        One call checks the next `limit` waiting jobs after the id `after`.
         """
         ...
 
     def verify_slots(self, after: bytes, limit: int) -> VerifyResult:
-        """Repair per-key limits in which capacity has leaked, so that the jobs waiting for it can run.
+        """Repair concurrency limits by freeing leaked slots, so that waiting jobs can run.
 
-        A reservation has leaked if its job is neither ready nor running. One call checks the next `limit` jobs with
-        reservations, starting after the id `after`.
+        A slot has leaked if its job is neither ready nor running. One call checks up to `limit` jobs that hold slots,
+        starting after the job id `after`.
         """
         ...
 
     def verify_batch(self, after: bytes) -> VerifyResult:
-        """Check the job counts of the next open batch after this id, and repair them if they are wrong."""
+        """Check the job counts of the next unfinished batch after the id `after`, and repair them if they are wrong."""
         ...
 
     # ── operator controls ─────────────────────────────────────────────────────────────────────────────────────────
@@ -455,7 +468,7 @@ class Store(
         ...
 
     def honour_cancels(self, limit: int) -> int:
-        """Carry out cancel requests that arrived while a job was running, if that job has since gone back to waiting.
+        """Cancel the jobs that got a cancel request while running, but were queued again, for example for a retry.
 
         Returns the number of jobs cancelled.
         """
@@ -471,11 +484,10 @@ class Store(
         ...
 
     def snooze(self, job_id: bytes, run_at: int | None) -> State | None:
-        """Set the earliest time at which a job runs. If `run_at` is None or in the past, the job runs as soon as it
-        can.
+        """Reschedule a job for the time `run_at`. None or a past time lets the job run as soon as it can.
 
-        An expiry or deadline that would pass before then is dropped.
-        Returns the state that the job was in, or None if it does not exist.
+        If the job's expiry time or deadline comes before `run_at`, that time limit is removed. Returns the job's
+        previous state, or None if the job does not exist.
         """
         ...
 
@@ -487,7 +499,7 @@ class Store(
         ...
 
     def pause_queue(self, queue: str, by: str, reason: str, resume_at: int | None) -> None:
-        """Stop claims from a queue until it is resumed, or until `resume_at`. Running jobs continue."""
+        """Stop workers claiming a queue's jobs until it is resumed, or until `resume_at`. Running jobs continue."""
         ...
 
     def resume_queue(self, queue: str) -> bool:
@@ -514,8 +526,10 @@ class Store(
         """Request that a live worker "drain" or "stop". Returns False if there is no such live session."""
         ...
 
-    def retry_dead(self, job_id: bytes, args: str | None, by: str, unique: str | None = None) -> bool:
-        """Make a dead job ready again, optionally with new arguments and a new unique key.
+    def retry_dead(self, job_id: bytes, args: str | None, by: str, keys: Mapping[str, Any] | None = None) -> bool:
+        """Make a dead job ready again, optionally with new arguments.
+
+        `keys` has new values for the fields of `Options` that depend on the arguments, such as `unique` and `order`.
 
         Its counters of attempts, crashes and so on are reset. The count of how often it was claimed is not reset.
         Returns False if the job is not in the dead letters. Raises UniqueConflict if its unique key is taken.
@@ -541,28 +555,29 @@ class Store(
         ...
 
     def mute(self, cause: str, by: str, notes: str) -> int | None:
-        """Mute a failure cause (see `relet.job.cause`), so that its dead letters no longer need an operator's
-        attention.
+        """Ignore a known error, by marking all dead letters with that error as resolved.
 
-        This call examines at most the newest 10,000 unresolved dead letters, and resolves the ones with this cause.
-        `resolve_muted` resolves later ones. Returns the number resolved, or None if no examined dead letter has this
-        cause and it is not already muted. Raises Refused if the errors of those dead letters cannot be decrypted,
-        because their real cause is then unknown.
+        `cause` identifies the error (see `relet.job.cause`). This call checks the newest 10,000 unresolved dead
+        letters. Jobs that fail later are handled by `resolve_muted`.
+
+        Returns how many dead letters were resolved. Returns None for an unknown error: no dead letter has it, and it is
+        not muted yet. Raises Refused if the matching errors cannot be decrypted, because their real cause is then
+        unknown.
         """
         ...
 
     def unmute(self, cause: str, *, reopen: bool = False) -> int | None:
-        """Stop resolving the dead letters of this kind of failure automatically.
+        """Reverse `mute`: stop automatically resolving the dead letters that fail with the error `cause`.
 
-        With `reopen`, also reopen the dead letters that were resolved in that way. Returns the number reopened, or None
-        if the failure was not being ignored.
+        With `reopen`, also mark the automatically resolved dead letters as unresolved again. Returns how many were
+        reopened, or None if the error was not muted.
         """
         ...
 
     def resolve_muted(self, since: int) -> int:
-        """Resolve the dead letters since `since` whose kind of failure an operator has chosen to ignore.
+        """Mark new dead letters as resolved if an operator has chosen to ignore their error. Return how many.
 
-        Returns the number resolved. Only the newest 10,000 dead letters are examined.
+        Only jobs that have failed since the time `since` are examined, and at most the newest 10,000.
         """
         ...
 

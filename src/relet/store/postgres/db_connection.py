@@ -53,7 +53,7 @@ _TYPES = {
     **dict.fromkeys(("by_at", "by_queue", "by_task", "by_model", "by_tenant", "by_kind"), "int8"),
     **dict.fromkeys(("round", "tries", "doubt", "pending", "result_no", "defect"), "int8"),
     **dict.fromkeys(COLUMNS, "int8"),
-    **dict.fromkeys(("event_mark", "event_tx", "admit"), "int8"),
+    **dict.fromkeys(("event_mark", "event_tx", "admit", "open", "abandoned"), "int8"),
     "percent": "float8",
 }
 """The PostgreSQL type of each SQL parameter, by name. Omits text parameters and names whose suffix implies the type."""
@@ -111,11 +111,9 @@ class PostgresTx:
         self.is_autocommit = autocommit
         """Whether each statement is its own transaction."""
         self.execute = wire.execute_autocommit if autocommit else wire.execute
-        """Runs a statement that was composed at run time instead of being looked up by name."""
+        """Runs dynamically built SQL, as opposed to one of Relet's predefined statements."""
         self.stream = wire.stream
-        """Runs a statement built at run time once per row of values, sending rows while later ones are still being
-        produced.
-        """
+        """Runs dynamically built SQL for many rows, like `executemany`, and sends the rows as they are produced."""
 
     @property
     def connection(self) -> DeadlineConnection:
@@ -123,10 +121,10 @@ class PostgresTx:
         return self.wire.connection
 
     def bind(self, name: str, rows: Sequence[Params]) -> list[Bound]:
-        """Encode a named SQL statement and its parameters without running it.
+        """Prepare a named SQL statement with its parameters, to be sent later along with others in one round trip.
 
-        The method `together` can then send it with other statements in one round trip. The result has one entry per row
-        of parameters, or a single entry if the statement takes all rows as arrays.
+        Pass the result to `together()` to run it. The result has one entry per row of parameters, or a single entry if
+        the statement takes all rows as arrays.
         """
         statement = self._statements[name]
         rows = self._encrypted(name, rows)
@@ -153,6 +151,16 @@ class PostgresTx:
 
     def each(self, name: str, rows: Sequence[Params]) -> list[Row]:
         return self._decrypted(name, [row for result in self._execute_rows(name, rows) for row in result.rows])
+
+    def would_block(self, name: str, **params: object) -> bool:
+        self.wire.command(b"savepoint relet_probe; set local lock_timeout = 1")
+        is_blocked = False
+        try:
+            self.run(name, **params)
+        except psycopg.errors.LockNotAvailable:
+            is_blocked = True
+        self.wire.command(b"rollback to savepoint relet_probe; release savepoint relet_probe")
+        return is_blocked
 
     def _execute_rows(self, name: str, rows: Sequence[Params]) -> list[StatementResult]:
         """Run a statement for all parameter rows: once if it has a multi-row version, and otherwise once per row."""
@@ -191,9 +199,9 @@ class PostgresDbConnection(ReconnectingConnection):
     def write(self, settings_sql: str = "") -> Generator[PostgresTx]:
         """Open a write transaction. `settings_sql` is sent along with the BEGIN.
 
-        With synchronous replication, leaving the block waits until the standby server has caught up. The caller
-        therefore never relies on data that a failover could lose. This also applies if the block only read data, or
-        raised Refused or NotFound.
+        With synchronous replication, leaving the block waits until the standby server has caught up. It does so even if
+        the block only read data, or raised Refused or NotFound. Otherwise the caller could act on data that a failover
+        then loses.
         """
         try:
             with self._transaction(_BEGIN, settings_sql) as tx:
@@ -246,7 +254,7 @@ class PostgresDbConnection(ReconnectingConnection):
     def single_write(self) -> AbstractContextManager[PostgresTx]:
         """Run exactly one writing statement as its own transaction.
 
-        If the connection is lost, it may have been committed.
+        The write may have been committed even if the connection is lost.
         """
         return self._autocommit(writes=True) if self._open_tx_wire is None else self._savepoint(self._open_tx_wire)
 
@@ -403,7 +411,10 @@ _READ_SETTINGS_SQL = ("select " + ", ".join(f"current_setting('{name}')" for nam
 
 
 def _restore_settings_sql(connection: DeadlineConnection) -> bytes:
-    """Return SQL that restores the current timeouts and planner settings, which the user's code may have changed."""
+    """Read the connection's timeouts and planner settings, and return SQL that restores them later.
+
+    They must be read first, because the user's code may have set its own values.
+    """
     with Cursor(connection, row_factory=tuple_row) as cursor:
         row = cursor.execute(_READ_SETTINGS_SQL).fetchone()
     assert row is not None, "A SELECT without FROM always returns one row."

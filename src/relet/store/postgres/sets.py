@@ -33,14 +33,15 @@ SET_STATEMENTS = frozenset(
         *("fan_out_exists", "edge_awaited", "share_queue", "deletion_blocker", "batch_of_job", "undo_job_exists"),
         *("erase_job", "erase_finished", "erase_dead", "erase_attempts", "erase_logs", "erase_usage"),
         *("erase_control", "erase_edges", "erase_steps", "erase_flow"),
-        *("enqueue_job", "enqueue_scheduled", "enqueue_ready"),
+        *("enqueue_job", "enqueue_scheduled", "enqueue_ready", "unique_key_of", "unique_later_runs", "needed_parents"),
         *backup_statements(),
     )
 )
-"""The names of the single-job SQL statements that are converted to process many jobs in one execution.
+"""The names of the single-job SQL statements that Relet automatically converts into bulk statements.
 
-All jobs then see the same snapshot. A statement therefore belongs here only if its effect on one job does not depend on
-what it wrote for another. An `update` or a `delete` must use `:job_id` exactly once, as `column = :job_id`.
+Add a statement only if it meets both conditions:
+- It treats each job independently. A bulk statement cannot read what it has just written for another job.
+- If it is an `update` or a `delete`, it uses `:job_id` exactly once, as `column = :job_id`.
 """
 
 _PARAMETER = re.compile(r"\$(\d+)::(\w+)")
@@ -48,14 +49,14 @@ _INSERT = re.compile(r"(insert into \S+ \(.*?\))\s(.*?)(\s(?:on conflict|returni
 
 
 def bind_set(statement: Prepared, rows: Sequence[Params]) -> Bound:
-    """Return the multi-row version of a statement, with these parameter rows encoded as arrays."""
+    """Convert a one-row SQL statement to handle all `rows` at once. Return it with one array per parameter."""
     columns = zip(*map(statement.values, rows), strict=True)
     return set_form(statement), list(map(of_encoded, _parameter_types(statement.sql), columns))
 
 
 @cache
 def set_form(statement: Prepared) -> Prepared:
-    """Return the statement that does the work of `statement` for arrays of parameters."""
+    """Convert a SQL statement for one job into a statement for many jobs, in which each parameter is an array."""
     sql = statement.sql.decode()
     if sql.startswith(("update", "delete")):
         sql = _for_any_id(sql, statement.names.index("job_id") + 1)

@@ -158,8 +158,8 @@ class PostgresStore(RelationalStore):
             found = read_session_state(tx, session_id, known)
         if found.live or not self._db.pooled:
             return found
-        # The lease seems to have expired. Read it again, because a connection pooler can hide a failover, after which
-        # all leases are renewed.
+        # The lease looks expired, but that may be due to a failover, after which Relet renews all leases.
+        # Behind a connection pooler, the first read can come before that renewal, so read the lease once more.
         with self._db.read() as tx:
             return read_session_state(tx, session_id, known)
 
@@ -186,8 +186,8 @@ class PostgresStore(RelationalStore):
     def _enqueue_encrypted(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
         job = single_job(jobs, batches)
         external = self._db.in_long_transaction
-        # Use the SQL function `enqueue_single` only if the job has special features, or if an error must not abort the
-        # application's open transaction. Otherwise a simple insert is enough.
+        # Use the SQL function `enqueue_single` if a plain INSERT cannot do the job, for example with a unique key.
+        # Use it in a user's transaction too, where a failed INSERT would abort the whole transaction.
         answer = self._enqueue_single(job) if job is not None and (job.flags or external) else None
         if answer is None:
             return super()._enqueue_encrypted(jobs, batches)
@@ -215,16 +215,16 @@ class PostgresStore(RelationalStore):
             return self._enqueue_again(jobs, batches)
 
     def _enqueue_again(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
-        """Retry an enqueue after its first attempt found that some of the jobs already exist.
+        """Repeat an enqueue that failed because another call had already inserted some of the same jobs.
 
-        An earlier call has written those jobs. Raises Contended if that call is still writing.
+        This time, existing jobs are tolerated. Raises Contended if the other call is still writing them.
         """
         try:
             return self._write_jobs(jobs, batches, repeatable=True)
         except AlreadyThere as error:
             raise Contended(
-                f"PostgreSQL store {self.url}: these jobs are being enqueued by another call. Nothing was written by "
-                "this one; repeat it."
+                f"PostgreSQL store {self.url}: the same jobs are being enqueued by another call right now. Nothing was "
+                "written by this call. Try again."
             ) from error
 
     def _write_jobs(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch], *, repeatable: bool) -> list[Enqueued]:
@@ -238,8 +238,8 @@ class PostgresStore(RelationalStore):
     ) -> list[Enqueued]:
         write = _single_statement_writer(jobs) if not batches and not maybe_shared else None
         answers: dict[bytes, Enqueued] = {}
-        # Use an explicit transaction for a retried enqueue. Its commit waits for the synchronous replica even if the
-        # jobs already exist and nothing is written.
+        # A retry may write nothing, because the first attempt has stored the jobs but not yet replicated them.
+        # It then needs an explicit transaction, whose commit waits for the standby server even without a write.
         is_one_write = write and len(jobs) <= CHUNK and not repeatable
         with self._db.single_write() if is_one_write else self._db.write() as tx:
             if write:
@@ -259,7 +259,8 @@ class PostgresStore(RelationalStore):
     ) -> TurnResult:
         self._db.listener = session_id
         self._sleep_state.begin_turn(self.real_clock.steady())
-        # Fast path for plain successes: one autocommit statement, or two in parallel for very many jobs.
+        # Take the fast path if all jobs succeeded and only their results need saving.
+        # It uses one SQL statement without BEGIN and COMMIT, or two in parallel for very many jobs.
         if not updates and all_plain(settles):
             result = self._complete_turn(
                 session_id, settles, self._turn_runner.turn(session_id, settles, request, meanwhile)
@@ -297,29 +298,28 @@ class PostgresStore(RelationalStore):
                 result, recorded = run_turn_with_updates(tx, self._schema, session_id, settles, updates, request)
             return replace(self._complete_turn(session_id, settles, result), recorded=recorded)
         if not updates.records and fits_one_round_trip(updates) and all_plain(settles, ignoring=ADMISSION_FLAGS):
-            # Claim last, so that the claim sees the jobs that the finished runs have just unblocked.
+            # Claim new jobs last, so that jobs that were waiting for the finished ones can be claimed at once.
             with self._db.write() as tx:
                 before = bind_updates(tx, session_id, settles, updates)
                 answers = settle_and_admit_next(tx, self._schema, session_id, settles, before)
                 return self._turn_result(tx, run_turn_statement(tx, self._schema, session_id, (), request), answers)
         with self._db.write() as tx:
-            # Lock the worker's row in `session` until the commit, so that no other worker can declare it dead and take
-            # its jobs between these statements.
+            # Lock the `session` row until the commit, so that no worker can declare this one dead and take its jobs.
             tx.all("session_lock_shared", session_id=session_id)
             recorded = write_records(tx, session_id, updates.records) if updates.records else ()
-            # Lock the running jobs before the cost totals and budgets. `ctx.transaction()` uses the same order, so the
-            # two cannot deadlock.
+            # Lock the rows of the running jobs first, and the rows of costs and budgets second.
+            # `ctx.transaction()` uses the same order, so the two cannot deadlock.
             if updates.usage:
                 lock_claims(tx, session_id, settles)
             used = write_job_updates(tx, session_id, updates)
             if all_plain(settles) and not updates.limit_pauses and not used:
                 result = run_turn_statement(tx, self._schema, session_id, settles, request)
                 answers = collect_answers(settles, result.missing, partial(settle_any, tx, session_id))
-                # The statement above has also added the runs to the statistics. If it skipped any outcome, it has added
-                # none, so add them here.
+                # The statement above counts the runs in the statistics only if it saved all of their results.
+                # If it skipped any, it has counted none, so count them all here.
                 if result.missing:
                     count_runs(tx, settles, answers)
-            # Write all outcomes together, because all finished jobs must be locked before any dependent job is updated.
+            # Save all outcomes in one call, so that all finished jobs are locked before any dependent job is.
             else:
                 pauses = (*updates.limit_pauses, *write_spend(tx, used))
                 answers = settle_any(tx, session_id, settles, pauses)
@@ -328,9 +328,10 @@ class PostgresStore(RelationalStore):
             return replace(self._turn_result(tx, result, answers), recorded=recorded)
 
     def _complete_turn(self, session_id: bytes, settles: Sequence[Settle], result: TurnStatementResult) -> TurnResult:
-        """Save any job outcomes that the fast single-statement path of `Store.turn` has skipped, and build the result.
+        """Build the reply to a worker that asked to save job results and claim new jobs.
 
-        That statement, which saves outcomes and claims new jobs, has already been committed.
+        `result` comes from the SQL statement that handled the request, which is already committed. If that statement
+        left any job results unsaved, this method saves them first.
         """
         if result.now is not None and not result.missing:
             answers = (SettleAnswer.ACCEPTED,) * len(settles)
@@ -339,8 +340,8 @@ class PostgresStore(RelationalStore):
             return self._write_skipped_settles(session_id, settles, result)
         except StoreError as error:
             if is_item_error(error) and not result.claims:
-                # One of the outcomes may have caused this error. Raise it unchanged, so that the worker resends the
-                # outcomes in halves to find the bad one. Resending is safe.
+                # One bad job result may have caused the error. Re-raise it, so that the worker searches for that one.
+                # The worker then sends some of the good results again, which is harmless.
                 raise
             raise OutcomeUnknown(
                 "The database failed while the worker was saving the outcomes of finished jobs, so some outcomes may "
@@ -351,10 +352,10 @@ class PostgresStore(RelationalStore):
     def _write_skipped_settles(
         self, session_id: bytes, settles: Sequence[Settle], result: TurnStatementResult
     ) -> TurnResult:
-        """Save the job outcomes that the fast single SQL statement has skipped.
+        """Save the job outcomes that could not be saved in bulk.
 
-        That statement skips a job if the worker no longer owns it. It also skips a job that needs extra work, for
-        example because another job has started to depend on it.
+        Outcomes are normally saved together, in one fast SQL statement. That statement skips jobs that the worker no
+        longer owns. It also skips jobs that need extra work, such as updating a newly added dependent job.
         """
         with self._db.write() as tx:
             tx.all("session_lock_shared", session_id=session_id)
@@ -380,9 +381,10 @@ class PostgresStore(RelationalStore):
 
 
 def _single_statement_writer(jobs: Sequence[NewJob]) -> Callable[..., None] | None:
-    """Return the function that writes all these jobs with one statement per chunk.
+    """Choose a fast bulk-insert function for these jobs, which needs only one SQL statement per chunk of jobs.
 
-    Returns None if the jobs are of mixed kinds or need more statements.
+    Returns None if no single function fits all jobs, for example if one has dependencies, or only some have an order
+    key.
     """
     if any(job.after for job in jobs):
         return None
@@ -404,10 +406,9 @@ def _create_partitions(db: PostgresDbConnection, older_us: int) -> None:
 
 
 def drop_oldest_day(db: PostgresDbConnection, older_us: int) -> int:
-    """Drop the oldest day's partitions if that day ended at least `older_us` ago, and return the number of jobs
-    deleted.
+    """Delete the oldest day's jobs by dropping that day's table partitions. Return the number of jobs deleted.
 
-    Returns 0 if the tables are busy. The next call tries again.
+    The day must have ended at least `older_us` ago. Returns 0 if the tables are busy. The next call tries again.
     """
     with suppress(Contended), db.write() as tx, tx.connection.extended_deadline(DROP_DAY_TIMEOUT_US):
         tx.connection.execute(b"set local statement_timeout = 0")

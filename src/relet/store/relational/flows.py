@@ -13,14 +13,11 @@ from msgspec.structs import replace
 from relet.errors import Refused
 from relet.job.ids import id_text
 from relet.job.job import NewBatch, NewJob, options_of
-from relet.job.state import State
 from relet.job.steps import StepRow
 from relet.job.textsafe import storable
 from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Params, Tx
 from relet.store.db.script import run_script
-from relet.store.dependencies.consequences import consequences, notify_children
-from relet.store.dependencies.undo_keys import inherit_keys, pass_lines
 from relet.store.flows.delivery import (
     answer_new_waits,
     deliver_event,
@@ -34,7 +31,7 @@ from relet.store.flows.reading import flows_among
 from relet.store.flows.recording import write_records
 from relet.store.flows.rounds import begin_next_round
 from relet.store.flows.skip import skip_step
-from relet.store.flows.undo import refuse_undo_if_key_is_held, release_undo
+from relet.store.flows.undo import refuse_undo_if_key_is_held, release_undo, start_undo
 from relet.store.flows.waits import assign_positions, keep_earliest_event, share_events
 from relet.store.jobs.abandon import abandon_records
 from relet.store.jobs.enqueue import enqueue_in
@@ -52,7 +49,7 @@ class FlowMethods(EventRetentionMethods, ABC):
 
     @abstractmethod
     def _resolve_after_commit(self, jobs: Sequence[NewJob], answers: Sequence[Enqueued] = ()) -> None:
-        """After an enqueue has committed, connect its jobs to their parent jobs and check their limits."""
+        """After an enqueue has committed, check whether its jobs must wait for their dependencies or limits."""
 
     @retry_transient
     def record_steps(
@@ -106,7 +103,8 @@ class FlowMethods(EventRetentionMethods, ABC):
             answered = run_script(tx, store_event(event))
             if self._db.in_long_transaction:
                 return answered
-        # The event is committed. If delivering it fails, maintenance retries and reports errors.
+        # The event is already committed, so ignore errors in delivering it to the waiting flows.
+        # A worker retries the delivery and reports any error.
         with suppress(Exception):
             self._assign_positions()
             wait_count = MAX_WAITS_ANSWERED
@@ -138,7 +136,8 @@ class FlowMethods(EventRetentionMethods, ABC):
     def _deliver_selected_events(self, selection: Selection) -> int:
         """Deliver the selected events to the flows that wait for them.
 
-        If delivering a single event fails, deliver it flow by flow, so that one failing flow does not block the others.
+        If delivering a single event fails, the cause may be one broken flow. The event is then delivered to each
+        waiting flow separately, so that the others still get it, and the error is raised afterwards.
         """
         try:
             return self._write_selected(deliver_pending_events, selection)
@@ -157,23 +156,26 @@ class FlowMethods(EventRetentionMethods, ABC):
                 return None
             flow = next(iter(flows_among(tx, [job_id])), None)
             if flow is None or not release_undo(tx, job_id):
-                why = "is undone already, or is being undone" if flow and flow.released else "has nothing to undo"
+                undo_status = (
+                    "is undone already, or is being undone" if flow and flow.released else "has nothing to undo"
+                )
                 if flow and flow.abandoned:
-                    why = "can only be undone by hand, because its undo job was deleted or cancelled"
-                raise Refused(f"Job {id_text(job_id)} {why}. Nothing was changed.")
-            refuse_undo_if_key_is_held(tx, flow, options_of(letters[0][2]).unique)
+                    undo_status = "can only be undone by hand, because its undo job was deleted or cancelled"
+                raise Refused(
+                    f"Relet cannot undo the steps of job {id_text(job_id)}: it {undo_status}. Nothing was changed."
+                )
+            options = options_of(letters[0][2])
+            refuse_undo_if_key_is_held(tx, flow, options.unique)
             tx.many("retry_log", [{"job_id": job_id, "message": storable(f"undone by {by}")}])
-            successors = run_script(tx, inherit_keys([job_id]))
-            released = run_script(tx, notify_children({job_id: State.DEAD.value}))
-            run_script(tx, pass_lines(successors))
-            run_script(tx, consequences(released))
+            run_script(tx, start_undo(flow, options.order))
             return flow.undo_id
 
     @retry_transient
     def skip_step(self, job_id: bytes, step: str, by: str) -> StepRow:
         with self._db.write() as tx:
             row = skip_step(tx, job_id, step, by)
-        # The change to the step is committed. If waking the flow fails, maintenance retries and reports errors.
+        # Ignore errors while waking the flow, because the step is already saved as skipped.
+        # A worker will try to wake the flow again, and will report any error.
         with suppress(Exception):
             self._write_selected(wake_flows, Selection(MAX_WAITS_ANSWERED))
         return row

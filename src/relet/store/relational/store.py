@@ -20,6 +20,7 @@ from relet.store.dependencies.consequences import consequences
 from relet.store.dependencies.order_key_methods import OrderKeyMethods
 from relet.store.dependencies.resolve import DependencyMethods
 from relet.store.flows.recording import write_records
+from relet.store.jobs.deadlocks import DeadlockMethods
 from relet.store.jobs.effects import RelationalEffects
 from relet.store.jobs.enqueue import enqueue_script
 from relet.store.jobs.inbox import InboxMethods
@@ -58,6 +59,7 @@ class RelationalStore(
     LeadershipMethods,
     MaintenanceMethods,
     DependencyMethods,
+    DeadlockMethods,
     ContinuousScheduleMethods,
     OrderKeyMethods,
     EncryptionMethods,
@@ -87,16 +89,19 @@ class RelationalStore(
         self.url = db.url
 
     def raise_if_caller_holds_lock(self) -> None:
-        """Do nothing, because by default a caller's transaction locks only rows and not the whole database."""
+        """Do nothing by default. This is a deadlock check for databases with a single write lock, such as SQLite.
+
+        Their stores raise an error here if the caller already holds that lock, and so would wait for itself.
+        """
 
     def set_give_way_check(self, should_give_way: Callable[[], bool] | None) -> None:
-        """Ignore the callback that would abort an enqueue while it waits for a database-wide lock.
+        """Do nothing by default. Stores with a single write lock, such as SQLite, override this to break deadlocks.
 
-        Engines that lock individual rows have no such lock.
+        In those stores, an enqueue stops waiting for the lock as soon as `should_give_way()` returns True.
         """
 
     def interrupt(self) -> None:
-        """Do nothing, because only a database server accepts requests to cancel a statement."""
+        """Cancel the running SQL statement. This default does nothing, because only a database server supports that."""
 
     def delays(self) -> list[tuple[int, int]]:
         return []
@@ -126,7 +131,8 @@ class RelationalStore(
 
     def _resolve_after_commit(self, jobs: Sequence[NewJob], answers: Sequence[Enqueued] = ()) -> None:
         unresolved = sum(1 for job in jobs if job.waits) + sum(map(needs_resolving, answers))
-        # The jobs are committed. If resolving their dependencies fails, maintenance retries and reports errors.
+        # The jobs are already committed, so an error in checking their dependencies must not fail the enqueue.
+        # A worker repeats the check later and reports any error.
         with suppress(Exception):
             while unresolved > 0 and self.resolve_dependencies(RESOLVE_BATCH_SIZE) == RESOLVE_BATCH_SIZE:
                 unresolved -= RESOLVE_BATCH_SIZE
@@ -146,10 +152,10 @@ class RelationalStore(
         request: ClaimRequest | None,
         meanwhile: WhileWaiting = None,
     ) -> TurnResult:
-        """Write the outcomes of finished runs and claim new jobs.
+        """Save the results of a worker's finished jobs, and claim new jobs for it.
 
-        Each engine implements this, because only the engine knows when it waits for I/O and can run the callback
-        `meanwhile`.
+        `meanwhile` is a callback that lets the worker do other work while it waits for the database. The right moment
+        to call it depends on the database, so each subclass implements this method.
         """
 
     def _turn(
@@ -163,8 +169,8 @@ class RelationalStore(
             recorded = write_records(tx, session_id, updates.records) if updates.records else ()
             new_usage = write_job_updates(tx, session_id, updates) if updates else ()
             pauses = (*updates.limit_pauses, *write_spend(tx, new_usage))
-            # Pause the per-key limits before saving the outcomes. Otherwise the finished jobs would pass their capacity
-            # on to waiting jobs, which the pause is meant to stop.
+            # Pause limits (for example when a spending budget runs out) before saving the finished jobs.
+            # Otherwise, a slot that a finished job frees could go to a waiting job that the pause should block.
             if pauses:
                 run_script(tx, consequences((), pauses=pauses))
             answers = self._settle(tx, session_id, settles) if settles else ()
@@ -188,15 +194,16 @@ class RelationalStore(
         return None
 
     def set_session_waiting(self, session_id: bytes, waits: bool) -> None:
-        """Do nothing, because by default a notification wakes all waiting workers."""
+        """Do nothing. By default, new jobs wake all idle workers, so the store need not track which are idle."""
 
     def begin_effects(self, session_id: bytes) -> EffectsTransaction:
         return RelationalEffects(self._db, session_id, self)
 
     def reset_for_reuse(self) -> bool:
-        """Return False, so that the connection is closed instead of reused.
+        """Reset the connection for its next user, and return whether it can be reused.
 
-        Opening a SQLite file is cheap, and a connection's pragmas and functions cannot be reset.
+        This default returns False. Opening a SQLite file is cheap, and a connection's pragmas and functions cannot be
+        reset.
         """
         return False
 

@@ -91,8 +91,8 @@ class ScheduleMethods(StoreMethods, ABC):
     def _is_up_to_date(self, schedule: Schedule) -> bool:
         """Return whether the stored schedule already equals this one, so that writing it can be skipped.
 
-        On a replicated database, this read may be out of date, and a change could then be skipped by mistake. Use it
-        only for schedules declared in code, never for a change that an operator requests.
+        In a cluster, this node's copy may be out of date, so the answer can be a wrong True. That risk is accepted for
+        schedules declared in code. Never use this method to skip a change that an operator has requested.
         """
         with self._db.read() as tx:
             stored = read_schedule_rows(tx, [schedule.name])
@@ -124,9 +124,9 @@ class ScheduleMethods(StoreMethods, ABC):
             )
             if declaring_workers:
                 raise Refused(
-                    f"Routine {schedule!r} is declared by code, and {_describe_workers(declaring_workers)} would "
-                    "declare it again if it were deleted. It was therefore not deleted. Remove it from the code "
-                    "first, or disable it."
+                    f"The periodic task was not deleted, because it would come back. Routine {schedule!r} is declared "
+                    f"by code, and {_describe_workers(declaring_workers)} would declare it again. Remove it from the "
+                    "code first, or disable it."
                 )
             return tx.run("schedule_delete", schedule=schedule) > 0
 
@@ -145,21 +145,21 @@ class ScheduleMethods(StoreMethods, ABC):
         return self._reactivate_schedule(schedule, "schedule_enable")
 
     def _reactivate_schedule(self, name: str, statement: str) -> bool:
-        """Resume or enable a schedule with the given statement. Due times that have passed meanwhile are skipped."""
+        """Resume or enable a schedule by running the named SQL statement. Runs that it missed meanwhile are skipped."""
         with self._db.write() as tx:
             stored = _lock_schedule(tx, name)
             if stored is None:
                 return False
             now = now_in(tx)
             progress = restarted_progress(stored, now)
-            # A schedule can be both paused and disabled by failures. When it is resumed, check at once whether it is
-            # due for a trial run.
+            # `recovers` means that repeated failures disabled the schedule, and that it gets occasional trial runs.
+            # A trial may have become due during the pause, so check the schedule at once.
             next_at = now if statement == "schedule_resume" and stored.recovers else progress.next_at
             return tx.run(statement, schedule=name, settled_at=progress.settled_until, next_at=next_at) > 0
 
     def next_firing(self) -> int | None:
-        # If a damaged schedule breaks this query, return the current time, so that the worker calls `fire_due`. That
-        # method reports the damaged schedule and creates the jobs of the others.
+        # One corrupt schedule can make this query fail. In that case, pretend that a schedule is due now.
+        # The worker then checks all schedules, reports the corrupt one, and still runs the others.
         return self.isolation.with_fallback(
             "next firing", self._next_firing, lambda: int(self._read_rows("session_now")[0][0])
         )
@@ -201,7 +201,7 @@ class ScheduleMethods(StoreMethods, ABC):
     def trigger_schedule(self, schedule: str, by: str, job_id: bytes, *, force: bool = False) -> TriggerAnswer:
         with self._db.write() as tx:
             stored = _require_schedule(_lock_schedule(tx, schedule), schedule)
-            if tx.all("firing_of", job_id=job_id):  # This is a repeat of a call that has already created the job.
+            if tx.all("firing_of", job_id=job_id):  # An earlier call with this job id has already created the job.
                 return TriggerAnswer(job_id)
             now = now_in(tx)
             refusal = (
@@ -255,20 +255,22 @@ def _refuse_other_kind(row: ScheduleRow, schedule: Schedule) -> None:
     name = schedule.name
     if schedule.kind is ScheduleKind.SCHEDULE:
         raise Refused(
-            f"The schedule cannot be added, because its name is taken. There is a routine named {name!r}, a periodic "
-            f"task that {row.changed_by} last declared in code. Nothing was changed. Give the schedule another name."
+            f"The schedule cannot be added, because its name is taken. There is a routine named {name!r} (a periodic "
+            f"task in your code, last registered by {row.changed_by}). Nothing was changed. Give the schedule another "
+            "name."
         )
     raise Refused(
         f"The periodic task {name!r} in your code (@app.routine) will not run, because its name is taken. There is a "
         f"schedule named {name!r}, which {row.changed_by} added at run time. That schedule was not changed. Give the "
-        f"routine another name, or delete the schedule: relet schedules delete {name}"
+        f"periodic task another name, or delete the schedule: relet schedules delete {name}"
     )
 
 
 def _detect_takeover(tx: Tx, row: ScheduleRow, schedule: Schedule) -> tuple[ReassignedRoutine, ...]:
-    """Detect two programs that declare a schedule of the same name with different tasks.
+    """Detect that two programs use the same schedule name for different tasks.
 
-    The sign is that the new declaration changes the schedule's task, while live workers still have the old task.
+    For example, the stored schedule (`row`) runs task A, and the new `schedule` runs task B. That counts as a conflict
+    if a running worker still defines task A.
     """
     before = row.definition.task
     if schedule.kind is not ScheduleKind.ROUTINE or before in ("", schedule.task) or not _workers_knowing(tx, before):
@@ -326,7 +328,7 @@ def _update_schedule(tx: Tx, row: ScheduleRow, schedule: Schedule, by: str, now:
         )
     except UsageError:  # This host does not know the schedule's time zone.
         progress = progress_from_now(anchored, now)
-    # Failures have disabled this schedule. Check at once whether its new definition allows a trial run.
+    # If repeated failures have disabled the schedule, check it again now, because its new settings may let it run.
     if row.disabled_by == "relet":
         progress = progress._replace(next_at=now)
     tx.run(
@@ -359,9 +361,10 @@ def _anchored(schedule: Schedule, now: int) -> Schedule:
 
 
 def _with_previous_anchor(before: Schedule, schedule: Schedule, now: int) -> Schedule:
-    """Return the changed schedule with the start time of its previous definition, if its interval is unchanged.
+    """Keep the run times of an interval schedule from shifting when the schedule is edited.
 
-    The interval is counted from that start time (the "anchor"), so keeping it prevents the due times from shifting.
+    An interval such as "every hour" is counted from a start time, the "anchor". If the edit leaves the interval
+    unchanged, the returned schedule has the same start time as `before`.
     """
     if before.rule is not None and schedule.rule is not None and before.rule.every_us == schedule.rule.every_us:
         return _anchored(schedule, before.rule.anchor_at or now)
@@ -389,24 +392,25 @@ def _plan_backfill(tx: Tx, schedule: Schedule, start_at: int, end_at: int, limit
 
 
 def _check_backfill(row: ScheduleRow, start_at: int, end_at: int, now: int) -> None:
-    title = f"{row.definition.kind.capitalize()} {row.definition.name!r}"
+    schedule_label = f"{row.definition.kind.capitalize()} {row.definition.name!r}"
     if row.unreadable:
         raise UsageError(row.unreadable)
     if row.definition.rule is None:
         raise UsageError(
-            f"{title} cannot be backfilled. A backfill makes up for missed scheduled runs, but this periodic task has "
-            f"no interval or cron expression (its mode is {row.definition.mode}). Nothing was enqueued."
+            f"{schedule_label} cannot be backfilled, because it has no interval or cron expression and so has no "
+            f"missed runs (its mode is {row.definition.mode}). Nothing was enqueued."
         )
     if not start_at < end_at <= now:
         raise UsageError(
-            f"{title}: a backfill must start before it ends, and must not end in the future. Nothing was enqueued."
+            f"{schedule_label}: a backfill must start before it ends, and must not end in the future. Nothing was "
+            "enqueued."
         )
     if row.disabled_at is not None:
-        raise Refused(f"{title} cannot be backfilled: {_disabled_refusal(row)}. Nothing was enqueued.")
+        raise Refused(f"{schedule_label} cannot be backfilled: {_disabled_refusal(row)}. Nothing was enqueued.")
 
 
 def _reduce_missed_count(tx: Tx, row: ScheduleRow, times: Sequence[int]) -> None:
-    """Subtract the backfilled due times from the schedule's count of missed runs."""
+    """Lower the schedule's count of missed runs, now that a backfill makes up for the runs due at `times`."""
     progress = row.progress
     backfilled = sum(1 for at in times if (progress.previous_at or 0) < at <= progress.settled_until)
     if backfilled and progress.missed:

@@ -66,6 +66,7 @@ order by p.job_id desc;
 select :job_id,
        (select 1 from relet.edge e where e.child_id = :job_id limit 1),
        (select 1 from relet.flow f where f.job_id = :job_id),
+       (select s.run_at from relet.scheduled s where s.job_id = :job_id),
        (select s.breaker from relet.scheduled s where s.job_id = :job_id);
 
 -- name: bulk_counts
@@ -138,6 +139,10 @@ update relet.hold set next_at = :next_at where name = :key and next_at = :former
 -- Lock and return the jobs that a hold postponed first (index scheduled_put_off).
 select s.job_id from relet.scheduled s where s.breaker = :key order by s.run_at limit :limit
 for update skip locked;
+
+-- name: hold_of_job
+-- Return the name and the field of the hold that has postponed a job, if there is one.
+select h.name, h.field from relet.hold h where h.name = (select s.breaker from relet.scheduled s where s.job_id = :job_id);
 
 -- name: hold_waits_for_limit
 -- Return the job if it is waiting for a keyed limit.

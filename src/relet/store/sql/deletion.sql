@@ -33,3 +33,22 @@ update relet.batch set abandoned = 1 where id = :batch_id returning id, open;
 -- name: undo_job_exists
 -- Return the job if it undoes a flow.
 select f.job_id from relet.flow f where f.job_id = :job_id and f.undoes is not null;
+
+-- name: needed_parents
+-- Return this job with up to `:limit` parents that it may read, and whether each is a batch. These are its succeeded
+-- parent jobs, its ended parent batches of less than `:limit` jobs, and the succeeded members of those batches.
+select :job_id, p.id, p.is_batch from (
+    select e.parent_id as id, 0 as is_batch from relet.edge e
+    where e.child_id = :job_id and e.place is distinct from -1
+    union all
+    select b.id, 1 from relet.edge e
+    lookup join relet.batch b on b.id = e.parent_id
+    where e.child_id = :job_id and b.ended_at is not null and b.total < :limit
+    union all
+    select m.job_id, 0 from relet.edge e
+    lookup join relet.batch b on b.id = e.parent_id
+    cross join relet.member m
+    where e.child_id = :job_id and b.total < :limit and m.batch_id = b.id
+) p
+where p.is_batch = 1 or (select f.outcome from relet.finished f where f.job_id = p.id) = 'succeeded'
+limit :limit;

@@ -62,9 +62,13 @@ where scope = :task and key = :key and job_id = :id
 -- name: unique_holder
 select k.job_id from relet.unique_key k where k.scope = :task and k.key = :key;
 
+-- name: unique_probe
+-- Try to take a unique key for a job that does not exist. This blocks if an uncommitted transaction has taken the key.
+insert into relet.unique_key (scope, key, job_id) values (:task, :key, :id) on conflict do nothing;
+
 -- name: unique_known
--- Return the job if it exists, which means that this enqueue repeats one that has succeeded.
-select j.id from relet.job j where j.id = :id;
+-- Return a row if the job exists. The columns matter only on PostgreSQL, which has its own version of this statement.
+select false, null from relet.job j where j.id = :id;
 
 -- name: unique_holder_state
 -- Describe the holder of a new job's unique key, or its last next run if there are any. Return the holder's state, what
@@ -98,6 +102,12 @@ select k.job_id from relet.unique_key k
 where k.scope = :task and k.key >= :key and k.key < :key_end and k.job_id <> :job_id
   and (k.key < :own_key or coalesce((select w.told from relet.waiting w where w.job_id = k.job_id), 1) = 1)
   and (select 1 from relet.edge e where e.child_id = :job_id and e.parent_id = k.job_id) is null
+  and (select 1 from relet.edge e where e.child_id = k.job_id and e.parent_id = :job_id) is null;
+
+-- name: unique_later_runs
+-- Pair this job with each job that is stored under a higher suffix of its unique key, but does not depend on it.
+select :job_id, k.job_id from relet.unique_key k
+where k.scope = :task and k.key > :own_key and k.key < :key_end
   and (select 1 from relet.edge e where e.child_id = k.job_id and e.parent_id = :job_id) is null;
 
 -- name: unique_runs

@@ -49,6 +49,10 @@ from relet.waiting w cross join relet.job j
 where w.limit_name = :limit_name and w.limit_key = :key and j.id = w.job_id
 order by w.line_place, w.job_id limit :most;
 
+-- name: slot_refund
+-- Make a job's slots use no units, so that freeing them adds nothing to the rate counters.
+update relet.slot set units = 0 where job_id = :job_id;
+
 -- name: slot_leave
 -- Mark a job's slots (with a negative `epoch`) to be freed by the next dependency resolution. This is for transactions
 -- that must neither wait for the lock on a limit key nor keep others waiting for it.
@@ -173,6 +177,12 @@ set paused_until = excluded.paused_until, pause_reason = excluded.pause_reason, 
 -- name: gate_resume
 update relet.gate set paused_until = null, pause_reason = null, next_at = relet.now_us()
 where limit_name = :limit_name and key = :key and paused_until > relet.now_us();
+
+-- name: gate_resume_for_budget
+-- Resume a key if its pause is still the one that a budget has set until `:until_at`. An operator's pause always has a
+-- reason, which may be empty.
+update relet.gate set paused_until = null, next_at = relet.now_us()
+where limit_name = :limit_name and key = :key and paused_until = :until_at and pause_reason is null;
 
 -- name: gate_resume_all
 update relet.limit_rule set paused_until = null, pause_reason = null, changed_by = :by, changed_at = relet.now_us()

@@ -37,6 +37,16 @@ select t.window_us, t.step, t.units from relet.tally t where t.limit_name = :rul
 -- Delete the counters of a rate window that the rule no longer has.
 delete from relet.tally where limit_name = :rule and key = '' and window_us = :window_us;
 
+-- name: postponed_claim
+-- Return the queue and the claim time of a job that this transaction has postponed.
+select s.queue, a.started_at from relet.scheduled s join relet.attempt a on a.job_id = s.job_id
+where s.job_id = :job_id and a.epoch = :epoch;
+
+-- name: tally_refund
+-- Subtract claims that did not start their jobs from a rate counter of a queue.
+update relet.tally set units = case when units > :units then units - :units else 0 end
+where limit_name = :rule and key = '' and window_us = :window_us and step = :step;
+
 -- name: limit_rules
 -- Return the rules of all queue limits.
 select r.name, r.concurrency, r.per_worker, r.rates, r.active, r.origin, r.changed_by, r.changed_at

@@ -7,7 +7,7 @@
 -- The tenant starts at the position that the lane (queue and priority) is serving now, or behind its own last job if
 -- that is later. If that last job has started, the lane has been served up to its position. If it was cancelled, it
 -- proves nothing, and the tenant is not charged for it or for jobs cancelled with it. The tenant then starts behind the
--- last job that it still has, at most one step ahead of the lane.
+-- last job that it still has. If it has none, it starts at most one step behind the position that the lane is serving.
 --
 -- The lane's position is looked up for the first tenant of a call. The other tenants reuse the value just written.
 insert into relet.share (queue, rank, tenant, salt, place, served, last_id, moved_at)

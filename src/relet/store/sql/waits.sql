@@ -17,15 +17,27 @@ select s.error from relet.step s where s.job_id = :job_id and s.state = 'open' a
 
 -- name: waits_position
 -- Return the order key and position of a job that waits in a line. Both are null if the job is in `waits_unplaced`.
-select w.job_id, w.order_key, w.order_place from relet.waiting w where w.job_id = :job_id and w.told = 2;
+-- Also return a job with a unique key (flag 1) whose dependencies are not resolved yet, again with nulls.
+select w.job_id, w.order_key, w.order_place from relet.waiting w
+where w.job_id = :job_id and (w.told = 2 or w.told = 0 and w.flags & 1 <> 0);
 
 -- name: waits_in_line
 -- Return the head of a line, and the jobs at the positions from `:n` to before `:place` that wait for more than their
--- turn. Those have open parents, or are flows.
+-- turn. Those have open parents, are flows, or may have been queued behind a job with the same unique key.
 select l.job_id from relet.order_line l where l.key = :key and l.job_id is not null
 union all
 select w.job_id from relet.waiting w
-where w.order_key = :key and w.order_place >= :n and w.order_place < :place and (w.edges > 1 or w.flags & 512 <> 0);
+where w.order_key = :key and w.order_place >= :n and w.order_place < :place
+  and (w.edges > 1 or w.flags & 512 <> 0
+       or w.flags & 1 <> 0 and (select 1 from relet.edge e where e.child_id = w.job_id limit 1) is not null);
+
+-- name: waits_blocked_children
+-- Return the jobs in a range of ids that wait for other jobs while a suspended flow waits for them, each with that flow.
+select w.job_id, s.job_id from relet.waiting w
+lookup join relet.step s on s.child_id = w.job_id and s.state = 'open' and s.child_id is not null
+lookup join relet.scheduled f on f.job_id = s.job_id
+where w.job_id > :past and w.job_id <= :least and w.edges > 0
+order by w.job_id;
 
 -- name: waits_unplaced
 -- Return the jobs that this transaction has added to lines but that have no position yet, in order and with their order

@@ -142,7 +142,7 @@ select d.id from relet.delivery d
 where d.at < relet.now_us() - :older_us
   and not exists (select 1 from relet.job j where j.id = d.sender_id
                   and not exists (select 1 from relet.finished f where f.job_id = j.id)
-                  and not exists (select 1 from relet.dead x where x.job_id = j.id and x.resolved = 0))
+                  and not exists (select 1 from relet.dead x where x.job_id = j.id))
 order by d.id limit :limit;
 
 -- name: erase_delivery

@@ -33,10 +33,10 @@ _READY_COLUMNS = ("queue", "rank", "seq", "job_id", "task", "needs", "ready_at",
 
 
 def fits_fast_path(job: NewJob) -> bool:
-    """Return whether the job can use the fast enqueue, which inserts jobs without first checking whether they exist.
+    """Return whether the job is simple enough to insert directly, without first checking whether it exists.
 
-    The job must be due now, depend on no other job, and have no per-key limit. An order key is allowed. If the job has
-    a unique key, its conflict policy must leave an existing job with that key unchanged.
+    A simple job has no delay, no dependency, and no concurrency or rate limit of its own. It may have an order key. It
+    may also have a unique key, unless a conflict would change the existing job, for example by replacing it.
     """
     if job.delay_us > 0 or job.run_at is not None or job.after or job.options.gates:
         return False
@@ -44,10 +44,10 @@ def fits_fast_path(job: NewJob) -> bool:
 
 
 def write_new_jobs(tx: SqliteTx, jobs: Sequence[NewJob]) -> list[Enqueued]:
-    """Insert jobs that all satisfy `fits_fast_path`, and return one result per job.
+    """Insert simple jobs, such as those without delays or dependencies, and return one result per job.
 
-    Raises ConstraintViolated if a job already exists. Raises UniqueConflict if a job's unique key is taken and its
-    conflict policy is "raise".
+    The caller must check each job with `fits_fast_path`. Raises ConstraintViolated if a job already exists. Raises
+    UniqueConflict if a job has `on_conflict="raise"` and its unique key is taken.
     """
     keyed = [job for job in jobs if job.options.unique is not None]
     holders = _take_unique_keys(tx, keyed) if keyed else {}
@@ -86,8 +86,8 @@ def _insert_with_tenants(tx: SqliteTx, jobs: Sequence[NewJob], now: int) -> None
         (*row[:2], positions[row[3]], *row[3:], job.options.fair or "") for row, job in zip(ready, jobs, strict=True)
     ]
     tx.each_row("fresh_job", rows)
-    # Two tenants' jobs can get the same queue position. The bulk insert skips a job whose position is taken, so insert
-    # those separately.
+    # The bulk insert skips a job if another tenant's job already has the same position in the queue.
+    # Insert the skipped jobs one at a time.
     if tx.each_row("fresh_placed", positioned_rows) < len(positioned_rows):
         tx.many("fresh_shared", [dict(zip(_READY_COLUMNS, row, strict=True)) for row in positioned_rows])
 
@@ -101,7 +101,10 @@ Rows = list[tuple[Any, ...]]
 
 
 def build_rows(jobs: Sequence[NewJob], first: int, now: int) -> tuple[Rows, Rows]:
-    """Return the `job` rows and the `ready` rows as positional tuples, with queue positions starting at `first`."""
+    """Build the rows that new jobs need in the tables `job` and `ready`, as tuples.
+
+    The jobs get consecutive places in the queue order, starting at the number `first`.
+    """
     shared_options: Any = None
     options: str | None = None
     flags = 0
@@ -122,17 +125,17 @@ def build_rows(jobs: Sequence[NewJob], first: int, now: int) -> tuple[Rows, Rows
 
 
 def _flags(job: NewJob, flags: int) -> int:
-    """Return `flags` plus the PARENT and FAIR flags, if they apply to the job.
+    """Return the bit mask to store with a new job, which is `flags` plus up to two more bits.
 
-    PARENT marks a job that other jobs depend on. FAIR is added for a job that has no tenant, but must still take turns
-    with the tenants' jobs in a fair-share queue.
+    - PARENT: other jobs depend on this job.
+    - FAIR: tenants take turns in the job's queue. The bit is set even if this job has no tenant.
     """
     flags = flags | _PARENT if job.is_parent else flags
     return flags | _FAIR if job.is_shared else flags
 
 
 def write_rows(tx: SqliteTx, rows: Rows, ready: Rows) -> None:
-    """Insert the `job` rows and the `ready` rows."""
+    """Insert new jobs into the table `job`, and into the table `ready` from which workers take them."""
     tx.each_row("fresh_job", rows)
     tx.each_row("fresh_ready", ready)
 
@@ -161,16 +164,15 @@ def _take_unique_keys(tx: SqliteTx, jobs: Sequence[NewJob]) -> dict[bytes, bytes
 
 
 def _existing_holder(tx: SqliteTx, job: NewJob) -> bytes:
-    """Return the id of the existing job that has the same unique key. The enqueue returns that job instead of a new
-    one.
+    """Return the id of the stored job that has the same unique key as the new `job`.
 
-    Raises ConstraintViolated if the conflict needs other handling, such as a change to the existing job. The caller
-    then falls back to the slower, general enqueue.
+    This is the fast path for a duplicate that is simply dropped. Raises ConstraintViolated in any other case, for
+    example if the stored job must be updated. The caller then falls back to the slower, general enqueue.
     """
     holder = holder_of(tx.all("unique_holder_state", **unique_key_params(job))[0])
     if holder is None or holder.is_repeat or choose_action(job, holder) is not ConflictAction.KEEP:
         raise ConstraintViolated(
-            "The fast path for enqueuing cannot insert this job: the job already exists, or its unique key is held "
-            "by another job."
+            "The job was not inserted, because it already exists or another job has its unique key. You need not do "
+            "anything: Relet catches this error, and repeats the enqueue with a full check for duplicates."
         )
     return holder.job_id

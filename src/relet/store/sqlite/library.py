@@ -30,9 +30,10 @@ from relet.store.sqlite.caller import caller_has_open_transaction, close_abandon
 from relet.store.sqlite.forked import ForkLockHandlers
 
 SWITCH_TIMEOUT_S = 5.0
-"""How long the application's `sqlite3.connect` waits for Relet to finish its apsw transactions and close the file.
+"""How long the application's call to `sqlite3.connect` may block while Relet closes the same database file.
 
-This equals the default lock timeout of `sqlite3`.
+Relet uses another SQLite library (apsw), and the two must not share a file. Relet finishes its open transactions before
+it closes the file. Five seconds is also the default lock timeout of `sqlite3`.
 """
 
 DEADLOCK_CHECK_AFTER_US = 250 * MS
@@ -46,7 +47,10 @@ BUSY_RETRIES = 5_000
 
 
 class LibraryUser(Protocol):
-    """A connection that can be closed between transactions and reopens on its next use."""
+    """A SQLite connection that Relet can close in order to switch from the apsw library to `sqlite3`.
+
+    It is closed only between transactions, and reopens on its next use.
+    """
 
     def close_between_transactions(self, timeout_s: float) -> str:
         """Close the connection as soon as it is idle.
@@ -61,13 +65,13 @@ class _StoreFile:
 
     def __init__(self) -> None:
         self.shared = False
-        """Whether the application also opens the file, in which case Relet must use `sqlite3` for it."""
+        """Whether the application opens this database file with `sqlite3`, so that Relet must not use apsw for it."""
         self.holders: weakref.WeakSet[LibraryUser] = weakref.WeakSet()
         """The connections that have the file open through apsw."""
 
 
 class Libraries:
-    """The registry of which SQLite library has each store file open in this process."""
+    """Tracks whether this process uses apsw or `sqlite3` for each database file, so that it never uses both at once."""
 
     def __init__(self) -> None:
         self._files: dict[str, _StoreFile] = {}
@@ -75,15 +79,18 @@ class Libraries:
         self._lock = threading.RLock()
         self._opening = threading.local()
         self._sqlite3_connections: dict[int, tuple[str, int]] = {}
-        """The application's `sqlite3` connections to store files, as `id(connection)` → (file path, creating task or
-        thread).
+        """The `sqlite3` connections that the application itself has opened to a Relet database.
+
+        The key is `id(connection)`. The value has the file's path and the id of the thread or asyncio task that opened
+        it.
         """
         self._hooked = False
 
     def register_apsw_user(self, path: Path, holder: LibraryUser) -> bool:
-        """Return whether the connection `holder` may open the file with apsw, and register the connection if so.
+        """Register the connection `holder` as using apsw for this file. Return False if it must use `sqlite3` instead.
 
-        A registered connection is closed when the application opens the same file with `sqlite3`.
+        A process must not use both libraries on one file. If the application later opens the file with `sqlite3`, the
+        registered connections are closed.
         """
         with self._lock:
             self._install_hooks()
@@ -93,7 +100,8 @@ class Libraries:
                 file.shared = _is_open_without_apsw(real)
                 listen_to_pools()
             if file.shared:
-                # Unregister this connection: it is already closed, and a later request to close it would deadlock.
+                # Remove this connection from those that are closed when Relet switches from apsw to `sqlite3`.
+                # It is reopening with `sqlite3` already, and trying to close it again would deadlock.
                 file.holders.discard(holder)
             else:
                 file.holders.add(holder)
@@ -128,9 +136,10 @@ class Libraries:
             )
 
     def is_first_report(self, path: Path, gone: tuple[int, int] | None) -> bool:
-        """Return whether this process has not yet reported that the database file at `path` was deleted or replaced.
+        """Return True only on the first call for a deleted or replaced database file, so that the process reports it
+        once.
 
-        `gone` is the old file's (device, inode). Later calls for the same file return False.
+        `gone` identifies the file that used to be at `path`, as (device, inode).
         """
         with self._lock:
             before = self._reported_missing.get(str(path))
@@ -157,8 +166,8 @@ class Libraries:
             self._opening.path = path = _path(args[0])
             self._switch_if_store(path)
         elif event == "sqlite3.connect/handle":
-            # Check again, because Relet may have opened the file with apsw while `sqlite3` was connecting.
-            # Closing apsw's connections is still safe, because the new `sqlite3` connection holds no locks yet.
+            # Check again, because Relet may have opened the file with apsw while `sqlite3.connect` was running.
+            # Closing apsw's connections now is safe, because the new `sqlite3` connection holds no locks yet.
             path = getattr(self._opening, "path", "")
             if self._switch_if_store(path):
                 self._sqlite3_connections[id(args[0])] = path, caller_id()
@@ -167,7 +176,10 @@ class Libraries:
                 self._sqlite3_connections.pop(id(args[0]), None)
 
     def _switch_if_store(self, path: str) -> bool:
-        """If `path` is a Relet database, make Relet use `sqlite3` instead of apsw for it and return True."""
+        """Switch Relet from the apsw driver to `sqlite3` for this file. Return False if it is not a Relet database.
+
+        The application is about to open the file with `sqlite3`, and using both drivers at once could corrupt it.
+        """
         file = self._files.get(path) or self._find_hard_link(path) if path else None
         if file is not None:
             _switch_to_sqlite3(file, path)
@@ -185,7 +197,7 @@ class Libraries:
 
 
 LIBRARIES = Libraries()
-"""The single registry of this process, because file locks belong to the process."""
+"""Records whether each store file is open with apsw or `sqlite3`. It is global, because file locks are per process."""
 
 
 def _switch_to_sqlite3(file: _StoreFile, path: str) -> None:
@@ -193,8 +205,8 @@ def _switch_to_sqlite3(file: _StoreFile, path: str) -> None:
     file.shared = True
     listen_to_pools()
     for holder in tuple(file.holders):
-        if reason := holder.close_between_transactions(SWITCH_TIMEOUT_S):
-            raise sqlite3.OperationalError(f"{path} cannot be opened with sqlite3 right now: {reason}")
+        if why_file_is_busy := holder.close_between_transactions(SWITCH_TIMEOUT_S):
+            raise sqlite3.OperationalError(f"{path} cannot be opened with sqlite3 right now: {why_file_is_busy}")
         file.holders.discard(holder)
 
 

@@ -108,7 +108,10 @@ def file_connection(url: str, file: Path) -> SqliteDbConnection:
 
 
 def _warn_about_new_file_beside_cluster(file: Path) -> None:
-    """Warn if a store is about to be created in or below the folder of a `cluster.toml`."""
+    """Warn before creating a SQLite store near a `cluster.toml`, because the user probably meant to use the cluster.
+
+    The file is looked for in the store's folder and in all of its parents.
+    """
     if os.path.lexists(file):
         return
     if config := next(filter(cluster_file.is_ours, (folder / cluster_file.FILE for folder in file.parents)), None):
@@ -149,7 +152,9 @@ def _version() -> str:
 
 def _check_options(url: str, options: dict[str, str]) -> None:
     for name in options.keys() - _PARAMETERS:
-        raise SettingsError(f"Store URL {url}: unknown parameter {name!r}. Known: {', '.join(sorted(_PARAMETERS))}.")
+        raise SettingsError(
+            f"Store URL {url} has the unknown parameter {name!r}. Use one of: {', '.join(sorted(_PARAMETERS))}."
+        )
     if options.get("synchronous", "full") not in ("full", "normal", "extra"):
         raise SettingsError(
             f"Store URL {url}: synchronous={options['synchronous']!r} is not valid. Use full, normal or extra."
@@ -194,13 +199,17 @@ def _refuse_cluster_replica(driver: Driver, url: str) -> None:
     if _pragma_with_retries(driver, "pragma application_id", lambda: None) == str(REPLICA_APPLICATION_ID):
         driver.close()
         raise SettingsError(
-            f"Store URL {url} names the replica of a cluster node, and the other nodes would not see writes to it. "
-            "Nothing was written. Use cluster:///cluster.toml, or run `relet backup` to get a plain SQLite store."
+            f"Store URL {url} names the replica of a cluster node. That file must not be opened directly, because the "
+            "other nodes would not see your writes. Nothing was written. Use cluster:///cluster.toml, or run `relet "
+            "backup` to get a plain SQLite store."
         )
 
 
 def open_driver(holder: LibraryUser, file: Path, url: str) -> Driver:
-    """Open the file with the SQLite library that this process uses for it. Raises SettingsError if that is too old."""
+    """Open the database file with `apsw` or `sqlite3`, whichever this process uses for that file.
+
+    Raises SettingsError if the SQLite version is too old.
+    """
     if url.startswith("sqlite+stdlib:"):
         return StdlibDriver(str(file))
     if LIBRARIES.register_apsw_user(file, holder):

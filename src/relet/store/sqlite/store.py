@@ -55,9 +55,9 @@ from relet.store.sqlite.tx import ConstraintViolated, SqliteTx
 _UNIQUE = int(Flag.UNIQUE)
 _COUNTED = int(Flag.COUNTED)
 _SLOW_PATH_FLAGS = ~(FAST_PATH_FLAGS | _COUNTED | ADMISSION_FLAGS)
-"""The job flags that rule out the fast path for recording a success.
+"""A job with any of these flags needs extra work when it succeeds. Other jobs are finished by one fast bulk statement.
 
-The masks are plain integers, because each operation on an enum flag creates an object.
+The mask is a plain integer, because `enum.Flag` is slow: it creates an object for each operation.
 """
 
 _WEBHOOK_SOURCES = ("finished", "dead", "attempt", "pause", "queue", "schedule", "breaker", "health")
@@ -81,7 +81,10 @@ class SqliteStore(RelationalStore):
         self.rebind_notifier()
 
     def rebind_notifier(self) -> None:
-        """Send and receive notifications on the channel of the current database file, which may have been replaced."""
+        """Switch to the current address of the socket that wakes idle workers.
+
+        The address changes when the database file is replaced.
+        """
         self._channel = self._get_channel()
         self._db.on_jobs_ready = partial(notify_workers, self._channel)
         if self._notifier is not None:
@@ -119,7 +122,8 @@ class SqliteStore(RelationalStore):
     def _refuse_other_host(self, info: SessionInfo) -> None:
         """Raise StoreUnavailable if a worker on another host is using the file.
 
-        The lease clocks of two hosts cannot be compared, and SQLite's locks do not work across hosts.
+        SQLite's locks do not work across hosts. Workers' leases would not expire correctly either, because each host
+        measures them on its own monotonic clock.
         """
         with self._db.read() as tx:
             others = tx.all("session_other_host", host=info.host)
@@ -217,16 +221,16 @@ def _claim_by_lane(
 
 
 def _settle_successes(tx: SqliteTx, session_id: bytes, settles: Sequence[Settle]) -> list[SettleAnswer]:
-    """Record successful runs, then unblock the jobs that had to wait for them.
+    """Mark jobs as succeeded, and unblock the jobs that are queued behind them.
 
-    A job waits for another if they share an order key (such jobs run one at a time) or a per-key limit.
+    A job is queued behind another if they share an order key, a concurrency limit or a rate limit.
     """
     flag_sets = {settle.flags for settle in settles}
-    in_line = admission_flags_of(flag_sets)
+    admission_flags = admission_flags_of(flag_sets)
     if any(flags & (_UNIQUE | _COUNTED) for flags in flag_sets):
         _release_slots_and_keys(tx, session_id, settles)
-    answers = _mark_succeeded(tx, session_id, settles, FAST_PATH_FLAGS | in_line)
-    if in_line:
+    answers = _mark_succeeded(tx, session_id, settles, FAST_PATH_FLAGS | admission_flags)
+    if admission_flags:
         accepted = SettleAnswer.ACCEPTED
         run_script(
             tx,
@@ -236,7 +240,7 @@ def _settle_successes(tx: SqliteTx, session_id: bytes, settles: Sequence[Settle]
 
 
 def _release_slots_and_keys(tx: SqliteTx, session_id: bytes, settles: Sequence[Settle]) -> None:
-    """Release the unique keys of these finished jobs, and record the capacity that they free in queues with a limit."""
+    """Release what these finished jobs were holding: their unique keys, and their share of a queue's limit."""
     if counted := [settle.job_id for settle in settles if settle.flags & _COUNTED]:
         record_freed_slots(tx, session_id, counted)
     if keyed := [settle for settle in settles if settle.flags & _UNIQUE]:
@@ -246,11 +250,12 @@ def _release_slots_and_keys(tx: SqliteTx, session_id: bytes, settles: Sequence[S
 def _mark_succeeded(
     tx: SqliteTx, session_id: bytes, settles: Sequence[Settle], allowed_flags: int
 ) -> list[SettleAnswer]:
-    """Mark the jobs as succeeded, and return for each whether its result was accepted.
+    """Mark jobs as succeeded if this worker still owns them. Return for each job whether that worked.
 
-    A result is accepted only if the worker still owns the job. One bulk statement normally handles all jobs. If it
-    misses some, all are checked one by one. A job may have gained a flag outside `allowed_flags` while it ran, for
-    example because another job now depends on it. Such a job is passed to the slower, general code.
+    One bulk statement normally updates all jobs. If it misses any, the jobs are checked one by one.
+
+    The bulk statement skips a job that has flags outside of `allowed_flags`, for example because another job came to
+    depend on it while it ran. The slower `write_settles` saves such a job.
     """
     settles = settles if tx.cipher is None else tx.cipher.encrypt_results(settles)
     endings = [(settle.job_id, settle.epoch, settle.result) for settle in settles]
@@ -269,7 +274,7 @@ def _cancel_reason(tx: SqliteTx, job_id: bytes) -> str | None:
 
 
 def sync_webhook_triggers(tx: Tx) -> None:
-    """Create the triggers that record events if any webhook is active, and drop them otherwise."""
+    """Create the SQLite triggers that record webhook events, or drop them if no webhook is active."""
     active = any(row[7] for row in tx.all("webhook_rows", webhook=""))
     for name in _WEBHOOK_SOURCES:
         tx.all(f"trigger_{'create' if active else 'drop'}_{name}")

@@ -28,9 +28,10 @@ Each size is a different SQL text that must be prepared and cached, so there are
 
 _VALUES = re.compile(r"\(\?(?:, [?0])*\)")
 _NAMED_VALUES = re.compile(r"(?<=\(values )\(:\w+(?:, :\w+)*\)(?=\))")
-"""Matches a clause such as `(values (:job_id))`, which is expanded so that one statement handles many rows.
+"""Matches the `(:job_id)` in a SQL clause such as `(values (:job_id))`.
 
-Outside that clause, the statement may use only the clock parameters, such as `:now_us`.
+To handle many rows in one statement, Relet repeats the matched text once per row. The rest of the statement must have
+no parameters, except those for the current time, such as `:now_us`.
 """
 
 
@@ -42,9 +43,9 @@ class SqliteStatement(NamedTuple):
     makes_work: bool
     """Whether the statement may make jobs claimable, so that idle workers should be woken after the commit."""
     row: Callable[[Params], Sequence[Any]] | None = None
-    """For a multi-row statement, the function that picks one row's values from a mapping.
+    """For a statement that takes many rows: a function that converts one row's dict to positional SQL parameters.
 
-    The rows' values are bound after the statement's other parameters.
+    The rows' parameters come after the statement's other parameters.
     """
 
 
@@ -72,9 +73,10 @@ _MAKES_WORK = (
     *("insert into relet_ready", "delete from relet_running where job_id = :job_id"),
     *("insert into relet_limit_rule", "delete from relet_limit_rule"),
 )
-"""SQL fragments that identify statements after which idle workers should be woken.
+"""Idle workers are woken after any SQL statement that contains one of these fragments.
 
-Such statements make jobs ready, change a limit, or end an unsuccessful run, which may free capacity in a limited queue.
+Each fragment means that a job may now be able to start: a job became ready, a limit changed, or an unsuccessful run
+freed its slot.
 """
 
 
@@ -95,7 +97,10 @@ def with_value_rows(sql: str, rows: int) -> str:
 
 @cache
 def _with_numbered_rows(sql: str, rows: int, before: int) -> str:
-    """Repeat the statement's VALUES row `rows` times, and number the new `?` parameters from `before + 1`."""
+    """Expand a statement with one VALUES row to `rows` rows, and number its placeholders.
+
+    `before` is how many parameters come first. With `rows=2` and `before=1`, `(?, ?)` becomes `(?2, ?3), (?4, ?5)`.
+    """
     numbers = count(before + 1)
     return re.sub(r"\?(?!\d)", lambda _mark: f"?{next(numbers)}", with_value_rows(sql, rows))
 
@@ -127,7 +132,10 @@ class SqliteTx:
         self.clocks = clocks
         self.made_work = False
         self.freed: set[str] = set()
-        """The names of the queues with a limit in which this transaction has freed capacity."""
+        """The queues in which this transaction may have made room under a concurrency or rate limit.
+
+        Their workers are woken after the commit.
+        """
         self.meanwhile: WhileWaiting = None
         self._statements = statements
 
@@ -166,6 +174,9 @@ class SqliteTx:
             result_rows = list(chain.from_iterable(self._execute_multi_row(name, row, rows)))
         self.made_work = self.made_work or (makes_work and bool(result_rows))
         return result_rows if self.cipher is None else self.cipher.decrypt_rows(name, result_rows)
+
+    def would_block(self, name: str, **params: Any) -> bool:  # noqa: ARG002  SQLite has one writer at a time
+        return False
 
     def _execute_multi_row(
         self, name: str, row: Callable[[Params], Sequence[Any]], rows: Sequence[Params]

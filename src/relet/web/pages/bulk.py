@@ -41,9 +41,9 @@ def load_detail_page(request: PageRequest) -> PageData:
         "pending": action.selected - action.done - action.skipped,
     }
     outcome = request.param("outcome") or next((name for name, count in counts.items() if count), "done")
-    page: BulkJobPage = request.read(
-        "bulk.jobs", id=request.path_params["id"], outcome=outcome, after=request.param("after")
-    )
+    page = BulkJobPage(jobs=[], next=None)
+    if request.may("bulk.jobs"):
+        page = request.read("bulk.jobs", id=request.path_params["id"], outcome=outcome, after=request.param("after"))
     return {**_action_summary(action), "counts": counts, "outcome": outcome, "items": page.jobs, "next": page.next}
 
 

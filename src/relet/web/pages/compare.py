@@ -18,6 +18,8 @@ def load_page(request: PageRequest) -> PageData:
     The last successful job enqueued before this one is used. If there is none, the newest successful job is used.
     """
     bad: ShownJob = request.read("jobs.show", id=request.path_params["id"])
+    if not request.may("jobs.list"):
+        return {"bad": bad, "good": None, "rows": []}
     filters = {"task": bad.job.task, "state": "succeeded", "limit": 1}
     successes = (
         request.read("jobs.list", **filters, before=str(bad.job.id)).jobs or request.read("jobs.list", **filters).jobs

@@ -26,7 +26,7 @@ from relet.web.pages.page import Page, PageData, PageRequest
 
 PAGE_SIZE = 50
 MAX_LOCATED_CAUSES = 25
-"""For how many groups of similar failures the page looks up the source line that raised the error."""
+"""The page shows the source line that raised an error for at most this many groups of similar failures."""
 
 MAX_CAUSES = 100
 MAX_NAMED_CUSTOMERS = 12
@@ -59,7 +59,8 @@ def conditions(request: PageRequest) -> PageData:
 def load_page(request: PageRequest) -> PageData:
     """Load the dead letters, either grouped by task and error or one by one, depending on the selected view."""
     cause = request.param("cause")
-    requested_view = request.query.get("view")
+    may_group = request.may("dead.causes")
+    requested_view = request.query.get("view", "causes" if may_group else "open")
     view = "resolved" if requested_view == "resolved" else "open" if cause or requested_view == "open" else "causes"
     matching = {"ended_since" if name == "since" else name: value for name, value in conditions(request).items()}
     matching["resolved"] = "true" if view == "resolved" else "false"
@@ -70,7 +71,9 @@ def load_page(request: PageRequest) -> PageData:
         "filter": _filter(request),
         "matching": matching,
     }
-    data |= _load_causes(request, cause) if view == "causes" or (cause and view == "open") else {"causes": []}
+    data |= (
+        _load_causes(request, cause) if view == "causes" or (cause and view == "open" and may_group) else {"causes": []}
+    )
     return (
         data
         if view == "causes"
@@ -109,8 +112,8 @@ def _affected_customers(request: PageRequest, task: str) -> dict[str, list[Affec
 def _load_letters(request: PageRequest, resolved: bool, counted_causes: list[CauseInfo]) -> PageData:
     """Load one page of dead letters, with their total number.
 
-    If the list is filtered to one kind of error, the caller may already have counted its jobs, and passes the result in
-    `counted_causes`. That count is then used as the total, which saves a query.
+    If the list is filtered to one kind of error, pass that error's summary in `counted_causes`. Its job count is then
+    used as the total, which saves a query. Otherwise pass an empty list.
     """
     page = {"resolved": resolved, "before": request.param("before"), "limit": PAGE_SIZE, "counted": not counted_causes}
     listing: DeadPage = request.read("dead.list", **conditions(request), **page)

@@ -154,7 +154,7 @@ class FormHandler:
         try:
             return await self._submit(request, visitor, data)
         except (HttpProblem, ReletError) as error:
-            if response := await self._refusal_in_form(request, visitor, data, problem_of(error)):
+            if response := await self._show_error_in_form(request, visitor, data, problem_of(error)):
                 return response
             raise
 
@@ -166,7 +166,7 @@ class FormHandler:
         zone = zone_of(zone_name(request))
         if "wait" in data and (answered := await self._layout.read(visitor, partial(earlier_answer, data, zone))):
             return redirect_with_flash(request, form.back, answered)
-        # Allow a past time when the user clicks Undo, because the time to restore may have passed by now.
+        # Require a time in the future, unless the user clicked Undo, which may restore a time that has since passed.
         if "undoing" not in data:
             form = await self._with_time(visitor, form, zone)
         if form.needs_confirmation:
@@ -189,7 +189,7 @@ class FormHandler:
         duration = {field: exact_us(max(0, at - now))} if field in _DURATION_FIELDS else {}
         return replace(form, fields={**form.fields, **duration}, time=time_ahead(at, now, zone))
 
-    async def _refusal_in_form(
+    async def _show_error_in_form(
         self, request: Request, visitor: Visitor, data: FormData, problem: HttpProblem | None
     ) -> Response | None:
         """Show the submitted form again, with the user's input and the error message from `problem`.
@@ -210,13 +210,14 @@ class FormHandler:
         return None if html is None else HTMLResponse(html, problem.status)
 
     async def _undo_form(self, visitor: Visitor, form: Form) -> UndoForm | None:
-        """Return the form that would undo the action, based on the state before it runs.
+        """Build the Undo button for a submitted form, or return None if its change cannot be undone.
 
-        Return None if there is none.
+        Call this before making the change, because it reads the state that Undo will restore.
         """
 
         def undo(page_request: PageRequest) -> UndoForm | None:
-            # Ignore errors while building the Undo button, because running the operation will report them.
+            # If building the Undo button fails, leave the button out.
+            # The form's own operation runs next, and will report the problem to the user.
             with suppress(HttpProblem, ReletError):
                 return undo_of(page_request, form.operation.name, form.fields)
             return None
@@ -254,8 +255,8 @@ class FormHandler:
 
     async def _check_typed(self, visitor: Visitor, form: Form) -> None:
         if form.typed != form.verb and _needs_typed_confirmation(preview := await self._preview(visitor, form)):
-            message = f"{preview['matched']:,} jobs match. Type {form.verb!r} to confirm. Nothing was done."
-            raise HttpProblem("not-confirmed", 400, message)
+            confirmation_prompt = f"{preview['matched']:,} jobs match. Type {form.verb!r} to confirm. Nothing was done."
+            raise HttpProblem("not-confirmed", 400, confirmation_prompt)
 
     def _result_response(
         self, request: Request, visitor: Visitor, form: Form, answer: dict[str, Any], undo: UndoForm | None

@@ -25,10 +25,10 @@ def load_page(request: PageRequest) -> PageData:
     health = health_of(request.call.store, request.call.app.settings.health_rules, cap=0)
     return {
         "health": health,
-        "problems": load_problems(request),
+        "problems": load_problems(request) if request.may("status.show") or request.may("health.doctor") else None,
         "unserved": {queue.name for queue in queues if queue.ready and not slots_for(snapshot.workers, queue.name)},
         "paused": {queue.name for queue in queues if queue.state == "paused"},
-        "uptime": request.read("health.uptime"),
+        "uptime": request.read("health.uptime") if request.may("health.uptime") else None,
         "findings": worst_first,
         "level_colours": LEVELS,
     }

@@ -23,6 +23,7 @@ from relet.records.output import RedactedText, to_output
 from relet.records.record import Record
 from relet.store.db.options import options_of
 from relet.web.filters import is_step_failure, line, seconds
+from relet.web.pages.edited_arguments import editable_text
 from relet.web.pages.flows import flow_variables, load_steps_panel
 from relet.web.pages.leases import LeaseBar, lease_bar
 from relet.web.pages.page import Page, PageData, PageRequest
@@ -62,8 +63,7 @@ def load_page(request: PageRequest) -> PageData:
     """Load the job's details, history, usage and lease."""
     job_id = request.path_params["id"]
     details: ShownJob = request.read("jobs.show", id=job_id)
-    # Each time a flow is suspended, the store records an attempt. Omit those, because the list of steps already shows
-    # the waits.
+    # Hide the attempts that only record that a flow paused to wait. The page's list of steps already shows the waits.
     job, attempts = details.job, [attempt for attempt in details.attempts if attempt.outcome != "wait"]
     args = to_output(job)["args"]
     row = request.call.store.insights.job(job.id.bytes)
@@ -77,7 +77,7 @@ def load_page(request: PageRequest) -> PageData:
         "letter": _dead_letter(request, job),
         "cause": cause_key(job.task, job.error or ""),
         "bar": _lease_bar(request, job),
-        "editable": json.dumps(args, ensure_ascii=False, indent=2) if isinstance(args, dict) else None,
+        "editable": editable_text(args, row.args if row else ""),
         "snippets": enqueue_snippets(job, args),
         "spent": _total_usage(details.usage),
         "trace": _trace(request, row and row.options),
@@ -151,7 +151,8 @@ def _attempt_entries(attempt: AttemptInfo) -> list[HistoryEntry]:
     state = "succeeded" if succeeded else "lost" if outcome == "lost" else "retrying"
     title = "Succeeded" if succeeded else _OUTCOME_LABELS.get(outcome, f"Ended: {outcome}")
     error = line(attempt.error)
-    if is_step_failure(error):  # The timeline shows the error beside its step.
+    # Omit the error of a failed flow step from the history, because the page's timeline shows it beside that step.
+    if is_step_failure(error):
         title, error = "A step failed", ""
     duration = seconds(attempt.seconds)
     began = f"Started on {attempt.worker or 'an unknown worker'}"
@@ -178,7 +179,7 @@ def _dead_letter(request: PageRequest, job: JobInfo) -> Any:
 
 def _lease_bar(request: PageRequest, job: JobInfo) -> LeaseBar | None:
     """Return the progress bar that shows how much of a running job's lease is left, or None."""
-    if job.state != "running" or not request.may("leases.list"):
+    if job.state != "running" or not (request.may("leases.list") and request.may("workers.list")):
         return None
     workers = {worker.id: worker for worker in request.read("workers.list").workers}
     for lease in request.read("leases.list", limit=1_000).leases:

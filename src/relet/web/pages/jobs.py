@@ -14,6 +14,7 @@ from relet.job.state import ENDED, State
 from relet.operations.bulk_changes import BulkRequest, kind_of
 from relet.operations.matching import PENDING_STATES, JobQuery
 from relet.operations.perform import InvalidInput
+from relet.operations.stored_names import stored_names
 from relet.records.admin import SavedView
 from relet.web.filters import CAP
 from relet.web.pages.layout import count_unresolved
@@ -50,7 +51,7 @@ def conditions(request: PageRequest) -> dict[str, Any]:
     """Convert the search to filter parameters for `jobs.list`.
 
     Relet's internal jobs are hidden by default. They are included if the search asks for them, or if it filters by
-    `queue`, `task`, `worker`, `cause` or `id`.
+    queue, task, worker, failure cause or job id.
     """
     search = PageQuery.parse(search_text(request))
     params = search.conditions(request.query.get("zone", "UTC"))
@@ -121,11 +122,9 @@ def _saved_views(request: PageRequest) -> list[SavedView]:
 
 
 def known_names(request: PageRequest) -> dict[str, set[str]]:
-    """Return the names of the tasks and of the queues, by search field."""
-    insights = request.call.store.insights
-    stats = insights.run_stats_totals()
-    queues = {row.queue for row in stats} | {row.name for row in insights.queues(1)}
-    return {"task": {row.task for row in stats} | {*request.call.app.tasks}, "queue": queues}
+    """Return the task and queue names that a user can search for, as {"task": names, "queue": names}."""
+    names = stored_names(request.call.store)
+    return names | {"task": names["task"] | {*request.call.app.tasks}}
 
 
 def _task_choices(request: PageRequest) -> list[tuple[str, str, str]]:

@@ -51,7 +51,7 @@ def _values(request: PageRequest, field: str) -> Iterable[str]:
     if field in ("queue", "task"):
         return sorted(known_names(request)[field])
     if field == "worker" and request.may("workers.list"):
-        return sorted({worker.worker for worker in request.read("workers.list").workers})
+        return sorted({worker.name for worker in request.read("workers.list").workers})
     if field in (CUSTOMER, TENANT, *_argument_fields(request)) and request.may("customers.list"):
         return [row.value for row in request.read("customers.list", field=field, limit=MAX_PAGE_SIZE).customers]
     return _FIXED_VALUES.get(field, ())

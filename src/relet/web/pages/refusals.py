@@ -25,7 +25,8 @@ _NAMED_AT_START = re.compile(r"(\w+)(?:: |=| (?=name |['\"]))")
 _VARYING_FIELDS = (CSRF_FIELD, "back", "filled", "shown", "as_of")
 """The hidden form fields whose values can differ each time a page is rendered.
 
-A submitted form is found on its page by comparing hidden fields, and these are left out of the comparison.
+To show an error in a submitted form, Relet renders the page again and finds the form by its hidden fields. That
+comparison ignores these fields.
 """
 
 _FIELD_ALIASES = {
@@ -53,14 +54,14 @@ def with_refusal(page: str, action: str, submitted: FormData, problem: HttpProbl
     forms = [
         form
         for form in _FORM.finditer(page)
-        if re.search(f'action="[^"]*{re.escape(action)}"', form[0]) and _fits(form[0], submitted)
+        if re.search(f'action="[^"]*{re.escape(action)}"', form[0]) and _is_submitted_form(form[0], submitted)
     ]
     form = min(forms, key=lambda form: len(_field_names(form[0]) ^ {*submitted}), default=None)
     if form is None or not (labels := _labels(form[0])):
         return None
     field, message = _reword(problem, labels, submitted)
     filled = _CONTROL.sub(lambda control: _fill(control[0], submitted), form[0])
-    return _unfold(page[: form.start()]) + _mark(filled, field, message) + page[form.end() :]
+    return _expand_details(page[: form.start()]) + _insert_error(filled, field, message) + page[form.end() :]
 
 
 def _attributes(tag: str) -> dict[str, str]:
@@ -75,7 +76,7 @@ def _field_names(form: str) -> set[str]:
     return {control["name"] for control in _controls(form)}
 
 
-def _fits(form: str, submitted: FormData) -> bool:
+def _is_submitted_form(form: str, submitted: FormData) -> bool:
     """Return whether this form on the page is the one that was submitted, judging by its hidden fields."""
     return all(
         control["value"] in submitted.getlist(control["name"])
@@ -130,8 +131,8 @@ def _fill(control: str, submitted: FormData) -> str:
     """Return the HTML of an input, a text area or a select with the value that was submitted."""
     attributes = _attributes(control)
     values = [str(value) for value in submitted.getlist(attributes.get("name", ""))]
-    # Hidden fields keep their freshly rendered value, except `shown`. That field holds the job's arguments as the user
-    # first saw them, and the user's edits are compared with it.
+    # Of the hidden fields, restore only the one named "shown".
+    # That field holds the job's arguments as the user first saw them, which are needed to detect edits.
     if not values or (attributes.get("type") == "hidden" and attributes["name"] != "shown"):
         return control
     if control.startswith("<textarea"):
@@ -148,21 +149,21 @@ def _select(option: re.Match[str], value: str) -> str:
     return f"<option{option[1].removesuffix(' selected')}{' selected' if is_chosen else ''}>{option[2]}"
 
 
-def _mark(form: str, field: str, message: str) -> str:
+def _insert_error(form: str, field: str, message: str) -> str:
     """Insert the error message into the form, and focus the invalid field, or else the message."""
     focus = "" if field else ' tabindex="-1" autofocus'
     alert = f'<p class="refusal" id="refusal" role="alert"{focus}>{escape(message, quote=False)}</p>'
     name = f' name="{escape(field)}"'
     form = form.replace(name, f'{name} aria-invalid="true" aria-describedby="refusal" autofocus', 1)
-    # If the form wraps a list of rows, put the error message into its bar of action buttons, which is always visible.
+    # In a bulk-action form, show the error next to the buttons, because they are always visible.
     end = form.rindex("</div>" if 'class="bulk"' in form else "</form>")
     return form[:end] + alert + form[end:]
 
 
-def _unfold(before: str) -> str:
-    """Add `open` to each `<details>` element that is still unclosed at the end of this HTML fragment.
+def _expand_details(before: str) -> str:
+    """Expand the collapsed `<details>` elements around a position in a page, so that the user can see what is there.
 
-    Whatever follows the fragment is then visible to the user.
+    `before` is the page's HTML up to that position. It is returned with `open` added to each unclosed `<details>` tag.
     """
     unclosed: list[int] = []
     for tag in re.finditer(r"<(/?)details\b", before):

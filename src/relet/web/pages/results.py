@@ -53,13 +53,15 @@ def result_message(
         return f"That did not work: {why}."
     if message := _FIXED_MESSAGES.get(operation.name) or _count_message(verb, answer):
         return message
-    return " ".join(filter(None, (_change(operation, verb, fields, answer, time) + ".", _reach(operation, answer))))
+    return " ".join(
+        filter(None, (_change(operation, verb, fields, answer, time) + ".", _affected_jobs_text(operation, answer)))
+    )
 
 
 def new_value(verb: str, fields: Mapping[str, Any], time: str) -> str:
-    """Return the end of a message that says what jobs were changed to, such as " to high" or " to now".
+    """Format the jobs' new priority or due time for a confirmation message, such as " to high" or " to now".
 
-    Return "" unless the action sets a due time or a priority.
+    Return "" if neither was changed.
     """
     if verb == "snooze" and (time or is_now(fields.get("due", ""))):
         return f" to {time or 'now'}"
@@ -86,7 +88,7 @@ def _change(operation: AnyOperation, verb: str, fields: Mapping[str, Any], answe
             return " ".join(filter(None, (noun.capitalize(), name, answer.get("did") or past_tense(verb)))) + until
 
 
-def _reach(operation: AnyOperation, answer: Mapping[str, Any]) -> str:
+def _affected_jobs_text(operation: AnyOperation, answer: Mapping[str, Any]) -> str:
     """Return a sentence that tells the user how many jobs are affected after changing a customer, queue or limit."""
     if operation.noun == "customers":
         return msgspec.convert(answer, HoldChange).summary

@@ -139,12 +139,12 @@ async def save_preferences(layout: Layout, request: Request) -> Response:
         try:
             zone_of(zone := str(form["zone"]).strip())
         except UsageError as error:
-            return await layout.handler(partial(_refuse_zone, layout, error))(request)
+            return await layout.handler(partial(_show_zone_error, layout, error))(request)
         response.set_cookie(ZONE_COOKIE, zone, path=cookie_path(request), samesite="lax", max_age=PREFERENCE_COOKIE_S)
     return response
 
 
-async def _refuse_zone(layout: Layout, error: UsageError, request: Request, visitor: Visitor) -> Response:
+async def _show_zone_error(layout: Layout, error: UsageError, request: Request, visitor: Visitor) -> Response:
     """Show the page again with an error message in its time zone form."""
     form = await request.form()
     page = await layout.render_address(request, visitor, safe_path(str(form.get("back", ROOT))))

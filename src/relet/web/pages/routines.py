@@ -61,7 +61,9 @@ def _detail_loader(noun: str) -> Any:
     def load_detail_page(request: PageRequest) -> PageData:
         name = request.path_params["name"]
         before = {"before": request.query["before"]} if request.param("before") else {}
-        history: FiringPage = request.read(f"{noun}.history", name=name, limit=HISTORY_PAGE_SIZE, **before)
+        history = FiringPage(firings=[], next=None)
+        if request.may(f"{noun}.history"):
+            history = request.read(f"{noun}.history", name=name, limit=HISTORY_PAGE_SIZE, **before)
         return {
             "noun": noun,
             "own_zone": _cron_zone(request, name),

@@ -48,8 +48,8 @@ _DECODER = msgspec.msgpack.Decoder(WorkCursor)
 class WorkCall:
     """One `POST /work` request, which reports finished jobs, renews the worker's lease and claims new jobs.
 
-    The server also registers and deregisters the worker as needed. Raises UsageError if the request's cursor is
-    invalid.
+    The server also registers and deregisters the worker as needed. Raises UsageError if the request has an invalid
+    `cursor`, the token that the worker got with its previous response.
     """
 
     def __init__(self, request: WorkRequest) -> None:
@@ -57,22 +57,25 @@ class WorkCall:
         try:
             self._cursor = _DECODER.decode(b64decode(request.cursor)) if request.cursor else WorkCursor()
         except (ValueError, msgspec.DecodeError):
-            raise UsageError("The cursor is not valid. Send the cursor of the last response, or omit it.") from None
+            raise UsageError(
+                "The request's field `cursor` is not valid. Copy it unchanged from the last response, or omit it."
+            ) from None
         done = {(entry.job.int, entry.claim) for entry in request.done}
         self._holding = [entry for entry in self._cursor.holding if (entry[0].int, entry[1]) not in done]
 
     @property
     def turn(self) -> WorkTurn | None:
-        """This request, converted to the internal form that reports results and claims jobs.
+        """The job results and the request for new jobs from this `POST /work` call, in the server's internal format.
 
-        None for a worker's first request, because the worker is not registered yet.
+        None for a worker's first call, because the worker is not registered yet.
         """
         request = self._request
         session = self._cursor.session
         if session is None:
             return None
-        # Ask for the worker's full concurrency here. Its running jobs are subtracted later, using the store's count,
-        # because the cursor also lists jobs that the server has taken away from the worker.
+        # Ask for as many jobs as the worker can run at once.
+        # The server later subtracts the jobs that are already running.
+        # It counts them in the database, because the worker may still list jobs that it has lost.
         take = 0 if request.drain else request.slots
         wait = IDLE_WAIT_S if take and not self._holding else 0
         return WorkTurn(session, request.done, request.say, self._holding, take, wait, worker=request)
@@ -80,7 +83,8 @@ class WorkCall:
     def continue_session(self, turn: RemoteTurn, answer: TurnAnswer) -> WorkAnswer | None:
         """Build the response to `POST /work` for a worker that keeps working.
 
-        Return None if the worker has been told to stop, or has finished draining. Its session must then be ended.
+        Return None if the worker has been told to stop, or is shutting down and has finished its last job. The caller
+        must then deregister the worker.
         """
         holding = [*self._holding, *((claimed.job, claimed.claim) for claimed in answer.jobs)]
         abandoned = [(job, claim) for job, claim in self._holding if not turn.holds(job.bytes, claim)]
@@ -105,11 +109,10 @@ class WorkCall:
         )
 
     def replace_session(self, call: RemoteCall, answer: TurnAnswer | None) -> WorkAnswer:
-        """End a remote worker's registration (its session), and start a new one unless the worker is to shut down.
+        """End a remote worker's session, and open a new one unless the worker is shutting down.
 
-        The response tells the worker its new session id, and deliberately gives it no jobs yet. The response could get
-        lost on the way. Any jobs in it would then be stuck, because they would belong to a session that no worker
-        knows.
+        The response contains the new session id, but no jobs yet. If the response got lost, any jobs in it would be
+        stuck in a session that the worker does not know about.
         """
         session = self._cursor.session
         stops = self._request.drain

@@ -49,7 +49,8 @@ class OpenedSession(Record, frozen=True):
 class OfClaim(Input):
     """A reference to one run of a job.
 
-    `job` is the job's id. `claim` is the number that came with the job, which counts how often it has been claimed.
+    `job` is the job's id. `claim` is the number of the run, which the worker received with the job. It increases each
+    time a worker takes the job.
     """
 
     job: UUID
@@ -81,7 +82,10 @@ class RunReport(OfClaim):
         if sum((self.result is not None, self.error is not None, self.snooze is not None, self.release)) > 1:
             raise ValueError("Give only one of result, error, snooze and release as the outcome of a job")
         if self.error is None and (self.stack or self.retry or self.aborted):
-            raise ValueError("The fields stack, retry and aborted require error to be set too")
+            raise ValueError(
+                "The fields `stack`, `retry` and `aborted` describe a failed job, but the field `error` is missing. "
+                "Add `error`, or remove those fields"
+            )
 
     @property
     def succeeded(self) -> bool:
@@ -120,8 +124,9 @@ class RunNote(OfClaim):
     def __post_init__(self) -> None:
         if self.n is None and any(value is not None for value in (self.log, self.usage, self.cost, self.llm)):
             raise ValueError(
-                "A job update (note) with log, usage, cost or llm needs n, its number among the updates of this run "
-                "(0, 1, 2, …)"
+                "The remote worker's update on a running job lacks a sequence number in the field `n`. An update "
+                "needs one if it has the field `log`, `usage`, `cost` or `llm`. Number the updates of each run 0, 1, "
+                "2 and so on"
             )
 
 
@@ -137,10 +142,10 @@ class TurnRequest(OfSession):
     done: Annotated[list[RunReport], Meta(max_length=MAX_SLOTS)] = field(default_factory=list[RunReport])
     say: Annotated[list[RunNote], Meta(max_length=MAX_SLOTS)] = field(default_factory=list[RunNote])
     holding: list[tuple[UUID, ClaimNumber]] | None = None
-    """The jobs that the worker has received and not yet reported, each as (job id, the job's `claim` value).
+    """The jobs that the worker has received but not yet reported as finished, as pairs of job id and run number.
 
-    If the server has assigned a job to the worker that is not listed here, the response with that job was lost. The
-    server then sends the job again.
+    If the server has sent a job that is missing from this list, the response was lost, and the server sends the job
+    again.
     """
     take: Annotated[int, Meta(ge=0, le=MAX_SLOTS)] = 0
     wait: Annotated[float, Meta(ge=0)] = 0
@@ -148,8 +153,9 @@ class TurnRequest(OfSession):
     def __post_init__(self) -> None:
         if self.take and self.holding is None:
             raise ValueError(
-                "A request for new jobs (take) must also give holding: the list of [job, claim] pairs that the "
-                "worker already has, or []"
+                "The request asks for new jobs (`take`), but lacks the field `holding`. In `holding`, list the jobs "
+                "that the worker already has, as [id, claim] pairs. Both values come with each job. Send [] if there "
+                "are none"
             )
 
 
@@ -160,7 +166,10 @@ class WorkRequest(NewSession):
     """
 
     cursor: str = ""
-    """The cursor from the last response, or empty in the first request."""
+    """The `cursor` value from the server's last response, or empty in the first request.
+
+    It is an opaque token that tells the server which worker this is and which jobs it is running.
+    """
     done: Annotated[list[RunReport], Meta(max_length=MAX_SLOTS)] = field(default_factory=list[RunReport])
     say: Annotated[list[RunNote], Meta(max_length=MAX_SLOTS)] = field(default_factory=list[RunNote])
     drain: bool = False
@@ -171,7 +180,10 @@ class WorkTurn(TurnRequest, kw_only=True):
     """The server's internal form of a `POST /work` request. Clients never send it."""
 
     worker: NewSession
-    """The worker's description of itself. It may list tasks that the store has not yet recorded for this worker."""
+    """The name, tasks and queues that the remote worker sent with this request.
+
+    The request may name tasks that are not in the worker's stored registration yet.
+    """
 
 
 class RemoteParent(Record, frozen=True):
@@ -203,7 +215,7 @@ class RemoteJob(Record, frozen=True):
     headers: dict[str, str]
     trace: str | None
     parents: list[RemoteParent] | None
-    """The job's parents. They are sent only for tasks that are declared with a `Context` parameter."""
+    """The jobs that this job depends on. They are sent only for tasks that have a `Context` parameter."""
 
 
 class StopRun(Record, frozen=True):
@@ -219,13 +231,13 @@ class TurnAnswer(Record, frozen=True):
 
     jobs: list[RemoteJob]
     answers: list[SettleAnswer]
-    """For each finished run in the request's `done`, whether the store accepted its outcome."""
+    """Whether the store accepted each of the job results that the worker sent in the request's field `done`."""
     cancel: list[StopRun]
     go: Literal["drain", "stop"] | None
 
 
 class WorkAnswer(Record, frozen=True):
-    """The response to `POST /work`, with the jobs to start and the time for which each run may continue."""
+    """The response to a remote worker's `POST /work`: which jobs to start, and how long each job may keep running."""
 
     cursor: str
     jobs: list[RemoteJob]
@@ -236,16 +248,17 @@ class WorkAnswer(Record, frozen=True):
     the job.
     """
     answers: list[SettleAnswer]
-    """For each job reported in the request's `done`, whether the store accepted its result.
+    """Whether the store accepted each job result that the worker sent in the request field `done`.
 
-    The list is empty if the worker's registration (its session) had already ended.
+    The list is empty if the worker was no longer registered.
     """
     go: Literal["stop"] | None
     abandoned: list[str]
-    """The running jobs that the server has taken away from this worker, each given as a key of `leases`.
+    """The running jobs that the server has taken away from this worker, each as "JOB/CLAIM" (job id and claim number).
 
-    That happens when the worker's lease is lost, or when a job does not stop within its grace period. These jobs no
-    longer count against the worker's `slots`. The worker should report each as aborted, without waiting for it to end.
+    The server takes a job away if the worker loses its lease, or if the job does not stop within its grace period. The
+    worker should report the job as aborted at once, without waiting for it to end. The job no longer counts towards the
+    worker's concurrency (`slots`).
     """
     warnings: list[str]
     """One message for each requested task whose jobs this worker will not receive, explaining why."""

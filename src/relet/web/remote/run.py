@@ -33,15 +33,16 @@ from relet.work.runs.outcomes import REASON_CHARS, unserialisable_result, verdic
 from relet.work.runs.run import NullExecutor, Run
 
 USAGE_ROWS_PER_UPDATE = 2 * MAX_USAGE_KINDS
-"""How many sequence numbers are reserved for each update that a remote worker sends about a job.
+"""How many row numbers to reserve for each report in which a remote worker sends counters, costs and LLM calls.
 
-One update can produce several usage rows (counters, a cost, an LLM call), and each row needs its own number.
+Each reported value is stored as a row with a unique number. Report `n` starts at `n * USAGE_ROWS_PER_UPDATE`.
 """
 
 MISSING_KEY_DELAY_S = 5
-"""How many seconds a job is postponed if this server lacks the key to decrypt its arguments.
+"""How many seconds a job is postponed if this HTTP server cannot decrypt its arguments.
 
-A server never claims such a job itself, so this happens only if the worker claimed it through another server.
+This happens only with several servers: a remote worker claims the job through a server that has the encryption key, and
+then contacts one that does not.
 """
 
 _ARGUMENTS_DECODER = msgspec.json.Decoder(dict[str, Raw])
@@ -73,8 +74,8 @@ class RemoteTask:
 class TurnHost:
     """Collects the logs, progress and costs that a remote worker reports in one request.
 
-    It stands in for a Python worker, by implementing part of the `RunHost` protocol. The other methods are needed only
-    in the process that runs the task's function.
+    This class stands in for the local worker to which a job's `Context` normally reports. It needs only part of that
+    worker's interface (`RunHost`), because the task itself runs elsewhere.
     """
 
     def __init__(self, worker: str, at: int) -> None:
@@ -97,7 +98,8 @@ class RemoteRun(Run):
         super().__init__(claim, task.registered, session_id, cast("RunHost", host), _NOWHERE)
         self._task = task
         if claim.options is not None:
-            self.admit()  # `admit` is called here only for its side effect of loading the job's options.
+            # This call is needed only for its side effect, which is to decode the job's options.
+            self.admit()
         self.age_us = max(0, host.at - claim.claimed_at)
         """The time since the job was claimed, in microseconds."""
 
@@ -114,7 +116,10 @@ class RemoteRun(Run):
         return Outcome(left[1], error=f"ran into its {left[1]}")
 
     def delivery(self) -> RemoteJob | Outcome:
-        """Return the job to send to the worker, or the run's outcome if the job must not start."""
+        """Return the job in the form in which it is sent to the remote worker.
+
+        If the job must not start, for example because it was cancelled, return the outcome to save instead.
+        """
         if (key_id := key_of(self.claim.args)) is not None:
             postponed = Snooze(MISSING_KEY_DELAY_S, f"this server cannot decrypt its arguments (key {key_id})")
             return replace(verdict(postponed), started=False)
@@ -131,7 +136,7 @@ class RemoteRun(Run):
             self._task.codec.check_args(self.stored_args)
         except BaseException:  # noqa: BLE001  a user's own types may raise anything
             return self.decode()
-        return None
+        return self._check_parent_results()
 
     def _to_remote_job(self) -> RemoteJob:
         claim = self.claim
@@ -151,7 +156,10 @@ class RemoteRun(Run):
         )
 
     def apply_update(self, note: RunNote) -> None:
-        """Apply a job update through a `Context`, so that the usual checks and limits apply. Raises UsageError."""
+        """Record the progress, log line, usage or cost that a remote worker reports for this job. Raises UsageError.
+
+        This calls `ctx.progress`, `ctx.log` and so on, so the same checks and limits apply as for a Python task.
+        """
         n = note.n or 0
         ctx = Context(replace(self._build_info(), lines=count(n), entries=count(n * USAGE_ROWS_PER_UPDATE)), self)
         if note.percent is not None:
@@ -184,7 +192,7 @@ class RemoteRun(Run):
         text = None
         try:
             text = encode(value, self._task.result_label, max_bytes=codec.max_bytes, scalars=isinstance(value, str))
-            codec.check_result(text)
+            text = codec.checked_result(text)
         except PayloadError as error:
             error.stored = text
             return unserialisable_result(error)

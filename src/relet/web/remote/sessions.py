@@ -53,27 +53,28 @@ def open_session(call: RemoteCall, request: NewSession) -> OpenedSession:
 
 
 def open_session_for_known_tasks(call: RemoteCall, worker: NewSession) -> tuple[UUID, list[str]]:
-    """Register a remote worker for the tasks that both the worker and this server know.
+    """Register a remote worker, ignoring any of its tasks that this server does not know.
 
-    Returns the session id, and a warning for each unknown task.
+    Returns the id of the registration, and a warning for each ignored task.
 
-    Raises StoreUnavailable if all of the tasks are unknown. That error makes the worker retry, which helps if the
-    worker was deployed before the server.
+    Raises StoreUnavailable if the server knows none of the tasks. That error makes the worker try again, which helps if
+    the worker's new code was deployed before the server's.
     """
     known = list(filter(call.server.offers, worker.tasks))
-    warnings = unserved_reasons(call.server, worker.tasks, known)
+    why_tasks_unavailable = unserved_reasons(call.server, worker.tasks, known)
     if not known:
         raise StoreUnavailable(
-            f"{warnings[0]} The remote worker gets no jobs, because it may not run any of the tasks that it asked for."
+            f"{why_tasks_unavailable[0]} The remote worker gets no jobs, because this server cannot give it any of the "
+            "tasks that it asked for."
         )
-    return open_session(call, replace(worker, tasks=known)).session, warnings
+    return open_session(call, replace(worker, tasks=known)).session, why_tasks_unavailable
 
 
 def add_new_tasks(call: RemoteCall, row: SessionRow, worker: NewSession) -> SessionRow:
-    """Extend a remote worker's registration with tasks that the worker requests and this server now knows.
+    """Let a registered remote worker run tasks that were deployed to this server after the worker started.
 
-    The server may have been updated since the worker registered. A task is left out if the caller has no permission for
-    its queue. Returns the updated registration.
+    The worker asked for these tasks before, but the server did not know them then. A task is skipped if the worker has
+    no permission for its queue. Returns the updated registration.
     """
     tasks = decode_string_list(row.tasks)
     queues = set(decode_string_list(row.queues))

@@ -81,11 +81,12 @@ class LoopExecutor:
             self._start_each(waiting)
 
     async def _run_in_shared_task(self, waiting: deque[Run]) -> None:
-        """Run many async jobs one after another in a single asyncio task.
+        """Run many async jobs one after another in the same asyncio task.
 
-        Creating an asyncio task is the main cost of a short job, so jobs share one where that is safe. Sharing ends as
-        soon as a job suspends, modifies the asyncio task or keeps a reference to it. The remaining jobs then get
-        asyncio tasks of their own. A job therefore cannot tell that its asyncio task was used before.
+        This is an optimization, because creating an asyncio task is the main cost of a short job.
+
+        Jobs must not notice that they share the asyncio task. So the sharing ends as soon as a job yields to the event
+        loop, modifies the asyncio task or keeps a reference to it. The remaining jobs then get their own asyncio tasks.
         """
         task: Any = asyncio.current_task()
         name = task.get_name()
@@ -112,8 +113,8 @@ class LoopExecutor:
     async def _run(self, run: Run) -> None:
         RUNNING.set(run)
         try:
-            # A chained job loads the previous job's result from the store, which must not block the event loop.
-            if run.claim.options and may_have_input(run.claim.options):
+            # Loading the results of earlier jobs from the store must not block the event loop.
+            if run.registered.reads_parents or (run.claim.options and may_have_input(run.claim.options)):
                 outcome = await asyncio.to_thread(run.load_input) or self._runner.prepare(run)
             else:
                 outcome = self._runner.prepare(run)
@@ -230,7 +231,7 @@ class PersistentLoop:
     def run(self, body: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine to completion and return its result.
 
-        Errors that other tasks raise on the loop are ignored.
+        Errors from other asyncio tasks on the same event loop are ignored.
         """
         self._used = True
         loop = self.activate()
@@ -272,9 +273,10 @@ class PersistentLoop:
         return inbox.get()
 
     def notify(self) -> None:
-        """Wake `next_from`, because an item was added to the queue that it waits on. Safe to call from any thread."""
+        """Wake the thread that is waiting in `next_from` for a new queue item. Safe to call from any thread."""
         if self._used:
-            # Ignore the error if a job has closed the loop. `next_from` then finds the item without being woken.
+            # Ignore the error if a job has closed the event loop.
+            # The waiting thread then blocks in the queue's `get()`, so the new item wakes it anyway.
             with suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self._stop_waiting)
 
@@ -309,8 +311,9 @@ def _serve(loop: asyncio.AbstractEventLoop, closed: Event) -> None:
     asyncio.set_event_loop(loop)
     try:
         while not closed.is_set():
-            # This thread gets no signals, so SystemExit and KeyboardInterrupt can only come from an asyncio task of a
-            # job. They can be ignored here, because the code that awaits that task receives them too.
+            # Keep the loop running if a job raises SystemExit or KeyboardInterrupt.
+            # The exception is not lost, because the code that awaits the job's asyncio task also receives it.
+            # This cannot hide a real Ctrl-C, because this thread gets no signals.
             with suppress(SystemExit, KeyboardInterrupt):
                 loop.run_forever()
         cancel_remaining_tasks(loop)
@@ -350,7 +353,7 @@ def _cancel(run: Run) -> None:
 if sys.version_info >= (3, 12):
 
     def _start(body: Coroutine[Any, Any, None], loop: asyncio.AbstractEventLoop | None) -> asyncio.Task[None]:
-        """Start an asyncio task eagerly, so that one that never suspends needs no second iteration of the loop."""
+        """Start an asyncio task immediately. If the task never has to wait, this saves one event loop iteration."""
         return asyncio.Task(body, loop=loop, eager_start=True)
 
 else:

@@ -90,10 +90,10 @@ class ProcessPool:
         at_fork(in_child=self._after_fork)
 
     def _after_fork(self) -> None:
-        """After a fork of the worker's process, close the fork's copies of the sockets to the child processes.
+        """Close the pool's sockets in a forked copy of the worker.
 
-        When the worker dies, its sockets close, and that triggers the killing of its children. A copy that stayed open
-        in the fork would prevent this.
+        When the worker dies, these sockets close, which is the signal to kill the pool's processes. If the forked copy
+        kept the sockets open, those processes would outlive the worker.
         """
         redirect_to_null([*self._processes, *self._fork_servers.descriptors()])
 
@@ -114,7 +114,7 @@ class ProcessPool:
         self._post(lambda: self._interrupt(run))
 
     def give_up(self, run: Run) -> bool:
-        """Kill the run's child and all its descendants. Return False if there is no child left to kill."""
+        """Kill the job's child process and its descendants. Return False if no process is left to kill."""
         child = run.handle
         if not isinstance(child, ChildProcess) or child.killed:
             return False
@@ -185,7 +185,7 @@ class ProcessPool:
             for body in child.receive():
                 self._handle_message(child, body)
         except ValueError:
-            child.kill_reason = "something else than the task wrote to the socket of its worker"
+            child.kill_reason = "its process sent invalid data over the socket to the worker"
             child.kill()
         if child.socket_closed:
             self._processes.pop(fd, None)

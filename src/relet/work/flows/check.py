@@ -47,27 +47,32 @@ class FlowCheckResult(NamedTuple):
     goes_on: tuple[str, ...] = ()
     """The steps, waits or child jobs that the flow would start next."""
     waits: tuple[str, ...] = ()
-    """The events, sleeps and child jobs that the flow would keep waiting for."""
+    """The events, sleeps and child jobs that the flow was still waiting for when its dry run ended."""
     unasked: tuple[str, ...] = ()
     """The saved steps, waits and child jobs that the current code did not reach during the dry run."""
     inserted: tuple[str, ...] = ()
-    """The new steps that the current code would run before it reaches steps that have already finished.
+    """The steps that a code change has inserted before steps that the flow has already finished.
 
-    Either the step was added at that earlier point in the code, or it is a finished step that was renamed.
+    A finished step that was renamed is listed too, because it looks like a new step.
     """
     unknown: tuple[str, ...] = ()
     """The tasks that the flow needs but this app does not have: the flow's own task, or an undo task."""
     error: str = ""
-    """The error that the flow's code raised between steps, or the reason why its arguments or a stored result could not
-    be decoded.
+    """The error found while checking the flow.
+
+    Either its code raised outside a step, or its arguments or a saved step result could not be decoded.
     """
     stranded: tuple[str, ...] = ()
-    """The waits, sleeps and child jobs that the flow is still waiting for, although the new code no longer has them.
+    """The events, sleeps and child jobs that the flow is still waiting for, although the new code has removed them.
 
-    The flow would stay suspended until they end.
+    After the deploy, the flow would stay suspended until these obsolete waits end.
     """
     replaced: tuple[str, ...] = ()
-    """The finished waits, sleeps and `flow.now` calls that would run again because their name or key has changed."""
+    """The finished event waits, sleeps and `flow.now` calls that the flow would repeat under the new code.
+
+    Saved results are looked up by name and `key`. The new code has changed one of the two, so it would not find the
+    result.
+    """
     unfit: tuple[str, ...] = ()
     """A description of each saved step result whose type does not match the new code.
 
@@ -75,9 +80,9 @@ class FlowCheckResult(NamedTuple):
     that task's parameter.
     """
     reordered: tuple[str, ...] = ()
-    """The concurrent steps whose results the new code would receive later than the original run did.
+    """The concurrent steps whose saved results the new code would receive later than the old code did.
 
-    If the flow uses whichever step finishes first, it could then choose a different one.
+    This matters if the flow races several steps, because a different step could win when the flow resumes.
     """
 
     @property
@@ -148,7 +153,8 @@ async def _replay(app: App, driver: FlowDriver, job: JobRow, run: Run) -> FlowCh
         error = result.outcome.error
     elif isinstance(result, FlowSuspended) and result.outcome.ended is Ended.SNOOZE:
         raise StoreUnavailable(result.outcome.error)
-    # If the dry run waits for the same thing as the stored job, the flow has already resumed under the new code.
+    # The real flow may already have run under the new code (`has_adapted`).
+    # Assume so if the real flow is waiting for the same thing as this dry run.
     has_adapted = isinstance(result, FlowSuspended) and result.outcome.error == job.error
     return flow.findings(app, error, has_adapted=has_adapted, is_dead=job.state is State.DEAD)
 
@@ -197,14 +203,15 @@ class _DryRecorder(FlowMethods):
         unasked = [row for key, row in rows.items() if key in self.journal.unreached]
         goes_on = tuple(row.label for row in self._next)
         skips = any(row.state is not StepState.OPEN for row in unasked)
-        # Ignore the waits that the flow cancelled. A cancelled wait is deleted from the store, so it would look like a
-        # step that the new code has added.
+        # Ignore steps that the flow cancelled, such as an abandoned sleep.
+        # The store does not keep such steps, so this check would wrongly report them as new.
         live = (row for key, row in rows.items() if key not in self.journal.cancelled)
         new = [row for row in live if row.seq > self.journal.last_loaded_seq]
-        # Find the stored steps that the new code no longer has. If the dry run raised, it stopped early, so a step that
-        # it did not reach may still be in the code.
+        # If the dry run never reached a saved step, the new code has removed that step.
+        # This cannot be concluded if an error ended the dry run early.
         dropped = [] if error or (has_adapted and not new and not goes_on) else unasked
-        # An obsolete wait cannot block a failed flow, because a retry resumes the flow without waiting for it.
+        # Report the removed steps that the flow is still waiting for, because they would keep it suspended.
+        # This does not affect a permanently failed flow, because a retry restarts it without waiting for them.
         stranded = [] if is_dead else [row for row in dropped if _is_waiting(row)]
         repeated = [row for row in dropped if _is_finished_wait(row) and any(row.kind is other.kind for other in new)]
         unfit = [
@@ -220,8 +227,8 @@ class _DryRecorder(FlowMethods):
             inserted=tuple(row.label for row in self._next if skips and row.seq > self.journal.last_loaded_seq),
             unknown=tuple(sorted({row.undo for row in rows.values() if row.undo and row.undo not in app.tasks})),
             error=error,
-            stranded=_with_successors(stranded, new),
-            replaced=_with_successors(repeated, new),
+            stranded=_labels_with_replacements(stranded, new),
+            replaced=_labels_with_replacements(repeated, new),
             unfit=tuple(filter(None, unfit)),
             reordered=self._reordered,
         )
@@ -235,7 +242,7 @@ def _is_finished_wait(row: StepRow) -> bool:
     return row.state is StepState.DONE and row.kind in (StepKind.WAIT, StepKind.SLEEP, StepKind.NOW)
 
 
-def _with_successors(rows: Sequence[StepRow], new: Sequence[StepRow]) -> tuple[str, ...]:
+def _labels_with_replacements(rows: Sequence[StepRow], new: Sequence[StepRow]) -> tuple[str, ...]:
     """Return the labels of steps that were removed from the code, each with its likely replacement.
 
     `rows` are the removed steps, and `new` are the added ones. Each removed step is paired with the next added step of
@@ -275,7 +282,7 @@ class _DryRunHost:
         """Discard a log line, progress or cost report, because a dry run writes nothing."""
 
     def set_awaited_jobs(self, key: ClaimKey, job_ids: tuple[bytes, ...]) -> None:
-        """Ignore which jobs the flow is waiting for, because a dry run has no worker that could run them."""
+        """Do nothing. A real worker would try to run the jobs that the flow waits for, but a dry run cannot."""
 
     def lease_left_us(self, session_id: bytes) -> int:  # noqa: ARG002  there is no session
         return FOREVER_US

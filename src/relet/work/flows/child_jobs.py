@@ -45,7 +45,7 @@ async def run_jobs(flow: Recorder, app: App, requested: Sequence[tuple[StepRow, 
     new = [(row, call) for row, call in requested if row.state is StepState.OPEN and row.child_id is None]
     if new:
         rows = [replace(row, kind=StepKind.RUN) for row, _ in new]
-        await _until_admitted(flow, rows, partial(_write_children, flow, app, rows, [call for _, call in new]))
+        await _retry_enqueue(flow, rows, partial(_write_children, flow, app, rows, [call for _, call in new]))
     return await flow.wait([row for row, _ in requested])
 
 
@@ -59,7 +59,7 @@ async def start_job(flow: Recorder, call: Call[Any], name: str | None, key: str)
         row, _ = await flow.get_row(StepKind.STEP, START_PREFIX + name_of(task.fn, name), key)
         if row.state is StepState.OPEN:
             row = replace(row, task=task.name)
-            await _until_admitted(flow, [row], partial(_write_started, flow, row, call))
+            await _retry_enqueue(flow, [row], partial(_write_started, flow, row, call))
             row = flow.journal.rows[row.name, row.key]
         await flow.deliver([row])
     if row.state is StepState.DONE:
@@ -70,10 +70,11 @@ async def start_job(flow: Recorder, call: Call[Any], name: str | None, key: str)
     raise conflict
 
 
-async def _until_admitted(flow: Recorder, rows: Sequence[StepRow], write: Callable[[], Awaitable[None]]) -> None:
-    """Call `write` to enqueue a flow's child jobs, and retry with back-off for as long as the store refuses the jobs.
+async def _retry_enqueue(flow: Recorder, rows: Sequence[StepRow], write: Callable[[], Awaitable[None]]) -> None:
+    """Enqueue a flow's child jobs by calling `write`, and retry with back-off while the store refuses them.
 
-    `rows` are the steps that the jobs belong to. The reason for a refusal is saved with the first of them.
+    The store may refuse because a queue is closed, for example. `rows` are the flow steps that start the jobs. The
+    reason for each refusal is saved as the error of the first step.
     """
     first = rows[0]
     while True:
@@ -149,20 +150,20 @@ def _refuse_own_unique_key(job: NewJob, flow: Recorder) -> None:
 
 
 def _as_child(job: NewJob, batch: NewBatch, flow_id: bytes) -> NewJob:
-    """Return the job, marked as a child of this flow and as a member of `batch`.
+    """Return a copy of the job that is marked as a child of this flow and as a member of `batch`.
 
-    If an existing job has the same unique key, enqueuing the child fails instead of reusing the existing job. That is
-    because a flow may wait only for jobs that it created.
+    A flow may wait only for jobs that it created itself. So if the child's unique key is already taken, enqueuing it
+    raises an error instead of returning the job that has the key.
     """
     options = replace(job.options, batch=batch.id.hex(), flow=flow_id.hex())
     return replace(job, options=options, on_conflict="raise", rerun=False)
 
 
 def _without_order_key(job: NewJob, held_key: str | None) -> NewJob:
-    """Remove a child job's order key if it is the same as its parent's, `held_key`.
+    """Return a child job without its order key, if the undo job that starts it has the same key (`held_key`).
 
-    The parent is the job that rolls back a flow. Jobs with the same order key run one at a time, so the child would
-    otherwise wait for its own parent.
+    Jobs with the same order key run one at a time. The child could not start until the undo job had ended, while the
+    undo job waits for the child. That would be a deadlock.
     """
     if job.options.order != held_key:
         return job

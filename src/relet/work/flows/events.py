@@ -11,10 +11,12 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from relet.errors import PayloadError, UsageError
+from relet.job.by_name import classes_in_event
 from relet.job.codec import STORED_UNCHANGED, Codec
 from relet.job.duration import Duration
 from relet.job.envelope import require_decrypted
 from relet.job.moment import end_of_wait
+from relet.job.newer_code import leave_to_newer_code, unknown_in_result
 from relet.job.steps import FIRST_WINNER, MAILBOX_PREFIX, StepKind, StepRow, StepState, checked_name
 from relet.job.textsafe import shown, storable
 from relet.store.port.flows import Recorded, StepRecord, WriteMode
@@ -42,7 +44,7 @@ class _Due(NamedTuple):
 
 
 class Received(NamedTuple):
-    """An event that a wait has received, with its decoded value."""
+    """The name and decoded value of an event that a waiting flow has received."""
 
     event: str
     value: Any
@@ -54,9 +56,14 @@ class EventWaits:
     def __init__(self, flow: Recorder) -> None:
         self._flow = flow
         self.last_keys: dict[str, str] = {}
-        """For each event that the flow has waited for, the `key` of the most recently completed wait, by step name."""
+        """How far each `flow.each` loop has got, as {step name: key of the last step that received an event}.
+
+        Such a loop saves one step for each event. All of a loop's steps have the same name, but different keys.
+        """
         self.mailboxes: set[str] = set()
-        """The step names of the event streams that the flow has read with `flow.each`."""
+        """The names of the steps that belong to `flow.each` loops. Such a loop saves each event that it receives as a
+        step.
+        """
         self._times_received: Counter[tuple[str, str | None]] = Counter()
 
     async def wait_for(self, event: str, hint: Any, until: Timeout, key: str) -> Any:
@@ -79,13 +86,14 @@ class EventWaits:
         due = _due(until, "timeout")
         flow = self._flow
         with flow.waiter:
-            # If this `flow.first` call was decided earlier, the winning event's wait is the oldest saved one. Saved
-            # waits for the other events may come from later calls that reuse those event names.
+            # When the flow resumes, `flow.first` must return the same event as it did the first time.
+            # So find the oldest saved wait for any of these events, and check whether it is marked as the winner.
+            # Newer waits are ignored, because a later call in the flow may have waited for the same events.
             stored = (flow.journal.rows.get((name, key)) for name in types)
             earliest = min(filter(None, stored), key=lambda row: row.seq, default=None)
             if earliest is not None and earliest.task == FIRST_WINNER:
                 winner, _ = await flow.get_row(StepKind.WAIT, earliest.name, key)
-                received = Received(winner.event, _decode(winner, types[winner.name]))
+                received = Received(winner.event, await self._read(winner, types[winner.name]))
                 await self._deliver([winner], is_new=False)
                 return winner.event, received.value
             rows, is_new = await self._open_race(types, due, key)
@@ -113,8 +121,8 @@ class EventWaits:
         name = rows[0].name
         is_mailbox = name.startswith(MAILBOX_PREFIX)
         previous_key = self.last_keys.get(name) if is_mailbox else None
-        # After a user retries the flow from a chosen step, a repeated wait receives only events sent since that retry.
-        # That does not apply to `flow.each`, which must not skip events and so receives the older ones again.
+        # When a user reruns a flow from an earlier step, a repeated wait ignores events sent before the rerun.
+        # The waits of a `flow.each` loop do not, because such a loop must see every event.
         reset_names = (row.name for row in rows if not is_mailbox and (row.name, row.key) in flow.journal.generations)
         reset_name = next(reset_names, None)
         records = [
@@ -129,12 +137,12 @@ class EventWaits:
         await (flow.write(records[0]) if len(records) == 1 else flow.save_separately(records))
 
     async def _open_race(self, types: Mapping[str, _EventType], due: _Due, key: str) -> tuple[list[StepRow], bool]:
-        """Start or resume the waits of a `flow.first` call for which no event has been chosen yet.
+        """Start or resume waiting for whichever of several events arrives first (`flow.first`).
 
-        Each event gets one stored step. Return those steps, and whether any of them is new.
+        The wait for each event is saved as a step. Return these steps, and whether any of them is new.
 
-        A newer version of the flow's code may have added an event to the call. That event gets the same timeout as the
-        others, and is ignored if the timeout has already passed.
+        A deploy may add an event to the `flow.first` call while the flow is waiting in it. The flow then waits for that
+        event too, until the original timeout. If that timeout has already passed, the added event is ignored.
         """
         flow = self._flow
         stored_names = [name for name in types if (name, key) in flow.journal.rows]
@@ -152,10 +160,10 @@ class EventWaits:
     async def _race(
         self, rows: list[StepRow], types: Mapping[str, _EventType]
     ) -> tuple[list[StepRow], Received | None]:
-        """Wait for the first of several events, given one step for each event in `rows`.
+        """Wait for the first of several events to arrive.
 
-        Return a list with only the step of the event that came first, and that event. On timeout, return all steps and
-        None.
+        The wait for each event is saved as a flow step, and `rows` holds those steps. Returns `([step], event)` for the
+        event that arrived first, or `(all steps, None)` on timeout.
         """
         flow = self._flow
         while True:
@@ -182,11 +190,12 @@ class EventWaits:
             answered = [row for row in rows if row.value is not None]
             values: dict[str, Any] = {}
             for row in answered:
-                # Check decryption separately from the event's type. An event of the wrong type is skipped below, but
-                # one that this worker cannot decrypt may be valid.
+                # Raise if the event cannot be decrypted, so that it is not skipped below as having the wrong type.
                 require_decrypted(row.value or "", f"The value of event {row.event!r}")
                 try:
-                    values[row.name] = _decode(row, types[row.name])
+                    values[row.name] = await self._read(
+                        row, types[row.name], is_new=not flow.journal.may_have_passed(row)
+                    )
                 except PayloadError as error:
                     await self._refuse(row, types[row.name], error)
             if len(values) == len(answered) and (values or all(map(_has_timed_out, rows))):
@@ -195,11 +204,25 @@ class EventWaits:
                 if row.state is _OPEN:
                     await flow.save(replace(row, state=_DONE))
 
+    async def _read(self, row: StepRow, expected: _EventType, *, is_new: bool = False) -> Any:
+        """Return the value of the event that a step has received. Raises PayloadError.
+
+        If the sender's version of a class has a field or value that this code lacks, the flow is first left to a worker
+        with newer code. The step keeps the event meanwhile.
+        """
+        flow = self._flow
+        text = row.value or "null"
+        if classes := classes_in_event(text):
+            unknown = unknown_in_result(expected.codec, text, f"the value of event {row.event!r}", classes)
+            if unknown and (outcome := leave_to_newer_code(flow.run.claim, unknown, started=True)):
+                await flow.waiter.halt(outcome)
+        return _decode(row, expected, is_new=is_new)
+
     async def _refuse(self, row: StepRow, expected: _EventType, error: PayloadError) -> None:
         """Log that an event's value has the wrong type, and go back to waiting for another event."""
         flow = self._flow
-        # The event may have been valid under an earlier version of the flow's code, and the flow may already have acted
-        # on it. In that case fail, instead of waiting for a different event.
+        # A deploy may have changed the expected type after the old code accepted this event.
+        # If the flow may already have acted on the event, it must fail instead of waiting for another one.
         if row.args != expected.schema and flow.journal.may_have_passed(row):
             raise error
         problem = str(error).replace(STORED_UNCHANGED, "The flow waits for another event.")
@@ -249,10 +272,10 @@ def _has_timed_out(row: StepRow) -> bool:
     return row.state is _DONE and row.value is None
 
 
-def _decode(row: StepRow, expected: _EventType) -> Any:
-    """Decode the value of the event that a wait has received. Raises PayloadError."""
+def _decode(row: StepRow, expected: _EventType, *, is_new: bool = False) -> Any:
+    """Decode the value of the event that a flow step was waiting for. Raises PayloadError."""
     subject = f"The value of event {row.event!r}"
     try:
-        return expected.codec.decode_result(require_decrypted(row.value or "null", subject))
+        return expected.codec.decode_result(require_decrypted(row.value or "null", subject), is_new=is_new)
     except PayloadError as error:
         raise PayloadError(str(error).replace("the result of task 'wait_for'", subject)) from None

@@ -21,9 +21,9 @@ _OPEN = StepState.OPEN
 _SAVE = WriteMode.SAVE
 _SHOW = WriteMode.SHOW
 _LAG_US = 60 * SECOND
-"""The tolerance for deciding whether one flow step started after another had ended.
+"""How much too early the recorded start time of a flow step may be, since that time is only an estimate.
 
-It is needed because start times are only estimates, and may be too early.
+`may_have_passed` allows for this error when it checks whether one step started after another had ended.
 """
 
 
@@ -36,30 +36,31 @@ class Journal:
     def __init__(self, run: Run, app: App) -> None:
         self.rows: dict[StepKey, StepRow] = {}
         self.unreached: set[StepKey] = set()
-        """The keys of the steps stored by earlier runs that the flow's code has not reached yet in this run."""
+        """The saved steps that a resumed flow has not reached yet, as it runs its code again from the top."""
         self.held_reports: list[Callable[[], object]] = []
         """The logs, progress and costs that the flow has reported since its last call such as `flow.step`.
 
         They are buffered because a resumed flow runs its code again, so an earlier run may have reported them already.
         """
         self.holds_updates = False
-        """True if the flow's logs, progress and costs must stay buffered until all of its asyncio tasks are blocked.
+        """True while the logs, progress and costs of a flow with concurrent asyncio tasks are being buffered.
 
-        This is the case while the flow runs several asyncio tasks at once.
+        A resumed flow runs its code again, and must not send these updates twice. They stay in the buffer until all of
+        the flow's asyncio tasks are waiting, when Relet can tell whether they are new.
         """
         self.cancelled: set[StepKey] = set()
-        """The keys of the waits, sleeps and child jobs that the flow abandoned by cancelling their asyncio task."""
+        """The steps, such as a `flow.sleep` or `flow.run`, that the flow stopped by cancelling their asyncio task."""
         self.sharing_events: set[StepKey] = set()
         """The (name, key) pairs of the steps whose child jobs should also receive the events sent to this flow."""
         self.needs_current_workers = False
-        """True if the flow uses a child job feature that workers on older versions of Relet do not support."""
+        """True if the flow starts child jobs in a way that workers with an older version of Relet would not understand."""
         self.progress: tuple[float, str] | None = None
         """The latest percentage and message that this run has reported as its progress."""
         self.generations: dict[StepKey, int] = {}
-        """A version number for each step that was reset because a user retried the flow from a chosen step.
+        """A version number for each flow step that a user has asked to run again.
 
-        The number is part of the step's idempotency key. The repeated step therefore gets a new key, and is not treated
-        as a duplicate.
+        The number gives the step a new idempotency key. With the old key, an external service would ignore the rerun as
+        a duplicate.
         """
         self.flow: FlowRow | None = None
         self.round = 1
@@ -69,7 +70,7 @@ class Journal:
         Steps with a higher one are new in this run.
         """
         self.last_loaded_result_no = 0
-        """The highest result number saved by earlier runs of the flow.
+        """The highest sequence number that earlier runs of the flow gave to a step's result.
 
         The results of concurrent steps are numbered, so that a resumed flow receives them in the same order.
         """
@@ -95,7 +96,7 @@ class Journal:
     def load(self) -> None:
         """Load the steps that earlier runs of the flow have stored.
 
-        A flow that is retried after a rollback starts from scratch, so its steps from before that retry are not loaded.
+        A flow that is retried after being undone starts from scratch, so its earlier steps are not loaded.
         """
         with self._app.shared.use() as store:
             flow = self.flow = store.insights.flow(self._run.claim.job_id)
@@ -149,13 +150,14 @@ class Journal:
         if (name, key) not in self.unreached:
             raise UsageError(
                 f"This flow uses the name {row.label!r} a second time for a step or wait, and would get the result of "
-                "the first use. "
-                "Distinguish them with key=… (in a loop, the id of the item), or pass flow.under(…) to a helper."
+                "the first use. Distinguish them with key=…, such as the item's id in a loop. If the steps are in a "
+                "helper function, pass it flow.under(item.id), which adds that key to each step."
             )
         if row.kind is not kind and not (kind in _CALLS and row.kind in _CALLS):
             raise UsageError(
-                f"{row.label!r} is recorded as a {row.kind}, but is now used as a {kind} by the flow's code. The code "
-                f"may have changed since the flow started. Give the {kind} another name or key."
+                f"In this flow's saved history, the name {row.label!r} is recorded as a {row.kind}, but is now used as "
+                f"a {kind} by the flow's code. The code may have changed since the flow started. Give the {kind} "
+                "another name or key."
             )
         self.unreached.remove((name, key))
         self._replayed_seq = max(self._replayed_seq, row.seq)
@@ -164,23 +166,24 @@ class Journal:
 
     @property
     def reached_seq(self) -> int:
-        """The highest sequence number among the steps that the flow's code has reached in this run."""
+        """The number of the furthest step that the flow has reached in this run. Steps are numbered in call order."""
         return self._seq if self._seq > self.last_loaded_seq else self._replayed_seq
 
     def release_held_updates(self, *, new: bool) -> None:
-        """Empty the buffer of the flow's logs, progress and costs.
+        """Send or discard the flow's buffered logs, progress and costs.
 
-        They are sent if `new` is true. Otherwise an earlier run of the flow has already sent them, and they are
-        dropped.
+        A resumed flow runs its code again from the top, and so repeats updates that it has already sent. Pass
+        `new=False` to discard such repeats. Pass `new=True` to send updates from code that ran for the first time.
         """
         held, self.held_reports = self.held_reports, []
         for report in held if new else ():
             report()
 
     def unless_replayed(self, report: Callable[[], object]) -> None:
-        """Call `report`, which sends a log line or a similar update, unless an earlier run of the flow already sent it.
+        """Send a log line or similar update by calling `report`, unless the flow has sent it before.
 
-        While a resumed flow is repeating its code, that may not be known yet. The call is then deferred until it is.
+        A resumed flow runs its code again from the top, and would otherwise repeat its log lines. If it is not yet
+        clear whether this code has run before, the call is delayed until that is known.
         """
         if self.unreached or self.holds_updates:
             self.held_reports.append(report)
@@ -202,9 +205,9 @@ class Journal:
         return row
 
     def may_have_passed(self, row: StepRow) -> bool:
-        """Return True if an earlier run of the flow may already have used this finished step's result.
+        """Return whether an earlier run of the flow may already have used the result of this finished step.
 
-        That is assumed if the earlier run started another step after this one had ended.
+        That is assumed if another saved step started after this one ended.
         """
         since = (row.ended_at or 0) - _LAG_US
         return any(self.rows[key].seq > row.seq and self.rows[key].started_at >= since for key in self.unreached)
@@ -215,18 +218,18 @@ class Journal:
     def _check_size(self) -> None:
         if not self._exceeds(1 if self._warned else 10):
             return
-        summary = (
+        size_and_limits = (
             f"This flow has {len(self.rows):,} records with {size(self._chars)} of results; the limits are "
             f"{self._max_records:,} (max_flow_records) and {size(self._max_chars)} (max_flow_results)."
         )
         if self._exceeds(1):
             raise UsageError(
-                f"{summary} The flow's saved steps are kept. To finish it, raise that size limit and retry the flow. "
-                "To keep a flow small, restart it regularly with flow.again, or split it into child flows. The steps "
-                "of a child flow are not undone once it has succeeded."
+                f"{size_and_limits} The flow's saved steps are kept. To finish it, increase the setting that it has "
+                "reached, and then retry the flow. To keep a flow small, restart it regularly with flow.again, or split "
+                "it into child flows. If you split it, note that a child flow that has succeeded is never undone."
             )
         self._warned = True
-        self._run.warn(summary)
+        self._run.warn(size_and_limits)
 
     # ── writing ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -237,15 +240,15 @@ class Journal:
     def record(
         self, row: StepRow, delay_us: int | None = None, writing: WriteMode = WriteMode.SAVE, own: int = 0
     ) -> StepRecord:
-        """Return the write request (`StepRecord`) that saves the state of this step.
+        """Build the request that saves the state of this flow step.
 
-        `own` is how many of the flow's running step attempts belong to this step. If more are running, another step is
-        in progress, and the write does not reset the flow's failure counters.
+        If the flow has made progress and no other step is running, the request also resets the flow's failure and crash
+        counters. Pass `own=1` if this step itself is running, so that it is not counted as another step.
         """
         claim = self._run.claim
         is_progress = row.state is not _OPEN or row.kind not in _CALLS or row.child_id is not None
-        # Saving a step normally resets the flow's failure and crash counters. Skip that while another step is running.
-        # If that other step crashes the worker every time, the resets would keep its crashes from adding up.
+        # Progress normally resets the flow's failure and crash counters, but not while a concurrent step is running.
+        # If that step crashed the worker every time, the resets would let the flow retry forever.
         resets = is_progress and self._has_failed and writing is _SAVE and self.active_tries <= own
         wants_undo = not self._has_undo and (self._needs_undo or row.undo is not None or row.child_id is not None)
         record = StepRecord(claim.epoch, row, writing, delay_us, not self._flow_stored, resets)
@@ -268,7 +271,7 @@ class Journal:
     def write(
         self, records: Sequence[StepRecord], jobs: Sequence[NewJob] = (), batches: Sequence[NewBatch] = ()
     ) -> list[Recorded]:
-        """Save these steps and enqueue these jobs in a transaction of their own, which no other job shares.
+        """Save these flow steps and enqueue these jobs in one transaction, without batching it with other jobs' writes.
 
         This call blocks. It raises the same errors as enqueuing a job.
         """
@@ -296,5 +299,5 @@ class Journal:
         return self._run.record_hook is None or self._run.record_hook(record.row, True)
 
     def survives_write(self, record: StepRecord) -> bool:
-        """Return False if a test simulates a worker crash before this step is saved."""
+        """Let a test simulate a worker crash just before this step is saved. Return False if the test does so."""
         return self._run.record_hook is None or self._run.record_hook(record.row, False)

@@ -40,9 +40,10 @@ _STEP_OPTIONS = (
     "job_options",
     "searchable",
 )
-"""The task options that are compatible with running the task inline, as a flow step.
+"""The options that a task may have if a flow runs it with `flow.step`.
 
-A step ignores some of them. A task with any other option has to run as a queued job.
+`flow.step` calls the task directly instead of enqueueing it. Some of these options, such as `priority`, are then simply
+ignored. A task with an option that is not listed here must run as a job of its own.
 """
 
 
@@ -51,14 +52,15 @@ class StepWork(msgspec.Struct, frozen=True):
 
     registered: RegisteredTask
     fn: Callable[..., Any]
-    """The function to call. If its task takes a context, the step's context is passed as the first argument."""
+    """The function that the step runs. If it takes a `Context`, it gets the step's context as its first argument."""
     policy: Policy
     timeout_us: int | None = None
     call: Call[Any] | None = None
     idempotency_key: str | None = None
-    """The idempotency key of the original step, if this is a repetition of that step during a rollback.
+    """The step's original idempotency key, if the step is being repeated so that it can be undone. Otherwise None.
 
-    A rollback repeats a step whose outcome is unknown, because it needs the step's result in order to undo it.
+    For example, a refund needs the result of the charge. If the charge timed out, that result is unknown. Relet then
+    repeats the charge with the same key to get the result, without charging twice.
     """
 
 
@@ -70,14 +72,15 @@ class StepFactory:
         self._registered: dict[Hashable, RegisteredTask] = {}
         self._events: dict[Hashable, tuple[Codec, str | None]] = {}
         self._validated: dict[AnyTask, tuple[str, RegisteredTask, Policy, int | None]] = {}
-        """A cache of the tasks that have been checked and can run as a step. Copies made by `options` are not cached.
+        """A cache that avoids validating a task each time a flow uses it as a step.
+
+        The copies of a task that `task.options()` returns are not cached.
         """
 
     def step(self, what: object, name: str | None, retry: Retry | int | None) -> tuple[str, StepWork]:
-        """Return a step's name and its `StepWork` (function, arguments and retry policy), given a call, a task or a
-        function.
+        """Convert the arguments of `flow.step(...)` to the step's name and its function, arguments and retry policy.
 
-        Raises UsageError.
+        `what` is a task, a `task.call(...)` or a plain function. Raises UsageError for invalid arguments.
         """
         untyped: Any = what
         if type(what) is Call and (cached := self._validated.get(untyped.task)):
@@ -140,8 +143,13 @@ class StepFactory:
     def _from_task(self, call: Call[Any], given_name: str | None) -> tuple[str, StepWork]:
         task = call.task
         if option := queue_option(task):
-            reason = "is a flow" if option == "flow" else f"has the option {option}, which only applies to queued jobs"
-            raise UsageError(f"{task.name} cannot be a step: it {reason}. Run it as a child job with flow.run(…).")
+            is_flow_or_has_queue_option = (
+                "is a flow" if option == "flow" else f"has the option {option}, which only applies to queued jobs"
+            )
+            raise UsageError(
+                f"{task.name} cannot be a step of a flow: it {is_flow_or_has_queue_option}. Run it as a child job with "
+                "flow.run(…)."
+            )
         name = name_of(task.fn, given_name)
         work = self.work_for_call(call)
         if self.app.tasks.get(task.name) is task and (own_name := _own_name(task.fn)):
@@ -161,7 +169,7 @@ class StepFactory:
             codec = self._codec(name, _result_hint(fn, name, hint))
             task = Task[..., Any](self.app, fn, name, parse_task_options(name, codec.signature, {}), codec)
             registered = self._registered[key] = RegisteredTask(task, fn)
-        # Do not cache the renamed copy of the task. Step names may contain ids, and would fill the cache.
+        # Do not cache a function again under a second step name, or names like "pay-17" would fill the cache.
         elif registered.task.name != name:
             registered = RegisteredTask(
                 Task[..., Any](self.app, fn, name, registered.spec, registered.codec.renamed(name)), fn

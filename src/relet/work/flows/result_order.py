@@ -39,10 +39,9 @@ class ResultOrder:
     def __init__(self, flow: Recorder) -> None:
         self.reaction = Reaction()
         self.callers: dict[Branch | None, ConcurrentCall] = {}
-        """Maps each asyncio task that runs the flow's own code to the call, such as `flow.step`, that it is awaiting.
-        """
+        """The call, such as `flow.step`, that each of the flow's asyncio tasks is currently awaiting."""
         self.tasks: set[Branch] = set()
-        """The asyncio tasks of all calls, including those of cancelled calls that have not ended yet."""
+        """The asyncio tasks that execute calls such as `flow.step`, including cancelled ones that have not ended."""
         self.dispatcher: asyncio.Task[None] | None = None
         """The background task that starts waiting steps and returns their results in order. None while it is idle."""
         self._flow = flow
@@ -51,9 +50,9 @@ class ResultOrder:
         self._queued: dict[ConcurrentCall, None] = {}
         self._unnumbered: list[ConcurrentCall] = []
         self._numbered: list[tuple[int, int, ConcurrentCall]] = []
-        """A heap of the concurrent calls (such as `flow.step`), in the order in which they will return to the flow.
+        """A heap of concurrent steps, in the order in which the flow's code will receive their results.
 
-        A call may be in the heap before its result has been saved.
+        It may include steps whose results have not been saved yet.
         """
         self._tie_breakers = count()
         self._cancelled: set[Branch] = set()
@@ -64,9 +63,10 @@ class ResultOrder:
     # ── running a call ────────────────────────────────────────────────────────────────────────────────────────────
 
     async def run(self, work: Coroutine[Any, Any, T], context: Context) -> T:
-        """Run a call such as `flow.step` in its own asyncio task, and return its result.
+        """Run one of a flow's concurrent steps in its own asyncio task, and return its result.
 
-        The result is held back until the concurrent calls that come before it in the saved order have returned.
+        Steps must return in the same order each time that the flow resumes. A step that finishes early therefore
+        waits here until the steps before it have returned.
         """
         loop = asyncio.get_running_loop()
         branch = asyncio.current_task(loop)
@@ -120,10 +120,12 @@ class ResultOrder:
         self._wake()
 
     async def end_concurrency(self) -> None:
-        """Switch back to running steps one by one, because the flow has only one asyncio task left.
+        """Switch the flow back to running one step at a time, because only one of its asyncio tasks is left.
 
-        This first waits until cancelled calls have ended and their waits and child jobs are cleaned up. Buffered logs
-        stay buffered until the flow's next step shows whether an earlier run already sent them.
+        This waits for all cancelled steps to end and be cleaned up.
+
+        Buffered log lines stay in the buffer until the flow's next step. Only that step shows whether they are new, or
+        whether a resumed flow is repeating them.
         """
         self._journal.holds_updates = self._is_replaying = False
         while busy := self.tasks or (self.dispatcher and {self.dispatcher}):
@@ -132,18 +134,22 @@ class ResultOrder:
     # ── events ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def on_activity(self) -> None:
-        """Record that the flow's code is running. It gets no further step result until all its asyncio tasks are
-        blocked.
+        """Record that the flow's code is still busy, which delays handing it the next step result.
+
+        Relet hands over a result only when all of the flow's asyncio tasks are waiting.
         """
         self.reaction.is_active = True
         if self.tasks:
             self._wake()
 
     def on_timer(self, ends_wait: bool) -> bool:
-        """Handle an asyncio timer of the flow that has fired, and return whether the timer's callback may run.
+        """Return whether an asyncio timer that the flow's code has set may fire.
 
-        `ends_wait` is True for the timeout of `asyncio.wait` or `asyncio.as_completed`. If such a timeout fires while
-        steps are pending, the flow's attempt fails, because a resumed flow could not reproduce the timeout.
+        The only forbidden timer is a timeout of `asyncio.wait` or `asyncio.as_completed` (`ends_wait=True`) that
+        expires while the flow is awaiting steps. It fails the flow's current attempt.
+
+        Relet does not save such timeouts. When the flow resumes and reruns its code, the timeout might not occur, and
+        the flow would take a different path.
         """
         is_refused = ends_wait and bool(self.callers)
         if is_refused:
@@ -164,7 +170,7 @@ class ResultOrder:
         if call.phase is Phase.QUEUED:
             self._queued[call] = None
         elif call.phase is Phase.FINISHED and not call.number:
-            self._line_up(call)
+            self._queue_result(call)
         self._wake()
 
     def take_number(self, call: ConcurrentCall) -> int:
@@ -172,11 +178,12 @@ class ResultOrder:
         heappush(self._numbered, (call.number, next(self._tie_breakers), call))
         return call.number
 
-    def _line_up(self, call: ConcurrentCall) -> None:
-        """Add a finished call, such as `flow.step`, to the queue of calls that wait to return their results.
+    def _queue_result(self, call: ConcurrentCall) -> None:
+        """Queue a finished step's result for the flow, which must get its results in the same order on every run.
 
-        The queue is sorted by result number. A call with several steps uses the highest of their numbers. If a step has
-        no number yet, the call is set aside until `_number_results` assigns one.
+        The queue is sorted by the sequence number that is saved with each result. A call with several results, such as
+        `flow.run_all`, is sorted by the highest of their numbers. A result without a number is set aside until
+        `_number_results` gives it one.
         """
         numbers = [self._journal.rows[key].result_no for key in call.result]
         if all(numbers):
@@ -203,9 +210,10 @@ class ResultOrder:
             self._flow.waiter.notify()
 
     async def _advance(self) -> bool:
-        """Do the next piece of dispatching: clean up cancelled calls, start steps, or return a result to the flow.
+        """Run one iteration of the loop that schedules a flow's concurrent steps.
 
-        Return False if the dispatcher has nothing more to do for now.
+        An iteration cleans up cancelled steps, starts new steps, or hands one result to the flow's code. Returns
+        False if there is nothing more to do for now.
         """
         if self.reaction.is_active:
             await self.reaction.wait_until_idle()
@@ -216,9 +224,9 @@ class ResultOrder:
         if not self._flow.may_continue():
             self._resume_all()
             return False
-        first = self._first_in_line()
-        # Return saved results before starting any step. The flow may cancel a step once it has another step's result,
-        # and the cancelled step would otherwise start again each time the flow resumes.
+        first = self._next_to_return()
+        # When a flow resumes, give it all its saved results before starting any step.
+        # For example, if saved step A won a race against step B, the flow must cancel B before B can start again.
         if first is None or not first.was_finished:
             if self._starting:
                 return False
@@ -231,7 +239,7 @@ class ResultOrder:
         self._deliver_first()
         return True
 
-    def _first_in_line(self) -> ConcurrentCall | None:
+    def _next_to_return(self) -> ConcurrentCall | None:
         while self._numbered and self._numbered[0][2].cancelled:
             heappop(self._numbered)
         return self._numbered[0][2] if self._numbered else None
@@ -250,43 +258,47 @@ class ResultOrder:
             self._queued.clear()
 
     def _resume_all(self) -> None:
-        """Let every call notice that the run has stopped."""
+        """Wake all pending calls, such as `flow.step`, so that they notice that the flow has been stopped."""
         for call in self.callers.values():
             call.resume()
 
     def _release_held_updates(self) -> None:
-        """Send the buffered logs, progress and costs, now that all asyncio tasks of the flow are blocked.
+        """Send the logs, progress and costs that were buffered while the flow's code was running.
 
-        They are dropped instead if an earlier run of the flow already sent them.
+        A resumed flow runs its code again from the top. Anything that it reports for the second time is dropped.
         """
         journal = self._journal
         if journal.holds_updates and not self._flow.waiter.finished:
-            first = self._first_in_line()
+            first = self._next_to_return()
             has_gone_further = first is not None and first.number <= journal.last_loaded_result_no
             is_new = not self._is_replaying or any(call.is_new for call in self._queued)
             journal.release_held_updates(new=is_new and not has_gone_further)
         journal.holds_updates = self._is_replaying = False
 
     async def _number_results(self) -> None:
-        """Give sequence numbers to the saved results that lack one, in the order in which their steps finished."""
+        """Number the saved step results that have no sequence number yet, in the order in which the steps finished.
+
+        A flow receives the results of concurrent steps in this order, so it sees the same order every time it resumes.
+        """
         journal = self._journal
         calls, self._unnumbered = [call for call in self._unnumbered if not call.cancelled], []
         if not calls:
             return
-        # Older Relet versions saved results without numbers, so also number the saved steps that this run has not
-        # reached yet. Otherwise a slow step could return before a chain of quick steps that originally finished first.
+        # Older Relet versions saved step results without sequence numbers.
+        # The results must be numbered in the order in which their steps finished.
+        # So include the saved steps that this run has not replayed yet, because they may have finished first.
         keys = journal.unreached.union(*(call.result for call in calls))
         rows = [row for key in keys if (row := journal.rows[key]).state is not StepState.OPEN and not row.result_no]
         numbered = [replace(row, result_no=journal.next_result_no()) for row in sorted(rows, key=_time_of_result)]
         if numbered:
             await self._flow.save_separately([journal.record(row, None, WriteMode.NUMBER) for row in numbered])
         for call in calls:
-            self._line_up(call)
+            self._queue_result(call)
 
     async def _withdraw_abandoned(self) -> None:
-        """Clean up after calls that the flow has cancelled.
+        """Clean up the steps that the flow's code has cancelled, such as a `flow.sleep` or `flow.wait_for`.
 
-        Their stored waits and sleeps are deleted. Their child jobs are cancelled, unless the jobs have already started.
+        Their rows are deleted from the store. Their child jobs are cancelled, unless they have already started.
         """
         rows, self._abandoned = self._abandoned, []
         await self._flow.save_separately([self._journal.record(row, None, WriteMode.ABANDON) for row in rows])
@@ -302,6 +314,9 @@ async def _capture(work: Coroutine[Any, Any, Any], outcome: CallOutcome) -> None
 
 
 def _time_of_result(row: StepRow) -> tuple[int, int]:
-    """Return the key that sorts steps by their end time. A sleep or timeout ends when it was due, not when noticed."""
+    """Return a sort key that orders flow steps by the time they ended.
+
+    For a sleep or a timed-out wait, this uses the scheduled end time, even if the worker woke the flow later.
+    """
     is_timer = row.kind is StepKind.SLEEP or (row.kind is StepKind.WAIT and row.value is None)
     return (row.due_at if is_timer else row.ended_at) or FAR_FUTURE, row.seq

@@ -1,4 +1,7 @@
-"""Read the recorded results of steps and child jobs, which a worker with newer code may have written."""
+"""Read the saved results of a flow's steps and child jobs.
+
+A result may have been written by a worker that runs newer code than this one.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from typing import Any
 from relet.app import App
 from relet.errors import PayloadError
 from relet.job.codec import STORED_UNCHANGED, Codec
-from relet.job.newer_code import leave_to_newer_code
+from relet.job.newer_code import leave_to_newer_code, unknown_in_result
 from relet.job.steps import StepRow
 from relet.work.flows.recorder import Recorder
 
@@ -20,14 +23,20 @@ async def read_result(flow: Recorder, codec: Codec, row: StepRow) -> Any:
         await wait_for_newer_code(flow, f"the field {path} in the result of {row.label}")
     if row.undo is not None:
         flow.journal.unless_replayed(partial(_warn_if_undo_fails, flow, row))
-    return codec.decode_result(text)
+    try:
+        return codec.decode_result(text)
+    except PayloadError:
+        if unknown := unknown_in_result(codec, text, f"the result of {row.label}"):
+            await wait_for_newer_code(flow, unknown)
+        raise
 
 
 def undo_problem(app: App, row: StepRow) -> str:
-    """Check that a step's result is a valid argument for the task that rolls it back. Return the problem, or ""."""
+    """Check that a step's result is a valid argument for its undo action. Return the problem, or ""."""
     if (undo := app.tasks.get(row.undo or "")) is not None:
+        step_task = app.tasks.get(row.task or "")
         try:
-            undo.codec.result_as_argument(row.value or "null")
+            undo.codec.result_as_argument(row.value or "null", step_task and step_task.codec)
         except PayloadError as error:
             reason = str(error).removesuffix(STORED_UNCHANGED).rstrip(". ")
             return f"{undo.name} cannot take the result of {row.label} ({reason})"
@@ -43,13 +52,13 @@ def _warn_if_undo_fails(flow: Recorder, row: StepRow) -> None:
 
 
 async def wait_for_newer_code(flow: Recorder, unknown: str) -> None:
-    """Suspend the flow, because a saved value has a field that this worker's code does not know.
+    """Suspend and requeue the flow, so that a worker with newer code can take it over.
 
-    `unknown` describes that field. A worker with newer code can then continue the flow.
+    Call this when a saved step result has a field or value that this worker's code lacks. `unknown` describes it.
 
-    If no such worker has taken the flow in time, this function returns instead, assuming that the field was removed on
-    purpose. Failing would leave the flow stuck for good, because an operator cannot edit a saved result.
+    If no newer worker takes the flow in time, the field was probably removed on purpose, and this function just
+    returns. Raising an error would block the flow for good, because operators cannot edit saved results.
     """
-    if outcome := leave_to_newer_code(flow.run.claim.counters, unknown, started=True):
+    if outcome := leave_to_newer_code(flow.run.claim, unknown, started=True):
         with flow.waiter:
             await flow.waiter.halt(outcome)

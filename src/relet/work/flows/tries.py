@@ -56,9 +56,9 @@ def idempotency_key(row: StepRow, generations: Mapping[StepKey, int]) -> str:
 
 
 class StepTry(Run):
-    """One attempt of a flow step. It shares the lease, the log and the stop requests of its flow.
+    """One attempt of a flow step. It uses the flow's lease and log, and is asked to stop when the flow is.
 
-    Most attempts simply return a value, so the context and other state are created on first use.
+    Its `Context` and other state are created lazily, because most steps just return a value and never need them.
     """
 
     stop = effects = _info = None
@@ -66,12 +66,12 @@ class StepTry(Run):
     error_kind = ""
     has_returned = False
     recorded: tuple[StepRecord, Recorded] | None = None
-    """The write request and the store's reply, if this step was already saved inside its own `ctx.transaction()`."""
+    """The step's result and the store's reply, if `ctx.transaction()` has already saved the result. Otherwise None."""
     _decided: Lock | None = None
-    """A lock that ensures that a step in its own thread either finishes or is abandoned, but never both.
+    """A lock that decides the race between a step finishing in its own thread and the flow abandoning that step.
 
-    The step's thread acquires the lock to finish, and the flow acquires it to abandon the step. The lock is never
-    released. None if the step has no thread of its own.
+    Both try to acquire the lock, and the first one wins. It is never released. None if the step has no thread of its
+    own.
     """
 
     def __init__(self, flow: Run, journal: Journal, work: StepWork, row: StepRow, rng: Rng) -> None:  # pyright: ignore[reportMissingSuperCall]  a step try is not registered with a runner
@@ -86,10 +86,10 @@ class StepTry(Run):
 
     @property
     def claim(self) -> Claim:  # pyright: ignore[reportIncompatibleVariableOverride]  the claim of a try is never assigned
-        """A copy of the flow's job data, with the step's task name and attempt count in place of the flow's.
+        """This flow step in the form of a claimed job, so that the code that runs jobs can also run steps.
 
-        Its `options` is set to "{}" only to be non-empty. `Run.settle` then uses the step's retry policy instead of the
-        task's.
+        It is a copy of the flow's claim, with the step's name and attempt count. `options` must be "{}" and not None.
+        With None, a failed step would be retried by its task's retry policy instead of the step's own.
         """
         return replace(self._flow.claim, task=self.task.name, counters=Counters(self.row.tries), options="{}")
 
@@ -167,10 +167,10 @@ class StepTry(Run):
             raise
 
     def abandon(self, stop: RunStop) -> Outcome | None:
-        """Stop waiting for this attempt of the step, and return the outcome that `stop` gives it.
+        """Give up on this attempt of the step, and return its outcome. `stop` gives the reason, such as a timeout.
 
-        The step's thread keeps running, but can no longer commit anything. Return None if it is too late, because the
-        attempt is already finishing.
+        The step's thread keeps running, but can no longer commit anything. Return None if the attempt is already
+        finishing and cannot be abandoned.
         """
         if not self._try_decide():
             return None
@@ -185,7 +185,7 @@ class StepTry(Run):
     def returned(self, value: Any) -> Outcome:
         self.has_returned = not isinstance(value, Verdict)
         outcome = Run.returned(self, value)
-        if outcome.defect and _holds_job(value):
+        if outcome.defect and _contains_job_handle(value):
             return replace(outcome, error=f"{outcome.error} {_USE_START}")
         return outcome
 
@@ -299,7 +299,7 @@ class StepTry(Run):
         return super().begin_effects()
 
 
-def _holds_job(result: Any) -> bool:
+def _contains_job_handle(result: Any) -> bool:
     """Return whether a step returned job handles, as `enqueue` and `enqueue_many` do."""
     items = cast("list[object]", result) if type(result) is list else [result]
     return any(isinstance(item, Job) for item in items)

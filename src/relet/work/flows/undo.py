@@ -1,7 +1,7 @@
-"""The job that rolls back a flow, by running the compensating (undo) task of each step.
+"""Undo a flow by running the `undo` task of each step, such as a refund for a charge.
 
-This job is itself a flow. It needs only the original flow's saved steps and the tasks that they name, not that flow's
-code.
+A separate job does this, and is itself a flow. It reads the saved steps and calls the tasks that they name, so it does
+not need the original flow's code.
 """
 
 from __future__ import annotations
@@ -13,10 +13,19 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from relet.app.task import AnyTask, Call
-from relet.errors import JobCancelled, JobFailed, NotFound, PayloadError, Refused, StepFailed, UniqueConflict
+from relet.errors import (
+    JobCancelled,
+    JobFailed,
+    NotFound,
+    PayloadError,
+    Refused,
+    StepFailed,
+    UniqueConflict,
+)
 from relet.job.envelope import require_decrypted
 from relet.job.ids import id_text
 from relet.job.job import Flag
+from relet.job.newer_code import unknown_in_arguments, unknown_in_result
 from relet.job.outcome import Cancel, Ended, Outcome, Reject
 from relet.job.state import State
 from relet.job.steps import StepKey, StepKind, StepRow, StepState
@@ -39,7 +48,7 @@ CANCEL_BATCH_SIZE = 500
 
 
 async def wait_for_earlier_undo(flow: FlowMethods) -> Outcome | None:
-    """Make a new flow wait while an earlier flow with the same unique key is being rolled back.
+    """Make a new flow wait while an earlier flow with the same unique key is being undone.
 
     Return the outcome that suspends the new flow, or None if it may start.
     """
@@ -68,9 +77,9 @@ class Undo:
         self._generations: dict[StepKey, int] = {}
 
     async def run(self) -> None:
-        """Roll back the flow.
+        """Undo the flow.
 
-        First cancel its unfinished child jobs and roll back its failed child flows. Then undo its steps, newest first.
+        First cancel its unfinished child jobs and undo its failed child flows. Then undo its steps, newest first.
 
         If a step cannot be undone, the remaining steps are still undone. Reject is then raised at the end, with a list
         of the steps that could not be undone.
@@ -90,10 +99,13 @@ class Undo:
             raise error
 
     async def _keep_keys_for_descendants(self) -> None:
-        """Keep this rollback job unfinished until the flow's child jobs, and their own rollbacks, have ended.
+        """Keep a flow's undo job from ending while any child job of the flow, or a child's undo job, is unfinished.
 
-        As long as this job is unfinished, the flow's unique key and order key stay reserved. The job polls instead of
-        depending on the child jobs. A dependency could deadlock with a later job that has the same order key.
+        This matters only if the flow has a unique key or an order key. The undo job holds that key until it ends. If it
+        ended too early, the next job with the same key could run alongside the children.
+
+        The undo job polls the children instead of depending on them. A dependency could cause a deadlock with a later
+        job that has the same order key.
         """
         run = self._flow.run
         if run.options.unique is None and run.options.order is None:
@@ -129,9 +141,8 @@ class Undo:
         with self._app.shared.use() as store:
             rows = [row for row in store.insights.steps(own_flow.undoes) if row.round == own_flow.round]
             self._generations = store.insights.step_generations(own_flow.undoes, own_flow.round)
-        self._cancel(
-            [row for row in rows if row.state is StepState.OPEN], f"flow {id_text(own_flow.undoes)} was given up"
-        )
+        # Cancel the child jobs of failed steps too, because an operator may have retried those jobs.
+        self._cancel([row for row in rows if not row.has_succeeded], f"flow {id_text(own_flow.undoes)} was given up")
         self._undo_dead_child_flows(rows)
         is_first_run = not (self._flow.journal.rows or self._flow.run.claim.flags & Flag.RESUMES)
         if is_first_run:
@@ -139,9 +150,9 @@ class Undo:
         return [row for row in rows if row.undo is not None]
 
     def _log_final_children(self, rows: Sequence[StepRow]) -> None:
-        """Log a warning for each child flow whose steps are not undone although they were declared with `undo=`.
+        """Warn that undoing this flow does not undo its child flows that have already succeeded.
 
-        A child flow that has already succeeded is not rolled back with its parent.
+        One warning is logged for each such child that has steps with `undo=`.
         """
         for row in rows:
             if row.child_id is not None and self._is_final_flow(row) and self._had_undos(row.child_id):
@@ -155,7 +166,7 @@ class Undo:
         return row.has_succeeded and row.undo is None and (task is None or bool(task.spec.flow))
 
     def _had_undos(self, flow_id: bytes) -> bool:
-        """Return whether any step of this flow or its child flows declared a compensating task with `undo=`."""
+        """Return whether any step of this flow or its child flows declared an undo action with `undo=`."""
         with self._app.shared.use() as store:
             rows = store.insights.steps(flow_id)
         return any(row.undo for row in rows) or any(
@@ -163,9 +174,9 @@ class Undo:
         )
 
     def _undo_dead_child_flows(self, rows: Sequence[StepRow]) -> None:
-        """Start the rollback of each failed child flow that was not rolled back automatically."""
+        """Start the undo job of each failed child flow that was not undone automatically."""
         for job_id in (row.child_id for row in reversed(rows) if row.child_id and not row.has_succeeded):
-            # Ignore a refusal, because a user may have just started the same rollback.
+            # Ignore `Refused`, because a user may have just started to undo the same child flow.
             with self._app.shared.use() as store, suppress(Refused):
                 child = store.insights.flow(job_id)
                 if child is not None and child.state is State.DEAD and child.undo_id and not child.released:
@@ -191,9 +202,10 @@ class Undo:
                 )
 
     def _has_begun(self, job_id: bytes) -> bool:
-        """Return True if this child job has started and should be left to finish before it is undone.
+        """Return True if this child job has already started, and so should be left to finish when its flow is undone.
 
-        A child that is itself a flow gives False. It undoes its own steps, so it can be cancelled at any point.
+        A child that is itself a flow always gives False. It is safe to cancel at any time, because it undoes its own
+        steps.
         """
         with self._app.shared.use() as store:
             job = store.insights.job(job_id)
@@ -205,9 +217,11 @@ class Undo:
             return
         task = self._task(row.undo)
         step_task = self._app.tasks.get(row.task or "")
-        if step_task is not None and (path := step_task.codec.unknown_result_field(result)):
-            await wait_for_newer_code(self._flow, f"the field {path} in the result of {row.label}")
-        call = Call(task, *task.codec.result_as_argument(result))
+        if step_task is not None and (
+            unknown := unknown_in_result(step_task.codec, result, f"the result of {row.label}")
+        ):
+            await wait_for_newer_code(self._flow, unknown)
+        call = Call(task, *task.codec.result_as_argument(result, step_task and step_task.codec))
         name = name_of(task.fn, None)
         if queue_option(task):
             (undone,) = await self._flow.run_jobs([(row.label, call)], name)
@@ -217,16 +231,16 @@ class Undo:
             self._failed.append(undone)
 
     async def _step(self, work: StepWork, name: str, key: str) -> StepRow:
-        # The step's row records the failure, so the error is not needed.
+        # Ignore the exception, because the step's stored row, which is returned below, records the failure.
         with suppress(StepFailed, JobFailed, JobCancelled, Cancel, PayloadError):
             await run_step(self._flow, work, name, key)
         return self._flow.journal.rows[name, key]
 
     async def _result(self, row: StepRow) -> str | None:
-        """Return the JSON result of a step or child job, which its `undo=` task needs as an argument.
+        """Return the JSON result of a step or child job, to pass to the task that undoes it.
 
-        Return None if the step had no side effects. After a timeout, for example, it is unknown whether the step took
-        effect. The step is then run again to obtain a result.
+        Return None if there is nothing to undo. If the step may have had side effects but left no result, for example
+        because it timed out, it is run again to get one.
         """
         ended = await self._await_child(row) if row.child_id is not None else row
         if ended.has_succeeded:
@@ -234,18 +248,22 @@ class Undo:
         may_have_acted = ended.doubt or ended.under_way or ended.error.startswith(UNSERIALISABLE_PREFIX)
         if not may_have_acted or (task := self._task(row.task)).spec.flow:
             return None
-        # The step would have to run again, but only a remote (HTTP) worker implements its task. Mark the step as failed
-        # instead. Retrying the rollback then also retries the remote job.
+        # Undoing the step requires its result, but only a remote (HTTP) worker can rerun the task to produce one.
+        # Report that the undo failed. If an operator retries the undo, the remote job is retried too.
         if task.spec.executor == "remote":
             self._failed.append(replace(ended, error=f"its remote job may have had its effect: {ended.error}"))
             return None
-        # The step may or may not have had its side effect, so run it again before undoing it.
-        # The same idempotency key ensures that the effect happens exactly once.
+        # The step may have had its side effect, but it saved no result, and undoing it requires one.
+        # Run the step again to get that result.
+        # Reuse the step's idempotency key, so that the side effect happens only once.
         key = idempotency_key(row, self._generations) if row.child_id is None else id_text(row.child_id)
         arguments = row.args or "{}"
-        if path := task.codec.unknown_argument(arguments):
-            await wait_for_newer_code(self._flow, f"the argument {path} of {row.label}")
-        call = Call(task, *task.codec.decode_args(arguments))
+        try:
+            call = Call(task, *task.codec.decode_args(arguments))
+        except PayloadError:
+            if unknown := unknown_in_arguments(task.codec, arguments):
+                await wait_for_newer_code(self._flow, f"{unknown} of {row.label}")
+            raise
         work = replace(self._flow.step_factory.work_for_call(call), idempotency_key=key)
         repeated = await self._step(work, "repeat", row.label)
         if repeated.state is StepState.FAILED and repeated.error_kind not in ("Reject", "Cancel"):
@@ -253,9 +271,9 @@ class Undo:
         return repeated.value
 
     async def _await_child(self, row: StepRow) -> StepRow:
-        """Wait for a step's child job to finish, and return a row with the job's final result.
+        """Wait for the child job that a flow step started, and return a step row with the job's final result.
 
-        The flow's own row for that step may be outdated, because a user may have retried the job after it failed.
+        The result in `row` may be outdated, because a user may have retried the child job after it failed.
         """
         if row.has_succeeded and ("await", row.label) not in self._flow.journal.rows:
             return row
@@ -269,5 +287,5 @@ class Undo:
     def _task(self, name: str | None) -> AnyTask:
         task = self._app.tasks.get(name or "")
         if task is None:
-            raise NotFound(f"this worker has no task named {name}")
+            raise NotFound(f"a step of the flow cannot be undone, because this worker has no task named {name}")
         return task

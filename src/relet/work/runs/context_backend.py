@@ -60,7 +60,7 @@ class RunHost(Protocol):
         ...
 
     def lease_left_us(self, session_id: bytes) -> int:
-        """Return for how many more microseconds the worker's lease with this session id is valid."""
+        """Return the microseconds until a worker's lease expires. `session_id` identifies the worker."""
         ...
 
     def set_awaited_jobs(self, key: ClaimKey, job_ids: tuple[bytes, ...]) -> None:
@@ -76,9 +76,9 @@ class RunHost(Protocol):
 
 
 class RunContextBackend(ABC):
-    """The base class of `Run`. It implements the calls that a task makes through its `Context`.
+    """The worker's implementation of the `Context` methods that a running task calls. `Run` inherits from this class.
 
-    Frequently read attributes have no class-level default, because a default makes looking them up five times slower.
+    Do not give frequently read attributes a class-level default. That makes reading them five times slower.
     """
 
     claim: Claim
@@ -104,7 +104,7 @@ class RunContextBackend(ABC):
     record_hook: Callable[[StepRow, bool], bool] | None = None
     """A test hook, called before and after each flow step is saved. It returns False to simulate a worker crash."""
     between_steps: ReplayedCode | None = None
-    """If the job is a flow, the object that keeps it from repeating its logs, progress and costs when it resumes."""
+    """Suppresses duplicate logs, progress and costs when a resumed flow runs its code again. None for other jobs."""
     on_progress: Callable[[], object] | None = None
     pace: Pace | None
     """For a continuous task, the object that counts the calls of its function and times the sleeps between them.
@@ -114,9 +114,7 @@ class RunContextBackend(ABC):
     handle: Any
     """The executor's handle on this run: an asyncio task, a thread or a child process."""
     awaiting: Any = None
-    """The asyncio task that awaits the result of a synchronous task function, if that function returned an
-    awaitable.
-    """
+    """If a non-async task function returned an awaitable, this is the `asyncio.Task` that awaits it."""
     effects: EffectsTransaction | None
     transaction: SharedConnection | None = None
     """The database connection of the task's open `ctx.transaction()`, or None.
@@ -153,7 +151,7 @@ class RunContextBackend(ABC):
         return Context(self.info, self)
 
     def set_context(self, context: Context | None) -> None:
-        """Replace the run's context, for example with a `Flow`. None restores a plain `Context`."""
+        """Set the object that the task receives as `ctx`. A flow uses a `Flow`, and None restores the default."""
         self._context = context
 
     @property
@@ -167,7 +165,7 @@ class RunContextBackend(ABC):
         self._new_context().log(message, level="warning")
 
     def reset_failures(self) -> None:
-        """Reset the job's failure and crash counters, because the job is a flow that has just saved a new step."""
+        """Reset a flow's failure and crash counters after it has made progress by saving a new step."""
         if self.on_progress is not None:
             self.on_progress()
         self.claim = replace(self.claim, counters=Counters(releases=self.claim.counters.releases))
@@ -201,7 +199,7 @@ class RunContextBackend(ABC):
         self.host.note(note)
 
     def forget_written(self, line: Line) -> None:
-        """Remove a log line or cost entry from this job's unsaved entries, because the store has handled its write."""
+        """Stop tracking a log line or cost entry as unsaved, now that the store has processed it."""
         if self._unwritten is not None:
             self._unwritten.pop(key_of(line), None)
 
@@ -219,9 +217,10 @@ class RunContextBackend(ABC):
             self.on_graceful_stop()
 
     def wake(self) -> None:
-        """Wake the job if it is blocked in one of Relet's own waits.
+        """Wake the job if it is waiting inside Relet's own code.
 
-        A continuous task sleeps between calls of its function, and a flow waits for its steps to be saved.
+        There are two such waits: a task with `continuous=True` sleeps between its iterations, and a flow waits for a
+        step to be saved.
         """
         if self.on_wake is not None:
             self.on_wake()
@@ -243,16 +242,16 @@ class RunContextBackend(ABC):
         """Call each callback registered with `lease.on_lost`, at most once."""
         callbacks, self._on_lost = self._on_lost or (), None
         for callback in callbacks:
-            # Errors of the task's own callback are ignored, because the run is ending anyway.
+            # Ignore errors in the user's `on_lost` callback, because the run is ending anyway.
             with suppress(Exception):
                 callback()
 
     def begin_effects(self) -> EffectsTransaction:
         if self.registered.spec.idle_us is not None:
             raise UsageError(
-                "ctx.transaction() is not available in a continuous routine (continuous=True). The transaction "
-                "commits when the job succeeds, but such a job calls its function in an endless loop. Enqueue a task "
-                "for these writes, or use your own connection."
+                "ctx.transaction() is not available in a continuous routine (continuous=True). The transaction would "
+                "commit only when the job finishes, and this job is meant to keep running. Enqueue a task for these "
+                "writes, or use your own connection."
             )
         self._entered_again = self.effects is not None
         if self.effects is None:
@@ -280,8 +279,8 @@ class RunContextBackend(ABC):
         if self._lost_with(error):
             self._outage_error = error
         self.roll_back()
-        # All `ctx.transaction()` blocks of a job share one transaction, so the rollback also undid the earlier blocks.
-        # Warn about that, because the task may catch the error and succeed although those writes are lost.
+        # The rollback also discarded the job's earlier `ctx.transaction()` blocks, because they share one transaction.
+        # Log a warning, or a task that catches the error would lose those writes unnoticed.
         if self._entered_again:
             self._entered_again = False
             self.context.log(_EARLIER_BLOCKS_ROLLED_BACK, level="warning")

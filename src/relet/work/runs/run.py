@@ -1,7 +1,7 @@
 """One attempt of one job: decode its arguments, call its function, and build the result to save.
 
 Whatever the task returns or raises is converted to an `Outcome`. This module calls the store in only two cases: to load
-the previous job's result in a chain, and for a `ctx.transaction()` that the task opened.
+the results of the job's parents, and for a `ctx.transaction()` that the task opened.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
+from relet.context.run_info import ParentResult
 from relet.errors import LeaseLost, OutcomeUnknown, PayloadError, Refused, Verdict
 from relet.job.breaker import queue_breaker, task_breaker
 from relet.job.chain_input import may_have_input, with_input
@@ -19,13 +20,15 @@ from relet.job.envelope import key_of
 from relet.job.error_matching import chain_contains, is_defect, is_final_flow_error, leaf_errors, verdict_in
 from relet.job.firing import KEPT_UP
 from relet.job.job import Claim, Counters, decode_options, options_of
-from relet.job.newer_code import leave_to_newer_code
+from relet.job.newer_code import leave_to_newer_code, unknown_in_arguments, unknown_in_result
 from relet.job.outcome import Ended, Outcome
 from relet.job.retry import Retry
 from relet.job.settlement import Policy, RunTiming, Settle, SettleAnswer, is_dead, settle, success
+from relet.job.state import State
 from relet.job.textsafe import clip, describe, stack_of, storable
 from relet.logs import get_logger
 from relet.runtime.clock import SECOND, Rng, ticks
+from relet.store.port.dependencies import ParentRow
 from relet.store.port.store import EffectsTransaction
 from relet.work.claiming.update_buffer import LineKey, group_updates
 from relet.work.connection import UNAVAILABLE_ERRORS
@@ -51,9 +54,10 @@ class Executor(Protocol):
         ...
 
     def give_up(self, run: Run) -> bool:
-        """Abandon or kill a job that ignored a stop request.
+        """Kill a job that ignored a stop request, or stop waiting for it.
 
-        Return True if its process was just killed. The executor then reports the job's end shortly.
+        Return True if the job's process was just killed. In that case, the executor will soon report that the job has
+        ended.
         """
         ...
 
@@ -65,12 +69,13 @@ class Run(RunContextBackend):
     begun: bool
     """True from the moment at which the task's function may be running."""
     began: int
-    """The value of `ticks()` when the function was started, or 0 if it has not started."""
+    """The monotonic time in nanoseconds at which the task's function started, or 0 if it has not started."""
     committed: tuple[LineKey, ...] = ()
-    """The log lines and cost entries that were committed in the task's own transaction."""
+    """Identifies the log lines and costs that were already saved when the task's `ctx.transaction()` committed."""
     is_concluding = False
     """True once the function has ended and the task's own transaction is being committed or rolled back."""
     _completed_args: str | None = None
+    _parent_rows: Sequence[ParentRow] | None = None
 
     def __init__(
         self, claim: Claim, known: RegisteredTask, session_id: bytes, host: RunHost, executor: Executor
@@ -137,7 +142,7 @@ class Run(RunContextBackend):
     def timeout_us(self) -> int | None:
         """The time limit of the task's function in microseconds, or None.
 
-        For a continuously repeated task it applies to each call.
+        If the function is called in a loop (`continuous=True`), the limit applies to each call.
         """
         return self.options.timeout_us if self.options.timeout_us is not None else self.registered.spec.timeout_us
 
@@ -160,11 +165,22 @@ class Run(RunContextBackend):
         return self._completed_args or self.claim.args
 
     def load_input(self) -> Outcome | None:
-        """If this job is part of a chain, load the previous job's result and add it to this job's arguments.
+        """Load the results of earlier jobs that this job needs, unless they are already loaded.
 
-        Nothing is loaded if the arguments are already complete. Return None on success. If the result cannot be loaded,
-        return the outcome with which this attempt ends.
+        Return None on success. If they cannot be loaded, return the outcome with which this attempt ends.
         """
+        try:
+            if self.registered.reads_parents and self._parent_rows is None:
+                self._parent_rows = self.task.app.stored_parents(self.claim.job_id)
+            return self._load_chain_input()
+        except UNAVAILABLE_ERRORS as error:
+            return Outcome(Ended.SNOOZE, error=describe(error), delay_us=SECOND, started=False)
+        # This worker cannot decrypt the previous result in the chain. Retry, because another worker may be able to.
+        except Refused as error:
+            return failure(error, retryable=True, spares=self._breaker_names)
+
+    def _load_chain_input(self) -> Outcome | None:
+        """If this job is part of a chain, add the previous job's result to this job's arguments."""
         if self._completed_args is not None or not may_have_input(self.claim.options):
             return None
         first = self.registered.codec.input_parameter
@@ -173,26 +189,35 @@ class Run(RunContextBackend):
             if shape is not None and first is not None and key_of(self.claim.args) is None:
                 results = self.task.app.stored_parent_results(self.claim.job_id)
                 self._completed_args = with_input(self.claim.args, first, shape, results)
-        except UNAVAILABLE_ERRORS as error:
-            return Outcome(Ended.SNOOZE, error=describe(error), delay_us=SECOND, started=False)
         except IndexError:
             missing = PayloadError("The previous result of this job's chain is no longer stored. Enqueue a new chain.")
             return failure(missing, retryable=False, spares=self._breaker_names)
-        # The previous job's result is encrypted, and this worker lacks the key. Another worker may have it.
-        except Refused as error:
-            return failure(error, retryable=True, spares=self._breaker_names)
+        return None
+
+    def parents(self) -> list[ParentResult]:
+        rows = self._parent_rows
+        return super().parents() if rows is None else [self.task.app.parent_result(row) for row in rows]
+
+    def _check_parent_results(self) -> Outcome | None:
+        """Requeue the job for a newer worker if a parent's result has a field or value that this code does not know."""
+        for row in self._parent_rows or ():
+            task = self.task.app.tasks.get(row.task or "")
+            if task is None or row.state != State.SUCCEEDED:
+                continue
+            if unknown := unknown_in_result(task.codec, row.result or "null", f"the result of {row.task}"):
+                return leave_to_newer_code(self.claim, unknown, started=False)
         return None
 
     def decode(self) -> Outcome | None:
         """Decode the job's arguments into `args` and `kwargs`. Return None on success.
 
-        An unknown argument or field may come from newer code. In that case, return an outcome that requeues the job for
-        a newer worker. If the arguments are invalid in any other way, return a failure.
+        An unknown argument, field or enum value may come from newer code. In that case, return an outcome that requeues
+        the job for a newer worker. If the arguments are invalid in any other way, return a failure.
         """
         known = self.registered
         args = self.claim.args
-        if self.claim.options is not None:
-            if (outcome := self.load_input()) is not None:
+        if self.claim.options is not None or known.reads_parents:
+            if (outcome := self.load_input() or self._check_parent_results()) is not None:
                 return outcome
             args = self.stored_args
         if known.allows_no_args and args == "{}":
@@ -209,8 +234,8 @@ class Run(RunContextBackend):
         return None
 
     def _wait_for_newer_code(self) -> Outcome | None:
-        path = self.registered.codec.unknown_argument(self.stored_args)
-        return leave_to_newer_code(self.claim.counters, f"the argument {path}", started=False) if path else None
+        unknown = unknown_in_arguments(self.registered.codec, self.stored_args)
+        return leave_to_newer_code(self.claim, unknown, started=False) if unknown else None
 
     def returned(self, value: Any) -> Outcome:
         """Return the outcome of a run whose function returned `value`."""
@@ -245,20 +270,20 @@ class Run(RunContextBackend):
         if self.registered.spec.flow and is_final_flow_error(error):
             return flow_failure(error)
         spares = self.task.spares(self.claim.queue, error)
-        # The two retry policies differ if a flow step overrides its task's policy with `retry=`.
+        # Check two retry policies: the task's own, and the one that `flow.step(retry=…)` may have set for this run.
         retries = (self.registered.spec.retry, self._policy().retry)
         retryable = all(is_retryable(retry, error) for retry in retries)
-        # An unexpected error in a flow's own code counts as a bug. A bug does not roll back the flow or its parent
-        # flow.
+        # Mark any unexpected error in a flow's own code as a bug (`defect`).
+        # After a bug, Relet does not undo the finished steps of the flow or of its parent flows.
         defect = bool(self.registered.spec.flow) or all(is_defect(error, retry.give_up_on) for retry in retries)
         return failure(error, retryable=retryable, spares=spares, defect=defect)
 
     @property
     def _breaker_names(self) -> tuple[str, ...]:
-        """The names of the circuit breakers of the job's task and queue.
+        """The names of the circuit breakers of this job's task and queue.
 
-        They are used to exempt a failure from both breakers. Undecodable arguments are an example, because the service
-        that a breaker protects is not at fault.
+        This is used for a failure that neither breaker should count. For example, invalid job arguments do not show
+        that a service is down.
         """
         return task_breaker(self.claim.task), queue_breaker(self.claim.queue)
 
@@ -285,7 +310,7 @@ class Run(RunContextBackend):
         )
 
     def record_pass(self, pace: Pace) -> None:
-        """Count a successful call of a continuously repeated task, and reset the job's attempt and crash counters."""
+        """Count a successful iteration of a task that runs in a loop, and reset the job's attempt and crash counters."""
         pace.completed += 1
         if any(self.claim.counters):
             self.claim = replace(self.claim, counters=Counters(releases=self.claim.counters.releases))
@@ -297,7 +322,7 @@ class Run(RunContextBackend):
         return Outcome(stop.ended, error=storable(clip(stop.reason, REASON_CHARS)))
 
     def settle(self, outcome: Outcome, rng: Rng) -> Settle:
-        """Apply the retry policy to this outcome, and return the write request (`Settle`) with the job's next state."""
+        """Decide the job's next state from this run's outcome and the retry policy. Return the change to save."""
         if outcome.ended is _SUCCESS:
             return success(self.claim, outcome.result, self.ran)
         policy = self.registered.policy if self.claim.options is None else self._policy()
@@ -328,20 +353,20 @@ class Run(RunContextBackend):
         return is_dead(self.claim, self.raised(error), self._policy())
 
     def conclude(self, outcome: Outcome, rng: Rng) -> tuple[Outcome, SettleAnswer | None]:
-        """End the task's `ctx.transaction()`, if it opened one: commit it if the job succeeded, and otherwise roll it
-        back.
+        """Commit the task's `ctx.transaction()` if the job succeeded, or else roll it back.
 
         The commit also marks the job as succeeded. Return the job's final outcome and the store's reply to the commit.
-        If the reply is None, the caller still has to save the outcome.
+        The reply is None if no commit was confirmed, for example because the task opened no transaction. The caller
+        must then save the outcome.
 
-        If the store's reply is lost, it is unknown whether the commit succeeded, and the returned outcome requeues the
-        job. That is safe: the store refuses to requeue a job that has already succeeded.
+        If the connection fails during the commit, the commit may or may not have succeeded. The returned outcome then
+        requeues the job. That is safe, because the store refuses to requeue a job that has already succeeded.
         """
         effects = self.detach_effects()
         if effects is None:
             return outcome, None
-        # A stop request rolls back the task's writes even if its function has already returned.
-        # A run whose writes were rolled back must not count as a success.
+        # If the job was asked to stop, its database writes are rolled back, even if the task has returned normally.
+        # Without those writes, the run must not count as a success.
         if self.stop is not None:
             outcome = self._stop_outcome(self.stop)
         try:
@@ -372,21 +397,28 @@ class Run(RunContextBackend):
 
 
 class RunTimer(NamedTuple):
-    """A timer for a run: its timeout, its deadline, or the end of its grace period after a stop request."""
+    """A timer that fires at a running job's timeout or deadline, or when its time to obey a stop request is over."""
 
     at: int
     run: Run
     ended: Ended | None
-    """How the attempt is recorded when this timer fires, for example as a timeout.
+    """How the job's attempt ends if this timer fires, for example as a timeout.
 
-    None if the timer marks the end of the grace period after a stop request. The job is then abandoned.
+    None if the timer measures the grace period of a job that was already asked to stop. When such a timer fires, the
+    worker stops waiting for the job.
     """
     after: int = 0
-    """For the timeout of one call of a continuous task, the number of calls that finished before that call."""
+    """For a task that runs in an endless loop, the index of the iteration that this timer limits, starting at 0.
+
+    The timer is ignored once that iteration has finished.
+    """
 
     @property
     def is_obsolete(self) -> bool:
-        """True if this timer is the timeout of one call of a continuous task, and that call has already finished."""
+        """True if this timeout no longer applies, because the call that it was set for has finished.
+
+        This happens only with `continuous=True`. Such a task is called in a loop, and each call has its own timeout.
+        """
         pace = self.run.pace
         return pace is not None and self.ended is not None and pace.completed > self.after
 
@@ -395,10 +427,10 @@ class NullExecutor:
     """The executor of a run that is never handed to a real executor. All its methods do nothing."""
 
     def start(self, runs: Sequence[Run]) -> None:
-        """Do nothing, because this executor runs no functions."""
+        """Do nothing, because this executor is only a placeholder."""
 
     def interrupt(self, run: Run) -> None:
-        """Do nothing, because there is no function to interrupt."""
+        """Do nothing, because this placeholder executor never starts a job."""
 
     def give_up(self, run: Run) -> bool:  # noqa: ARG002  required by the Executor protocol
         """Return False, because there is no process to kill."""

@@ -29,7 +29,10 @@ class FrameDecoder:
         while len(self._bytes) >= 4:
             size = int.from_bytes(self._bytes[:4], "big")
             if size > MAX_FRAME_BYTES:
-                raise ValueError(f"Invalid frame: its length prefix of {size} bytes exceeds the maximum.")
+                raise ValueError(
+                    f"A message from another process cannot be read: its frame header gives a length of {size} bytes, "
+                    f"which exceeds the maximum of {MAX_FRAME_BYTES}."
+                )
             if len(self._bytes) < 4 + size:
                 return
             body = bytes(self._bytes[4 : 4 + size])

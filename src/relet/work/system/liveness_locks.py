@@ -61,7 +61,7 @@ class LivenessLocks:
         if not locks.AVAILABLE:
             return
         fd = locks.open_lock_file(self._file(session_id), create=True)
-        while not locks.try_lock(fd):  # Another worker is checking the new file, which takes only a moment.
+        while not locks.try_lock(fd):  # Another worker may briefly hold the lock to test if this one is alive.
             pause(MS)
         os.write(fd, f"{os.getpid()}\n".encode())
         self._held[session_id] = fd
@@ -81,8 +81,9 @@ class LivenessLocks:
             self.release(session_id)
 
     def free(self) -> list[bytes]:
-        """Return the session ids of the workers whose lock file exists but is not locked. This does not query the
-        store.
+        """Return the ids of the workers that appear to have died: their lock file exists but is not locked.
+
+        This does not query the store.
         """
         if not self.directory_id:
             return []
@@ -98,7 +99,7 @@ class LivenessLocks:
         return same_directory and row.ended_at is None and row.id not in self._held
 
     def _is_free(self, session_id: bytes) -> bool:
-        """Return whether the session's file exists and is not locked."""
+        """Return whether this worker's lock file exists but is unlocked, which means that the worker has died."""
         try:
             fd = locks.open_lock_file(self._file(session_id))
         except OSError:
@@ -133,8 +134,9 @@ def _ensure_directory(path: Path) -> Path:
         ) from None
     if not stat.S_ISDIR(info.st_mode) or not locks.has_trusted_owner(info):
         raise SettingsError(
-            f"lock_dir: {path} is not a directory of this user.\n"
-            "Workers detect each other's death by lock files there, so its owner could make live workers look dead.\n"
+            f"lock_dir: {path} is not a directory that the current user owns.\n"
+            "Workers keep lock files there to show that they are alive, and another owner could tamper with those "
+            "files.\n"
             "Choose another directory, for example: RELET_LOCK_DIR=/run/relet"
         )
     return path

@@ -23,7 +23,7 @@ Starting a worker is refused during that time, because every child process would
 
 
 def refuse_while_importing() -> None:
-    """Raise UsageError if this is a child process that is importing its task's module."""
+    """Raise UsageError if a task's module tries to start a worker while a child process is importing that module."""
     if IMPORTING.get():
         raise UsageError(
             "A worker was started while a child process imported this module to run one of its tasks. Nothing was started. "
@@ -68,8 +68,8 @@ def check_tasks(tasks: Iterable[AnyTask]) -> None:
     for task in tasks:
         if task.spec.executor != "process":
             continue
-        if message := refusal("executor='process'", "give the task executor='thread' there"):
-            raise DefinitionError(f"Task {task.name!r} cannot run on this platform: {message}")
+        if reason_and_advice := refusal("executor='process'", "give the task executor='thread' there"):
+            raise DefinitionError(f"Task {task.name!r} cannot run on this platform: {reason_and_advice}")
         if import_location(task) is None:
             raise DefinitionError(
                 f"task {task.name!r}: a child process cannot import its function, because it is defined inside "
@@ -108,7 +108,7 @@ def _task_in(value: Any, name: str) -> AnyTask | None:
     """
     if getattr(value, "name", None) == name and hasattr(value, "codec") and hasattr(value, "fn"):
         return cast("AnyTask", value)
-    # A flow's rollback task cannot be imported directly, so look it up in the flow's app.
+    # Search the app's tasks too. Relet generates the task that undoes a flow, so that task cannot be imported.
     is_task = issubclass(type(value), Task)
     tasks = getattr(value.app if is_task else value, "tasks", None)
     return cast("Mapping[str, AnyTask]", tasks).get(name) if isinstance(tasks, Mapping) else None
@@ -121,7 +121,7 @@ def _rerun_main(main: MainModule) -> ModuleType:
     loaded = sys.modules.get("__mp_main__")
     if loaded is not None:
         return loaded
-    # In a child process, `__main__` is still the launcher script `guard.py`.
+    # In a child process that runs jobs, `__main__` is Relet's launcher script and not the user's program.
     # Point `__main__` at the worker's main module, because task names are derived from it.
     current_main = sys.modules["__main__"]
     current_main.__spec__ = find_spec(main.module) if main.module else None

@@ -13,6 +13,7 @@ from relet.app import App
 from relet.errors import ReletError
 from relet.job.breaker import Breaker
 from relet.job.envelope import key_of
+from relet.job.ids import id_text
 from relet.job.limits import QueueRule
 from relet.job.moment import time_text
 from relet.job.outcome import Cancel, RetryLater, Snooze
@@ -126,9 +127,9 @@ class Deliveries:
             raise Cancel("the webhook message has been deleted from the database, so it cannot be sent")
         hook = store.insights.webhook(row.webhook) if row.webhook else None
         if row.webhook and hook is None:
-            raise Cancel(f"webhook {row.webhook} was deleted")
+            raise Cancel(f"the message was not sent, because webhook {row.webhook} was deleted")
         if hook is not None and not hook.active:
-            raise Cancel(f"webhook {row.webhook} is disabled")
+            raise Cancel(f"the message was not sent, because webhook {row.webhook} is disabled")
         now = store.now()
         body_format: Format = "standard" if hook is None else hook.definition.format
         _snooze_if_encrypted(row.body)
@@ -191,7 +192,7 @@ def _payload(store: Store, row: DeliveryRow) -> dict[str, Any]:
     job = store.insights.job(row.job_id)
     if job is not None:
         _snooze_if_encrypted(job.args, job.result, job.error)
-    fields: dict[str, Any] = {"id": row.job_id.hex()} if job is None else to_output(JobInfo.of(job))
+    fields: dict[str, Any] = {"id": id_text(row.job_id)} if job is None else to_output(JobInfo.of(job))
     return fields | {"claim": row.epoch} | _details(row.details)
 
 

@@ -73,9 +73,18 @@ select c.name, c.closed_by, c.close_reason from closed c;
 
 -- name: enqueue_single
 -- Enqueue one job with a unique key or keyed limits, or in the caller's transaction. See `jobs/single_enqueue.py`.
+-- A unique job in a transaction with an old snapshot is not written, and no row is returned. See `unique_known`.
 select outcome, holder, holder_options, notifications
 from relet.enqueue_single(:id, :task, :queue, :priority, :args, :options, :needs, :trace, :flags, :run_at, :delay_us,
-                          :key, cast(:limits as jsonb), :head_start_us, :admit = 1, :hold = 1);
+                          :key, cast(:limits as jsonb), :head_start_us, :admit = 1, :hold = 1)
+where :key is null or current_setting('transaction_isolation') = 'read committed';
+
+-- name: unique_known
+-- If the job exists, return whether this transaction reads from an old snapshot, and the job's due time. An old snapshot
+-- hides the next runs that were committed after it was taken.
+select current_setting('transaction_isolation') <> 'read committed',
+       (select s.run_at from relet.scheduled s where s.job_id = j.id)
+from relet.job j where j.id = :id;
 
 -- name: enqueue_single_exists
 select exists (
@@ -89,10 +98,10 @@ select j.id from unnest(:new_ids) as e(id) cross join lateral (select j.id from 
 -- name: bulk_take
 -- Take each unique key for its job if it is free, and return each key's holder. A key with a queued next run returns no
 -- row. Updating a conflicting row locks it until the commit, so that its holder cannot end meanwhile. The keys are
--- sorted, so that two calls cannot deadlock.
+-- sorted, so that two calls cannot deadlock. A transaction with an old snapshot takes no key here. See `unique_known`.
 insert into relet.unique_key (scope, key, job_id)
 select e.scope, e.key, e.job_id from unnest(:scope_texts, :key_texts, :new_ids) as e(scope, key, job_id)
-where not exists (
+where current_setting('transaction_isolation') = 'read committed' and not exists (
     select 1 from relet.unique_key n where n.scope = e.scope and n.key > e.key and n.key < e.key || ' ')
 on conflict (scope, key) do update set key = excluded.key
 returning scope, key, job_id;

@@ -29,7 +29,7 @@ gone as (
         select n.ctid from relet.waiting n
         where n.ctid = any(array(
                 select (select f.ctid from relet.waiting f where f.order_key = l.key order by f.order_place limit 1) from line l))
-          and n.edges = 1 and n.run_at is null and n.flags & 68 = 0
+          and n.edges = 1 and n.run_at is null and n.flags & 69 = 0
           and n.queue <> all(array(select q.name from relet.queue q where q.fair = 1))
         for update skip locked))
     returning w.*),
@@ -47,7 +47,7 @@ select l.key from line l where l.key not in (select g.order_key from gone g);
 -- is not overtaken. It is not waited for either, because that transaction may need an order key that this one holds.
 -- `order_close` handles such keys.
 with head as materialized (
-    select k.key, w.job_id, w.edges = 1 and w.run_at is null and w.flags & 68 = 0
+    select k.key, w.job_id, w.edges = 1 and w.run_at is null and w.flags & 69 = 0
            and w.queue <> all(array(select q.name from relet.queue q where q.fair = 1)) as plain
     from json_array_elements_text(:keys::json) k(key)
     left join lateral (

@@ -31,13 +31,13 @@ select l.key from (values (:job_id)) e cross join relet.order_line l where l.job
 
 -- name: order_advance
 -- Make the first waiting job the head of each order key, or set null if there is none. Return the key, the head,
--- whether nothing else can block the head (parents, due time, limits, fair share), and whether it was made ready, which
--- is never the case on SQLite.
+-- whether nothing else can block the head (parents, due time, unique key, limits, fair share), and whether it was made
+-- ready, which is never the case on SQLite.
 update relet.order_line
 set job_id = (select w.job_id from relet.waiting w where w.order_key = relet.order_line.key order by w.order_place limit 1)
 where key in (select value from json_each(:keys))
 returning key, job_id, (
-    select w.edges = 1 and w.run_at is null and w.flags & 68 = 0
+    select w.edges = 1 and w.run_at is null and w.flags & 69 = 0
            and w.queue not in (select q.name from relet.queue q where q.fair = 1)
     from relet.waiting w where w.job_id = relet.order_line.job_id), false;
 

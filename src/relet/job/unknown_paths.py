@@ -1,0 +1,51 @@
+"""Locate the fields and enum values in stored JSON that this version of a task does not know."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+import msgspec
+
+from relet.job import trailer
+from relet.job.shapes import Shape, find_unknown_choice, find_unknown_field, members_of, path_text
+from relet.job.textsafe import one_line
+
+EXTRA_KEYS = "extra_keys"
+"""A marker on a stored result, set if the task's dictionary or JSON had more keys than its return type declares.
+
+When Relet later decodes a result and finds an unknown key, it normally assumes that a newer version of the task wrote
+it. With this marker, Relet just ignores the key.
+"""
+_DECODE_ERRORS = (msgspec.DecodeError, ValueError, RecursionError)
+
+
+def unknown_path(shape: Shape, text: str, classes: Collection[str] | None = None) -> str:
+    """Return the path of the first field in the JSON that the type hint does not declare, or ""."""
+    try:
+        value = msgspec.json.decode(text)
+        if text.endswith(trailer.END):
+            value = _without_marked_results(value, trailer.read(text))
+        path = find_unknown_field(shape, value, classes)
+    except _DECODE_ERRORS:
+        return ""  # The invalid JSON is reported later, when it is decoded.
+    return "" if path is None else one_line(path_text(path)) or '""'
+
+
+def _without_marked_results(value: Any, details: trailer.Details) -> Any:
+    """Replace each result that has the marker `EXTRA_KEYS` with None. In a chain, results are part of the arguments."""
+    if EXTRA_KEYS in details:
+        return None
+    if details and type(value) in (dict, list):
+        for place, member in members_of(value):
+            value[place] = _without_marked_results(member, details.get(f".{place}", {}))
+    return value
+
+
+def unknown_choice_path(shape: Shape, text: str, classes: Collection[str] | None = None) -> str | None:
+    """Return the path of the first value in the JSON that its enum or `Literal` does not list, or None."""
+    try:
+        path = find_unknown_choice(shape, msgspec.json.decode(text), classes)
+    except _DECODE_ERRORS:
+        return None
+    return None if path is None else one_line(path_text(path))

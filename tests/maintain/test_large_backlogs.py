@@ -1,0 +1,111 @@
+"""A maintenance task with more than one batch of work continues soon, instead of after its usual interval."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from relet import App, Flow
+from relet.clock import DAY, HOUR, MINUTE, Ids
+from relet.maintain import admin, flows, schedules, tasks
+from relet.maintain.tasks import MaintenanceTask
+from relet.testing import Harness
+from tests.maintain.rig import Rig
+from tests.operations.shop import charges, make_shop, states
+from tests.work.flows.conftest import BedHarness
+
+pytestmark = pytest.mark.usefixtures("t")
+
+
+@pytest.fixture(autouse=True)
+def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (admin, flows, schedules, tasks):
+        monkeypatch.setattr(module, "BATCH", 2)
+    monkeypatch.setattr(tasks, "MAX_BATCHES", 2)
+
+
+@pytest.fixture
+def app() -> App:
+    return make_shop("sqlite:///:memory:")
+
+
+@pytest.fixture
+def t(app: App, rig: Rig) -> Iterator[Harness]:
+    with BedHarness(app, rig.bed) as harness:
+        yield harness
+
+
+def catch_up(rig: Rig, task: MaintenanceTask) -> None:
+    """Run the task until it returns to its usual interval."""
+    assert any(task.run(rig.store) is None for _ in range(20)), f"{task.name} never finishes"
+
+
+def test_all_expired_jobs_are_pruned(app: App, t: Harness, rig: Rig):
+    charges(app, "old", 7)
+    t.run_until_idle()
+    t.advance("2h")
+    charges(app, "recent")
+    t.run_until_idle()
+    catch_up(rig, tasks.Prune(HOUR, HOUR))
+    assert (states(app, "old"), states(app, "recent")) == ([], ["succeeded"])
+
+
+def test_all_expired_audit_entries_are_pruned(app: App, t: Harness, rig: Rig):
+    for name in "abcde":
+        app.queues[name].pause()
+    t.advance("2d")
+    app.queues["a"].resume()
+    assert len(app.audit()) == 6
+    catch_up(rig, tasks.PruneAccessRecords(DAY))
+    assert [entry.act for entry in app.audit()] == ["queues.resume"]
+
+
+def test_all_jobs_of_a_customer_become_ready_when_the_pause_expires(app: App, t: Harness, rig: Rig):
+    charges(app, "acme", 5)
+    charges(app, "globex")
+    app.customers.hold("acme", until="1h")
+    app.customers.hold("globex")
+    t.clock.advance(2 * HOUR)
+    catch_up(rig, admin.WakeHeldJobs())
+    rig.store.promote(100)
+    assert (states(app, "acme"), states(app, "globex")) == (["ready"] * 5, ["scheduled"])
+
+
+def test_all_due_schedules_fire_once(app: App, t: Harness, rig: Rig):
+    for n in range(5):
+        app.schedules.upsert_by_name(f"report-{n}", "charge", {"customer": "acme", "n": n}, every="1h")
+    t.clock.advance(HOUR)
+    schedules.FireSchedules(Ids(t.clock), rig.work, rig.emit).run(rig.store)
+    assert sorted(job.args["n"] for job in app.jobs.list()) == [0, 1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("keep_us", [MINUTE, DAY])
+def test_dead_jobs_that_are_not_flows_do_not_block_event_cleanup(app: App, t: Harness, rig: Rig, keep_us: int):
+    charges(app, "acme", 5, "declined")
+    t.run_until_idle()
+    sweep = flows.SweepFlows(keep_us, ["charge"])
+    for period in range(2):
+        for n in range(5):
+            app.emit(f"old:{period}:{n}")
+        t.clock.advance(10 * keep_us)
+        app.emit(f"recent:{period}")
+        catch_up(rig, sweep)
+        assert rig.count("event") == 1
+
+
+def test_cleanup_keeps_old_events_that_a_failed_flow_may_still_need(app: App, t: Harness, rig: Rig):
+    bugs = ["typo"]
+
+    @app.task(name="order", retry=1)
+    def order(flow: Flow) -> None:
+        assert not bugs
+        flow.wait_for("approved")
+
+    job = order.enqueue()
+    t.run_until_idle()
+    app.emit("approved")
+    t.advance("10d")
+    catch_up(rig, flows.SweepFlows(DAY, ["charge"]))
+    bugs.clear()
+    app.dead.retry(job.id)
+    t.run_until_idle()
+    assert job.info().state == "succeeded"

@@ -1,0 +1,118 @@
+"""Following the cursor of a list yields every matching item once, in order."""
+
+from typing import Any
+
+import pytest
+
+from relet import App, Flow
+from relet.job.moment import from_at
+from relet.operations import batches, flows, jobs, lines, webhooks
+from relet.operations.operation import AnyOperation
+from relet.operations.python import run_operation
+from relet.testing import Harness
+from tests.operations.shop import charges, make_shop
+
+pytestmark = pytest.mark.usefixtures("t")
+
+
+@pytest.fixture
+def app() -> App:
+    return make_shop("sqlite:///:memory:")
+
+
+def read_pages(app: App, operation: AnyOperation, cursor: str = "before", **params: Any) -> list[Any]:
+    pages = [run_operation(app, operation, **params)]
+    while pages[-1].next is not None:
+        assert len(pages) < 20, "The cursor does not advance."
+        pages.append(run_operation(app, operation, **params, **{cursor: pages[-1].next}))
+    return pages
+
+
+def numbers(pages: list[Any]) -> list[int]:
+    return [job.args["n"] for page in pages for job in page.jobs]
+
+
+@pytest.mark.parametrize("out_of_time", [False, True])
+@pytest.mark.parametrize("pending", [None, True])
+def test_paging_returns_each_matching_job_once_even_if_the_search_times_out(
+    app: App, monkeypatch: pytest.MonkeyPatch, pending: bool | None, out_of_time: bool
+):
+    """With `pending`, each state is scanned on its own. The scheduled jobs are older than most ready jobs."""
+    if out_of_time:
+        monkeypatch.setattr(jobs, "SCAN_TIME_LIMIT_US", -1)
+    wanted = [11, 6, 5, 2, 1]
+    for n in range(12):
+        customer = "acme" if n in wanted else "other"
+        app.enqueue_by_name("charge", {"customer": customer, "n": n}, delay="1h" if n in (1, 5) else None)
+    pages = read_pages(app, jobs.ls, text="acme", pending=pending, limit=2)
+    assert numbers(pages) == wanted
+    assert len(pages[0].jobs) == (1 if out_of_time else 2)
+
+
+def test_job_listing_that_times_out_reports_how_far_back_it_searched(
+    app: App, t: Harness, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(jobs, "SCAN_TIME_LIMIT_US", -1)
+    monkeypatch.setattr(jobs, "SCAN_WINDOW", 2)
+    charges(app, "acme")
+    t.advance("1h")
+    charges(app, "other", 4)
+    pages = read_pages(app, jobs.ls, customer="acme")
+    assert (pages[0].jobs, pages[0].back_to, pages[-1].back_to) == ([], from_at(t.clock.now()), None)
+    assert numbers(pages) == [0]
+
+
+def test_search_results_beyond_the_maximum_are_returned_on_the_next_page(app: App, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(jobs, "SEARCH_WINDOW", 2)
+    monkeypatch.setattr(jobs, "MAX_SEARCH_RESULTS", 4)
+    charges(app, "acme", 5)
+    charges(app, "other", 2)
+    assert [numbers([page]) for page in read_pages(app, jobs.search, text="acme")] == [[4, 3, 2, 1], [0]]
+
+
+def test_search_with_a_since_filter_stops_scanning_when_it_reaches_older_jobs(
+    app: App, t: Harness, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(jobs, "SEARCH_WINDOW", 2)
+    charges(app, "acme", 4)
+    t.advance("2h")
+    charges(app, "acme", 3)
+    page = run_operation(app, jobs.search, text="acme", since="1h")
+    assert (numbers([page]), page.looked_at) == ([2, 1, 0], 4)
+
+
+def test_batches_are_paged_newest_first_and_their_jobs_oldest_first(app: App):
+    for label in "abc":
+        with app.batch(label) as batch:
+            batch.add_many(app.tasks["charge"].call(label, n) for n in range(3))
+    listed = [batch for page in read_pages(app, batches.ls, limit=2) for batch in page.batches]
+    assert [batch.label for batch in listed] == ["c", "b", "a"]
+    pages = read_pages(app, batches.members, "after", id=listed[1].id, limit=2)
+    assert [job for page in pages for job in page.jobs] == [job.id for job in app.jobs.list(customer="b")][::-1]
+
+
+def test_flows_are_paged_newest_first(app: App, t: Harness):
+    @app.task(name="order")
+    def order(flow: Flow) -> None:
+        flow.wait_for("approved")
+
+    started = [order.enqueue().id for _ in range(3)]
+    t.run_until_idle()
+    assert [flow.id for page in read_pages(app, flows.ls, limit=2) for flow in page.flows] == started[::-1]
+
+
+def test_order_keys_are_paged_alphabetically(app: App):
+    for key in "cabca":
+        app.enqueue_by_name("charge", {"customer": "acme"}, order=key)
+    pages = read_pages(app, lines.ls, "after", limit=2)
+    assert [[line.key for line in page.lines] for page in pages] == [["a", "b"], ["c"]]
+
+
+def test_webhook_deliveries_are_paged_newest_first(app: App):
+    app.webhooks.add("https://hooks.invalid/in", ["job.dead"], name="crm")
+    queued = list(app.ids.jobs(3))
+    with app.shared.use() as store:
+        for delivery_id in queued:
+            store.send_webhook("crm", "job.dead", delivery_id)
+    pages = read_pages(app, webhooks.deliveries, limit=2)
+    assert [delivery.id.bytes for page in pages for delivery in page.deliveries] == queued[::-1]

@@ -1,0 +1,15 @@
+"""An alert with a very long text still fits the limits of the service that receives it."""
+
+from relet.job.alerts import Alert
+from relet.outbound.alert_messages import Source, chat_message
+
+DISCORD_LIMIT = 2_000
+
+
+def test_long_chat_alert_is_truncated_but_keeps_its_link():
+    alert = Alert("dead_letters", "warning", "&" * 5_000, "<" * 5_000, "/dead", since_at=0)
+    source = Source("store", "https://jobs.invalid")
+    message, included = chat_message([alert, alert], source)
+    assert included == 1
+    assert len(message["text"]) <= DISCORD_LIMIT
+    assert source.link(alert) in message["text"]

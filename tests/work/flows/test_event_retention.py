@@ -1,0 +1,95 @@
+"""An old event is kept exactly as long as a flow might still receive it."""
+
+import pytest
+
+from relet import App, Flow, Reject
+from relet.clock import DAY
+from relet.testing import Harness
+from tests.store.beds import Bed
+from tests.store.helpers import Worker, put_new
+from tests.work.flows.shop import Shop
+
+
+def events_after_pruning(t: Harness, bed: Bed) -> list[str]:
+    t.advance("2d")
+    bed.open().prune_events(DAY, 100)
+    return [name for (name,) in bed.rows("select name from relet.event order by number")]
+
+
+def test_cleanup_keeps_an_event_while_a_flow_may_still_read_it(app: App, t: Harness, bed: Bed):
+    @app.task
+    def reads_one(flow: Flow, number: int) -> None:
+        if number == 1:
+            next(iter(flow.each("message", str)))
+        if number < 3:
+            flow.again(number + 1)
+        flow.sleep("30d")
+
+    reads_one.enqueue(1).cancel()
+    job = reads_one.enqueue(1)
+    for name in ("message", "message", "unrelated"):
+        app.emit(name, "hello")
+    t.run_until_idle()
+
+    assert events_after_pruning(t, bed) == ["message"]
+    job.cancel()
+    assert events_after_pruning(t, bed) == []
+
+
+@pytest.mark.parametrize(("error", "kept"), [(Reject(), []), (NameError(), ["paid"])], ids=["undone", "not undone"])
+def test_events_are_kept_for_a_failed_flow_only_until_it_is_being_undone(
+    app: App, t: Harness, bed: Bed, error: Exception, kept: list[str]
+):
+    shop = Shop(app)
+
+    @app.task(name="pays", retry=1)
+    def pays(flow: Flow) -> None:
+        flow.step(shop.charge.call(1), undo=app.tasks["refund"])
+        raise error
+
+    pays.enqueue()
+    t.run_at_most({app.tasks["pays.undo"]: 0})
+    app.emit("paid")
+    assert events_after_pruning(t, bed) == kept
+
+
+def test_event_cleanup_keeps_events_for_flows_enqueued_by_older_relet_versions(app: App, t: Harness, bed: Bed):
+    app.emit("before")
+    t.advance("1s")
+    Shop(app).order.enqueue()
+    bed.rows("update relet.job set event_mark = null")
+    t.advance("1s")
+    app.emit("after")
+    assert events_after_pruning(t, bed) == ["after"]
+
+
+@pytest.mark.parametrize("task", ["unknown", "was_a_flow"])
+def test_pruning_keeps_only_the_events_that_a_failed_flow_might_need(app: App, t: Harness, bed: Bed, task: str):
+    @app.task(name="was_a_flow")
+    def was_a_flow(flow: Flow) -> None:
+        flow.step(list, name="begin")
+        raise Reject
+
+    store = bed.open()
+    worker = Worker(store, tasks=("plain", "unknown"))
+    for number, name in enumerate(("plain", "plain", task, "plain")):
+        put_new(store, name)
+        t.run_until_idle() if name == "was_a_flow" else worker.bury(worker.take())
+        app.emit(f"after job {number}")
+    cursor: bytes | None = bytes(16)
+    for _ in range(5):
+        cursor = cursor and store.mark_plain_dead({"plain", "was_a_flow"}, cursor, 1)
+
+    assert cursor is None
+    assert events_after_pruning(t, bed) == ["after job 2", "after job 3"]
+
+
+def test_pruning_events_obeys_the_given_limit_and_cutoff(app: App, t: Harness, bed: Bed):
+    store = bed.open()
+    for _ in range(3):
+        app.emit("before")
+    t.advance("1s")
+    horizon = store.event_horizon()
+    app.emit("after")
+    t.advance("2d")
+    assert [store.prune_events(DAY, 2, horizon) for _ in range(3)] == [2, 1, 0]
