@@ -4,6 +4,7 @@ site_description: Background jobs and durable workflows for Python, on SQLite or
 site_dir: build/site
 strict: true
 hooks: [docs/generators/site.py]
+extra_css: [site.css]
 watch: [README.md, CHANGELOG.md]
 exclude_docs: |
   *.py

@@ -131,9 +131,9 @@ def machine() -> str:
 
 def conditions() -> str:
     """Describe the date, the machine and the cost of an fsync, which dominates most single-job results."""
-    waits = f"an fsync takes {fsync_ms():.2f} ms"
-    load = f"load average before {os.getloadavg()[0]:.1f}"
-    return f"{time.strftime('%Y-%m-%d')}, {machine()}, Python {platform.python_version()}, full sync, {waits}, {load}"
+    waits = f"Every commit is flushed to disk, which takes {fsync_ms():.2f} ms"
+    load = f"load average of {os.getloadavg()[0]:.1f} at the start"
+    return f"{time.strftime('%Y-%m-%d')}, {machine()}, Python {platform.python_version()}, {load}. {waits}"
 
 
 def fsync_ms() -> float:

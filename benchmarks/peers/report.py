@@ -34,7 +34,7 @@ def conditions(server: PostgresServer | None, environment: Environment) -> dict[
     run_conditions = {
         "date": time.strftime("%Y-%m-%d"),
         "machine": machine(),
-        "load average before": ", ".join(f"{load:.1f}" for load in os.getloadavg()),
+        "initial load average": ", ".join(f"{load:.1f}" for load in os.getloadavg()),
         "Python": platform.python_version(),
     }
     if environment.node:
@@ -200,7 +200,7 @@ def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> Iterable[str]:
 
 def publish(bench: Bench, run_conditions: dict[str, str], skipped: dict[str, str]) -> None:
     """Write the results into docs/reference/figures.md, and their context into benchmarks/peers/README.md."""
-    shown = ("date", "machine", "load average before")
+    shown = ("date", "machine", "initial load average")
     head = f"Measured by `make bench-peers`: {', '.join(f'{name} {run_conditions[name]}' for name in shown)}."
     between_marks(FIGURES, "\n".join([head, "", *results_table(bench)]), "peers")
     between_marks(PAGE, "\n".join(context_lines(bench, run_conditions, skipped)).rstrip(), "peers")

@@ -99,6 +99,8 @@ INTERNAL = {
             "submit_batch",
             "asubmit_batch",
             "left_by_parents",
+            "stored_parents",
+            "parent_result",
             "stored_parent_results",
             "hash_key",
             "keep_at",
@@ -155,6 +157,9 @@ INTERNAL = {
 }
 """The members that the page omits. They have no underscore because other modules use them, but are not for users."""
 
+LISTED_FIRST = {"app": ("task", "routine", "enqueue_many", "enqueue_by_name", "job", "batch", "queue", "run")}
+"""The members that users look for most. The others follow in the order of the source."""
+
 OPTION_TITLES = {
     TaskOptions: "Options of a task",
     CallOptions: "Options of a call",
@@ -190,11 +195,12 @@ def api() -> str:
         - A `Priority` is `"low"`, `"normal"`, `"high"`, `"critical"` or an integer.
         - In a signature, `P` stands for a task's parameters, and `R` for its return type.
         - The *store* is the database that holds the jobs.
-        - An id is a `UUID` or its text.
-        - `by` is the name that the audit log records for a change. It defaults to the user who runs the process.
-        - A default of `...` leaves the current value unchanged.
+        - You can pass an id as a `UUID` or as a string.
+        - The parameter `by` says who made a change, for the audit log. It defaults to the user who runs the process.
+        - If a parameter's default is shown as `...`, leaving it out keeps the value that is currently set.
         - You may call any method from any thread.
-        - Getting a handle, such as `app.queues["mail"]`, does not read the database. A handle has a `name`.
+        - A lookup such as `app.queues["mail"]` does not read the database. It returns a *handle*: an object with a
+          `name`, whose methods act on that queue.
         - A job or name that does not exist raises `NotFound`, except that every queue name is valid. A wrong argument
           raises `UsageError`.
         """,
@@ -259,7 +265,8 @@ def _object_section(entry: PublicObject) -> str:
     inherited = _public_members(base.kind) if base else {}
     if base:
         parts.append(f"`{entry.name}` also has every method and attribute of `{base.name}`.")
-    for name, value in members.items():
+    first = {name: members[name] for name in LISTED_FIRST.get(entry.name, ())}
+    for name, value in (first | members).items():
         is_hidden = name in INTERNAL.get(entry.name, ()) or _is_async_version(name, members)
         if not is_hidden and value != inherited.get(name):
             parts += _member_section(entry.name, name, members)

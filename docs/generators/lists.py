@@ -39,8 +39,9 @@ def settings() -> str:
         4. The key `log_level` under `[tool.relet]` in `pyproject.toml`.
         5. The key `log_level` in `relet.toml`.
 
-        Relet looks for the two files in the current directory and its parents. Commands other than `relet worker`
-        take `--url` and `--app` as flags, and read the remaining settings from the environment and the files.
+        Relet looks for `pyproject.toml` and `relet.toml` in the current directory and its parents. Only `relet worker`
+        has a flag for every setting. Other commands have `--url` and `--app`, and read the remaining settings from
+        the environment and those files.
 
         Write a duration as `250ms`, `30s`, `5m`, `1h30m`, `2d` or a number of seconds. Write a size as `256K`, `1G`
         or a number of bytes.
@@ -141,7 +142,8 @@ _STATE_MEANINGS = {
     State.READY: "The job is due, and waits for a worker to take it.",
     State.RUNNING: "A worker has taken the job, and is running it.",
     State.SUCCEEDED: "The task's function has returned, and its result is saved.",
-    State.CANCELLED: "You or the task cancelled the job, or it expired before it started.",
+    State.CANCELLED: "You or the task cancelled the job, it expired before it started, or a job that it depends on failed "
+    "or was cancelled.",
     State.DEAD: "The job has failed permanently. It is kept as a dead letter, with its arguments, error and traceback.",
 }
 _OUTCOME_MEANINGS = {

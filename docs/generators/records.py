@@ -37,7 +37,8 @@ def records() -> str:
 
         In JSON, Relet redacts the secrets in arguments, results and messages. Python code gets the original values.
 
-        Some counts stop at a limit, such as 100,000. A count that equals its limit means "at least this many".
+        To keep queries fast, Relet stops some counts at a limit. If that limit is 100,000, for example, a count of
+        100,000 jobs means "at least 100,000".
 
         Later versions of Relet may add fields, but will not remove a field or change its meaning.
         """,
