@@ -126,10 +126,23 @@ def proxied(migrated_pg_url: str, tmp_path: Path) -> Iterator[tuple[Sandbox, Pos
 
 
 @pytest.mark.slow
-def test_no_job_gets_stuck_when_connections_drop_before_the_store_can_confirm_a_commit(
-    proxied: tuple[Sandbox, PostgresProxy],
-) -> None:
-    """Connections are cut after a commit but before its reply, so the worker has to find its unconfirmed claims."""
+def test_worker_finds_and_runs_jobs_that_it_claimed_in_a_lost_reply(proxied: tuple[Sandbox, PostgresProxy]) -> None:
+    """The lease is too long to expire, so the jobs can only finish if the worker asks the store what it has claimed."""
+    sandbox, proxy = proxied
+    jobs = tasks.app.enqueue_many([tasks.nap.call(sandbox.ledger, 0, 0) for _ in range(5)])
+    reply_with_jobs = proxy.trap(BACKEND, kind=b"D", containing=sandbox.ledger.encode())
+    sandbox.worker(slots=10, lease="10m", heartbeat="1s")
+    assert reply_with_jobs.sprung.wait(WAIT_SECONDS)  # Reading a job any earlier could fire the trap too.
+    rows = [sandbox.ended(job) for job in jobs]
+    assert [(row.state, row.epoch) for row in rows] == [(State.SUCCEEDED, 1)] * 5
+    assert sandbox.emitted("store.unknown")
+    assert not sandbox.emitted("worker.defect")
+    assert not sandbox.emitted("session.lost")
+
+
+@pytest.mark.slow
+def test_no_job_gets_stuck_when_connections_drop_at_arbitrary_replies(proxied: tuple[Sandbox, PostgresProxy]) -> None:
+    """A cut may hit a read, a heartbeat or a commit, so the test checks only what must hold after any of them."""
     sandbox, proxy = proxied
     jobs = tasks.app.enqueue_many([tasks.nap.call(sandbox.ledger, 0.01, 0.01) for _ in range(200)])
     worker = sandbox.worker(slots=10, lease="10m", heartbeat="1s")
@@ -138,7 +151,6 @@ def test_no_job_gets_stuck_when_connections_drop_before_the_store_can_confirm_a_
         trap = proxy.trap(BACKEND, nth, kind=b"C")
         trap.sprung.wait(2)
     until(lambda: all(_state(sandbox, job) is State.SUCCEEDED for job in jobs))
-    assert sandbox.emitted("store.unknown")
     assert not sandbox.emitted("worker.defect")
     assert not sandbox.emitted("session.lost")
     until(lambda: worker.status().active_jobs == 0)
