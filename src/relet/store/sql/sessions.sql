@@ -86,7 +86,9 @@ select r.job_id, r.epoch from relet.running r where r.session_id = :session_id;
 
 -- name: session_claim
 -- Return a valid claim as it was handed out, for a worker that lost the reply to its claim request.
-select r.job_id, r.epoch, j.task, r.queue, r.rank, r.flags, r.attempt, r.crashes, r.suspicions, r.releases,
+-- The flag 32 is `Flag.COUNTED`, which is not stored in `flags`. Without it, a postponed job would keep its share of a rate limit.
+select r.job_id, r.epoch, j.task, r.queue, r.rank, r.flags + case when r.counted is null then 0 else 32 end,
+       r.attempt, r.crashes, r.suspicions, r.releases,
        j.args, j.options, j.created_at, r.claimed_at,
        (select c.reason from relet.control c where c.job_id = r.job_id and c.verb = 'cancel')
 from relet.running r join relet.job j on j.id = r.job_id
