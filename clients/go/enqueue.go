@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 	"unicode"
+	"unicode/utf8"
 )
 
 const defaultEnqueueTimeout = 30 * time.Second
@@ -87,8 +88,8 @@ func (c Client) Enqueue(ctx context.Context, task string, args any, options Enqu
 	key := options.IdempotencyKey
 	if key == "" {
 		key = fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64())
-	} else if strings.ContainsFunc(key, unicode.IsControl) {
-		return EnqueuedJob{}, errors.New("the idempotency key contains a control character; nothing was enqueued")
+	} else if strings.ContainsFunc(key, unicode.IsControl) || !utf8.ValidString(key) {
+		return EnqueuedJob{}, errors.New("the idempotency key contains a control character or invalid UTF-8; nothing was enqueued")
 	}
 	endpoint.header.Set("Idempotency-Key", key)
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline {

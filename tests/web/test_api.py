@@ -380,6 +380,17 @@ def test_field_in_both_the_query_and_the_body_is_refused(app: App, open_site: Te
     assert (response.status_code, len(app.jobs.list())) == (400, 0)
 
 
+@pytest.mark.parametrize("key", ["заказ-7", "я" * 255])
+def test_idempotency_key_may_be_any_printable_text_in_utf8(app: App, open_site: TestClient, key: str):
+    def send(to: str):
+        body = {"task": "mail.send", "args": {"to": to}}
+        return open_site.post(f"{API}/jobs", json=body, headers=[(b"idempotency-key", key.encode())])
+
+    assert [send("ann").status_code for _ in range(2)] == [201, 201]
+    assert len(app.jobs.list()) == 1
+    assert key in send("bob").json()["detail"]
+
+
 def test_overlong_or_unprintable_idempotency_key_is_refused(app: App, open_site: TestClient):
     body = {"task": "mail.send", "args": {"to": "ann"}}
     for key in ("k" * 1000, "a\tb"):

@@ -87,6 +87,17 @@ def advance_bulk(pool: RequestPool) -> None:
     pool.repeat_in_background(partial(step_any, ids=pool.app.ids))
 
 
+def _key_as_text(key: str) -> str:
+    """Return an idempotency key as its sender wrote it, for checks and messages.
+
+    Clients send UTF-8, which Starlette has decoded as Latin-1. The store keeps that Latin-1 form, so that a request
+    still matches the key that an older server saved for it.
+    """
+    with suppress(UnicodeError):
+        return key.encode("latin-1").decode()
+    return key
+
+
 def _run_idempotently(
     store: Store,
     operation: AnyOperation,
@@ -96,7 +107,8 @@ def _run_idempotently(
     job_id: bytes,
     run: Callable[[bytes], bytes],
 ) -> tuple[int, bytes]:
-    if len(key) > KEY_CHARS or not key.isprintable():
+    text = _key_as_text(key)
+    if len(text) > KEY_CHARS or not text.isprintable():
         raise invalid(f"The Idempotency-Key is longer than {KEY_CHARS} characters, or not printable. Nothing was done.")
     scope = f"{visitor.via}:{visitor.name}"
     # Numbers are hashed as floats, so that a request still matches the hash that an older server saved for it.
@@ -107,7 +119,7 @@ def _run_idempotently(
         raise HttpProblem(
             "key-reused",
             422,
-            f"The Idempotency-Key {key!r} was already used for a request with a different action or different fields. "
+            f"The Idempotency-Key {text!r} was already used for a request with a different action or different fields. "
             "Nothing was done. Use a new key.",
         )
     if row.status is not None:
@@ -116,7 +128,7 @@ def _run_idempotently(
         raise HttpProblem(
             "in-progress",
             409,
-            f"A request with the Idempotency-Key {key!r} is still in progress, so this one did nothing. "
+            f"A request with the Idempotency-Key {text!r} is still in progress, so this one did nothing. "
             "Retry in a moment with the same key to get the response of the first request.",
             headers={"Retry-After": "1"},
         )
