@@ -1,10 +1,8 @@
 package relet
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
-	"fmt"
 	"time"
 )
 
@@ -18,6 +16,8 @@ type Job struct {
 	Queue string
 	// Args is a JSON object with the arguments by name. Defaults are filled in.
 	Args json.RawMessage
+	// Unchecked lists the paths in Args that Typed needs no field for, such as defaults that the caller did not pass.
+	Unchecked []string
 	// Attempt is the number of this attempt, from 1.
 	Attempt int
 	Tags    map[string]string
@@ -41,17 +41,16 @@ type JobParent struct {
 // The context ends when the job is cancelled, times out or loses its lease, and after the grace period of a shutdown.
 type TaskFunc func(ctx context.Context, job Job) (any, error)
 
-// Typed adapts a function that takes its arguments as a struct. Arguments that do not fit the struct fail the attempt.
+// Typed adapts a function that takes its arguments as a struct. An argument of the wrong type fails the attempt.
 //
-// An argument for which the struct has no field is ignored. To add a parameter to a task, therefore update all of its
-// workers before you declare the parameter on the server.
+// If the struct has no field for an argument, or for a field at any depth, the function is not called. The job then
+// waits up to an hour for a worker with newer code, and uses no attempt. A default that the caller did not pass never
+// makes a job wait. To ignore an argument on purpose, give it a field of type json.RawMessage.
 func Typed[Args, Result any](task func(ctx context.Context, args Args, job Job) (Result, error)) TaskFunc {
 	return func(ctx context.Context, job Job) (any, error) {
-		var args Args
-		decoder := json.NewDecoder(bytes.NewReader(job.Args))
-		decoder.UseNumber() // A float64 in a field of type any would round large integers.
-		if err := decoder.Decode(&args); err != nil {
-			return nil, fmt.Errorf("the arguments do not fit the task's struct: %w", err)
+		args, err := decodeJobArguments[Args](job)
+		if err != nil {
+			return nil, err
 		}
 		return task(ctx, args, job)
 	}

@@ -314,6 +314,73 @@ func TestEnqueueRepeatsItsRequestWithTheSameKey(t *testing.T) {
 	}
 }
 
+func TestEnqueueRefusesAKeyThatIsNotText(t *testing.T) {
+	client := serve(t, func([]byte, http.Header) *reply { return &reply{201, `{"id": "7"}`} })
+	for _, key := range []string{"a\nb", "caf\xe9"} {
+		_, err := client.Enqueue(context.Background(), "t", nil, EnqueueOptions{IdempotencyKey: key})
+		if err == nil || !strings.Contains(err.Error(), "idempotency key") {
+			t.Errorf("%q: got %v", key, err)
+		}
+	}
+}
+
+func TestTypedFindsAnUnknownFieldAtAnyDepth(t *testing.T) {
+	type Line struct{ SKU string }
+	type Common struct{ ID int }
+	type arguments struct {
+		Common
+		Card    *Line `json:"payment_card"`
+		Lines   []Line
+		Prices  map[string]Line
+		Meta    any
+		Ignored json.RawMessage
+		Due     time.Time
+		Hidden  bool `json:"-"`
+	}
+	for args, want := range map[string]string{
+		`{"id":1,"meta":{"a":1},"ignored":{"b":1},"due":"2030-01-31T09:00:00Z"}`: "",
+		`{"width":800,"id":1,"lines":[{"extra":1}]}`:                             "",
+		`{"width":800,"dry_run":false}`:                                          "dry_run",
+		`{"hidden":true}`:                                                        "hidden",
+		`{"card":{}}`:                                                            "card",
+		`{"payment_card":{"sku":"a","width":null}}`:                              "payment_card.width",
+		`{"lines":[{"extra":1},{"sku":"b","gift":{"to":"ann"}}]}`:                "lines[1].gift",
+		`{"prices":{"eur":{"sku":5,"tax":0}}}`:                                   "prices.eur.tax",
+	} {
+		task := Typed(func(_ context.Context, args arguments, _ Job) (int, error) { return args.ID, nil })
+		job := Job{Args: []byte(args), Unchecked: []string{"width", "lines[0]"}}
+		executeJob(context.Background(), task, job, func(report runReport) {
+			if report.Unknown != want || report.Error != nil || (want == "") != (string(report.Result) == "1") {
+				t.Errorf("%s: got %+v, want %q", args, report, want)
+			}
+		})
+	}
+}
+
+func TestUnknownArgumentIsSnoozedForALimitedTimeIfTheServerIsTooOld(t *testing.T) {
+	task := Typed(func(context.Context, struct{}, Job) (any, error) { return nil, nil })
+	reports := script{
+		tasks: []TaskFunc{task, task, task},
+		intercept: func(request workRequest, _ int, answer *workAnswer) *reply {
+			for index, job := range answer.Jobs {
+				answer.Jobs[index].Claim = map[string]json.Number{"0": "120", "1": "121", "2": "1"}[job.Job]
+				if job.Job == "2" { // A new server sends this job, and an old one gets its report.
+					answer.Jobs[index].Unchecked = []string{}
+				}
+			}
+			for _, report := range request.Done {
+				if report.Unknown != "" {
+					return problem(400, "usage")
+				}
+			}
+			return nil
+		},
+	}.expect(context.Background(), t, "", "retry=false aborted=false the worker does not know the argument id;", "")
+	if reports[0].Snooze != 30 || reports[2].Snooze != 30 {
+		t.Errorf("got %+v", reports)
+	}
+}
+
 func TestEnqueueTellsARefusalFromAnUnknownOutcome(t *testing.T) {
 	ctx, timeOut := context.WithCancel(context.Background())
 	refuses := serve(t, func([]byte, http.Header) *reply { return problem(422, "payload") })

@@ -25,6 +25,8 @@ type runReport struct {
 	Stack   string          `json:"stack,omitempty"`
 	Retry   any             `json:"retry,omitempty"`
 	Aborted bool            `json:"aborted,omitempty"`
+	Unknown string          `json:"unknown,omitempty"`
+	Snooze  int             `json:"snooze,omitempty"`
 
 	// replacesInvalid marks the substitute for a report that the server refused as invalid.
 	replacesInvalid bool
@@ -37,7 +39,7 @@ func (r runReport) key() string {
 
 // size estimates the length of the report's JSON.
 func (r runReport) size() int {
-	size := 100 + len(r.Result) + len(r.Stack)
+	size := 100 + len(r.Result) + len(r.Stack) + len(r.Unknown)
 	if r.Error != nil {
 		size += len(*r.Error)
 	}
@@ -64,13 +66,17 @@ func executeJob(ctx context.Context, task TaskFunc, job Job, send func(runReport
 	report := runReport{Job: job.Job, Claim: job.Claim}
 	var retry any
 	defer func() {
-		if report.Result == nil && report.Error == nil {
+		if report.Result == nil && report.Error == nil && report.Unknown == "" {
 			report = report.failed(fmt.Sprint("panic: ", recover()), retry, ctx.Err() != nil)
 			report.Stack = fmt.Sprintf("%.16000s", debug.Stack())
 		}
 		send(report)
 	}()
 	result, err := task(ctx, job)
+	if unknown := (unknownArgumentError{}); errors.As(err, &unknown) {
+		report.Unknown = unknown.path
+		return
+	}
 	if err != nil {
 		var rule retryRuleError
 		errors.As(err, &rule)
@@ -146,7 +152,7 @@ func (o *reportOutbox) shrink(batch []runReport, tooLarge bool) {
 }
 
 // isolateInvalid handles a request that the server refused as invalid. It halves the batch until one report is left,
-// and replaces that report with a permanent failure. It returns false if no report can be the cause of the refusal.
+// and replaces that report, usually with a permanent failure. It returns false if no report can be the cause.
 func (o *reportOutbox) isolateInvalid(batch []runReport, detail string) bool {
 	if len(batch) > 1 {
 		o.shrink(batch, false)
@@ -154,6 +160,11 @@ func (o *reportOutbox) isolateInvalid(batch []runReport, detail string) bool {
 	}
 	if len(batch) == 0 || batch[0].replacesInvalid {
 		return false
+	}
+	if batch[0].Unknown != "" {
+		// During an upgrade, an old server may get the report of a job that a new server has sent.
+		o.reports[0] = batch[0].forOldServer()
+		return true
 	}
 	detail = strings.TrimSuffix(detail, " Nothing was done.") // That is true of the request, but not of the job.
 	message := fmt.Sprintf("the task has run, but the server refused its result or error: %.500s", detail)

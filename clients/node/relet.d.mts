@@ -26,6 +26,8 @@ export interface Job<Args = any> {
   queue: string;
   /** The arguments by name, with defaults filled in. An integer that a number would round is a bigint. */
   args: Args;
+  /** The paths in `args` that are not compared with a task's `params`, such as defaults that the caller did not pass. */
+  unchecked?: string[];
   /** The number of this attempt, from 1. */
   attempt: number;
   /** The seconds from the start of the run to its timeout or deadline. */
@@ -47,6 +49,23 @@ export interface Job<Args = any> {
  */
 export type Handler<Args = any> = (args: Args, job: Job<Args>) => unknown;
 
+/**
+ * A handler, with the arguments that it knows.
+ *
+ * If a job has any other argument or field, `run` is not called. The job then waits up to an hour for a worker with
+ * newer code, and uses no attempt. A default that the caller did not pass never makes a job wait.
+ */
+export interface Task<Args = any> {
+  /**
+   * The names of the parameters, such as "amount". A name alone accepts any value.
+   *
+   * To check the fields of an object too, list each of them, as in "card.number". The fields of the objects in a list
+   * are written in the same way, as in "lines.sku". A "*" stands for any key, as in "prices.*.amount".
+   */
+  params: readonly string[];
+  run: Handler<Args>;
+}
+
 export interface WorkerOptions extends ConnectionOptions {
   /** The number of jobs that run at once. Defaults to 10. */
   slots?: number;
@@ -67,9 +86,11 @@ export interface WorkerOptions extends ConnectionOptions {
 /**
  * Runs the jobs of `tasks` until the worker is shut down, or stopped by the server.
  *
- * It waits out outages, and rejects with a `ReletError` only if Relet refuses the worker, as for a revoked token.
+ * A task that is a plain `Handler` runs with any arguments, and so ignores those that it does not know.
+ *
+ * The worker waits out outages, and rejects with a `ReletError` only if Relet refuses it, as for a revoked token.
  */
-export function work(name: string, tasks: Record<string, Handler>, options?: WorkerOptions): Promise<void>;
+export function work(name: string, tasks: Record<string, Task | Handler>, options?: WorkerOptions): Promise<void>;
 
 /** The job's options have the meanings of `task.options(…)` in Python. */
 export interface EnqueueOptions extends ConnectionOptions {

@@ -233,6 +233,66 @@ test("enqueue repeats its request with the same idempotency key", async (t) => {
   );
 });
 
+test("enqueue sends its idempotency key in UTF-8, or explains why it cannot", async (t) => {
+  const keys = [];
+  const server = await serve(t, (_, { headers }) => {
+    keys.push(Buffer.from(headers["idempotency-key"], "latin1").toString());
+    return [201, '{"id":"7"}'];
+  });
+  for (const idempotencyKey of ["заказ-хР", "é", "😀"]) await enqueue("t", {}, { server, idempotencyKey });
+  for (const idempotencyKey of ["a\nb", "\ud800"]) {
+    await assert.rejects(enqueue("t", {}, { server, idempotencyKey }), /idempotency key .* Nothing was enqueued/);
+  }
+  assert.deepEqual(keys, ["заказ-хР", "é", "😀"]);
+});
+
+test("a task is not started with an argument or field that its params lack", async (t) => {
+  const params = ["id", "meta", "card", "card.number", "lines.sku", "prices.*.amount", "parts.id"];
+  const cases = [
+    [{ id: 1, meta: { any: [{ thing: 1 }] }, card: null, lines: [], prices: { eur: { amount: 1 } } }, undefined],
+    [{ width: 800, parts: [{ id: 1, extra: 1 }] }, undefined],
+    [{ width: 800, dry_run: false }, "dry_run"],
+    [{ constructor: 1 }, "constructor"],
+    [{ card: { number: "1", width: null } }, "card.width"],
+    [{ lines: [{ sku: "a" }, { sku: "b", gift: true }] }, "lines[1].gift"],
+    [{ prices: { eur: { amount: 1, tax: 0 } } }, "prices.eur.tax"],
+    [{ parts: [{ extra: 1 }, { extra: 1 }] }, "parts[1].extra"],
+  ];
+  const args = cases.map(([each]) => `${JSON.stringify(each)},"unchecked":["width","parts[0]"]`);
+  const started = [];
+  const reports = await runJobs(t, { params, run: (_, { job }) => started.push(job) }, { args });
+  reports.sort((one, other) => one.job - other.job);
+  assert.deepEqual(
+    reports.map((report) => report.unknown),
+    cases.map(([, path]) => path),
+  );
+  assert.deepEqual(started, ["0", "1"]);
+});
+
+test("a job with an unknown argument is snoozed for a limited time if the server is too old", async (t) => {
+  const task = { params: [], run: assert.fail };
+  const logged = [];
+  const args = ['{"a":1},"claim":120', '{"a":1},"claim":121'];
+  const [snoozed, failed] = await runJobs(t, task, { args, log: (message) => logged.push(message) });
+  assert.deepEqual(snoozed, { job: "0", claim: 120, snooze: 30 });
+  assert.match(failed.error, /does not know the argument a;/);
+  assert.equal(failed.retry, false);
+  assert.equal(logged.length, 1);
+  assert.match(logged[0], /upgrade the server/);
+
+  const intercept = ({ done }) => done.some((report) => report.unknown) && problem(400, "usage");
+  const reports = await runJobs(t, task, { args: ['{"a":1},"unchecked":[]'], intercept });
+  assert.deepEqual(reports, [{ job: "0", claim: 1, snooze: 30 }]);
+});
+
+test("invalid params are refused when the worker starts", async () => {
+  const run = () => {};
+  const tasks = [{ run }, { params: [] }, ...["a", [1], [""], ["a..b"], ["a[].b"]].map((params) => ({ params, run }))];
+  for (const task of tasks) {
+    await assert.rejects(work("w", { pay: task }, { signal: AbortSignal.abort() }), /^TypeError: The .*pay must be/);
+  }
+});
+
 test("enqueue tells a refusal from an unknown outcome", async (t) => {
   const timeout = new AbortController();
   const answers = [problem(422, "payload"), [413, "too large"]];

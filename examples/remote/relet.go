@@ -270,8 +270,8 @@ func (c Client) Enqueue(ctx context.Context, task string, args any, options Enqu
 	key := options.IdempotencyKey
 	if key == "" {
 		key = fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64())
-	} else if strings.ContainsFunc(key, unicode.IsControl) {
-		return EnqueuedJob{}, errors.New("the idempotency key contains a control character; nothing was enqueued")
+	} else if strings.ContainsFunc(key, unicode.IsControl) || !utf8.ValidString(key) {
+		return EnqueuedJob{}, errors.New("the idempotency key contains a control character or invalid UTF-8; nothing was enqueued")
 	}
 	endpoint.header.Set("Idempotency-Key", key)
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
@@ -332,6 +332,8 @@ type Job struct {
 	Queue string
 	// Args is a JSON object with the arguments by name. Defaults are filled in.
 	Args json.RawMessage
+	// Unchecked lists the paths in Args that Typed needs no field for, such as defaults that the caller did not pass.
+	Unchecked []string
 	// Attempt is the number of this attempt, from 1.
 	Attempt int
 	Tags    map[string]string
@@ -355,17 +357,16 @@ type JobParent struct {
 // The context ends when the job is cancelled, times out or loses its lease, and after the grace period of a shutdown.
 type TaskFunc func(ctx context.Context, job Job) (any, error)
 
-// Typed adapts a function that takes its arguments as a struct. Arguments that do not fit the struct fail the attempt.
+// Typed adapts a function that takes its arguments as a struct. An argument of the wrong type fails the attempt.
 //
-// An argument for which the struct has no field is ignored. To add a parameter to a task, therefore update all of its
-// workers before you declare the parameter on the server.
+// If the struct has no field for an argument, or for a field at any depth, the function is not called. The job then
+// waits up to an hour for a worker with newer code, and uses no attempt. A default that the caller did not pass never
+// makes a job wait. To ignore an argument on purpose, give it a field of type json.RawMessage.
 func Typed[Args, Result any](task func(ctx context.Context, args Args, job Job) (Result, error)) TaskFunc {
 	return func(ctx context.Context, job Job) (any, error) {
-		var args Args
-		decoder := json.NewDecoder(bytes.NewReader(job.Args))
-		decoder.UseNumber() // A float64 in a field of type any would round large integers.
-		if err := decoder.Decode(&args); err != nil {
-			return nil, fmt.Errorf("the arguments do not fit the task's struct: %w", err)
+		args, err := decodeJobArguments[Args](job)
+		if err != nil {
+			return nil, err
 		}
 		return task(ctx, args, job)
 	}
@@ -412,6 +413,8 @@ type runReport struct {
 	Stack   string          `json:"stack,omitempty"`
 	Retry   any             `json:"retry,omitempty"`
 	Aborted bool            `json:"aborted,omitempty"`
+	Unknown string          `json:"unknown,omitempty"`
+	Snooze  int             `json:"snooze,omitempty"`
 
 	// replacesInvalid marks the substitute for a report that the server refused as invalid.
 	replacesInvalid bool
@@ -424,7 +427,7 @@ func (r runReport) key() string {
 
 // size estimates the length of the report's JSON.
 func (r runReport) size() int {
-	size := 100 + len(r.Result) + len(r.Stack)
+	size := 100 + len(r.Result) + len(r.Stack) + len(r.Unknown)
 	if r.Error != nil {
 		size += len(*r.Error)
 	}
@@ -451,13 +454,17 @@ func executeJob(ctx context.Context, task TaskFunc, job Job, send func(runReport
 	report := runReport{Job: job.Job, Claim: job.Claim}
 	var retry any
 	defer func() {
-		if report.Result == nil && report.Error == nil {
+		if report.Result == nil && report.Error == nil && report.Unknown == "" {
 			report = report.failed(fmt.Sprint("panic: ", recover()), retry, ctx.Err() != nil)
 			report.Stack = fmt.Sprintf("%.16000s", debug.Stack())
 		}
 		send(report)
 	}()
 	result, err := task(ctx, job)
+	if unknown := (unknownArgumentError{}); errors.As(err, &unknown) {
+		report.Unknown = unknown.path
+		return
+	}
 	if err != nil {
 		var rule retryRuleError
 		errors.As(err, &rule)
@@ -533,7 +540,7 @@ func (o *reportOutbox) shrink(batch []runReport, tooLarge bool) {
 }
 
 // isolateInvalid handles a request that the server refused as invalid. It halves the batch until one report is left,
-// and replaces that report with a permanent failure. It returns false if no report can be the cause of the refusal.
+// and replaces that report, usually with a permanent failure. It returns false if no report can be the cause.
 func (o *reportOutbox) isolateInvalid(batch []runReport, detail string) bool {
 	if len(batch) > 1 {
 		o.shrink(batch, false)
@@ -541,6 +548,11 @@ func (o *reportOutbox) isolateInvalid(batch []runReport, detail string) bool {
 	}
 	if len(batch) == 0 || batch[0].replacesInvalid {
 		return false
+	}
+	if batch[0].Unknown != "" {
+		// During an upgrade, an old server may get the report of a job that a new server has sent.
+		o.reports[0] = batch[0].forOldServer()
+		return true
 	}
 	detail = strings.TrimSuffix(detail, " Nothing was done.") // That is true of the request, but not of the job.
 	message := fmt.Sprintf("the task has run, but the server refused its result or error: %.500s", detail)
@@ -571,6 +583,106 @@ func Work(ctx context.Context, server, token string, turn map[string]any, task f
 		Offers: request.Offers,
 		Lease:  time.Duration(request.Lease * float64(time.Second)),
 	})
+}
+
+// With a server that does not accept the report "unknown", a job is snoozed instead. These snoozes add up to an hour.
+const (
+	unknownArgumentSnoozeSeconds = 30
+	maxUnknownArgumentSnoozes    = 120
+)
+
+// unknownArgumentError means that a task was not started, because its struct has no field for a part of the arguments.
+type unknownArgumentError struct{ path string }
+
+func (e unknownArgumentError) Error() string {
+	return "the worker does not know the argument " + e.path
+}
+
+// decodeJobArguments returns the arguments of a job, or an unknownArgumentError if decoding would drop one of them.
+func decodeJobArguments[Args any](job Job) (Args, error) {
+	args, err := decodeArgumentsAs[Args](job.Args, true)
+	if err != nil { // Only the first error is returned, so any error may hide an unknown field.
+		arguments, _ := decodeArgumentsAs[any](job.Args, false)
+		search := unknownFieldSearch[Args]{job.Unchecked}
+		if path := search.within(arguments, "", func(value any) any { return value }); path != "" {
+			return args, unknownArgumentError{fmt.Sprintf("%.500s", path)}
+		}
+		args, err = decodeArgumentsAs[Args](job.Args, false)
+	}
+	if err != nil {
+		return args, fmt.Errorf("the arguments do not fit the task's struct: %w", err)
+	}
+	return args, nil
+}
+
+func decodeArgumentsAs[Args any](text []byte, strict bool) (Args, error) {
+	var args Args
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.UseNumber() // A float64 in a field of type any would round large integers.
+	if strict {
+		decoder.DisallowUnknownFields()
+	}
+	err := decoder.Decode(&args)
+	return args, err
+}
+
+// unknownFieldSearch finds the path of a field that Args lacks, which the error of encoding/json does not give.
+//
+// It decodes one member of the arguments at a time. The rules for tags, embedded structs and case are therefore those
+// of encoding/json itself.
+type unknownFieldSearch[Args any] struct{ unchecked []string }
+
+// within searches the members of an object or array, and returns "" if all are known.
+// The function enclose builds arguments that contain only the given value, at path.
+func (s unknownFieldSearch[Args]) within(value any, path string, enclose func(any) any) string {
+	switch members := value.(type) {
+	case []any:
+		for index, item := range members {
+			encloseItem := func(inner any) any { return enclose([]any{inner}) }
+			if found := s.at(item, fmt.Sprintf("%s[%d]", path, index), encloseItem); found != "" {
+				return found
+			}
+		}
+	case map[string]any:
+		var keys []string
+		for key := range members {
+			keys = append(keys, key)
+		}
+		slices.Sort(keys)
+		for _, key := range keys {
+			encloseMember := func(inner any) any { return enclose(map[string]any{key: inner}) }
+			if found := s.at(members[key], strings.TrimPrefix(path+"."+key, "."), encloseMember); found != "" {
+				return found
+			}
+		}
+	}
+	return ""
+}
+
+// at checks one member, and then searches the members within it.
+func (s unknownFieldSearch[Args]) at(value any, path string, enclose func(any) any) string {
+	if slices.Contains(s.unchecked, path) || s.decodeError(enclose(value)) == nil {
+		return ""
+	}
+	// The error of DisallowUnknownFields has no type of its own.
+	if err := s.decodeError(enclose(nil)); err != nil && strings.HasPrefix(err.Error(), "json: unknown field ") {
+		return path
+	}
+	return s.within(value, path, enclose)
+}
+
+func (unknownFieldSearch[Args]) decodeError(arguments any) error {
+	text, _ := json.Marshal(arguments) // The value was decoded from JSON, so it can be encoded.
+	_, err := decodeArgumentsAs[Args](text, true)
+	return err
+}
+
+// forOldServer replaces a report with the field "unknown", for a server that does not accept that field.
+func (r runReport) forOldServer() runReport {
+	if claim, _ := r.Claim.Int64(); claim <= maxUnknownArgumentSnoozes {
+		return runReport{Job: r.Job, Claim: r.Claim, Snooze: unknownArgumentSnoozeSeconds}
+	}
+	return r.failed(unknownArgumentError{r.Unknown}.Error()+"; update it, and then retry the job", false, false)
 }
 
 const (
@@ -676,6 +788,8 @@ type workerLoop struct {
 	request  workRequest
 	warnings []string
 	reported chan struct{}
+
+	oldServerWarning sync.Once
 
 	// The context `draining` ends first at shutdown, `running` after the grace period, and `connected` last.
 	draining, running, connected context.Context
@@ -803,6 +917,15 @@ func (w *workerLoop) start(job Job) {
 	run := &activeRun{runReport{Job: job.Job, Claim: job.Claim}, abort, time.AfterFunc(time.Hour, abort)}
 	w.runs[run.report.key()] = run
 	go executeJob(ctx, w.tasks[job.Task], job, func(report runReport) {
+		// Only a server that sends "unchecked" accepts "unknown".
+		if report.Unknown != "" && job.Unchecked == nil {
+			w.oldServerWarning.Do(func() {
+				w.log.Warn("relet: postponing jobs with an argument that the task's struct lacks; "+
+					"upgrade the server, which is too old to tell a default from an argument that was passed",
+					"task", job.Task, "argument", report.Unknown)
+			})
+			report = report.forOldServer()
+		}
 		w.mutex.Lock()
 		defer w.mutex.Unlock()
 		w.finish(report)

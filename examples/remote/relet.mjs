@@ -18,6 +18,10 @@ const MAX_BATCH_BYTES = 500_000; // The reports of one request stay well below n
 const MAX_ERROR_CHARS = 4_000;
 const MAX_STACK_CHARS = 16_000;
 const MAX_CAUSES = 10;
+const MAX_PATH_CHARS = 500;
+// With a server that does not accept the report `unknown`, a job is snoozed instead. These snoozes add up to an hour.
+const UNKNOWN_SNOOZE_S = 30;
+const MAX_UNKNOWN_SNOOZES = 120;
 const SHUTDOWN_SIGNALS = ["SIGTERM", "SIGINT"];
 
 export class ReletError extends Error {
@@ -39,7 +43,7 @@ export async function enqueue(task, args = {}, options = {}) {
     idempotencyKey = randomUUID(),
     ...jobOptions
   } = options;
-  const endpoint = new Endpoint("/jobs", server, token, { "idempotency-key": idempotencyKey });
+  const endpoint = new Endpoint("/jobs", server, token, { "idempotency-key": encodeKey(idempotencyKey) });
   const fields = Object.entries(jobOptions).map(([name, value]) => [snakeCase(name), value]);
   const body = encodeJson({ ...Object.fromEntries(fields), task, args });
   for (let failures = 0; ; failures++) {
@@ -58,6 +62,14 @@ export async function enqueue(task, args = {}, options = {}) {
       }
     }
   }
+}
+
+/** Returns an idempotency key as a header value in UTF-8. fetch sends each character of a header as one byte. */
+function encodeKey(key) {
+  if (/[\p{Control}\p{Surrogate}]/u.test(key)) {
+    throw new TypeError("The idempotency key contains a control character or invalid Unicode. Nothing was enqueued.");
+  }
+  return Buffer.from(String(key)).toString("latin1");
 }
 
 function snakeCase(name) {
@@ -93,6 +105,7 @@ class Worker {
   #runs = new Map();
   #outbox = new Outbox();
   #warnings = [];
+  #warnedOfOldServer = false;
   #draining = false;
   #stopped = false;
   #shutdownSteps = [() => this.#drain(), () => this.#abortRuns(), () => this.#abandonRuns(), () => this.#stop()];
@@ -101,12 +114,9 @@ class Worker {
   #wake = () => {};
 
   constructor(name, tasks, { server, token, grace = DEFAULT_GRACE_S, log = console.error, ...description }) {
-    for (const [task, handler] of Object.entries(tasks)) {
-      if (typeof handler !== "function") throw new TypeError(`The task ${task} must be a function.`);
-    }
     if (typeof grace !== "number" || !(grace >= 0))
       throw new TypeError("The option grace must be a number of seconds.");
-    this.#tasks = tasks;
+    this.#tasks = new Map(Object.entries(tasks).map(([task, definition]) => [task, parseTask(task, definition)]));
     this.#description = { worker: name, tasks: Object.keys(tasks), ...description };
     this.#endpoint = new Endpoint("/work", server, token);
     this.#graceMs = Math.min(grace * 1000, MAX_TIMER_MS);
@@ -199,8 +209,23 @@ class Worker {
       this.#wake();
     });
     this.#runs.set(key, run);
+    const { handler, params } = this.#tasks.get(job.task);
+    const unknown = params && findUnknown(job.args, params, job.unchecked ?? []);
+    if (unknown) {
+      this.#warnOnceIfServerIsOld(job, unknown);
+      return run.leaveToNewerCode(unknown);
+    }
     // Tasks start after the lease timers are set, because a task may block the event loop for a while.
-    queueMicrotask(() => run.execute(this.#tasks[job.task]));
+    queueMicrotask(() => run.execute(handler));
+  }
+
+  #warnOnceIfServerIsOld(job, unknown) {
+    if (job.unchecked || this.#warnedOfOldServer) return;
+    this.#warnedOfOldServer = true;
+    this.#log(
+      `postponing jobs of ${job.task}, because its params lack ${unknown}; ` +
+        "upgrade the server, which is too old to tell a default from an argument that was passed",
+    );
   }
 
   async #waitForReport() {
@@ -242,6 +267,12 @@ class Run {
       // The work is done, and another attempt would only repeat it.
       this.#end({ error: `the result cannot be sent: ${describeFailure(error).error}`, retry: false });
     }
+  }
+
+  /** Gives the job back without starting its task. A server that sends `unchecked` accepts the report `unknown`. */
+  leaveToNewerCode(path) {
+    const unknown = path.slice(0, MAX_PATH_CHARS);
+    this.#end(this.#job.unchecked ? { unknown } : unknownForOldServer(this.#job.claim, unknown));
   }
 
   abortAfter(seconds) {
@@ -289,9 +320,11 @@ class Report {
     return new Report({ job, claim }, outcome);
   }
 
-  /** Returns a permanent failure as the substitute for a report that the server refused as invalid. */
+  /** Returns the substitute for a report that the server refused as invalid, which is usually a permanent failure. */
   refused(detail) {
-    const { job, claim, aborted } = this.fields;
+    const { job, claim, aborted, unknown } = this.fields;
+    // During an upgrade, an old server may get the report of a job that a new server has sent.
+    if (unknown) return new Report({ job, claim }, unknownForOldServer(claim, unknown));
     const reason = detail.replace(/ Nothing was done\.$/, ""); // That is true of the request, but not of the job.
     const error = `the task has run, but the server refused its result or error: ${reason.slice(0, 500)}`;
     return Object.assign(new Report({ job, claim }, { error, retry: false, aborted }), { replacesInvalid: true });
@@ -338,6 +371,49 @@ class Outbox {
     else return false;
     return true;
   }
+}
+
+// ── Arguments that a task does not know ──
+
+/** Returns a task's function, and its `params` as a tree of Maps by name. A plain function has no `params`. */
+function parseTask(task, definition) {
+  if (typeof definition === "function") return { handler: definition };
+  if (typeof definition?.run !== "function" || !Array.isArray(definition.params)) {
+    throw new TypeError(`The task ${task} must be a function, or an object with a list params and a function run.`);
+  }
+  const params = new Map();
+  for (const path of definition.params) {
+    if (typeof path !== "string" || !/^[^.[\]]+(\.[^.[\]]+)*$/.test(path)) {
+      throw new TypeError(format('The params of %s must be like "order" or "order.lines.sku", not %o.', task, path));
+    }
+    let fields = params;
+    for (const name of path.split(".")) {
+      if (!fields.has(name)) fields.set(name, new Map());
+      fields = fields.get(name);
+    }
+  }
+  return { handler: definition.run.bind(definition), params };
+}
+
+/** Returns the path of the first property in `value` that is not in the tree `known`, or undefined. */
+function findUnknown(value, known, unchecked, path = "") {
+  if (value === null || typeof value !== "object") return;
+  const isList = Array.isArray(value);
+  for (const [key, member] of Object.entries(value)) {
+    const memberPath = isList ? `${path}[${key}]` : path ? `${path}.${key}` : key;
+    if (unchecked.includes(memberPath)) continue;
+    const fields = isList ? known : (known.get(key) ?? known.get("*"));
+    if (!fields) return memberPath;
+    // A name that is listed without any fields stands for its whole value.
+    const unknown = fields.size && findUnknown(member, fields, unchecked, memberPath);
+    if (unknown) return unknown;
+  }
+}
+
+/** Returns the outcome that replaces `unknown` for a server that does not accept it. */
+function unknownForOldServer(claim, path) {
+  if (claim <= MAX_UNKNOWN_SNOOZES) return { snooze: UNKNOWN_SNOOZE_S };
+  return { error: `the worker does not know the argument ${path}; update it, and then retry the job`, retry: false };
 }
 
 // ── Errors of tasks ──

@@ -1,10 +1,8 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log"
@@ -14,20 +12,18 @@ import (
 	"time"
 )
 
-func digest(ctx context.Context, job Job) (any, error) {
-	var args struct {
-		Text    string
-		Seconds float64
-	}
-	if err := json.Unmarshal(job.Args, &args); err != nil {
-		return nil, err
-	}
+type digestArgs struct {
+	Text    string  `json:"text"`
+	Seconds float64 `json:"seconds"`
+}
+
+func digest(ctx context.Context, args digestArgs, _ Job) (string, error) {
 	if args.Text == "" {
-		return nil, errors.New("the text is empty")
+		return "", errors.New("the text is empty")
 	}
 	select {
 	case <-ctx.Done():
-		return nil, ctx.Err()
+		return "", ctx.Err()
 	case <-time.After(time.Duration(args.Seconds * float64(time.Second))):
 		return fmt.Sprintf("%x", sha256.Sum256([]byte(args.Text))), nil
 	}
@@ -36,9 +32,9 @@ func digest(ctx context.Context, job Job) (any, error) {
 func main() {
 	ctx, restore := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	context.AfterFunc(ctx, restore) // A second signal then terminates the process.
-	server := cmp.Or(os.Getenv("RELET_SERVER"), "http://127.0.0.1:8700")
-	worker := map[string]any{"worker": fmt.Sprint("go-", os.Getpid()), "tasks": []string{"text.digest"}, "slots": 100}
-	if err := Work(ctx, server, os.Getenv("RELET_TOKEN"), worker, digest); err != nil {
+	tasks := map[string]TaskFunc{"text.digest": Typed(digest)}
+	options := WorkerOptions{Name: fmt.Sprint("go-", os.Getpid()), Slots: 100}
+	if err := (Client{}).Work(ctx, tasks, options); err != nil {
 		log.Fatalln("relet:", err)
 	}
 }

@@ -8,4 +8,4 @@ async function digest({ text, seconds }, { signal }) {
   return createHash("sha256").update(text).digest("hex");
 }
 
-await work(`node-${process.pid}`, { "text.digest": digest }, { slots: 100 });
+await work(`node-${process.pid}`, { "text.digest": { params: ["text", "seconds"], run: digest } }, { slots: 100 });

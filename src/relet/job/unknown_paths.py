@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import Any
 
 import msgspec
@@ -40,6 +40,22 @@ def _without_marked_results(value: Any, details: trailer.Details) -> Any:
         for place, member in members_of(value):
             value[place] = _without_marked_results(member, details.get(f".{place}", {}))
     return value
+
+
+def marked_result_paths(text: str) -> list[str]:
+    """Return the path of each result in a job's arguments that has the marker `EXTRA_KEYS`."""
+    return [path_text(path) for path in _marked_paths(trailer.read(text), [])] if text.endswith(trailer.END) else []
+
+
+def _marked_paths(details: trailer.Details, path: list[str | int]) -> Iterator[list[str | int]]:
+    if EXTRA_KEYS in details:
+        yield path
+        return
+    for key, inner in details.items():
+        if key.startswith("."):
+            # A result is a whole argument or an item of a list, so a number on the way to it is an index.
+            step = key[1:]
+            yield from _marked_paths(inner, [*path, int(step) if step.isdecimal() else step])
 
 
 def unknown_choice_path(shape: Shape, text: str, classes: Collection[str] | None = None) -> str | None:

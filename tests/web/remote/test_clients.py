@@ -91,10 +91,11 @@ class Deployment:
         self._stack.callback(process.kill)
         return process
 
-    def server(self, lease: str) -> subprocess.Popen[bytes]:
-        command = [sys.executable, "-m", "relet", "web", "-A", "tasks", "--port", "0", "--auth", "on"]
+    def server(self, lease: str, tasks: str = "tasks", **env: str) -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-m", "relet", "web", "-A", tasks, "--port", "0", "--auth", "on"]
+        env |= {"RELET_URL": self.app.url, "RELET_LEASE": lease}
         with self._log.open("w") as log:
-            process = self._start(command, {"RELET_URL": self.app.url, "RELET_LEASE": lease}, stdout=log, stderr=log)
+            process = self._start(command, env, stdout=log, stderr=log)
         until(lambda: "sign in with this link" in self._log.read_text(), TIMEOUT_S, 0.05)
         self.network.target = int(self._log.read_text().split("serving http://127.0.0.1:")[1].split("/")[0])
         return process
@@ -102,6 +103,11 @@ class Deployment:
     def worker(self, token: str = "", **more) -> subprocess.Popen[bytes]:
         api = f"http://127.0.0.1:{self.network.server_port}"
         return self._start(self._client, {"RELET_SERVER": api, "RELET_TOKEN": token or self._token}, **more)
+
+    def program(self, command: list[str], **env: str) -> subprocess.Popen[bytes]:
+        """Start a worker other than the example's, with these environment variables."""
+        api = f"http://127.0.0.1:{self.network.server_port}"
+        return self._start(command, {"RELET_SERVER": api, "RELET_TOKEN": self._token, **env})
 
     def enqueue(self, text: str, seconds: float = 0, **options):
         return self.app.enqueue_by_name("text.digest", {"text": text, "seconds": seconds}, queue="text", **options)

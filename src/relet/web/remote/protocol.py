@@ -63,7 +63,7 @@ class OfClaim(Input):
 
 
 class RunReport(OfClaim):
-    """The outcome of a run. A run without `error`, `snooze` or `release` has succeeded."""
+    """The outcome of a run. A run without `error`, `snooze`, `release` or `unknown` has succeeded."""
 
     result: Any = None
     error: str | None = None
@@ -77,10 +77,16 @@ class RunReport(OfClaim):
 
     An aborted run does not count against the job's retry limit, unless the job was cancelled or timed out.
     """
+    unknown: str | None = None
+    """The path of an argument or field that the worker's code does not know, such as "order.lines[0].discount".
+
+    The worker has not started the task. The job waits up to an hour for a worker with newer code, and uses no attempt.
+    """
 
     def __post_init__(self) -> None:
-        if sum((self.result is not None, self.error is not None, self.snooze is not None, self.release)) > 1:
-            raise ValueError("Give only one of result, error, snooze and release as the outcome of a job")
+        outcomes = (self.result, self.error, self.snooze, self.unknown)
+        if sum(outcome is not None for outcome in outcomes) + self.release > 1:
+            raise ValueError("Give only one of result, error, snooze, release and unknown as the outcome of a job")
         if self.error is None and (self.stack or self.retry or self.aborted):
             raise ValueError(
                 "The fields `stack`, `retry` and `aborted` describe a failed job, but the field `error` is missing. "
@@ -90,7 +96,7 @@ class RunReport(OfClaim):
     @property
     def succeeded(self) -> bool:
         """Return whether the run succeeded."""
-        return self.error is None and self.snooze is None and not self.release
+        return self.error is None and self.snooze is None and self.unknown is None and not self.release
 
 
 class ModelCall(Input):
@@ -216,6 +222,12 @@ class RemoteJob(Record, frozen=True):
     trace: str | None
     parents: list[RemoteParent] | None
     """The jobs that this job depends on. They are sent only for tasks that have a `Context` parameter."""
+    unchecked: list[str]
+    """The paths in `args` that the worker should skip when it looks for unknown arguments and fields.
+
+    They lead to the defaults that the server has filled in, and to results in a chain that were saved with extra keys.
+    A server that sends this field also accepts reports with `unknown`.
+    """
 
 
 class StopRun(Record, frozen=True):

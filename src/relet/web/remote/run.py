@@ -19,17 +19,19 @@ from relet.context.run_info import ParentResult
 from relet.errors import PayloadError, UsageError
 from relet.job.envelope import key_of
 from relet.job.job import Claim
+from relet.job.newer_code import leave_to_newer_code
 from relet.job.outcome import Ended, Outcome, RetryLater, Snooze, success
 from relet.job.payload import encode
 from relet.job.settlement import RunTiming
-from relet.job.textsafe import STACK_CHARS, storable_text
+from relet.job.textsafe import STACK_CHARS, one_line, storable_text
+from relet.job.unknown_paths import marked_result_paths
 from relet.runtime.clock import SECOND
 from relet.store.port.values import JobUpdate
 from relet.web.remote.protocol import MAX_USAGE_KINDS, RemoteJob, RemoteParent, RunNote, RunReport
 from relet.work.cleanup.libraries import RunLibraries
 from relet.work.registry import RegisteredTask
 from relet.work.runs.context_backend import RunHost
-from relet.work.runs.outcomes import REASON_CHARS, unserialisable_result, verdict
+from relet.work.runs.outcomes import REASON_CHARS, failure, unserialisable_result, verdict
 from relet.work.runs.run import NullExecutor, Run
 
 USAGE_ROWS_PER_UPDATE = 2 * MAX_USAGE_KINDS
@@ -63,12 +65,15 @@ class RemoteTask:
             if parameter.default is not parameter.empty and (default := _as_json(parameter.default)) is not None:
                 self._defaults[name] = default
 
-    def arguments(self, stored: str) -> Any:
-        """Return the stored arguments plus the task's defaults, which a remote worker cannot know.
+    def arguments(self, stored: str) -> tuple[Any, list[str]]:
+        """Return the stored arguments plus the task's defaults, and the names of the defaults that were added.
 
-        The stored values are passed on as raw JSON, without being decoded.
+        A remote worker cannot know the defaults. The stored values are passed on as raw JSON, without being decoded.
         """
-        return self._defaults | _ARGUMENTS_DECODER.decode(stored) if self._defaults else Raw(stored)
+        if not self._defaults:
+            return Raw(stored), []
+        passed = _ARGUMENTS_DECODER.decode(stored)
+        return self._defaults | passed, [name for name in self._defaults if name not in passed]
 
 
 class TurnHost:
@@ -141,18 +146,20 @@ class RemoteRun(Run):
     def _to_remote_job(self) -> RemoteJob:
         claim = self.claim
         left = self.time_left()
+        arguments, defaulted = self._task.arguments(self.stored_args)
         return RemoteJob(
             msgspec.convert(claim.job_id, UUID),  # This is faster than UUID(bytes=…).
             claim.epoch,
             claim.task,
             claim.queue,
-            self._task.arguments(self.stored_args),
+            arguments,
             claim.counters.attempt + 1,
             None if left is None else max(0, left[0] - self.age_us) / SECOND,
             self.options.tags,
             self.options.headers,
             self.options.trace,
             [_parent(parent) for parent in self.parents()] if self.registered.takes_context else None,
+            defaulted + marked_result_paths(self.stored_args),
         )
 
     def apply_update(self, note: RunNote) -> None:
@@ -180,12 +187,25 @@ class RemoteRun(Run):
         """
         if report.succeeded:
             return self._outcome_of_result(report.result)
+        if report.unknown is not None:
+            return self._outcome_of_unknown_argument(report.unknown)
         if report.release or report.aborted:
             return Outcome(Ended.RELEASE, error="given back by its worker")
         try:
             return _failure(report) if report.snooze is None else verdict(Snooze(report.snooze))
         except UsageError as error:
             return _failure(RunReport(report.job, report.claim, error=f"{report.error or 'snoozed'} ({error})"))
+
+    def _outcome_of_unknown_argument(self, path: str) -> Outcome:
+        """Requeue the job for a worker with newer code, or fail it permanently if it has waited too long for one."""
+        unknown = "the argument " + (one_line(storable_text(path, REASON_CHARS)) or '""')
+        if waiting := leave_to_newer_code(self.claim, unknown, started=False):
+            return waiting
+        error = PayloadError(
+            f"The remote worker does not know {unknown} of task {self.claim.task!r}, and no worker with newer code "
+            "has taken the job. The job keeps its arguments. Update the workers, and then retry it."
+        )
+        return failure(error, retryable=False, spares=self._breaker_names, defect=True)
 
     def _outcome_of_result(self, value: Any) -> Outcome:
         codec = self._task.codec

@@ -1,0 +1,109 @@
+package relet
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// With a server that does not accept the report "unknown", a job is snoozed instead. These snoozes add up to an hour.
+const (
+	unknownArgumentSnoozeSeconds = 30
+	maxUnknownArgumentSnoozes    = 120
+)
+
+// unknownArgumentError means that a task was not started, because its struct has no field for a part of the arguments.
+type unknownArgumentError struct{ path string }
+
+func (e unknownArgumentError) Error() string {
+	return "the worker does not know the argument " + e.path
+}
+
+// decodeJobArguments returns the arguments of a job, or an unknownArgumentError if decoding would drop one of them.
+func decodeJobArguments[Args any](job Job) (Args, error) {
+	args, err := decodeArgumentsAs[Args](job.Args, true)
+	if err != nil { // Only the first error is returned, so any error may hide an unknown field.
+		arguments, _ := decodeArgumentsAs[any](job.Args, false)
+		search := unknownFieldSearch[Args]{job.Unchecked}
+		if path := search.within(arguments, "", func(value any) any { return value }); path != "" {
+			return args, unknownArgumentError{fmt.Sprintf("%.500s", path)}
+		}
+		args, err = decodeArgumentsAs[Args](job.Args, false)
+	}
+	if err != nil {
+		return args, fmt.Errorf("the arguments do not fit the task's struct: %w", err)
+	}
+	return args, nil
+}
+
+func decodeArgumentsAs[Args any](text []byte, strict bool) (Args, error) {
+	var args Args
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.UseNumber() // A float64 in a field of type any would round large integers.
+	if strict {
+		decoder.DisallowUnknownFields()
+	}
+	err := decoder.Decode(&args)
+	return args, err
+}
+
+// unknownFieldSearch finds the path of a field that Args lacks, which the error of encoding/json does not give.
+//
+// It decodes one member of the arguments at a time. The rules for tags, embedded structs and case are therefore those
+// of encoding/json itself.
+type unknownFieldSearch[Args any] struct{ unchecked []string }
+
+// within searches the members of an object or array, and returns "" if all are known.
+// The function enclose builds arguments that contain only the given value, at path.
+func (s unknownFieldSearch[Args]) within(value any, path string, enclose func(any) any) string {
+	switch members := value.(type) {
+	case []any:
+		for index, item := range members {
+			encloseItem := func(inner any) any { return enclose([]any{inner}) }
+			if found := s.at(item, fmt.Sprintf("%s[%d]", path, index), encloseItem); found != "" {
+				return found
+			}
+		}
+	case map[string]any:
+		var keys []string
+		for key := range members {
+			keys = append(keys, key)
+		}
+		slices.Sort(keys)
+		for _, key := range keys {
+			encloseMember := func(inner any) any { return enclose(map[string]any{key: inner}) }
+			if found := s.at(members[key], strings.TrimPrefix(path+"."+key, "."), encloseMember); found != "" {
+				return found
+			}
+		}
+	}
+	return ""
+}
+
+// at checks one member, and then searches the members within it.
+func (s unknownFieldSearch[Args]) at(value any, path string, enclose func(any) any) string {
+	if slices.Contains(s.unchecked, path) || s.decodeError(enclose(value)) == nil {
+		return ""
+	}
+	// The error of DisallowUnknownFields has no type of its own.
+	if err := s.decodeError(enclose(nil)); err != nil && strings.HasPrefix(err.Error(), "json: unknown field ") {
+		return path
+	}
+	return s.within(value, path, enclose)
+}
+
+func (unknownFieldSearch[Args]) decodeError(arguments any) error {
+	text, _ := json.Marshal(arguments) // The value was decoded from JSON, so it can be encoded.
+	_, err := decodeArgumentsAs[Args](text, true)
+	return err
+}
+
+// forOldServer replaces a report with the field "unknown", for a server that does not accept that field.
+func (r runReport) forOldServer() runReport {
+	if claim, _ := r.Claim.Int64(); claim <= maxUnknownArgumentSnoozes {
+		return runReport{Job: r.Job, Claim: r.Claim, Snooze: unknownArgumentSnoozeSeconds}
+	}
+	return r.failed(unknownArgumentError{r.Unknown}.Error()+"; update it, and then retry the job", false, false)
+}
