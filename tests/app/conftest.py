@@ -8,6 +8,9 @@ import pytest
 
 from relet import App
 from tests.support.sqlite import put_database
+from tests.support.time_limits import generous_time_limits
+
+__all__ = ["generous_time_limits"]
 
 ENGINES = ("file", *(pytest.param(name, marks=pytest.mark.slow) for name in ("memory", "stdlib", "postgres")))
 

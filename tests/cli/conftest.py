@@ -20,6 +20,9 @@ from relet.store.open import open_store
 from relet.store.port.store import Store
 from relet.store.port.values import ClaimRequest, JobProgress, JobUpdates, Lane, SessionInfo
 from tests.support.sqlite import put_database
+from tests.support.time_limits import generous_time_limits
+
+__all__ = ["generous_time_limits"]
 
 LEASE_US = 60 * SECOND
 

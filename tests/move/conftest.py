@@ -15,8 +15,9 @@ from tests.cli.conftest import Cli, cli
 from tests.move.office import Office, run_sql
 from tests.support.receiver import Receiver
 from tests.support.sqlite import put_database
+from tests.support.time_limits import generous_time_limits
 
-__all__ = ["cli"]
+__all__ = ["cli", "generous_time_limits"]
 
 NewStore = Callable[[str], str]
 POSTGRES = pytest.param("postgres", marks=pytest.mark.slow)

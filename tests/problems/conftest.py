@@ -9,7 +9,7 @@ from tests.cli.conftest import cli
 from tests.problems.incidents import Shop
 from tests.store.beds import Bed
 from tests.store.conftest import bed, postgres_bed
-from tests.web.conftest import generous_time_limits
+from tests.support.time_limits import generous_time_limits
 
 __all__ = ["bed", "cli", "generous_time_limits", "postgres_bed"]
 

@@ -7,37 +7,14 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.clock import SECOND
 from relet.operations.tokens import IssuedToken, make_token
 from relet.operations.visitor import Role
 from relet.web.site import make_site
+from tests.support.time_limits import generous_time_limits
+
+__all__ = ["generous_time_limits"]
 
 ROOT = "http://testserver"
-TIME_LIMITS = (
-    "operations.bulk_actions.FOREGROUND_TIME_US",
-    "operations.bulk_actions.PREVIEW_TIME_LIMIT_US",
-    "operations.jobs.SCAN_TIME_LIMIT_US",
-    "operations.keys.REQUEST_TIME_LIMIT_US",
-    "web.request_pool.DEFAULT_TIMEOUT_US",
-    "web.pages.exports.TIME_BUDGET_US",
-    "web.pages.page.PANEL_TIMEOUT_US",
-    "web.perform.WRITE_TIMEOUT_US",
-    "web.perform.BULK_TIME_BUDGET_US",
-    "web.probes.READY_WITHIN_US",
-)
-"""The time limits after which a request returns a partial result or fails."""
-
-
-@pytest.fixture(scope="module", autouse=True)
-def generous_time_limits() -> Iterator[None]:
-    """Raise all request time limits, so that a busy machine cannot change a response.
-
-    A test of a limit sets that limit itself.
-    """
-    with pytest.MonkeyPatch.context() as patch:
-        for budget in TIME_LIMITS:
-            patch.setattr(f"relet.{budget}", 100 * SECOND)
-        yield
 
 
 def make_app(url: str) -> App:
