@@ -15,6 +15,7 @@ from sentry_sdk.transport import Transport
 from relet import App, AsyncFlow, Flow, Retry, Snooze, StepFailed
 from relet.contrib.sentry import instrument
 from relet.testing import relet_test
+from tests.contrib.sentry_client import installed
 from tests.support.sqlite import put_database
 
 
@@ -42,12 +43,8 @@ class Received(Transport):
 def sentry() -> Iterator[Received]:
     received = Received()
     client = sentry_sdk.Client(transport=received, traces_sample_rate=1.0, default_integrations=False)
-    scope = sentry_sdk.get_global_scope()
-    scope.set_client(client)
-    yield received
-    client.close()
-    scope.clear()
-    scope.set_client(None)
+    with installed(client):
+        yield received
 
 
 @pytest.fixture

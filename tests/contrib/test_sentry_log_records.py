@@ -13,6 +13,7 @@ from sentry_sdk.transport import Transport
 
 from relet import App
 from relet.contrib.sentry import instrument
+from tests.contrib.sentry_client import installed
 from tests.support.sqlite import put_database
 from tests.support.waiting import until
 
@@ -33,12 +34,8 @@ def events() -> Iterator[list[Any]]:
     received = Received()
     logs = LoggingIntegration(event_level=logging.ERROR)
     client = sentry_sdk.Client(transport=received, integrations=[logs], default_integrations=False)
-    scope = sentry_sdk.get_global_scope()
-    scope.set_client(client)
-    yield received.events
-    client.close()
-    scope.clear()
-    scope.set_client(None)
+    with installed(client):
+        yield received.events
 
 
 @pytest.fixture
@@ -73,8 +70,8 @@ def test_logged_failure_is_dropped_if_the_app_reports_the_exception_itself(app: 
 
 def test_logged_failure_is_kept_for_another_app_that_is_not_instrumented(app: App, events: list[Any]) -> None:
     with App(app.url) as other:
-        run_failing_job(other, "other_app.ship")
-    assert logged_deaths(events) == ["other_app.ship"]
+        run_failing_job(other, "pay")
+    assert logged_deaths(events) == ["pay"]
 
 
 @pytest.mark.usefixtures("app")
