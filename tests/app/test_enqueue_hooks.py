@@ -13,7 +13,11 @@ from msgspec.structs import replace
 
 from relet import App, AsyncFlow, Context, Enqueue, Flow, Reject, Retry, Snooze
 from relet.errors import DefinitionError, Refused, UsageError
-from relet.testing import Harness, relet_test
+from relet.testing import Harness
+from tests.store.beds import Bed
+from tests.work.flows.conftest import BedHarness, bed, flows_postgres, postgres_in_ci
+
+__all__ = ["bed", "flows_postgres"]
 
 TENANT: ContextVar[str] = ContextVar("tenant", default="nobody")
 
@@ -25,8 +29,9 @@ def app(shared_url: str) -> Iterator[App]:
 
 
 @pytest.fixture
-def t(app: App) -> Iterator[Harness]:
-    with relet_test(app) as harness:
+def t(bed: Bed) -> Iterator[Harness]:
+    """Yield a harness on each engine, with an app of its own. `relet_test` would always use an in-memory store."""
+    with BedHarness(App("sqlite:///:memory:"), bed) as harness:
         yield harness
 
 
@@ -75,9 +80,9 @@ def test_headers_set_by_an_enqueue_hook_reach_the_worker_however_the_job_is_enqu
         assert [job.result("45s") for job in jobs.values()] == [f"{name} 0" for name in ways]
 
 
-def test_job_keeps_its_original_headers_when_it_is_retried_or_enqueued_again_by_someone_else(
-    app: App, t: Harness
-) -> None:
+@postgres_in_ci
+def test_job_keeps_its_original_headers_when_it_is_retried_or_enqueued_again_by_someone_else(t: Harness) -> None:
+    app = t.app
     carry_tenant(app)
     seen: list[str] = []
 
@@ -95,9 +100,11 @@ def test_job_keeps_its_original_headers_when_it_is_retried_or_enqueued_again_by_
 
 
 @pytest.mark.parametrize(("options", "expected"), [({}, "first 1"), ({"debounce": "5s"}, "second 2")])
+@postgres_in_ci
 def test_duplicate_enqueue_never_mixes_old_headers_with_new_arguments(
-    app: App, t: Harness, options: dict[str, Any], expected: str
+    t: Harness, options: dict[str, Any], expected: str
 ) -> None:
+    app = t.app
     carry_tenant(app)
     task = app.task(unique="same", **options)(tenant_of)
     job = as_tenant("first", lambda: task.enqueue(1))
@@ -106,7 +113,9 @@ def test_duplicate_enqueue_never_mixes_old_headers_with_new_arguments(
     assert job.result() == expected
 
 
-def test_flow_headers_propagate_to_steps_children_and_undo_actions(app: App, t: Harness) -> None:
+@postgres_in_ci
+def test_flow_headers_propagate_to_steps_children_and_undo_actions(t: Harness) -> None:
+    app = t.app
     carry_tenant(app)
     seen: dict[str, str] = {}
 
@@ -127,7 +136,9 @@ def test_flow_headers_propagate_to_steps_children_and_undo_actions(app: App, t: 
     assert seen == dict.fromkeys(["step", "child", "started", "undo"], "acme")
 
 
-def test_enqueue_hook_can_tell_newly_created_jobs_from_duplicates(app: App, t: Harness) -> None:
+@postgres_in_ci
+def test_enqueue_hook_can_tell_newly_created_jobs_from_duplicates(t: Harness) -> None:
+    app = t.app
     calls: list[list[bool]] = []
     task = app.task(unique="{n}")(tenant_of)
 
@@ -212,7 +223,10 @@ def test_async_function_is_refused_as_an_enqueue_hook() -> None:
         App().around_enqueue(send)
 
 
-def test_custom_tracer_wraps_enqueues_and_job_runs_until_it_is_removed(app: App):
+@postgres_in_ci
+def test_custom_tracer_wraps_enqueues_and_job_runs_until_it_is_removed(t: Harness) -> None:
+    app = t.app
+
     class Tracer:
         @contextmanager
         def sending(self, jobs):
@@ -227,13 +241,14 @@ def test_custom_tracer_wraps_enqueues_and_job_runs_until_it_is_removed(app: App)
 
     for tracer, expected in ((Tracer(), "traced trace-1"), (None, "no trace")):
         app.tracing = tracer
-        with relet_test(app) as t:
-            job = read_trace.enqueue()
-            t.run_until_idle()
-            assert job.result() == expected
+        job = read_trace.enqueue()
+        t.run_until_idle()
+        assert job.result() == expected
 
 
-def test_changing_the_tracer_keeps_the_other_enqueue_hooks(app: App, t: Harness) -> None:
+@postgres_in_ci
+def test_changing_the_tracer_keeps_the_other_enqueue_hooks(t: Harness) -> None:
+    app = t.app
     carry_tenant(app)
     app.tracing = None
 

@@ -71,6 +71,7 @@ def test_failing_hook_is_logged_and_does_not_affect_worker_or_other_hooks(
     assert [one.id for one in app.dead.list()] == [dead.id]
 
 
+@pytest.mark.parametrize("url", ["file"], indirect=True)  # The harness has a store of its own.
 def test_dead_letter_hooks_are_also_called_under_the_test_harness(app: App, charge: Task[[int], str]) -> None:
     heard: list[object] = []
     app.on_dead(charge)(lambda dead: heard.append(dead.args["order_id"]))

@@ -165,6 +165,7 @@ def test_sqlalchemy_sessions_are_cleaned_up_after_async_jobs(app: App, engine: E
     assert ends == ["ok", "IntegrityError", "ok", "ok", "IntegrityError", *["ok"] * 8]
 
 
+@pytest.mark.parametrize("shared_url", ["sqlite"], indirect=True)  # The harness has a store of its own.
 def test_inline_job_does_not_roll_back_callers_session(
     app: App, engine: Engine, session: scoped_session[Session]
 ) -> None:
@@ -187,6 +188,7 @@ def test_inline_job_does_not_roll_back_callers_session(
 
 
 @pytest.mark.parametrize("mode", ["conditional_savepoint", "create_savepoint"])
+@pytest.mark.parametrize("shared_url", ["sqlite"], indirect=True)  # The harness has a store of its own.
 def test_running_jobs_in_a_test_leaves_the_outer_sqlalchemy_transaction_intact(
     app: App, engine: Engine, mode: Any
 ) -> None:
