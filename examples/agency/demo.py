@@ -107,6 +107,7 @@ class Demo:
     def kill_primary(self) -> None:
         """Kill the primary worker with SIGKILL while it is running a job."""
         worker = next(worker for worker in with_retries(tasks.app.workers.list) if worker.name.endswith("primary"))
+        valid_leads = [lead for lead in self.leads if not leads.validation_error(lead)]
 
         def kill_if_busy() -> bool:
             os.kill(worker.pid, signal.SIGSTOP)  # Freeze the worker, so that it still holds its jobs when it is killed.
@@ -114,6 +115,8 @@ class Demo:
             os.kill(worker.pid, signal.SIGKILL if held else signal.SIGCONT)
             if held:
                 self.log(f"Killed the primary worker (kill -9) while it was running {', '.join(held)}")
+            elif _is_idle():  # The workers have finished already, so give them jobs that change nothing.
+                tasks.app.enqueue_many(tasks.judge.call(lead) for lead in valid_leads)
             return bool(held)
 
         self.wait(kill_if_busy)
@@ -122,9 +125,9 @@ class Demo:
         """Wait until all jobs have finished, and print the cost of each site along the way."""
 
         def idle() -> bool:
-            unfinished = any(count for state, count in tasks.app.jobs.counts().items() if not state.ended)
+            is_idle = _is_idle()
             self.print_costs()
-            return not unfinished
+            return is_idle
 
         self.wait(idle, every=0.5)
 
@@ -162,6 +165,10 @@ class Demo:
         for problem in result.problems:
             self.log(f"      {problem}")
         return not result.problems
+
+
+def _is_idle() -> bool:
+    return not any(count for state, count in tasks.app.jobs.counts().items() if not state.ended)
 
 
 def _mailed_sites() -> list[str]:

@@ -29,6 +29,22 @@ from relet.testing import Harness, relet_test
 ROOT = Path(__file__).parents[2]
 QUALIFIED_LEAD = next(sample_leads(1))
 STEPS = (tasks.judge, tasks.make_site, tasks.write_to_owner, tasks.publish, tasks.inspect, tasks.hand_over)
+LATE_KILL = """
+import os, signal, sys
+from examples.agency.__main__ import main
+from tests.support.waiting import until
+
+def kill_late(pid, number, kill=os.kill):
+    if number == signal.SIGSTOP:
+        from examples.agency.demo import _is_idle
+        os.kill = kill
+        until(_is_idle, 100)
+    kill(pid, number)
+
+os.kill = kill_late
+sys.exit(main())
+"""
+"""Runs the demo as if it had stalled until the workers finished all jobs."""
 
 
 @pytest.fixture
@@ -188,8 +204,11 @@ def test_rate_limit_error_from_the_llm_pauses_the_queue_and_the_job_is_retried_l
 
 
 @pytest.mark.slow
-def test_demo_completes_all_its_work_although_it_kills_a_worker_midway(tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "examples.agency", "--leads", "10"]
+@pytest.mark.parametrize("program", [("-m", "examples.agency"), ("-c", LATE_KILL)], ids=["on time", "late"])
+def test_demo_completes_all_its_work_although_it_kills_a_worker_midway(
+    tmp_path: Path, program: tuple[str, str]
+) -> None:
+    command = [sys.executable, *program, "--leads", "10"]
     environment = os.environ | {"TMPDIR": str(tmp_path)}
     ran = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=120, check=False)
     assert ran.returncode == 0, ran.stdout + ran.stderr
