@@ -34,6 +34,8 @@ import psutil
 import psycopg
 from psycopg import sql
 
+from tests.support.waiting import until
+
 PLACE = "RELET_TEST_SESSION"
 """The environment variable that names the folder of a test session."""
 START_SECONDS = 60
@@ -234,6 +236,22 @@ class PostgresServer(Databases):
             for backend in backends:
                 _sigkill(backend)
             await_end(backends)
+
+    def make_read_only(self) -> None:
+        """Make the server refuse writes, and return once that applies to every connection.
+
+        A reload takes effect a little later. The server signals its open connections before it accepts the next one,
+        so they all have the new setting as soon as a new connection has it.
+        """
+
+        def is_read_only() -> bool:
+            with self._admin() as fresh:
+                return fresh.execute("show default_transaction_read_only").fetchone() == ("on",)
+
+        with self._admin() as admin:
+            admin.execute("alter system set default_transaction_read_only = on")
+            admin.execute("select pg_reload_conf()")
+        until(is_read_only)
 
     def restart(self) -> None:
         """Shut the server down cleanly and start it again on the same port."""

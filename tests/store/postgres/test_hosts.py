@@ -5,6 +5,7 @@ from urllib.parse import urlsplit
 import psycopg
 import pytest
 
+from relet.clock import SECOND
 from relet.errors import StoreUnavailable
 from relet.store.db.migrate import newest
 from relet.store.postgres.open import migrate_postgres, open_postgres
@@ -45,15 +46,15 @@ def test_read_only_host_is_skipped(url: str, own_pg: PostgresServer):
     name = urlsplit(url).path.removeprefix("/")
     with psycopg.connect(own_pg.admin_url, autocommit=True) as admin:
         admin.execute(f'create database "{name}"')
-        admin.execute("alter system set default_transaction_read_only = on")
-        admin.execute("select pg_reload_conf()")
+    own_pg.make_read_only()
     store = open_postgres(multi_host_url(own_pg.url(name), url))
 
     put_new(store)
     store.close()
 
 
-def test_store_switches_to_the_second_host_after_the_first_fails(url: str):
+def test_store_switches_to_the_second_host_after_the_first_fails(url: str, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr("relet.store.db.contention.SLOW_ATTEMPT_US", 100 * SECOND)  # A slow attempt is not retried.
     with PostgresProxy(url) as first, PostgresProxy(url) as second:
         store = open_postgres(multi_host_url(first.url, second.url))
         put_new(store)

@@ -25,6 +25,7 @@ from relet.store.postgres.turn import compose_turn
 from relet.store.postgres.wire import Prepared
 from tests.store.helpers import Worker, decide, news, put
 from tests.store.postgres.conftest import Raw
+from tests.support.waiting import until
 
 MANY = 20_000
 READY = """
@@ -298,7 +299,11 @@ def _index_reads(store: PostgresStore, raw: Raw) -> int:
     return int(str(read))
 
 
-def test_processing_jobs_never_updates_rows_in_the_queue_tables(store: PostgresStore, raw: Raw):
+def test_processing_jobs_never_updates_rows_in_the_queue_tables(
+    new_migrated_pg_url: str, open_store: Callable[..., PostgresStore]
+):
+    """The database must be new, because a reused one keeps the counts of earlier tests."""
+    store = open_store(new_migrated_pg_url)
     worker = Worker(store)
     put(store, *news(20))
     claims = worker.claim(20)
@@ -307,12 +312,11 @@ def test_processing_jobs_never_updates_rows_in_the_queue_tables(store: PostgresS
     store.close()
     sql = """select relname, n_tup_ins, n_tup_upd, n_tup_del from pg_stat_user_tables
              where relname in ('ready', 'running', 'scheduled', 'attempt') order by relname"""
-    deadline = 50
-    while (counts := raw.execute(sql).fetchall()) and counts[1][3] != 20 and deadline:
-        raw.execute("select pg_stat_clear_snapshot(), pg_sleep(0.05)")
-        deadline -= 1
+    expected = [("attempt", 5, 0, 0), ("ready", 20, 0, 20), ("running", 20, 0, 20), ("scheduled", 5, 0, 0)]
 
-    assert counts == [("attempt", 5, 0, 0), ("ready", 20, 0, 20), ("running", 20, 0, 20), ("scheduled", 5, 0, 0)]
+    # The server publishes the counts of a closed connection a little later, one table at a time.
+    with psycopg.connect(new_migrated_pg_url, autocommit=True) as raw:
+        until(lambda: raw.execute(sql).fetchall() == expected)
 
 
 def test_statements_that_save_results_and_claim_jobs_are_not_replanned_for_each_batch_size(

@@ -17,6 +17,7 @@ import psycopg
 import pytest
 
 from relet import App
+from relet.clock import SECOND
 from relet.job.limits import QueueRule, parse_rates
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
@@ -228,7 +229,11 @@ def test_job_claimed_through_the_pooler_is_visible_on_a_direct_connection(
     assert [job_id for job_id, _ in store.poll_session(worker.id).held] == claimed
 
 
-def test_session_mode_pooler_delivers_notifications(session_url: str, open_store: Open):
+def test_session_mode_pooler_delivers_notifications(
+    session_url: str, open_store: Open, monkeypatch: pytest.MonkeyPatch
+):
+    # The store assumes transaction mode if its test of the pooler takes too long.
+    monkeypatch.setattr("relet.store.postgres.connection._POOLER_TEST_US", 100 * SECOND)
     sleeper = Sleeper(open_store(session_url))
     assert not sleeper.store._db.pooled  # type: ignore[attr-defined]  # so that plans are kept
 

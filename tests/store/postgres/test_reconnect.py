@@ -1,7 +1,6 @@
 """The store reconnects transparently after a lost connection, a server restart or a switchover."""
 
 import threading
-import time
 from collections.abc import Callable, Iterator
 from urllib.parse import urlsplit
 
@@ -34,6 +33,12 @@ METHODS: dict[str, Callable[[PostgresStore, bytes], object]] = {
     "ask the time": lambda store, _: store.now(),
     "begin a transaction": lambda store, _: store.begin().roll_back(),
 }
+
+
+@pytest.fixture(autouse=True)
+def retry_slow_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Retry a call even if a busy machine made its first attempt slow."""
+    monkeypatch.setattr("relet.store.db.contention.SLOW_ATTEMPT_US", 100 * SECOND)
 
 
 @pytest.fixture
@@ -125,35 +130,23 @@ def test_first_connection_to_unreachable_server_fails_immediately(url: str, prox
 
 
 @pytest.fixture
-def pair(url: str, own_pg: PostgresServer) -> tuple[str, Callable[[str], None]]:
-    """Return a URL with two servers, and a function that switches the first server's read-only mode on or off."""
+def pair_url(url: str, own_pg: PostgresServer) -> str:
+    """Return a URL with two servers, of which `own_pg` is the first."""
     name = urlsplit(url).path.removeprefix("/")
     with psycopg.connect(own_pg.admin_url, autocommit=True) as admin:
         admin.execute(f'create database "{name}"'.encode())
     migrate_postgres(own_pg.url(name))
-
-    def set_read_only(value: str) -> None:
-        with psycopg.connect(own_pg.admin_url, autocommit=True) as admin:
-            admin.execute("set default_transaction_read_only = off")
-            admin.execute(f"alter system set default_transaction_read_only = {value}".encode())
-            admin.execute("select pg_reload_conf()")
-            admin.execute("reset default_transaction_read_only")
-            while admin.execute("show default_transaction_read_only").fetchone() != (value,):
-                time.sleep(0.01)
-        time.sleep(0.1)
-
-    return multi_host_url(own_pg.url(name), url), set_read_only
+    return multi_host_url(own_pg.url(name), url)
 
 
 @pytest.mark.slow
 def test_producer_reader_and_worker_all_move_to_the_new_primary_after_a_switchover(
-    pair: tuple[str, Callable[[str], None]], store: PostgresStore
+    pair_url: str, own_pg: PostgresServer, store: PostgresStore
 ):
-    url, set_read_only = pair
-    producer, reader, worker = (open_postgres(url) for _ in range(3))
+    producer, reader, worker = (open_postgres(pair_url) for _ in range(3))
     first = put_new(producer)
     assert reader.insights.job(first) is not None
-    set_read_only("on")
+    own_pg.make_read_only()
 
     second = put_new(producer)
     assert store.insights.job(second) is not None
@@ -170,10 +163,7 @@ def test_read_only_server_serves_reads_while_no_primary_exists(own_pg: PostgresS
     migrate_postgres(url)
     store = open_postgres(url, ReconnectWindow(ManualClock(), 0))
     job = put_new(store)
-    with psycopg.connect(own_pg.admin_url, autocommit=True) as admin:
-        admin.execute("alter system set default_transaction_read_only = on")
-        admin.execute("select pg_reload_conf()")
-    time.sleep(0.1)
+    own_pg.make_read_only()
 
     for _ in range(2):
         with pytest.raises(StoreUnavailable, match="read-only"):
