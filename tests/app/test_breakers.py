@@ -27,7 +27,9 @@ def clock() -> ManualClock:
 
 
 @pytest.fixture
-def app(tmp_path: Path, clock: ManualClock) -> Iterator[App]:
+def app(tmp_path: Path, clock: ManualClock, monkeypatch: pytest.MonkeyPatch) -> Iterator[App]:
+    # A caller that stops waiting for the background thread gets no trial call, and does not see the latest state.
+    monkeypatch.setattr("relet.app.breaker_calls.WRITER_TIMEOUT_S", 100)
     made = App(f"sqlite:///{tmp_path}/jobs.db", clock=clock)
     yield made
     made.breakers.flush()
@@ -134,9 +136,12 @@ def test_breaker_opens_and_closes_in_async_code(app: App, clock: ManualClock):
     assert app.breakers["stripe"].status().state is BreakerState.CLOSED
 
 
-def test_using_a_breaker_does_not_hang_while_the_caller_holds_the_database_write_lock(app: App):
+def test_using_a_breaker_does_not_hang_while_the_caller_holds_the_database_write_lock(
+    app: App, monkeypatch: pytest.MonkeyPatch
+):
     app.open()
-    with closing(app.open_store()) as held, held._db.write():  # type: ignore[attr-defined]  # a transaction of the caller's own
+    with closing(app.open_store()) as held, held._db.write(), monkeypatch.context() as patch:  # type: ignore[attr-defined]  # a transaction of the caller's own
+        patch.setattr("relet.app.breaker_calls.WRITER_TIMEOUT_S", 0.01)
         fail(app)
         fail(app)
         with pytest.raises(BreakerOpen), app.breaker("stripe"):

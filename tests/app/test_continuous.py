@@ -14,6 +14,7 @@ import pytest
 from relet import App, Context, Fire, Retry, Routine
 from relet.app.routine_options import RoutineOptions
 from relet.app.routines import RoutineStatus
+from relet.clock import MINUTE, SystemClock
 from relet.errors import DefinitionError, Refused, UsageError
 from relet.testing import relet_test
 from tests.support.waiting import until
@@ -32,7 +33,7 @@ def lite(tmp_path: Path) -> Iterator[App]:
 
 
 def worker(app: App, tmp_path: Path, **given: Any) -> Any:
-    return app.worker(**{"poll": "50ms", "cancel_grace": "300ms", "lock_dir": str(tmp_path / "locks"), **given})
+    return app.worker(**{"poll": "50ms", "cancel_grace": "1m", "lock_dir": str(tmp_path / "locks"), **given})
 
 
 @pytest.mark.slow
@@ -66,9 +67,9 @@ def test_all_iterations_of_a_looping_task_run_in_the_same_job(app: App, tmp_path
 
 
 def _passed(app: App, name: str) -> RoutineStatus | None:
-    """Return the routine's status once the store has recorded three successful iterations, or None until then."""
+    """Return the routine's status once the store has recorded four successful iterations, or None until then."""
     found = next((status for status in app.routines.list() if status.name == name), None)
-    return found if found is not None and found.successes >= 3 else None
+    return found if found is not None and found.successes > 3 else None
 
 
 def test_attempt_number_rises_after_a_failed_iteration_and_resets_after_a_successful_one(
@@ -204,33 +205,52 @@ def test_disabling_an_always_running_task_cancels_it_and_enabling_it_starts_it_a
     assert passes[0] != passes[1]
 
 
+class SkippingClock(SystemClock):
+    """The real clock, but a test can make its monotonic time skip ahead."""
+
+    skipped_us = 0
+
+    def steady(self) -> int:
+        return super().steady() + self.skipped_us
+
+
 @pytest.mark.slow
 def test_timeout_of_an_always_running_task_applies_to_each_iteration_separately(lite: App, tmp_path: Path) -> None:
-    long: list[int] = []
+    clock = SkippingClock()
+    epochs: list[int] = []
 
-    @lite.routine(continuous=True, idle="20ms", timeout="400ms", retry=Retry(2, backoff="fixed", first=0.01))
+    @lite.routine(continuous=True, idle="20ms", timeout="10m", retry=Retry(2, backoff="fixed", first=0.01))
     async def keep(ctx: Context) -> None:
-        long.append(ctx.epoch)
-        await asyncio.sleep(30 if len(long) == 30 else 0.005)
+        epochs.append(ctx.epoch)
+        if len(epochs) <= 3:
+            clock.skipped_us += 6 * MINUTE
+            only._runner.sweep(clock.steady())  # Check the timeouts now, as the watchdog does once a second.
+        elif len(epochs) == 4:
+            clock.skipped_us += 11 * MINUTE
+            await asyncio.Event().wait()
 
-    with worker(lite, tmp_path):
-        until(lambda: 2 in long)
-    assert long[:30] == [1] * 30
+    only = worker(lite, tmp_path, clock=clock, lease="1h", heartbeat="10s")
+    with only:
+        until(lambda: 2 in epochs)
+    assert epochs[:5] == [1, 1, 1, 1, 2]
     (run,) = lite.routines["keep"].status().queued
     with lite.shared.use() as store:
         assert sorted(row.outcome for row in store.insights.attempts(run.bytes)) == ["release", "timeout"]
 
 
 def test_pause_between_iterations_does_not_count_toward_the_timeout(lite: App, tmp_path: Path) -> None:
-    epochs: list[int] = []
+    clock = SkippingClock()
 
-    @lite.routine(continuous=True, idle="300ms", timeout="100ms")
-    async def keep(ctx: Context) -> None:
-        epochs.append(ctx.epoch)
+    @lite.routine(continuous=True, idle="1h", timeout="10m")
+    async def keep() -> None: ...
 
-    with worker(lite, tmp_path):
-        until(lambda: len(epochs) >= 3)
-    assert epochs[:3] == [1, 1, 1]
+    with worker(lite, tmp_path, clock=clock, lease="1h", heartbeat="10s") as only:
+        until(lambda: any(status.successes for status in lite.routines.list()))
+        clock.skipped_us += 11 * MINUTE
+        only._runner.sweep(clock.steady())
+    (run,) = lite.routines["keep"].status().queued
+    with lite.shared.use() as store:
+        assert [row.outcome for row in store.insights.attempts(run.bytes)] == ["release"]
 
 
 def test_status_of_a_continuous_task_counts_its_standby_workers(app: App, tmp_path: Path) -> None:

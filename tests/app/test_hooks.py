@@ -20,6 +20,7 @@ from relet.testing import Harness, relet_test
 from relet.work.cleanup.libraries import RunLibraries
 from relet.work.registry import RegisteredTask
 from tests.support.sqlite import put_database
+from tests.support.waiting import until
 
 TENANT: ContextVar[str] = ContextVar("tenant", default="nobody")
 Events = list[Any]
@@ -402,8 +403,8 @@ def test_worker_does_not_start_if_a_startup_hook_raises(app: App, events: Events
     def work() -> None: ...
 
     job = work.enqueue()
-    before = threading.active_count()
+    before = set(threading.enumerate())
     with pytest.raises(ConnectionError, match="no database"):
         app.worker().start()
     assert (events, job.state) == (["first begins", "first ends"], State.READY)
-    assert threading.active_count() <= before
+    until(lambda: set(threading.enumerate()) <= before)  # The worker waits only briefly for its event loop to end.

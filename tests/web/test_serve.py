@@ -79,8 +79,11 @@ def test_client_that_never_finishes_sending_its_request_is_disconnected(app: App
                     assert not connection.recv(1)
 
 
-def test_client_that_connected_before_the_server_began_shutting_down_still_gets_a_response(app: App):
+def test_client_that_connected_before_the_server_began_shutting_down_still_gets_a_response(
+    app: App, monkeypatch: pytest.MonkeyPatch
+):
     """The client's request is already on its way. Another process will handle its next request."""
+    monkeypatch.setattr(serve, "SHUTDOWN_CHECKS", 10_000)  # The server waits for the request, however late it is.
     with served(app) as (server, place), socket.create_connection(place, timeout=100) as connection:
         until(lambda: server.server_state.connections)
         server.should_exit = True
