@@ -180,6 +180,14 @@ def found(shop: SampleStore, later: int = 0) -> list[tuple[str, str]]:
     return [(finding.level, finding.found) for finding in findings_of("schedules", doctor_input(shop, later))]
 
 
+def five_minutes_overdue(shop: SampleStore, name: str) -> DoctorInput:
+    """Read the input for the doctor's checks, with the time set to exactly five minutes after a schedule was due."""
+    context = doctor_input(shop)
+    (due_at,) = (row.due_at for row in context.snapshot.facts.schedules if row.definition.name == name)
+    now = due_at + 5 * 60 * SECOND
+    return replace(context, now=now, snapshot=replace(context.snapshot, now=now))
+
+
 def test_doctor_reports_the_number_of_schedules_when_all_are_healthy(shop: SampleStore) -> None:
     assert found(shop) == []
     put(shop, "hourly")
@@ -193,11 +201,11 @@ def test_overdue_schedule_and_schedule_without_worker_are_reported(shop: SampleS
     shop.store.pause_schedule("held", "ann", "")
     assert [level for level, _ in found(shop)] == ["bad"]
     assert "schedule render cannot run: No live worker of queue gpu knows task render" in found(shop)[0][1]
-    late = {said: level for level, said in found(shop, 5 * 60 * SECOND)}
+    late = {finding.found: finding.level for finding in findings_of("schedules", five_minutes_overdue(shop, "hourly"))}
     assert late["schedule hourly was due 5m ago, and no worker has fired it"] == "bad"
     shop.store.end_session(shop.session, "test")
     assert found(shop, 5 * 60 * SECOND) == []
-    (cause,) = findings_of("workers", doctor_input(shop, 5 * 60 * SECOND))
+    (cause,) = findings_of("workers", five_minutes_overdue(shop, "hourly"))
     assert cause.found.startswith("no worker is running; schedule hourly was due 5m ago")
 
 

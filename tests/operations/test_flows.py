@@ -280,16 +280,18 @@ def test_the_flows_check_command_fails_when_new_code_renames_a_step_of_an_unfini
 
 def test_doctor_reports_stuck_flows(app, cli):
     """One waits for itself, and one needs a task that no worker knows."""
+    started(app)
+    del app.tasks["refund"]
+    with app.worker():
+        until(lambda: "no live worker knows the task refund" in cli("doctor", status=None), pause=0.2)
+
+    # No worker may run from here on, because it would try the key again and overwrite the changed error.
     # Relet refuses such a wait now, but an earlier release may have stored one.
     prefix = "relet." if app.url.startswith("postgres") else "relet_"
     holder = app.tasks["pay"].options(unique="taken", delay="1d").enqueue()
     job = started(app, "blocked")
     with app.transaction() as db:
         db.execute(f"update {prefix}step set error = replace(error, '{holder.id}', '{job.id}')")
-    started(app)
-    del app.tasks["refund"]
-    with app.worker():
-        until(lambda: "no live worker knows the task refund" in cli("doctor", status=None), pause=0.2)
     assert f"{job.id} waits for {job.id}" in cli("doctor", "--json", status=6)
 
 
