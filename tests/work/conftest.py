@@ -28,7 +28,7 @@ class Sandbox:
         self.folder = folder
         self.events: list[tuple[str, dict[str, Any]]] = []
         self._stack = ExitStack()
-        code = {"url": url, "lease": "3s", "poll": "50ms", "cancel_grace": "300ms", "lock_dir": str(folder / "locks")}
+        code = {"url": url, "lease": "60s", "poll": "50ms", "cancel_grace": "300ms", "lock_dir": str(folder / "locks")}
         tasks.app.settings = Settings.load(code=code, env={}, cwd=folder)
         self.store: Store = tasks.app.open_store()
 

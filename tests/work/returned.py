@@ -75,7 +75,7 @@ async def yields_apart(path: str) -> Any:
     yield 1
 
 
-@app.task(timeout="200ms", retry=ONCE)
+@app.task(timeout="1h", retry=ONCE)
 @timed
 async def sleeps(path: str) -> None:
     try:

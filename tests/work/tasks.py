@@ -154,9 +154,10 @@ def spin_apart() -> None:
         pass
 
 
-@app.task(timeout=0.5, retry=ONCE, executor="process")
+@app.task(timeout="1h", retry=ONCE, executor="process")
 def tidy_apart(path: str) -> None:
     try:
+        write(path, "started")
         time.sleep(60)
     finally:
         write(path, "cleaned up")
@@ -243,8 +244,8 @@ def wait_plainly(ctx: Context, path: str) -> None:
 
 @app.task(executor="process")
 def wait_apart(path: str) -> None:
-    write(path, "started")
     try:
+        write(path, "started")
         time.sleep(60)
     finally:
         write(path, "ended")
@@ -293,8 +294,8 @@ def _is_at_the_store(frame: FrameType | None) -> bool:
 
 
 @app.task(limits=[Limit("partner", concurrency=3, rate="16/3s", per="{tenant}")])
-async def call_partner(path: str, tenant: str, seconds: float) -> str:
-    return await nap.fn(path, seconds, seconds)
+async def call_partner(path: str, tenant: str, seconds: float, again: float) -> str:
+    return await nap.fn(path, seconds, again)
 
 
 @app.task
@@ -368,8 +369,11 @@ def poison(path: str) -> None:
 
 
 @app.task
-async def block_loop(seconds: float) -> None:
-    time.sleep(seconds)  # noqa: ASYNC251  that is the point
+async def block_loop(path: str) -> None:
+    """Block the event loop until the test calls `Sandbox.let_jobs_finish`."""
+    write(path, "started")
+    while not signal_file(path).exists():
+        time.sleep(0.01)  # noqa: ASYNC251  that is the point
 
 
 @app.task

@@ -22,12 +22,16 @@ from tests.support.waiting import until
 from tests.work.worker_pair import Pair
 
 CODE = """
-import time
+import os, time
+from pathlib import Path
 from relet import App, Context
 app = App()
 
 @app.task(executor="thread")
 def step(ctx: Context, name: str) -> str:
+    if name == "part 10" and not Path("held").exists():
+        Path("held").write_text(str(os.getpid()))
+        time.sleep(600)
     time.sleep(0.1)
     with ctx.transaction() as connection:
         connection.execute(f"insert into ledger values ('{name}')")
@@ -47,10 +51,14 @@ KILLS = 6
 
 
 def work(pair: Pair, rng: random.Random, db: RawDatabase) -> None:
-    """Run two workers until the last job has finished, killing and replacing one of them at random intervals."""
+    """Run two workers until the last job has finished, killing and replacing one of them several times.
+
+    The first kill hits a job that waits for it. The others come at random intervals.
+    """
+    held = pair.ledger.with_name("held")
     with pair:
-        until(lambda: rows(db, "ledger"))
-        for _ in range(KILLS):
+        pair.kill(pair.index_of(int(until(lambda: held.exists() and held.read_text()))))
+        for _ in range(KILLS - 1):
             time.sleep(rng.uniform(0.05, 0.5))
             pair.kill(rng.randrange(2))
         until(lambda: len(rows(db, "ledger")) >= len(NAMES) and not rows(db, "relet.running"))

@@ -19,6 +19,7 @@ from tests.support.freezing import freeze_process
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks, untidy
 from tests.work.conftest import Sandbox
+from tests.work.timing import SHORT_LEASE
 
 ROOT = Path(__file__).parents[2]
 Start = Callable[..., "Process"]
@@ -27,10 +28,12 @@ Start = Callable[..., "Process"]
 class Process:
     """A worker process and the events that it prints."""
 
-    def __init__(self, sandbox: Sandbox, lease: str, slots: int, lock_dir: str = "") -> None:
+    def __init__(self, sandbox: Sandbox, lease: str, slots: int, lock_dir: str = "", heartbeat: str = "") -> None:
         self.out = sandbox.folder / f"out-{time.monotonic_ns()}"
         folder = lock_dir or str(sandbox.folder)
         command = [sys.executable, "-m", "tests.work.serve", sandbox.url, folder, lease, str(slots)]
+        if heartbeat:
+            command.append(heartbeat)
         with self.out.open("wb") as out:
             self.popen = warm.Popen(command, cwd=ROOT, stdout=out)
         self.pid = self.popen.pid
@@ -55,7 +58,7 @@ def start(any_sandbox: Sandbox) -> Iterator[Start]:
     """Provide a function that starts worker processes, and kill them after the test."""
     started: list[Process] = []
 
-    def begin(lease: str = "3s", slots: int = 10, **more: Any) -> Process:
+    def begin(lease: str = "60s", slots: int = 10, **more: Any) -> Process:
         started.append(Process(any_sandbox, lease, slots, **more))
         return started[-1].ready()
 
@@ -85,10 +88,10 @@ def test_job_of_a_worker_killed_on_another_host_runs_again_once_the_lease_expire
 ) -> None:
     other_host = tmp_path / "elsewhere"
     other_host.mkdir()
-    victim = start(lease="2s", lock_dir=str(other_host))
+    victim = start(**SHORT_LEASE, lock_dir=str(other_host))
     job = tasks.nap.enqueue(any_sandbox.ledger, 60)
     until(any_sandbox.lines)
-    start(lease="2s")
+    start(**SHORT_LEASE)
     victim.kill()
     assert job.result("45s") == "rested"
     assert any_sandbox.row(job).epoch == 2
@@ -96,12 +99,12 @@ def test_job_of_a_worker_killed_on_another_host_runs_again_once_the_lease_expire
 
 @pytest.mark.slow
 def test_frozen_worker_cannot_save_its_result_after_its_lease_expires(any_sandbox: Sandbox, start: Start) -> None:
-    zombie = start(lease="1s")
+    zombie = start(**SHORT_LEASE)
     job = tasks.wait_for_signal.enqueue(any_sandbox.ledger)
     until(any_sandbox.lines)
     freeze_process(zombie.pid, any_sandbox.url)
     any_sandbox.let_jobs_finish()
-    start(lease="1s")
+    start(**SHORT_LEASE)
     assert job.result("45s") == "finished"
     os.kill(zombie.pid, signal.SIGCONT)
     until(lambda: zombie.emitted("job.fenced"))
@@ -114,7 +117,7 @@ def test_frozen_worker_cannot_save_its_result_after_its_lease_expires(any_sandbo
 
 @pytest.mark.slow
 def test_frozen_worker_that_resumes_is_no_longer_counted_as_a_crash(any_sandbox: Sandbox, start: Start) -> None:
-    frozen = start(lease="1s")
+    frozen = start(**SHORT_LEASE)
     job = tasks.nap.enqueue(any_sandbox.ledger, 60, 60)
     until(any_sandbox.lines)
     freeze_process(frozen.pid, any_sandbox.url)

@@ -16,6 +16,7 @@ from relet.work.runs.run import RunStop
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
 from tests.work.conftest import Sandbox
+from tests.work.timing import BUSY_HEARTBEAT, SHORT_LEASE, SHORT_LEASE_S, expire_timeouts
 
 ERRORS = ["value", "exit", "interrupt", "generator", "cancelled", "group", "unspeakable", "huge", "stop", "surrogate"]
 
@@ -306,9 +307,12 @@ def test_endless_loop_in_a_process_is_killed(sandbox: Sandbox) -> None:
 
 @pytest.mark.slow
 def test_task_in_a_child_process_can_run_its_cleanup_code_after_a_timeout(sandbox: Sandbox) -> None:
-    sandbox.worker(cancel_grace="1h")
-    assert sandbox.ended(tasks.tidy_apart.enqueue(sandbox.ledger)).error == "ran into its timeout"
-    until(lambda: sandbox.lines() == ["cleaned up"])
+    worker = sandbox.worker(cancel_grace="1h")
+    job = tasks.tidy_apart.enqueue(sandbox.ledger)
+    until(sandbox.lines)
+    expire_timeouts(worker)
+    assert sandbox.ended(job).error == "ran into its timeout"
+    until(lambda: sandbox.lines() == ["started", "cleaned up"])
 
 
 @pytest.mark.slow
@@ -456,7 +460,7 @@ def test_status_lists_running_jobs(sandbox: Sandbox) -> None:
     until(sandbox.lines)
     status = worker.status()
     assert (status.is_running, status.active_jobs, status.max_concurrent_jobs) == (True, 1, 3)
-    assert (status.active_job_ids, status.lease_duration_seconds) == ((job.id,), 3.0)
+    assert (status.active_job_ids, status.lease_duration_seconds) == ((job.id,), 60.0)
 
 
 def test_operator_can_drain_a_worker_remotely_through_the_database(any_sandbox: Sandbox) -> None:
@@ -540,8 +544,12 @@ def test_worker_ignores_the_expiry_of_a_lease_that_it_has_already_replaced(sandb
 
 @pytest.mark.slow
 def test_worker_keeps_its_lease_while_a_task_blocks_the_event_loop(sandbox: Sandbox) -> None:
-    sandbox.worker(lease="1s")
-    job = tasks.block_loop.enqueue(2.5)
+    sandbox.worker(**SHORT_LEASE)
+    job = tasks.block_loop.enqueue(sandbox.ledger)
+    until(sandbox.lines)
+    blocked_at = sandbox.store.now()
+    until(lambda: sandbox.store.insights.sessions()[0].renewed_at > blocked_at + SHORT_LEASE_S * SECOND)
+    sandbox.let_jobs_finish()
     job.result("45s")
     assert sandbox.row(job).epoch == 1
     assert not sandbox.emitted("session.lost")
@@ -603,8 +611,9 @@ def test_draining_a_worker_that_was_never_started_finishes_immediately(sandbox: 
 def test_blocked_event_loop_makes_worker_unhealthy(sandbox: Sandbox) -> None:
     worker = sandbox.worker(lease="1s")
     assert worker.healthy
-    job = tasks.block_loop.enqueue(5)
+    job = tasks.block_loop.enqueue(sandbox.ledger)
     until(lambda: worker.status().ailments == ("loop",))
+    sandbox.let_jobs_finish()
     job.result("45s")
     until(lambda: worker.healthy)
 
@@ -645,7 +654,7 @@ def test_job_that_endlessly_enqueues_copies_of_itself_is_stopped_by_the_backlog_
 @pytest.mark.slow
 def test_worker_with_all_slots_busy_is_not_reported_as_hung(any_sandbox: Sandbox) -> None:
     """The worker has nothing to claim, so each lease renewal reports that it is still making progress."""
-    any_sandbox.worker(slots=1, lease="1s")
+    any_sandbox.worker(slots=1, **BUSY_HEARTBEAT)
     job = tasks.nap.enqueue(any_sandbox.ledger, 60)
     until(any_sandbox.lines)
     claimed_at = any_sandbox.row(job).started_at

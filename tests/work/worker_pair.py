@@ -22,7 +22,7 @@ class Pair:
             "-A",
             name,
             "--lease",
-            "3s",
+            "15s",
             "--quiet",
             "--lock-dir",
             str(folder),
@@ -41,6 +41,10 @@ class Pair:
         self._workers[index].kill()
         self._workers[index].wait()
         self._workers[index] = self.run(*self._command)
+
+    def index_of(self, pid: int) -> int:
+        """Return the index of the worker with this process id."""
+        return [worker.pid for worker in self._workers].index(pid)
 
     def __enter__(self) -> Self:
         self._workers = [self.run(*self._command), self.run(*self._command)]

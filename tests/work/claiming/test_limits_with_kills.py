@@ -17,6 +17,8 @@ from tests.work.test_processes import Process
 pytestmark = pytest.mark.slow
 
 
+UNTIL_KILLED_S = 600
+"""The length of the first run of one job, so that at least one kill interrupts a job."""
 SECONDS = 3
 TABLE = {"lead": (5, 50, 70), "site": (3, 20, 30), "email": (10, 100, 140), "delivery": (2, 10, 14)}
 """For each queue: the concurrency limit, the starts allowed in three seconds (a scaled-down minute), and the number of
@@ -45,7 +47,10 @@ def test_queue_limits_are_never_exceeded_while_workers_are_killed(
     for queue, (concurrency, units, _) in TABLE.items():
         tasks.app.queues[queue].limit(concurrency=concurrency, rate=f"{units}/{SECONDS}s")
     crew = [start() for _ in range(3)]
+    held = tasks.nap.options(queue="lead").enqueue(any_sandbox.ledger, UNTIL_KILLED_S, 0.15)
+    until(any_sandbox.lines)
     jobs = {queue: _enqueue(any_sandbox, queue, count) for queue, (_, _, count) in TABLE.items()}
+    jobs["lead"].append(held)
     _kill_five(any_sandbox, crew, start, 0.6)
     for queue in TABLE:
         assert [job.result("45s") for job in jobs[queue]] == ["rested"] * len(jobs[queue])
@@ -66,10 +71,15 @@ def test_per_key_concurrency_and_rate_limits_are_never_exceeded_while_workers_ar
 ) -> None:
     crew = [start() for _ in range(3)]
     tenants = {"a": 20, "b": 18, "c": 6}
+    held = tasks.call_partner.enqueue(any_sandbox.ledger, "a", UNTIL_KILLED_S, 0.3)
+    until(any_sandbox.lines)
     jobs = {
-        tenant: tasks.app.enqueue_many([tasks.call_partner.call(any_sandbox.ledger, tenant, 0.3) for _ in range(count)])
+        tenant: tasks.app.enqueue_many(
+            [tasks.call_partner.call(any_sandbox.ledger, tenant, 0.3, 0.3) for _ in range(count)]
+        )
         for tenant, count in tenants.items()
     }
+    jobs["a"].append(held)
     _kill_five(any_sandbox, crew, start, 0.25)
     for tenant, ones in jobs.items():
         assert [job.result("45s") for job in ones] == ["rested"] * len(ones), tenant
@@ -86,8 +96,7 @@ def test_per_key_concurrency_and_rate_limits_are_never_exceeded_while_workers_ar
 
 
 def _kill_five(sandbox: Sandbox, crew: list[Process], start: Callable[[], Process], pause: float) -> None:
-    """Kill and replace five workers in turn, preferring busy ones. The first kill waits until a job has started."""
-    until(lambda: _busy_pids(sandbox))
+    """Kill and replace five workers in turn. The victim is the oldest busy worker, if there is one."""
     for _ in range(5):
         busy = _busy_pids(sandbox)
         victim = next((one for one in crew if one.pid in busy), crew[0])

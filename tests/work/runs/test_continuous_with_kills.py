@@ -12,6 +12,7 @@ import pytest
 from relet.store.open import open_store
 from relet.store.port.store import Store
 from tests.support.waiting import until
+from tests.work.timing import SHORT_LEASE_FLAGS
 
 CODE = """
 import asyncio, os, time
@@ -46,7 +47,6 @@ async def rests_apart(ctx: Context) -> None:
     write("rests-apart", "end")
 """
 ROUTINES = ("plain", "on-loop", "apart", "rests-apart")
-LEASE_S = 2.0
 
 
 class Line(NamedTuple):
@@ -68,7 +68,7 @@ class Workers:
 
     def start(self, name: str) -> None:
         command = [sys.executable, "-m", "relet", "worker", "-A", "keeping", "--url", self.url, "--quiet"]
-        command += ["--lease", f"{LEASE_S}s", "--lock-dir", str(self.folder / f"locks-{name}")]
+        command += [*SHORT_LEASE_FLAGS, "--lock-dir", str(self.folder / f"locks-{name}")]
         path = f"{self.folder}:{':'.join(sys.path)}"
         env = {"PYTHONPATH": path, "LEDGER": str(self.folder / "ledger"), "CREW": name, "PATH": "/usr/bin:/bin"}
         self.workers[name] = Popen(command, cwd=self.folder, env=env, stdout=DEVNULL, stderr=DEVNULL)
@@ -122,7 +122,7 @@ def test_always_running_task_moves_to_another_worker_after_a_kill_and_never_runs
         until(lambda: crew.at_it("1"), pause=0.02)
         crew.start("2")
         until(both_live, pause=0.02)
-        time.sleep(LEASE_S / 2)
+        time.sleep(1)
         assert {line.worker for line in crew.lines()} == {"1"}, "the second one stands by"
         crew.workers["1"].kill()
         until(lambda: crew.at_it("2"), pause=0.02)

@@ -12,6 +12,7 @@ from relet.testing import relet_test
 from tests.support.waiting import until
 from tests.work import returned
 from tests.work.conftest import Sandbox
+from tests.work.timing import expire_timeouts
 
 
 @pytest.mark.slow
@@ -41,8 +42,11 @@ def test_task_returning_generator_fails(any_sandbox: Sandbox, task: Any) -> None
 
 
 def test_timeout_cancels_awaitable_returned_by_sync_task(any_sandbox: Sandbox) -> None:
-    any_sandbox.worker()
-    row = any_sandbox.ended(returned.sleeps.enqueue(any_sandbox.ledger))
+    worker = any_sandbox.worker(cancel_grace="1h")
+    job = returned.sleeps.enqueue(any_sandbox.ledger)
+    until(any_sandbox.lines)
+    expire_timeouts(worker)
+    row = any_sandbox.ended(job)
     assert row.state is State.DEAD
     assert "ran into its timeout" in (row.error or "")
     assert any_sandbox.lines() == ["sleeps", "cleaned up"]

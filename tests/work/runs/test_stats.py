@@ -191,7 +191,8 @@ def test_new_worker_does_not_inherit_health_of_old_worker_with_same_name() -> No
     store.close()
 
 
-def test_worker_writes_run_statistics_to_store(any_sandbox: Sandbox) -> None:
+def test_worker_writes_run_statistics_to_store(any_sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("relet.work.worker.FLUSH_US", 600 * SECOND)  # The statistics get a tenth of this time.
     jobs = [tasks.add.enqueue(1, 2) for _ in range(5)]
     bad = tasks.raise_plainly.enqueue("value")
     worker = any_sandbox.worker()

@@ -30,7 +30,7 @@ class SupervisedWorkers(ExitStack):
         folder = self._sandbox.folder
         store = ("--url", self._sandbox.url, "--lock-dir", str(folder), "--quiet")
         timers = ("--lease", "10m", "--grace", "1h")  # Neither can run out during a test.
-        started = Supervised("worker", "-A", "tests.work.tasks:app", *store, *timers, *flags)
+        started = Supervised("worker", "-A", "tests.work.supervised.patient_app:app", *store, *timers, *flags)
         return self.enter_context(started)
 
 

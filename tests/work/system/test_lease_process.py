@@ -11,8 +11,7 @@ from tests.support.waiting import until
 from tests.work import tasks
 from tests.work.conftest import Sandbox
 from tests.work.supervised.test_protocol import SupervisedWorkers
-
-LEASE = ("--lease", "3s", "--heartbeat", "1s")
+from tests.work.timing import SHORT_LEASE_FLAGS, SHORT_LEASE_S
 
 
 def test_helper_process_eventually_stops_renewing_the_lease_of_a_frozen_worker() -> None:
@@ -25,11 +24,11 @@ def test_helper_process_eventually_stops_renewing_the_lease_of_a_frozen_worker()
 @pytest.mark.slow
 def test_worker_keeps_its_lease_while_native_code_holds_the_gil(any_sandbox: Sandbox) -> None:
     with SupervisedWorkers(any_sandbox) as workers:
-        first = workers.worker(*LEASE, "--hold-lease", "60s")
+        first = workers.worker(*SHORT_LEASE_FLAGS, "--hold-lease", "60s")
         first.until(Phase.READY)
-        job = tasks.seize.enqueue(any_sandbox.ledger, 6)
+        job = tasks.seize.enqueue(any_sandbox.ledger, SHORT_LEASE_S + 3)
         until(any_sandbox.lines)
-        workers.worker(*LEASE).until(Phase.READY)
+        workers.worker(*SHORT_LEASE_FLAGS).until(Phase.READY)
         assert job.result("45s") == first.popen.pid
         assert len(any_sandbox.lines()) == 1, "nobody else has run it"
 
@@ -37,8 +36,8 @@ def test_worker_keeps_its_lease_while_native_code_holds_the_gil(any_sandbox: San
 @pytest.mark.slow
 def test_worker_loses_its_job_when_the_gil_is_held_for_longer_than_the_configured_limit(sandbox: Sandbox) -> None:
     with SupervisedWorkers(sandbox) as workers:
-        workers.worker(*LEASE, "--hold-lease", "3s").until(Phase.READY)
+        workers.worker(*SHORT_LEASE_FLAGS, "--hold-lease", "3s").until(Phase.READY)
         job = tasks.seize.enqueue(sandbox.ledger, 300)
         until(sandbox.lines)
-        second = workers.worker(*LEASE)
+        second = workers.worker(*SHORT_LEASE_FLAGS)
         assert job.result("45s") == second.popen.pid
