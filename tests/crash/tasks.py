@@ -234,7 +234,7 @@ async def swallow(path: str) -> str:
     return "late"
 
 
-@app.task(executor="process", timeout=1.0, retry=ONCE)
+@app.task(executor="process", retry=ONCE)
 def sit_on_the_lock(path: str) -> None:
     """Block in C code while holding the GIL, so that signal handlers cannot run."""
     mark(path, "began")
@@ -280,7 +280,7 @@ time.sleep(60)
 """
 
 
-@app.task(executor="process", timeout=1.5, retry=ONCE)
+@app.task(executor="process", timeout="1h", retry=ONCE)
 def multiply(path: str) -> None:
     """Start 13 descendant processes, most of them in new process sessions."""
     mark(path, "began")

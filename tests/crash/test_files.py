@@ -22,6 +22,7 @@ from tests.crash.harness import ROOT, Harness
 from tests.support import warm
 from tests.support.programs import require_program
 from tests.support.waiting import until
+from tests.work.timing import BUSY_HEARTBEAT
 
 
 def produce(url: str, count: int, *prefix: str) -> "subprocess.Popen[str]":
@@ -39,7 +40,7 @@ def acknowledged(process: "subprocess.Popen[str]") -> list[str]:
 # ── many writers ──────────────────────────────────────────────────────────────────────────────────────────────────────
 @pytest.mark.slow
 def test_eight_writer_processes_get_no_database_locked_error(sqlite_harness: Harness) -> None:
-    workers = [sqlite_harness.process(lease="5s") for _ in range(2)]
+    workers = [sqlite_harness.process(**BUSY_HEARTBEAT) for _ in range(2)]
     producers = [produce(sqlite_harness.url, 40) for _ in range(6)]
     made = [job for producer in producers for job in acknowledged(producer)]
     assert len(set(made)) == 240
@@ -122,7 +123,7 @@ def test_long_read_transaction_does_not_block_workers(sqlite_harness: Harness) -
     with closing(apsw.Connection(file)) as reader:
         reader.execute("begin")
         (before,) = reader.execute("select count(*) from relet_job").fetchall()
-        worker = sqlite_harness.worker(slots="50", lease="2s")
+        worker = sqlite_harness.worker(slots="50", **BUSY_HEARTBEAT)
         for _ in range(10):
             tasks.app.enqueue_many(tasks.add.call(n, 1) for n in range(200))
         until(lambda: worker.status().jobs_completed == 2001)
@@ -150,7 +151,7 @@ connection.execute("vacuum into ?", (sys.argv[1] + ".copy",))
 def test_worker_keeps_running_while_another_process_vacuums_and_copies_the_database(sqlite_harness: Harness) -> None:
     file = sqlite_harness.url.removeprefix("sqlite:///")
     tasks.app.enqueue_many(tasks.add.call(n, 1) for n in range(2000))
-    worker = sqlite_harness.worker(lease="2s", slots="20")
+    worker = sqlite_harness.worker(slots="20", **BUSY_HEARTBEAT)
     other = subprocess.Popen([sys.executable, "-c", _REBUILD, file], stderr=subprocess.PIPE, text=True)
     made = 0
     while other.poll() is None:

@@ -57,6 +57,8 @@ def test_jobs_inserted_by_sql_are_enqueued_exactly_once_despite_worker_crashes(s
                 db.execute(insert)
                 end()
             until(lambda: not db.execute(f"select count(*) from {prefix}inbox").fetchall()[0][0])
+            # A dying process releases its locks before its exit can be seen.
+            until(lambda: sum(worker.poll() is not None for worker in workers) >= 3)
             assert sum(worker.poll() is not None for worker in workers) == 3
         finally:
             for worker in workers:

@@ -12,12 +12,22 @@ from relet.job.state import State
 from tests.crash import tasks
 from tests.crash.harness import Harness
 from tests.support.waiting import until
+from tests.work.timing import BUSY_HEARTBEAT
+
+CRASHED_CONNECTIONS = (
+    "select 1 from pg_stat_activity where application_name = 'crashing' and datname = current_database()"
+)
 
 
 def run_worker_until_crash(harness: Harness, point: str, **given: str) -> None:
-    """Run a worker process until it is killed at this crash point."""
+    """Run a worker process until it is killed at this crash point, and the server has handled all that it sent."""
+    is_postgres = harness.engine == "postgres"
+    if is_postgres:
+        given["url"] = f"{harness.url}{'&' if '?' in harness.url else '?'}application_name=crashing"
     process = harness.process(point=point, **given)
     assert process.ended() == -signal.SIGKILL
+    if is_postgres:
+        until(lambda: not harness.rows(CRASHED_CONNECTIONS))
 
 
 def written(harness: Harness, when: str) -> bool:
@@ -42,8 +52,6 @@ def settled_inside(harness: Harness, when: str) -> bool:
 def test_worker_crash_while_claiming_a_job_does_not_count_as_a_failed_attempt(harness: Harness, when: str) -> None:
     job = tasks.work.enqueue(harness.marks_path)
     run_worker_until_crash(harness, f"turn:{when}:claim")
-    if harness.engine == "postgres":
-        until(lambda: not _others_are_busy(harness))
     claimed = written(harness, when)
     row = harness.row(job)
     assert (row.state, row.epoch) == ((State.RUNNING, 1) if claimed else (State.READY, 0))
@@ -53,12 +61,6 @@ def test_worker_crash_while_claiming_a_job_does_not_count_as_a_failed_attempt(ha
     assert (row.state, row.epoch, row.attempt, row.crashes) == (State.SUCCEEDED, 1 + claimed, 0, 0)
     assert harness.history(job)[:-1] == ["lost"] * claimed
     assert len(harness.marks("ended")) == 1
-
-
-def _others_are_busy(harness: Harness) -> bool:
-    """Return whether the server is still executing a statement of a dead client."""
-    sql = "select count(*) from pg_stat_activity where datname = current_database() and state = 'active'"
-    return int(harness.rows(f"{sql} and pid <> pg_backend_pid()")[0][0]) > 0
 
 
 # ── the task function ──
@@ -81,8 +83,6 @@ def test_job_that_runs_again_after_a_worker_crash_has_the_same_idempotency_key(h
 def test_job_runs_again_after_a_worker_crash_only_if_its_success_was_not_yet_saved(harness: Harness, when: str) -> None:
     job = tasks.work.enqueue(harness.marks_path)
     run_worker_until_crash(harness, f"turn:{when}:success")
-    if harness.engine == "postgres":
-        until(lambda: not _others_are_busy(harness))
     done = written(harness, when)
     assert (harness.row(job).state is State.SUCCEEDED) == done
     harness.worker()
@@ -220,7 +220,7 @@ def test_running_job_is_requeued_exactly_once_when_its_worker_crashes_at_the_end
 def test_job_uses_no_attempt_if_its_worker_is_killed_during_shutdown(
     harness: Harness,
 ) -> None:
-    job = tasks.rest.enqueue(harness.marks_path, 3)
+    job = tasks.rest.enqueue(harness.marks_path, 60)
     process = harness.process(grace="60s")
     until(lambda: harness.marks("began"))
     process.signal(signal.SIGTERM)
@@ -238,7 +238,7 @@ def test_job_uses_no_attempt_if_its_worker_is_killed_during_shutdown(
 def test_sigterm_during_store_call_stops_worker_gracefully(harness: Harness, point: str) -> None:
     jobs = [tasks.rest.enqueue(harness.marks_path, 0.1) for _ in range(6)]
     method, when, about = (*point.split(":"), "")[:3]
-    process = harness.process(point=f"{method}:{when}:{about}:term", slots="2", lease="1s")
+    process = harness.process(point=f"{method}:{when}:{about}:term", slots="2", **BUSY_HEARTBEAT)
     assert process.ended() == 0
     assert harness.held() == 0
     assert not harness.store.insights.sessions()

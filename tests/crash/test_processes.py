@@ -15,6 +15,7 @@ from tests.crash.harness import Harness, Process
 from tests.support.freezing import freeze_process
 from tests.support.programs import missing_program
 from tests.support.waiting import WAIT_SECONDS, until
+from tests.work.timing import SHORT_LEASE, SHORT_LEASE_S, expire_timeouts
 
 
 def freeze_all(harness: Harness, processes: list[Process]) -> None:
@@ -27,11 +28,12 @@ def freeze_all(harness: Harness, processes: list[Process]) -> None:
 @pytest.mark.slow
 def test_all_workers_recover_after_being_frozen_for_longer_than_their_lease(harness: Harness) -> None:
     """This simulates a suspended host. No worker is declared dead twice, and each job is settled once."""
-    group = [harness.process(lease="1s", slots="6").ready() for _ in range(3)]
-    made = [tasks.rest.enqueue(harness.marks_path, 0.4) for _ in range(12)]
-    until(lambda: len(harness.marks("began")) >= 6)
+    group = [harness.process(slots="6", **SHORT_LEASE).ready() for _ in range(3)]
+    made = [tasks.fetch.enqueue(harness.marks_path, 1) for _ in range(12)]
+    until(lambda: len(harness.marks("began")) >= 12)
     freeze_all(harness, group)
-    time.sleep(1.6)
+    until(lambda: not any(row.live for row in harness.store.insights.sessions()))
+    Path(f"{harness.marks_path}.go").touch()
     for process in group:
         process.signal(signal.SIGCONT)
     rows = [harness.ended(job) for job in made]
@@ -58,8 +60,8 @@ def _env_with_clock_offset(offset: str) -> dict[str, str]:
 
 @pytest.mark.system
 def test_wrong_clock_on_a_worker_does_not_expire_leases_or_change_when_jobs_are_due(pg_harness: Harness) -> None:
-    ahead = pg_harness.process(how={"env": _env_with_clock_offset("+1h")}, lease="2s", slots="4").ready()
-    behind = pg_harness.process(how={"env": _env_with_clock_offset("-1h")}, lease="2s", slots="4").ready()
+    ahead = pg_harness.process(how={"env": _env_with_clock_offset("+1h")}, slots="4", **SHORT_LEASE).ready()
+    behind = pg_harness.process(how={"env": _env_with_clock_offset("-1h")}, slots="4", **SHORT_LEASE).ready()
     late = tasks.work.options(delay=3).enqueue(pg_harness.marks_path)
     expiring = tasks.add.options(expires=60).enqueue(2, 2)
     long = [tasks.rest.enqueue(pg_harness.marks_path, 2.5) for _ in range(4)]
@@ -105,12 +107,12 @@ def test_job_that_keeps_killing_its_worker_process_is_dead_lettered_while_other_
 def test_task_in_an_endless_loop_blocks_neither_the_heartbeat_nor_the_shutdown_of_the_worker(
     sqlite_harness: Harness,
 ) -> None:
-    process = sqlite_harness.process(lease="3s", grace="500ms", slots="4")
+    process = sqlite_harness.process(grace="500ms", slots="4", **SHORT_LEASE)
     endless = [tasks.spin.enqueue(sqlite_harness.marks_path) for _ in range(2)]
     until(lambda: len(sqlite_harness.marks("began")) == 2)
     other = tasks.add.enqueue(1, 2)
     assert other.result("45s") == 3
-    time.sleep(3.5)
+    time.sleep(SHORT_LEASE_S + 0.5)
     assert not process.events_named("session.lost"), "the lease is kept beside jobs that compute"
     process.signal(signal.SIGTERM)
     assert process.ended() == 0
@@ -119,8 +121,8 @@ def test_task_in_an_endless_loop_blocks_neither_the_heartbeat_nor_the_shutdown_o
 
 @pytest.mark.slow
 def test_worker_keeps_its_lease_while_cpu_bound_tasks_run_in_its_threads(sqlite_harness: Harness) -> None:
-    sqlite_harness.process(lease="3s", slots="8").ready()
-    made = [tasks.compute.enqueue(sqlite_harness.marks_path, 5) for _ in range(4)]
+    sqlite_harness.process(slots="8", **SHORT_LEASE).ready()
+    made = [tasks.compute.enqueue(sqlite_harness.marks_path, SHORT_LEASE_S + 1) for _ in range(4)]
     rows = [sqlite_harness.ended(job) for job in made]
     assert {(row.state, row.epoch) for row in rows} == {(State.SUCCEEDED, 1)}
 
@@ -144,8 +146,8 @@ def test_job_that_ignores_cancellation_is_marked_cancelled_and_its_late_result_i
 
 @pytest.mark.slow
 def test_child_process_holding_gil_is_killed_on_timeout(sqlite_harness: Harness) -> None:
-    sqlite_harness.worker(lease="1s")
-    job = tasks.sit_on_the_lock.enqueue(sqlite_harness.marks_path)
+    sqlite_harness.worker(**SHORT_LEASE)
+    job = tasks.sit_on_the_lock.options(timeout=SHORT_LEASE_S).enqueue(sqlite_harness.marks_path)
     row = sqlite_harness.ended(job)
     assert (row.state, row.error) == (State.DEAD, "ran into its timeout")
     (mark,) = sqlite_harness.marks("began")
@@ -178,10 +180,11 @@ def test_short_lived_fork_in_task_thread_does_not_disturb_worker(harness: Harnes
 
 @pytest.mark.slow
 def test_processes_spawned_by_a_task_are_killed_when_its_job_times_out(sqlite_harness: Harness) -> None:
-    sqlite_harness.worker()
+    worker = sqlite_harness.worker()
     job = tasks.multiply.enqueue(sqlite_harness.marks_path)
     until(lambda: len(sqlite_harness.marks("bred")) == 12)
     family = {mark.pid for mark in sqlite_harness.marks()}
+    expire_timeouts(worker)
     assert sqlite_harness.ended(job).state is State.DEAD
     until(lambda: not any(map(_is_alive, family)))
 
@@ -189,7 +192,7 @@ def test_processes_spawned_by_a_task_are_killed_when_its_job_times_out(sqlite_ha
 @pytest.mark.slow
 def test_processes_spawned_by_a_task_die_when_the_worker_is_killed(sqlite_harness: Harness) -> None:
     process = sqlite_harness.process()
-    tasks.multiply.options(timeout=60).enqueue(sqlite_harness.marks_path)
+    tasks.multiply.enqueue(sqlite_harness.marks_path)
     until(lambda: len(sqlite_harness.marks("bred")) == 12)
     process.kill()
     family = {mark.pid for mark in sqlite_harness.marks()}
@@ -205,10 +208,11 @@ def _is_alive(pid: int) -> bool:
 
 @pytest.mark.slow
 def test_child_process_frozen_by_sigstop_is_killed_when_its_job_times_out(sqlite_harness: Harness) -> None:
-    sqlite_harness.worker()
-    job = tasks.sleep_apart.enqueue(sqlite_harness.marks_path)
+    worker = sqlite_harness.worker()
+    job = tasks.sleep_apart.options(timeout="1h").enqueue(sqlite_harness.marks_path)
     until(lambda: sqlite_harness.marks("began"))
     os.kill(sqlite_harness.marks("began")[0].pid, signal.SIGSTOP)
+    expire_timeouts(worker)
     row = sqlite_harness.ended(job)
     assert (row.state, row.error) == (State.DEAD, "ran into its timeout")
 

@@ -24,6 +24,7 @@ from relet.job.job import NewJob
 from relet.job.state import State
 from relet.store.connections import group_commit
 from relet.store.open import open_store
+from relet.store.port.store import Store
 from relet.store.postgres import connection as pg_connection
 from relet.store.postgres.open import migrate_postgres
 from tests.crash import tasks
@@ -33,6 +34,7 @@ from tests.support.postgres import PostgresServer
 from tests.support.programs import require_program
 from tests.support.proxy import BACKEND, FRONTEND, PostgresProxy
 from tests.support.waiting import until
+from tests.work.timing import BUSY_HEARTBEAT
 
 
 @contextmanager
@@ -76,11 +78,10 @@ def test_retrying_an_enqueue_after_a_lost_reply_does_not_duplicate_the_job(
     with PostgresProxy(pg_harness.url) as proxy, through(pg_harness, proxy.url):
         tasks.add.enqueue(1, 1)
         trap = proxy.trap(BACKEND, kind=b"C")
-        trap_went_off = threading.Thread(target=lambda: trap.sprung.wait(10) and proxy.refuse())
-        trap_went_off.start()
+        proxy.refuse_new()  # The first try uses the open connection, and every retry needs a new one.
         with pytest.raises(OutcomeUnknown, match="may or may not have been enqueued"):
             tasks.app.shared.enqueue([job])
-        trap_went_off.join()
+        assert trap.sprung.is_set()
         proxy.restore()
         tasks.app.shared.enqueue([job])
         tasks.app.shared.enqueue([job])
@@ -257,15 +258,16 @@ def test_starting_worker_waits_up_to_its_timeout_when_the_database_has_no_free_c
 def test_sql_statement_that_times_out_is_retried_without_failing_the_job(
     pg_harness: Harness, monkeypatch: pytest.MonkeyPatch, limit: str
 ) -> None:
+    job = tasks.fetch.enqueue(pg_harness.marks_path, 1)
     settings_sql = pg_connection._SET_SESSION_SETTINGS + f"; set {limit} = 150".encode()
     monkeypatch.setattr(pg_connection, "_SET_SESSION_SETTINGS", settings_sql)
-    job = tasks.fetch.enqueue(pg_harness.marks_path, 1)
-    worker = pg_harness.worker(lease="5s")
+    worker = pg_harness.worker(**BUSY_HEARTBEAT)
     until(lambda: pg_harness.marks("began"))
-    with psycopg.connect(pg_harness.url) as blocker:
+    store = until(lambda: _try_to_open(pg_harness.url))
+    with closing(store), psycopg.connect(pg_harness.url) as blocker:
         blocker.execute("lock table relet.running, relet.ready in access exclusive mode")
         Path(f"{pg_harness.marks_path}.go").touch()
-        with closing(open_store(pg_harness.url)) as store, pytest.raises(StoreError, match="Nothing was written"):
+        with pytest.raises(StoreError, match="Nothing was written"):
             store.enqueue([NewJob(IDS.job(), tasks.add.name, args='{"a":1,"b":2}')])
         until(lambda: pg_harness.events_named("store.unavailable"))
         assert worker.status().holds_lease
@@ -273,6 +275,14 @@ def test_sql_statement_that_times_out_is_retried_without_failing_the_job(
     assert (row.state, row.epoch, row.attempt) == (State.SUCCEEDED, 1, 0)
     assert not pg_harness.events_named("worker.defect")
     assert not pg_harness.events_named("session.lost")
+
+
+def _try_to_open(url: str) -> Store | None:
+    """Open the store, or return None if a busy machine has made one of its first statements time out."""
+    try:
+        return open_store(url)
+    except StoreError:
+        return None
 
 
 @pytest.mark.slow
