@@ -48,4 +48,4 @@ def test_killing_the_supervisor_causes_no_lost_jobs_duplicate_writes_or_leftover
             until(lambda: all(job.state in ("succeeded", "dead") for job in jobs), 60, 0.2)
             assert successor.end() == 0
     assert Counter(number for (number,) in database.rows("select number from paid")) == Counter(range(40))
-    assert not running(MARK, *(f"{pid}-" for pid in killed))
+    until(lambda: not running(MARK, *(f"{pid}-" for pid in killed)))

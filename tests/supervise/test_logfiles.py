@@ -39,7 +39,14 @@ def write_lines(log: LogFile, path: Path, clock: ManualClock, *lines: str) -> No
     for line in lines:
         clock.advance(SECOND)
         log.write(line.encode())
-    until(lambda: path.exists() and lines[-1] in path.read_text())
+
+    def has_last_line() -> bool:
+        try:
+            return lines[-1] in path.read_text()
+        except FileNotFoundError:  # The file is missing during each rotation.
+            return False
+
+    until(has_last_line)
 
 
 def test_full_log_rotates_without_losing_or_reordering_lines(log: LogFile, tmp_path: Path, clock: ManualClock) -> None:

@@ -13,6 +13,7 @@ from relet import App
 from tests.support.freezing import freeze_process
 from tests.support.up import Up
 from tests.support.waiting import until
+from tests.work.timing import SHORT_LEASE
 
 pytestmark = pytest.mark.slow
 
@@ -20,7 +21,9 @@ pytestmark = pytest.mark.slow
 TASKS = """\
 import os, time
 from relet import App
+from relet.maintain import tasks as maintenance
 app = App()
+maintenance.EXIT_CAUSE_WAIT_US *= 10_000  # Wait for the cause of a death, however late the supervisor reports it.
 
 @app.task
 def nap(seconds: float, hold: str = "") -> int:
@@ -31,7 +34,7 @@ def nap(seconds: float, hold: str = "") -> int:
         time.sleep(0.01)
     return os.getpid()
 """
-WORKER_CONFIG = {"seat": "jobs", "slots": 4, "lease": "4s", "heartbeat": "1s"}
+WORKER_CONFIG = {"seat": "jobs", "slots": 4, **SHORT_LEASE}
 
 
 @pytest.fixture

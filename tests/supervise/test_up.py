@@ -17,6 +17,7 @@ import pytest
 
 from relet.cli import main
 from relet.supervise.control import Reload, Restart, Scale, Start, Stop
+from relet.supervise.strays import MARK
 from tests.support.up import Up, alive, free_port, python
 from tests.support.waiting import until
 
@@ -83,7 +84,7 @@ def up(tmp_path_factory: pytest.TempPathFactory, port: int) -> Iterator[Up]:
     programs = {
         "boot": {"command": python("raise SystemExit(1)"), "max_restarts": 3, **QUICK},
         "late": {"command": python(LATE), "max_restarts": 3, "min_uptime": "1s", **QUICK},
-        "grows": {"command": python(GROWS), "max_memory_restart": "60M"},
+        "grows": {"command": python(GROWS), "max_memory_restart": "70M"},  # "Far over" then begins above 100 MB.
         "slow": {"command": python(SLOW), "kill_timeout": "20s"},
         "stubborn": {"command": python(STUBBORN), "kill_timeout": "500ms"},
         "forks": {"command": python(FORKS)},
@@ -103,17 +104,23 @@ def starts(up: Up, slot: str) -> int:
     return sum(event["event"] == "slot.started" for event in up.events(slot))
 
 
+def starts_until_errored(up: Up, slot: str) -> int:
+    """Count the starts once the log, which lags behind the supervisor's replies, shows that it has given up."""
+    until(lambda: any(event["event"] == "slot.errored" for event in up.events(slot)))
+    return starts(up, slot)
+
+
 @pytest.mark.slow
 def test_program_crashing_at_startup_is_marked_errored(up: Up) -> None:
     slot = up.until("boot", "errored")
-    assert starts(up, "boot") == 4  # the first one, and three restarts
+    assert starts_until_errored(up, "boot") == 4  # the first one, and three restarts
     assert "it exited 4 times within 30 s; exit status 1" in slot.trouble
 
 
 @pytest.mark.slow
 def test_program_that_keeps_crashing_after_a_successful_start_is_marked_as_errored(up: Up) -> None:
     up.until("late", "errored")
-    assert starts(up, "late") == 4
+    assert starts_until_errored(up, "late") == 4
 
 
 @pytest.mark.slow
@@ -145,7 +152,7 @@ def test_stopping_a_program_also_kills_the_processes_that_it_started(up: Up) -> 
 
     def sleepers() -> list[int]:
         found = (path.parent for path in Path("/proc").glob("[0-9]*/cmdline") if _reads(path, b"sleep\x0060"))
-        return [int(path.name) for path in found if _reads(path / "environ", str(up.popen.pid).encode())]
+        return [int(path.name) for path in found if _reads(path / "environ", f"{MARK}={up.popen.pid}-".encode())]
 
     up.until("forks", "online")
     assert len(until(lambda: found if len(found := sleepers()) == 2 else None)) == 2
@@ -162,7 +169,7 @@ def _reads(path: Path, text: bytes) -> bool:
 
 def test_program_is_not_restarted_when_its_exit_code_is_configured_to_mean_stop(up: Up) -> None:
     up.until("once", "stopped")
-    assert starts(up, "once") == 1
+    assert until(lambda: starts(up, "once")) == 1
 
 
 def test_each_instance_of_a_program_gets_its_name_and_number_in_environment_variables(up: Up) -> None:
@@ -180,7 +187,7 @@ def test_missing_executable_is_named_in_error(up: Up) -> None:
 
 def test_program_must_be_restarted_manually_after_a_configuration_error(up: Up) -> None:
     assert "reported a configuration error" in up.until("wrong", "errored").trouble
-    assert starts(up, "wrong") == 1
+    assert starts_until_errored(up, "wrong") == 1
     up.ask(Start(("wrong",)))
     until(lambda: starts(up, "wrong") == 2)
 

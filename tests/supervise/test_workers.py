@@ -19,6 +19,7 @@ from relet import App, Job
 from relet.supervise.control import Reload
 from tests.support.up import ColdUp, Up, alive, free_port
 from tests.support.waiting import until
+from tests.work.timing import SHORT_LEASE
 
 TASKS = """\
 import os, time
@@ -50,19 +51,14 @@ async def block_the_loop() -> None:
 """
 
 WORKER = {"slots": 4, "queues": "default=1"}
-PROGRAMS = {
-    "primary": WORKER,
-    "backup": WORKER,
-    "web": {},
-    "ill": {
-        "queues": "ill=1",
-        "max_memory_restart": "90M",
-        "hang_timeout": "3s",
-        "kill_timeout": "1s",
-        "grace": "1s",
-        "lease": "3s",
-        "heartbeat": "500ms",
-    },
+PROGRAMS = {"primary": WORKER, "backup": WORKER, "web": {}}
+ILL = {
+    "queues": "ill=1",
+    "max_memory_restart": "90M",
+    "hang_timeout": "5s",
+    "kill_timeout": "1s",
+    "grace": "1s",
+    **SHORT_LEASE,
 }
 
 
@@ -133,14 +129,15 @@ def exit_causes(up: Up, slot: str) -> list[str]:
 @pytest.mark.slow
 @pytest.mark.parametrize(("task", "cause"), [("grow", "MB of memory"), ("block_the_loop", "no progress: loop")])
 def test_worker_is_killed_when_its_job_exhausts_memory_or_blocks_the_event_loop(
-    up: Up, app: App, task: str, cause: str
+    tmp_path: Path, task: str, cause: str
 ) -> None:
     """If the job were released instead, it would use no attempt and run again forever."""
-    up.until("ill", "online")
-    job = app.enqueue_by_name(f"tasks.{task}", {}, queue="ill")
-    assert until(lambda: job.attempts, 60)[0].outcome == "lost"
-    until(lambda: [one for one in exit_causes(up, "ill") if cause in one and "killed by" in one], 60)
-    job.cancel()
+    # The job also harms the next worker, which would disturb later tests under a shared supervisor.
+    with ColdUp(tmp_path, {"ill": ILL}, tasks=TASKS) as up, App(f"sqlite:///{tmp_path}/jobs.db") as app:
+        up.until("ill", "online")
+        job = app.enqueue_by_name(f"tasks.{task}", {}, queue="ill")
+        assert until(lambda: job.attempts, 60)[0].outcome == "lost"
+        until(lambda: [one for one in exit_causes(up, "ill") if cause in one and "killed by" in one], 60)
 
 
 @pytest.mark.slow
