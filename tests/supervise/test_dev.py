@@ -20,9 +20,10 @@ def call() -> str:
     return "called"
 
 @app.task
-def tell(seconds: float) -> str:
+def describe(wait: bool) -> str:
     open("began", "w").close()
-    time.sleep(seconds)
+    while wait and not os.path.exists("finish"):
+        time.sleep(0.01)
     return f"first {os.environ['CITY']} {call()}"
 """
 
@@ -37,12 +38,15 @@ def test_code_change_starts_new_worker_while_old_one_finishes_jobs(tmp_path: Pat
         up.until("primary", "errored")
         (tmp_path / "tasks.py").write_text(TASKS)
         old = up.until("primary", "online").pid
-        job = app.enqueue_by_name("tasks.tell", {"seconds": 4})
+        job = app.enqueue_by_name("tasks.describe", {"wait": True})
         until((tmp_path / "began").exists)
         (tmp_path / ".env.local").write_text("CITY=Bonn\nRELET_MOCK=0\n")
         (tmp_path / "tasks.py").write_text(TASKS.replace("first", "second"))
         until(lambda: up.until("primary", "online").pid != old)
-        assert app.enqueue_by_name("tasks.tell", {"seconds": 0}).result("45s") == "second Bonn called"
+        # The old worker claims jobs until the new one is ready, and for a moment after that.
+        until(lambda: any(worker.pid == old and worker.state == "draining" for worker in app.workers.list()))
+        assert app.enqueue_by_name("tasks.describe", {"wait": False}).result("45s") == "second Bonn called"
+        (tmp_path / "finish").touch()
         assert job.result("45s") == "first Ulm mocked"
 
 

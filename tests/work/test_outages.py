@@ -18,6 +18,7 @@ from tests.support.proxy import BACKEND, PostgresProxy
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
 from tests.work.conftest import Sandbox, _open
+from tests.work.timing import SHORT_LEASE
 
 
 @pytest.fixture
@@ -164,7 +165,7 @@ def test_worker_gives_up_its_lease_in_time_when_the_network_drops_all_packets(
     The heartbeat hangs in its call, so the watchdog fences the session.
     """
     sandbox, proxy = proxied
-    worker = sandbox.worker(lease="2s")
+    worker = sandbox.worker(**SHORT_LEASE)
     job = tasks.nap.enqueue(sandbox.ledger, 60, 0.1)
     until(sandbox.lines)
     proxy.blackhole()

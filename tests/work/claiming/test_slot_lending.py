@@ -117,6 +117,7 @@ def test_worker_stays_within_its_concurrency_while_tasks_wait_for_subtasks(app: 
     assert max(most) <= 3
 
 
+@pytest.mark.parametrize("shared_url", ["sqlite"], indirect=True)  # The harness has a store of its own.
 def test_task_that_waits_for_another_job_fails_in_the_test_harness(app: App) -> None:
     @app.task(name="part")
     def part() -> None: ...

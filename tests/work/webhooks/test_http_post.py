@@ -116,26 +116,24 @@ def test_loopback_address_is_blocked_in_every_notation(url: str) -> None:
 
 
 def test_dns_rebinding_cannot_bypass_address_check(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A host name that resolves to an allowed address during the check and to a blocked one later must not reach the
-    receiver.
-    """
-    looks: list[str] = []
+    """Each request looks up its host once and connects to the checked address, so DNS cannot swap it in between."""
+    lookups: list[str] = []
     real = socket.getaddrinfo
 
-    def turning(host: Any, port: Any, *args: Any, **kwargs: Any) -> Any:
-        if host != "turning.example":
+    def resolve(host: Any, port: Any, *args: Any, **kwargs: Any) -> Any:
+        if host != "rebinding.example":
             return real(host, port, *args, **kwargs)
-        looks.append(host)
-        address = "127.0.0.2" if len(looks) == 1 else "127.0.0.1"
-        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (address, port))]
+        lookups.append(host)
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", port))]
 
-    monkeypatch.setattr(socket, "getaddrinfo", turning)
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
     with Receiver() as receiver:
-        url = f"http://turning.example:{receiver.port}/"
-        first, second = send(url, allowed=("127.0.0.2/32",), timeout_us=SECOND // 5), send(url, allowed=())
-    assert (first.status, second.status, receiver.connections) == (None, None, 0)
-    assert len(looks) == 2
-    assert "127.0.0.1" in second.error
+        url = f"http://rebinding.example:{receiver.port}/"
+        allowed = send(url, allowed=("127.0.0.1/32",))
+        assert (allowed.status, len(lookups), receiver.connections) == (200, 1, 1)
+        blocked = send(url, allowed=())
+        assert (blocked.status, len(lookups), receiver.connections) == (None, 2, 1)
+    assert "127.0.0.1" in blocked.error
 
 
 def test_host_that_resolves_to_several_ip_addresses_is_contacted_only_at_an_allowed_one(
