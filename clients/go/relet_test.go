@@ -357,6 +357,35 @@ func TestTypedFindsAnUnknownFieldAtAnyDepth(t *testing.T) {
 	}
 }
 
+// pointFromPair is decoded from [x, y]. It panics on a shorter list, which the task's declaration rules out.
+type pointFromPair struct{ X, Y int }
+
+func (p *pointFromPair) UnmarshalJSON(text []byte) error {
+	var pair []int
+	if err := json.Unmarshal(text, &pair); err != nil {
+		return err
+	}
+	p.X, p.Y = pair[0], pair[1]
+	if p.X < 0 {
+		return errors.New("x is negative")
+	}
+	return nil
+}
+
+func TestSearchForAnUnknownFieldSurvivesAPanicInUnmarshalJSON(t *testing.T) {
+	task := Typed(func(context.Context, struct{ Point pointFromPair }, Job) (any, error) { return nil, nil })
+	executeJob(context.Background(), task, Job{Args: []byte(`{"point":[-1,2]}`)}, func(report runReport) {
+		if report.Error == nil || !strings.Contains(*report.Error, "x is negative") {
+			t.Errorf("want the error of UnmarshalJSON, got %+v", report)
+		}
+	})
+	executeJob(context.Background(), task, Job{Args: []byte(`{"point":[-1,2],"relative":true}`)}, func(report runReport) {
+		if report.Unknown != "relative" {
+			t.Errorf("want the unknown argument, got %+v", report)
+		}
+	})
+}
+
 func TestUnknownArgumentIsSnoozedForALimitedTimeIfTheServerIsTooOld(t *testing.T) {
 	task := Typed(func(context.Context, struct{}, Job) (any, error) { return nil, nil })
 	reports := script{

@@ -671,9 +671,15 @@ func (s unknownFieldSearch[Args]) at(value any, path string, enclose func(any) a
 	return s.within(value, path, enclose)
 }
 
-func (unknownFieldSearch[Args]) decodeError(arguments any) error {
+func (unknownFieldSearch[Args]) decodeError(arguments any) (err error) {
+	// The search passes null and parts of values to a type's own UnmarshalJSON, which need not expect them.
+	defer func() {
+		if cause := recover(); cause != nil {
+			err = fmt.Errorf("panic: %v", cause)
+		}
+	}()
 	text, _ := json.Marshal(arguments) // The value was decoded from JSON, so it can be encoded.
-	_, err := decodeArgumentsAs[Args](text, true)
+	_, err = decodeArgumentsAs[Args](text, true)
 	return err
 }
 
