@@ -53,7 +53,7 @@ export type Handler<Args = any> = (args: Args, job: Job<Args>) => unknown;
  * A handler, with the arguments that it knows.
  *
  * If a job has any other argument or field, `run` is not called. The job then waits up to an hour for a worker with
- * newer code, and uses no attempt. A default that the caller did not pass never makes a job wait.
+ * newer code, and uses no attempt. A parameter that the caller did not pass never makes a job wait.
  */
 export interface Task<Args = any> {
   /**

@@ -360,7 +360,7 @@ type TaskFunc func(ctx context.Context, job Job) (any, error)
 // Typed adapts a function that takes its arguments as a struct. An argument of the wrong type fails the attempt.
 //
 // If the struct has no field for an argument, or for a field at any depth, the function is not called. The job then
-// waits up to an hour for a worker with newer code, and uses no attempt. A default that the caller did not pass never
+// waits up to an hour for a worker with newer code, and uses no attempt. A parameter that the caller did not pass never
 // makes a job wait. To ignore an argument on purpose, give it a field of type json.RawMessage.
 func Typed[Args, Result any](task func(ctx context.Context, args Args, job Job) (Result, error)) TaskFunc {
 	return func(ctx context.Context, job Job) (any, error) {
