@@ -603,7 +603,10 @@ func decodeJobArguments[Args any](job Job) (Args, error) {
 	args, err := decodeArgumentsAs[Args](job.Args, true)
 	if err != nil { // Only the first error is returned, so any error may hide an unknown field.
 		arguments, _ := decodeArgumentsAs[any](job.Args, false)
-		search := unknownFieldSearch[Args]{job.Unchecked}
+		search := unknownFieldSearch[Args]{unchecked: map[string]bool{}}
+		for _, path := range job.Unchecked {
+			search.unchecked[path] = true
+		}
 		if path := search.within(arguments, "", func(value any) any { return value }); path != "" {
 			return args, unknownArgumentError{fmt.Sprintf("%.500s", path)}
 		}
@@ -630,7 +633,7 @@ func decodeArgumentsAs[Args any](text []byte, strict bool) (Args, error) {
 //
 // It decodes one member of the arguments at a time. The rules for tags, embedded structs and case are therefore those
 // of encoding/json itself.
-type unknownFieldSearch[Args any] struct{ unchecked []string }
+type unknownFieldSearch[Args any] struct{ unchecked map[string]bool }
 
 // within searches the members of an object or array, and returns "" if all are known.
 // The function enclose builds arguments that contain only the given value, at path.
@@ -661,7 +664,7 @@ func (s unknownFieldSearch[Args]) within(value any, path string, enclose func(an
 
 // at checks one member, and then searches the members within it.
 func (s unknownFieldSearch[Args]) at(value any, path string, enclose func(any) any) string {
-	if slices.Contains(s.unchecked, path) || s.decodeError(enclose(value)) == nil {
+	if s.unchecked[path] || s.decodeError(enclose(value)) == nil {
 		return ""
 	}
 	// The error of DisallowUnknownFields has no type of its own.

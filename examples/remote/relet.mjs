@@ -210,7 +210,7 @@ class Worker {
     });
     this.#runs.set(key, run);
     const { handler, params } = this.#tasks.get(job.task);
-    const unknown = params && findUnknown(job.args, params, job.unchecked ?? []);
+    const unknown = params && findUnknown(job.args, params, new Set(job.unchecked));
     if (unknown) {
       this.#warnOnceIfServerIsOld(job, unknown);
       return run.leaveToNewerCode(unknown);
@@ -401,7 +401,7 @@ function findUnknown(value, known, unchecked, path = "") {
   const isList = Array.isArray(value);
   for (const [key, member] of Object.entries(value)) {
     const memberPath = isList ? `${path}[${key}]` : path ? `${path}.${key}` : key;
-    if (unchecked.includes(memberPath)) continue;
+    if (unchecked.has(memberPath)) continue;
     const fields = isList ? known : (known.get(key) ?? known.get("*"));
     if (!fields) return memberPath;
     // A name that is listed without any fields stands for its whole value.
