@@ -383,6 +383,9 @@ def in_thread() -> str:
 
 @app.task
 def await_loss(ctx: Context, path: str) -> None:
+    """Wait until the lease is lost. A later run returns at once, because its thread would outlive the test."""
+    if ctx.epoch > 1:
+        return
     ctx.lease.on_lost(lambda: write(path, "told"))
     write(path, "started")
     try:
