@@ -18,7 +18,6 @@ from tests.support.proxy import BACKEND, PostgresProxy
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
 from tests.work.conftest import Sandbox, _open
-from tests.work.timing import SHORT_LEASE
 
 
 @pytest.fixture
@@ -165,7 +164,7 @@ def test_worker_gives_up_its_lease_in_time_when_the_network_drops_all_packets(
     The heartbeat hangs in its call, so the watchdog fences the session.
     """
     sandbox, proxy = proxied
-    worker = sandbox.worker(**SHORT_LEASE)
+    worker = sandbox.worker(lease="2s")  # The lease must end before an attempt to connect times out.
     job = tasks.nap.enqueue(sandbox.ledger, 60, 0.1)
     until(sandbox.lines)
     proxy.blackhole()
