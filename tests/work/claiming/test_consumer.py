@@ -3,6 +3,7 @@
 A turn is one transaction that settles finished runs and claims new jobs.
 """
 
+from itertools import pairwise
 from random import Random
 
 import pytest
@@ -389,6 +390,30 @@ def test_internal_store_error_while_saving_a_result_never_turns_a_successful_job
             consumer.handle_turn_result(turn, answer(turn), now, 100)
     assert (replaced, refusals) == ([], 12)
     assert sorted(written, key=lambda one: one.job_id) == [ended(n) for n in range(10)]
+
+
+@pytest.mark.parametrize("failure", [Failure.DATA, Failure.DEFECT])
+def test_worker_keeps_claiming_while_the_store_rejects_many_results(failure: Failure) -> None:
+    """If each rejection paused the worker for a second, the next retry would always be due before any claim."""
+    consumer = make_consumer(slots=200)
+    take(consumer, 0, *claims(*range(100)))
+    consumer.finish(SESSION, [ended(n) for n in range(100)], 1)
+    now = 1
+    claimed_at = [now]
+    while now < 300 * SECOND:
+        found = action(consumer, now)
+        if isinstance(found, Sleep):
+            assert found.until is not None
+            now = max(now + 1, found.until)
+            continue
+        assert isinstance(found, Turn)
+        if found.settles:
+            consumer.handle_turn_failure(found, failure, now)
+        else:
+            claimed_at.append(now)
+            consumer.handle_turn_result(found, answer(found), now, 100)
+    assert len(consumer.held) == 100, "the results are kept"
+    assert max(later - earlier for earlier, later in pairwise([*claimed_at, now])) < 10 * SECOND
 
 
 def test_notification_of_new_work_makes_the_worker_claim_jobs() -> None:

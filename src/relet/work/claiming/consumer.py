@@ -441,9 +441,9 @@ class Consumer:
         """
         if turn.plan is not None:
             self.poll_timer.reset()
-        self._back_off(now)
         if failure is Failure.DATA or failure is Failure.DEFECT:
             return self._bisect(turn, now, is_data_error=failure is Failure.DATA)
+        self._back_off(now)
         self._restore(turn, now)
         if failure is Failure.UNKNOWN and turn.request is not None and turn.session_id == self.session_id:
             self._unconfirmed.reserve(turn.request.limit, now)
@@ -456,8 +456,12 @@ class Consumer:
         too.
         """
         if turn.part is not None:
+            # These retries come before all other work, so a growing back-off would keep the worker from claiming jobs.
+            # `Bisection` itself postpones a result that the store keeps rejecting.
+            self._wait_until = now + FIRST_BACKOFF_US
             culprit = self._bisection.refused(turn.part, now, is_data_error=is_data_error)
             return [culprit] if culprit is not None else []
+        self._back_off(now)
         self._send_updates_alone = bool(turn.updates) and bool(turn.settles or turn.request)
         if self._send_updates_alone:
             self.updates.put_back(turn.updates, now)
