@@ -13,7 +13,10 @@ from relet.store.postgres.migrate import version as schema_version
 from relet.store.relational.insights import RelationalInsights
 
 _PROBE = "doctor"
-"""The payload of the NOTIFY with which `relet doctor` tests notifications. It is no worker's id, so it wakes none."""
+"""The payload of the NOTIFY with which `relet doctor` tests notifications.
+
+No worker has this id, so the test does not wake any worker.
+"""
 
 
 class PostgresInsights(RelationalInsights):
