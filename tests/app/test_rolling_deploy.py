@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from relet import App, AsyncFlow, Flow, Job
+from relet import App, AsyncFlow, Context, Flow, Job
 from relet.testing import relet_test
 from relet.testing.harness import Harness
 from tests.support.waiting import until
@@ -162,3 +162,37 @@ def test_old_process_worker_requeues_a_job_whose_argument_has_a_new_field(tmp_pa
         assert job.info().attempts == 0
         with new.worker(slots=1):
             assert job.result("30s") == "dry_run=True account=0"
+
+
+def new_draft() -> NewMail:
+    return NewMail("hello", dry_run=True)
+
+
+def old_draft() -> OldMail:
+    return OldMail("hello")
+
+
+def read_draft(ctx: Context) -> str:
+    return repr(ctx.parents[0].result)
+
+
+OLD_APP.task(name="draft")(old_draft)
+process_read_draft = OLD_APP.task(name="read_draft", executor="process")(read_draft)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("executor", ["thread", "process"])
+def test_old_worker_requeues_a_running_job_that_reads_a_result_with_a_new_field(tmp_path: Path, executor: Any) -> None:
+    url = f"sqlite:///{tmp_path / 'jobs.db'}"
+    with App(url) as old, App(url) as new:
+        old.task(name="draft")(old_draft)
+        draft = new.task(name="draft")(new_draft).enqueue()
+        with new.worker(slots=1):
+            draft.result("30s")
+        job = old.task(name="read_draft", executor=executor)(read_draft).options(after=draft).enqueue()
+        with old.worker(slots=1):
+            until(lambda: job.info().releases > 0)
+        assert job.info().attempts == 0
+        new.task(name="read_draft")(read_draft)
+        with new.worker(slots=1):
+            assert job.result("30s") == "NewMail(text='hello', dry_run=True)"

@@ -19,6 +19,7 @@ from relet.job.codec import Codec
 from relet.job.costs import sum_by_unit, unit_of
 from relet.job.duration import Duration, format_us, to_us
 from relet.job.envelope import require_decrypted
+from relet.job.newer_code import unknown_in_result
 from relet.job.state import State
 from relet.job.textsafe import storable
 from relet.operations import jobs
@@ -26,7 +27,7 @@ from relet.operations.python import OperationApp, run_and_count
 from relet.records import AttemptInfo, BondInfo, JobInfo, LogEntry, UsageEntry
 from relet.records.formatting import plural
 from relet.runtime.clock import FAR_FUTURE, SECOND, Clock, ManualClock
-from relet.store.connections.current import RUNNING, waiting_for
+from relet.store.connections.current import RUNNING, Running, waiting_for
 from relet.store.connections.end_watcher import poll_interval_us
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
@@ -360,22 +361,27 @@ class Job(JobAdvice, Generic[R_co]):
         return f"Job {self.id} ({row.task})"
 
 
-def decode_stored_result(task: JobTask | None, stored: str | None) -> Any:
+def decode_stored_result(task: JobTask | None, stored: str | None, reader: Running | None = None) -> Any:
     """Decode a stored result to the task's return type, or to plain JSON values if the task is unknown.
 
-    If a running job reads a result with a field that its code does not know, a warning is added to that job's log. The
-    job cannot be left to a newer worker, because that would repeat what it has already done.
+    If a running job reads a result with a field or enum value that its code does not know, the job is left to a worker
+    with newer code. `reader` is that job's run, for threads that do not inherit it.
     """
     if stored is None:
         return None
-    if task and (run := RUNNING.get(None)) is not None and (path := task.codec.unknown_result_field(stored)):
-        run.context.log(
-            f"The result of {task.name} has the field {path}, which this worker's code does not know. This job had "
-            "already started, so it continues without the field. Deploy a new field to all workers before a task "
-            "returns it.",
-            level="warning",
-        )
-    return task.codec.decode_result(stored) if task else msgspec.json.decode(require_decrypted(stored, "The result"))
+    if task is None:
+        return msgspec.json.decode(require_decrypted(stored, "The result"))
+    run = RUNNING.get(reader)
+    if run is None or not (unknown := unknown_in_result(task.codec, stored, f"the result of {task.name}")):
+        return task.codec.decode_result(stored)
+    run.leave_to_newer_code(unknown)
+    result = task.codec.decode_result(stored)
+    run.context.log(
+        f"This worker's code does not know {unknown}, and the job cannot wait any longer for a worker with newer code. "
+        "It continues without the field.",
+        level="warning",
+    )
+    return result
 
 
 _HARNESS_HINT = " Under the test harness, call t.run_until_idle() first, because jobs do not run by themselves."

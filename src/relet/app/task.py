@@ -45,6 +45,7 @@ from relet.job.codec import Codec
 from relet.job.job import After, NewJob, OnConflict, Options, ParentEnd
 from relet.job.keys import HashKey, KeyTemplate
 from relet.runtime.forksafe import cached_property
+from relet.store.connections.current import Running
 from relet.store.port.dependencies import ParentRow
 
 P = ParamSpec("P")
@@ -147,8 +148,8 @@ class Producer(Protocol):
         """
         ...
 
-    def left_by_parents(self, job_id: bytes) -> list[ParentResult]:
-        """Return the results of the jobs that this job depends on."""
+    def left_by_parents(self, job_id: bytes, reader: Running | None = None) -> list[ParentResult]:
+        """Return the results of the jobs that this job depends on, for the run `reader`."""
         ...
 
     def stored_parents(self, job_id: bytes) -> Sequence[ParentRow]:
@@ -283,9 +284,9 @@ class Task(TaskAdvice, Generic[P, R]):
         names = (task_breaker(self.name), queue_breaker(queue))
         return tuple([name for name in names if name in declared and not declared[name].counts(error)])
 
-    def left_by_parents(self, job_id: bytes) -> list[ParentResult]:
-        """Return the results of the jobs that this job depends on. This implements `ctx.parents`."""
-        return self.app.left_by_parents(job_id)
+    def left_by_parents(self, job_id: bytes, reader: Running | None = None) -> list[ParentResult]:
+        """Return the results of the jobs that this job depends on. This implements `ctx.parents` for the run `reader`."""
+        return self.app.left_by_parents(job_id, reader)
 
     def keep_at(self, url: str) -> None:
         """Switch the app to the store at `url`.

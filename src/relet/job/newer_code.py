@@ -13,7 +13,7 @@ from collections.abc import Collection
 
 from relet.job.codec import Codec
 from relet.job.job import Claim, Flag
-from relet.job.outcome import Ended, Outcome
+from relet.job.outcome import Ended, Outcome, Snooze
 from relet.job.textsafe import clip, storable
 from relet.runtime.clock import SECOND
 
@@ -29,24 +29,52 @@ _MAX_RELEASES = 124
 
 The delays double from one second to `_MAX_DELAY_US`, and add up to an hour.
 """
+_MAX_RELEASES_IF_REPEATED = 12
+"""How often a job may be requeued if each requeue repeats work that the task has already done.
+
+The delays double from one second without a limit, and add up to a little more than an hour.
+"""
 _PATH_CHARS = 200
+
+
+class LeftToNewerCode(Snooze):
+    """Raised in a running task that reads a result which its code does not fully know. The job is requeued."""
+
+    def __init__(self, outcome: Outcome) -> None:
+        super().__init__((outcome.delay_us or 0) / SECOND, outcome.error)
 
 
 def leave_to_newer_code(claim: Claim, unknown: str, *, started: bool) -> Outcome | None:
     """Return an outcome that requeues a job, so that a worker with newer code can run it.
 
     Return None if the job has been requeued too often. `unknown` describes what this worker does not recognize, such as
-    "the argument mail.dry_run". Only a flow may have `started`, because only a flow can continue where it stopped.
+    "the argument mail.dry_run". Pass `started=True` for a flow that will continue where it stopped. For other code
+    that has started, use `repeat_on_newer_code`.
     """
-    counters = claim.counters
-    if counters.releases >= _MAX_RELEASES:
+    releases = claim.counters.releases
+    if releases >= _MAX_RELEASES:
         return None
+    # A flow that has started has been counted against its rate limits, and must not be counted again.
+    resumes = started or bool(claim.flags & Flag.RESUMES)
+    return _requeue(unknown, min(SECOND << releases, _MAX_DELAY_US), started=started, resumes=resumes)
+
+
+def repeat_on_newer_code(claim: Claim, unknown: str) -> Outcome | None:
+    """Return an outcome that requeues a job whose task or step has started, and will start again from the top.
+
+    Return None if the job has been requeued too often. The delays grow longer than those of `leave_to_newer_code`, so
+    that old workers repeat the work only a few times.
+    """
+    releases = claim.counters.releases
+    if releases >= _MAX_RELEASES_IF_REPEATED:
+        return None
+    return _requeue(unknown, SECOND << releases, started=True, resumes=False)
+
+
+def _requeue(unknown: str, delay_us: int, *, started: bool, resumes: bool) -> Outcome:
     reason = (
         f"{WAITS_FOR_NEWER_CODE} for up to an hour, because the last worker did not know {clip(unknown, _PATH_CHARS)}"
     )
-    delay_us = min(SECOND << counters.releases, _MAX_DELAY_US)
-    # A flow that has started has been counted against its rate limits, and must not be counted again.
-    resumes = started or bool(claim.flags & Flag.RESUMES)
     return Outcome(
         Ended.SNOOZE, error=storable(reason), delay_us=delay_us, started=started, is_release=True, resumes=resumes
     )

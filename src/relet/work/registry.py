@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from types import CodeType
 from typing import Any
 
 from relet.app.awaitables import with_awaited_result
@@ -42,7 +40,6 @@ class RegisteredTask:
         "is_async",
         "none_outcome",
         "policy",
-        "reads_parents",
         "runs_in_process",
         "spec",
         "takes_context",
@@ -67,8 +64,6 @@ class RegisteredTask:
         self.codec = task.codec
         self.is_async = task.is_async
         self.takes_context = task.takes_context
-        self.reads_parents = isinstance(libraries, RunLibraries) and _reads_parents(task)
-        """True if the results of a job's parents are loaded and checked before the job starts."""
         self.runs_in_process = spec.executor == "process"
         self.policy = Policy(spec.retry, max_crashes=spec.max_crashes)
         self.has_time_limit = not (spec.timeout_us is None and spec.expires_us is None and spec.deadline_us is None)
@@ -85,23 +80,6 @@ class RegisteredTask:
             self.allows_no_args = self.codec.decode_args("{}") == ((), {})
         with suppress(Exception):
             self.none_outcome = Outcome(Ended.SUCCESS, result=self.codec.encode_result(None))
-
-
-def _reads_parents(task: AnyTask) -> bool:
-    """Return whether the task's own function uses `ctx.parents`, or a remote worker is sent the parents.
-
-    A claim does not show whether its job has parents, so loading them for every task that takes a context would cost
-    each job a query. A task that reads them in another function gets only the warning of `decode_stored_result`.
-    """
-    if not task.takes_context:
-        return False
-    code = getattr(inspect.unwrap(task.fn), "__code__", None)
-    return task.spec.executor == "remote" or (code is not None and _mentions_parents(code))
-
-
-def _mentions_parents(code: CodeType) -> bool:
-    nested = (each for each in code.co_consts if isinstance(each, CodeType))
-    return "parents" in code.co_names or "aparents" in code.co_names or any(map(_mentions_parents, nested))
 
 
 def _wrap_task(task: AnyTask, libraries: RunLibraries, *, lent: bool) -> Callable[..., Any]:

@@ -1,15 +1,17 @@
-"""Test how old code treats events and results from newer code, and that waiting for a newer worker uses no rate."""
+"""Test how old code treats events and child results from newer code, and that waiting for a newer worker uses no rate."""
 
+import json
 from asyncio import gather
 from collections.abc import Callable
 from dataclasses import asdict, make_dataclass
 from enum import StrEnum
 from typing import Any, Literal
 
+import msgspec
 import pydantic
 import pytest
 
-from relet import App, AsyncFlow, Context, Flow, Job
+from relet import App, AsyncFlow, Flow, Job
 from relet.testing import Harness
 from tests.store.beds import Bed
 from tests.work.flows.conftest import one_engine, postgres_in_ci
@@ -123,6 +125,42 @@ def test_extra_keys_of_plain_data_or_of_another_class_cause_no_delay(app: App, t
     assert job.info().result == "Refund(amount=5)"
 
 
+@postgres_in_ci
+@NEW_VALUES
+@pytest.mark.parametrize("method", ["wait_for", "each", "first"])
+def test_plain_event_is_kept_for_a_newer_worker_if_newer_code_began_the_wait(
+    app: App, t: Harness, method: str, old: Any, new: Any, value: Any
+):
+    job = receiver(app, new, method).enqueue()
+    t.run_until_idle()
+    receiver(app, old, method)
+    app.emit("refund", value.model_dump() if new is NewModel else json.loads(msgspec.json.encode(value)))
+    t.play("3s")
+    assert waits_for_newer_code(app, job)
+    receiver(app, new, method)
+    t.play("10s")
+    assert job.info().result == repr(value)
+
+
+@one_engine
+@pytest.mark.parametrize(
+    ("earlier", "event"),
+    [
+        pytest.param(NewRefund, {"amount": 5, "note": "dry_run"}, id="undeclared key"),
+        pytest.param(make_dataclass("Order", [("note", str)]), {"amount": 5, "note": ""}, id="another class"),
+    ],
+)
+def test_changed_event_type_causes_no_delay_unless_the_event_has_a_field_of_its_other_version(
+    app: App, t: Harness, earlier: Any, event: Any
+):
+    job = receiver(app, earlier).enqueue()
+    t.run_until_idle()
+    receiver(app, OldRefund)
+    app.emit("refund", event)
+    t.run_until_idle()
+    assert job.info().result == "Refund(amount=5)"
+
+
 @one_engine
 @pytest.mark.parametrize("invalid", [{"kind": "sepa"}, OldPayment("typo"), NewPayment(7)])
 def test_invalid_event_is_skipped_without_a_delay(app: App, t: Harness, invalid: Any):
@@ -144,56 +182,6 @@ def test_flow_continues_on_old_code_if_no_newer_worker_comes(app: App, t: Harnes
         app.emit("refund", event)
     t.play("61m")
     assert job.info().result == repr(events[1])
-
-
-@postgres_in_ci
-@NEW_VALUES
-@pytest.mark.parametrize("reader", ["task", "async", "flow"])
-def test_job_that_reads_its_parents_is_left_to_a_newer_worker_before_it_starts(
-    app: App, t: Harness, reader: str, old: Any, new: Any, value: Any
-):
-    starts: list[None] = []
-
-    def task(ctx: Context) -> str:
-        starts.append(None)
-        return repr(ctx.parents[0].result)
-
-    async def in_loop(ctx: Context) -> str:
-        starts.append(None)
-        return repr((await ctx.aparents())[0].result)
-
-    def flow(flow: Flow) -> str:
-        starts.append(None)
-        return repr(flow.parents[0].result)
-
-    parent = planner(app, new, value).enqueue()
-    t.run_until_idle()
-    planner(app, old, None)
-    job = deploy(app, "read", {"task": task, "async": in_loop, "flow": flow}[reader]).options(after=parent).enqueue()
-    t.play("3s")
-    assert waits_for_newer_code(app, job)
-    planner(app, new, value)
-    t.play("10s")
-    assert (job.info().result, len(starts)) == (repr(value), 1)
-
-
-@one_engine
-@pytest.mark.parametrize("through", ["result", "function"])
-def test_started_task_logs_an_unknown_field_and_is_not_repeated(app: App, t: Harness, through: str):
-    def first_parent(ctx: Context) -> Any:
-        return ctx.parents[0].result
-
-    def read(ctx: Context) -> str:
-        return repr(parent.result() if through == "result" else first_parent(ctx))
-
-    parent = planner(app, OldRefund, None).enqueue()
-    planner(app, NewRefund, NewRefund(5, True))
-    t.run_until_idle()
-    planner(app, OldRefund, None)
-    job = deploy(app, "read", read).options(after=parent).enqueue()
-    t.run_until_idle()
-    assert (job.info().result, job.info().claims) == ("Refund(amount=5)", 1)
-    assert [(line.level, "dry_run" in line.message) for line in job.logs] == [("warning", True)]
 
 
 @one_engine

@@ -62,6 +62,14 @@ class Running(Protocol):
         """
         ...
 
+    def leave_to_newer_code(self, unknown: str) -> None:
+        """Raise an exception that requeues the job, because it has read a result that only newer code fully knows.
+
+        `unknown` describes the field or value. The call returns if the job cannot be requeued, for example because it
+        has already waited too long for a newer worker.
+        """
+        ...
+
     def wait_for(self, job_id: bytes) -> None:
         """Record that the task function is waiting for this job or batch to finish."""
         ...

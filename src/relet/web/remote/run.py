@@ -5,6 +5,7 @@ The server checks whether the job may start, and applies its time limits and ret
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import count
 from typing import Any, cast
 from uuid import UUID
@@ -19,13 +20,15 @@ from relet.context.run_info import ParentResult
 from relet.errors import PayloadError, UsageError
 from relet.job.envelope import key_of
 from relet.job.job import Claim
-from relet.job.newer_code import leave_to_newer_code
+from relet.job.newer_code import leave_to_newer_code, unknown_in_result
 from relet.job.outcome import Ended, Outcome, RetryLater, Snooze, success
 from relet.job.payload import encode
 from relet.job.settlement import RunTiming
+from relet.job.state import State
 from relet.job.textsafe import STACK_CHARS, one_line, storable_text
 from relet.job.unknown_paths import marked_result_paths
 from relet.runtime.clock import SECOND
+from relet.store.port.dependencies import ParentRow
 from relet.store.port.values import JobUpdate
 from relet.web.remote.protocol import MAX_USAGE_KINDS, RemoteJob, RemoteParent, RunNote, RunReport
 from relet.work.cleanup.libraries import RunLibraries
@@ -99,6 +102,8 @@ class TurnHost:
 class RemoteRun(Run):
     """A job that a remote worker has claimed, as seen during one of the worker's requests."""
 
+    _parent_rows: Sequence[ParentRow] | None = None
+
     def __init__(self, claim: Claim, task: RemoteTask, session_id: bytes, host: TurnHost) -> None:
         super().__init__(claim, task.registered, session_id, cast("RunHost", host), _NOWHERE)
         self._task = task
@@ -142,6 +147,25 @@ class RemoteRun(Run):
         except BaseException:  # noqa: BLE001  a user's own types may raise anything
             return self.decode()
         return self._check_parent_results()
+
+    def _load_earlier_results(self) -> Outcome | None:
+        """Also load the results of the job's parents, which a task with a context receives together with the job."""
+        if self.registered.takes_context and self._parent_rows is None:
+            self._parent_rows = self.task.app.stored_parents(self.claim.job_id)
+        return super()._load_earlier_results()
+
+    def _check_parent_results(self) -> Outcome | None:
+        """Requeue the job for a newer server if a parent's result has a field or value that this code does not know."""
+        for row in self._parent_rows or ():
+            task = self.task.app.tasks.get(row.task or "")
+            if task is None or row.state != State.SUCCEEDED:
+                continue
+            if unknown := unknown_in_result(task.codec, row.result or "null", f"the result of {row.task}"):
+                return leave_to_newer_code(self.claim, unknown, started=False)
+        return None
+
+    def parents(self) -> list[ParentResult]:
+        return [self.task.app.parent_result(row) for row in self._parent_rows or ()]
 
     def _to_remote_job(self) -> RemoteJob:
         claim = self.claim

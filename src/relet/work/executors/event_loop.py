@@ -114,7 +114,7 @@ class LoopExecutor:
         RUNNING.set(run)
         try:
             # Loading the results of earlier jobs from the store must not block the event loop.
-            if run.registered.reads_parents or (run.claim.options and may_have_input(run.claim.options)):
+            if run.claim.options and may_have_input(run.claim.options):
                 outcome = await asyncio.to_thread(run.load_input) or self._runner.prepare(run)
             else:
                 outcome = self._runner.prepare(run)

@@ -149,7 +149,9 @@ async def _replay(app: App, driver: FlowDriver, job: JobRow, run: Run) -> FlowCh
         result = await driver.run(flow, run.args[1:], run.kwargs)
     except Exception as raised:  # noqa: BLE001  any error of the flow is reported as a finding
         error = "" if is_final_flow_error(raised) or verdict_in(raised) else describe(raised)
-    if isinstance(result, FlowSuspended) and result.outcome.is_release:
+    if run.requeue is not None:
+        error = run.requeue.error
+    elif isinstance(result, FlowSuspended) and result.outcome.is_release:
         error = result.outcome.error
     elif isinstance(result, FlowSuspended) and result.outcome.ended is Ended.SNOOZE:
         raise StoreUnavailable(result.outcome.error)

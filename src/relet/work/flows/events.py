@@ -15,6 +15,7 @@ from relet.job.by_name import classes_in_event
 from relet.job.codec import STORED_UNCHANGED, Codec
 from relet.job.duration import Duration
 from relet.job.envelope import require_decrypted
+from relet.job.event_schemas import unknown_in_plain_event
 from relet.job.moment import end_of_wait
 from relet.job.newer_code import leave_to_newer_code, unknown_in_result
 from relet.job.steps import FIRST_WINNER, MAILBOX_PREFIX, StepKind, StepRow, StepState, checked_name
@@ -207,15 +208,13 @@ class EventWaits:
     async def _read(self, row: StepRow, expected: _EventType, *, is_new: bool = False) -> Any:
         """Return the value of the event that a step has received. Raises PayloadError.
 
-        If the sender's version of a class has a field or value that this code lacks, the flow is first left to a worker
-        with newer code. The step keeps the event meanwhile.
+        If the event has a field or value that only newer code knows, the flow is first left to a worker with that code.
+        The step keeps the event meanwhile.
         """
         flow = self._flow
-        text = row.value or "null"
-        if classes := classes_in_event(text):
-            unknown = unknown_in_result(expected.codec, text, f"the value of event {row.event!r}", classes)
-            if unknown and (outcome := leave_to_newer_code(flow.run.claim, unknown, started=True)):
-                await flow.waiter.halt(outcome)
+        unknown = _unknown_in_event(row, expected)
+        if unknown and (outcome := leave_to_newer_code(flow.run.claim, unknown, started=True)):
+            await flow.waiter.halt(outcome)
         return _decode(row, expected, is_new=is_new)
 
     async def _refuse(self, row: StepRow, expected: _EventType, error: PayloadError) -> None:
@@ -270,6 +269,23 @@ def _due(timeout: Timeout, argument: str) -> _Due:
 
 def _has_timed_out(row: StepRow) -> bool:
     return row.state is _DONE and row.value is None
+
+
+def _unknown_in_event(row: StepRow, expected: _EventType) -> str:
+    """Describe a field or value of a step's event that this code lacks, or return "".
+
+    It counts only if the sender's version of the expected class has it, or the version that began to wait.
+    """
+    text = row.value or "null"
+    subject = f"the value of event {row.event!r}"
+    if (classes := classes_in_event(text)) and (unknown := unknown_in_result(expected.codec, text, subject, classes)):
+        return unknown
+    if not row.args or not expected.schema or row.args == expected.schema:
+        return ""
+    if not unknown_in_result(expected.codec, text, subject):
+        return ""
+    unknown = unknown_in_plain_event(text, row.args, expected.schema)
+    return unknown and f"{unknown} in {subject}"
 
 
 def _decode(row: StepRow, expected: _EventType, *, is_new: bool = False) -> Any:

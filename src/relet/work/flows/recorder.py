@@ -60,8 +60,9 @@ class Recorder:
     def may_continue(self) -> bool:
         """Return False if this run of the flow must stop. It may then neither start steps nor receive their results."""
         waiter = self.waiter
-        if waiter.halted is None and self.run.stop is not None:
-            waiter.halted = self.run.outcome_if_stopped()
+        run = self.run
+        if waiter.halted is None and (run.stop is not None or run.requeue is not None):
+            waiter.halted = run.outcome_if_stopped()
         return waiter.halted is None and not waiter.finished
 
     def may_begin(self) -> bool:
@@ -70,9 +71,9 @@ class Recorder:
         """
         run = self.run
         waiter = self.waiter
-        if waiter.halted is not None or waiter.finished:
+        if not self.may_continue():
             return False
-        if run.stop is None and run.graceful_stop_reason is None and run.host.lease_left_us(run.session_id) > 0:
+        if run.graceful_stop_reason is None and run.host.lease_left_us(run.session_id) > 0:
             return True
         waiter.halted = run.outcome_if_stopped() or LEASE_LOST
         return False

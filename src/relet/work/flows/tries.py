@@ -24,6 +24,7 @@ from relet.context import Context
 from relet.context.run_info import RunInfo
 from relet.errors import UsageError, Verdict
 from relet.job.job import Claim, Counters
+from relet.job.newer_code import repeat_on_newer_code
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, Settle, SettleAnswer
 from relet.job.steps import LOG_FIELD, StepKey, StepRow, StepState
@@ -61,7 +62,7 @@ class StepTry(Run):
     Its `Context` and other state are created lazily, because most steps just return a value and never need them.
     """
 
-    stop = effects = _info = None
+    stop = requeue = effects = _info = None
     began = 0
     error_kind = ""
     has_returned = False
@@ -254,10 +255,15 @@ class StepTry(Run):
         return self._work.idempotency_key or idempotency_key(self.row, self._journal.generations)
 
     def drop_references(self) -> None:
+        self._finished = True
         if self._info is not None:
-            self._finished = True
             self._context = None
             self._outage_error = None
+
+    def _outcome_for_newer_code(self, unknown: str) -> Outcome | None:
+        """Requeue the whole flow, which will repeat only this step and so uses no further share of its rate limits."""
+        outcome = repeat_on_newer_code(self._flow.claim, unknown)
+        return outcome and replace(outcome, resumes=True)
 
     def note(self, note: JobUpdate) -> None:
         self._journal.report(note)

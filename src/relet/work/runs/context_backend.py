@@ -18,7 +18,8 @@ from relet.context.run_info import ParentResult, RunInfo
 from relet.errors import StoreError, UsageError
 from relet.job.error_matching import leaf_errors
 from relet.job.job import Claim, ClaimKey, Counters, Options
-from relet.job.outcome import Ended
+from relet.job.newer_code import LeftToNewerCode, leave_to_newer_code, repeat_on_newer_code
+from relet.job.outcome import Ended, Outcome
 from relet.job.steps import StepKey, StepRow
 from relet.store.connections.current import ReplayedCode
 from relet.store.connections.shared_connection import SharedConnection, transaction_connection
@@ -89,6 +90,11 @@ class RunContextBackend(ABC):
     options: Options = Options()
     args: tuple[Any, ...]
     stop: RunStop | None
+    requeue: Outcome | None
+    """The outcome that leaves the job to a worker with newer code, if the task has read a result that needs one.
+
+    The run ends with this outcome even if the task catches `LeftToNewerCode`.
+    """
     _entered_again = False
     """True if the task has entered `ctx.transaction()` more than once. All those blocks share one transaction."""
     graceful_stop_reason: str | None = None
@@ -273,7 +279,20 @@ class RunContextBackend(ABC):
         """Return True if the job would not be retried after failing with this error."""
 
     def parents(self) -> list[ParentResult]:
-        return self.task.left_by_parents(self.claim.job_id)
+        return self.task.left_by_parents(self.claim.job_id, self)
+
+    def leave_to_newer_code(self, unknown: str) -> None:
+        """Raise `LeftToNewerCode`, and make this run end by requeueing its job. See `Running.leave_to_newer_code`."""
+        if self._finished:  # The caller is a background task that has outlived its job.
+            return
+        self.requeue = self.requeue or self._outcome_for_newer_code(unknown)
+        if self.requeue is not None:
+            raise LeftToNewerCode(self.requeue)
+
+    def _outcome_for_newer_code(self, unknown: str) -> Outcome | None:
+        if self.registered.spec.flow:
+            return leave_to_newer_code(self.claim, unknown, started=True)
+        return repeat_on_newer_code(self.claim, unknown)
 
     def drop_effects(self, error: BaseException) -> None:
         if self._lost_with(error):
@@ -294,6 +313,7 @@ class RunContextBackend(ABC):
 
         Its arguments are then freed at once, instead of waiting for the garbage collector.
         """
+        self._finished = True
         self.handle = self.on_graceful_stop = None
         if self.on_recorded is not None:
             self.on_recorded = self.on_wake = None
@@ -301,7 +321,6 @@ class RunContextBackend(ABC):
             # Call the `lease.on_lost` callbacks if the task returned before the worker noticed the lost lease.
             if self._on_lost and (self.lost() or self.lease_left_us() <= 0):
                 self.notify_lost()
-            self._finished = True
             self.args = ()
             self._context = None
             self._on_lost = None

@@ -1,7 +1,7 @@
 """One attempt of one job: decode its arguments, call its function, and build the result to save.
 
 Whatever the task returns or raises is converted to an `Outcome`. This module calls the store in only two cases: to load
-the results of the job's parents, and for a `ctx.transaction()` that the task opened.
+the previous result in a chain, and for a `ctx.transaction()` that the task opened.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from relet.context.run_info import ParentResult
 from relet.errors import LeaseLost, OutcomeUnknown, PayloadError, Refused, Verdict
 from relet.job.breaker import queue_breaker, task_breaker
 from relet.job.chain_input import may_have_input, with_input
@@ -20,15 +19,13 @@ from relet.job.envelope import key_of
 from relet.job.error_matching import chain_contains, is_defect, is_final_flow_error, leaf_errors, verdict_in
 from relet.job.firing import KEPT_UP
 from relet.job.job import Claim, Counters, decode_options, options_of
-from relet.job.newer_code import leave_to_newer_code, unknown_in_arguments, unknown_in_result
+from relet.job.newer_code import leave_to_newer_code, unknown_in_arguments
 from relet.job.outcome import Ended, Outcome
 from relet.job.retry import Retry
 from relet.job.settlement import Policy, RunTiming, Settle, SettleAnswer, is_dead, settle, success
-from relet.job.state import State
 from relet.job.textsafe import clip, describe, stack_of, storable
 from relet.logs import get_logger
 from relet.runtime.clock import SECOND, Rng, ticks
-from relet.store.port.dependencies import ParentRow
 from relet.store.port.store import EffectsTransaction
 from relet.work.claiming.update_buffer import LineKey, group_updates
 from relet.work.connection import UNAVAILABLE_ERRORS
@@ -75,7 +72,6 @@ class Run(RunContextBackend):
     is_concluding = False
     """True once the function has ended and the task's own transaction is being committed or rolled back."""
     _completed_args: str | None = None
-    _parent_rows: Sequence[ParentRow] | None = None
 
     def __init__(
         self, claim: Claim, known: RegisteredTask, session_id: bytes, host: RunHost, executor: Executor
@@ -90,9 +86,8 @@ class Run(RunContextBackend):
         self.kwargs = _NO_KEYWORDS
         self.begun = False
         self.began = 0
-        self.stop = self.pace = self.handle = self.effects = self.on_graceful_stop = self.on_recorded = self._info = (
-            None
-        )
+        self.stop = self.requeue = self.pace = self.handle = self.effects = None
+        self.on_graceful_stop = self.on_recorded = self._info = None
 
     # ── the pipeline ──────────────────────────────────────────────────────────────────────────────────────────────
     def admit(self) -> Outcome | None:
@@ -170,16 +165,14 @@ class Run(RunContextBackend):
         Return None on success. If they cannot be loaded, return the outcome with which this attempt ends.
         """
         try:
-            if self.registered.reads_parents and self._parent_rows is None:
-                self._parent_rows = self.task.app.stored_parents(self.claim.job_id)
-            return self._load_chain_input()
+            return self._load_earlier_results()
         except UNAVAILABLE_ERRORS as error:
             return Outcome(Ended.SNOOZE, error=describe(error), delay_us=SECOND, started=False)
         # This worker cannot decrypt the previous result in the chain. Retry, because another worker may be able to.
         except Refused as error:
             return failure(error, retryable=True, spares=self._breaker_names)
 
-    def _load_chain_input(self) -> Outcome | None:
+    def _load_earlier_results(self) -> Outcome | None:
         """If this job is part of a chain, add the previous job's result to this job's arguments."""
         if self._completed_args is not None or not may_have_input(self.claim.options):
             return None
@@ -194,20 +187,6 @@ class Run(RunContextBackend):
             return failure(missing, retryable=False, spares=self._breaker_names)
         return None
 
-    def parents(self) -> list[ParentResult]:
-        rows = self._parent_rows
-        return super().parents() if rows is None else [self.task.app.parent_result(row) for row in rows]
-
-    def _check_parent_results(self) -> Outcome | None:
-        """Requeue the job for a newer worker if a parent's result has a field or value that this code does not know."""
-        for row in self._parent_rows or ():
-            task = self.task.app.tasks.get(row.task or "")
-            if task is None or row.state != State.SUCCEEDED:
-                continue
-            if unknown := unknown_in_result(task.codec, row.result or "null", f"the result of {row.task}"):
-                return leave_to_newer_code(self.claim, unknown, started=False)
-        return None
-
     def decode(self) -> Outcome | None:
         """Decode the job's arguments into `args` and `kwargs`. Return None on success.
 
@@ -216,8 +195,8 @@ class Run(RunContextBackend):
         """
         known = self.registered
         args = self.claim.args
-        if self.claim.options is not None or known.reads_parents:
-            if (outcome := self.load_input() or self._check_parent_results()) is not None:
+        if self.claim.options is not None:
+            if (outcome := self.load_input()) is not None:
                 return outcome
             args = self.stored_args
         if known.allows_no_args and args == "{}":
@@ -241,6 +220,8 @@ class Run(RunContextBackend):
         """Return the outcome of a run whose function returned `value`."""
         if self.stop is not None:
             return self._stop_outcome(self.stop)
+        if self.requeue is not None:
+            return self.requeue
         if value is None and self.registered.none_outcome is not None:
             return self.registered.none_outcome
         if isinstance(value, Verdict):
@@ -260,6 +241,8 @@ class Run(RunContextBackend):
         """Return the outcome of a run whose function, or a hook around it, raised `error`."""
         if self.stop is not None:
             return self._stop_outcome(self.stop)
+        if self.requeue is not None:
+            return self.requeue
         task_verdict = verdict_in(error)
         if task_verdict is not None:
             return verdict(task_verdict)
@@ -303,6 +286,8 @@ class Run(RunContextBackend):
         """
         if self.stop is not None:
             return self._stop_outcome(self.stop)
+        if self.requeue is not None:
+            return self.requeue
         return (
             None
             if self.graceful_stop_reason is None
