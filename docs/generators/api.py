@@ -168,11 +168,15 @@ OPTION_TITLES = {
 }
 """The sets of keyword arguments that have a section of their own. Other sets are listed with their method."""
 
-_TASK_ARGUMENTS = "The other keyword arguments are compared with each job's arguments, for example `order_id=7`."
+_TASK_ARGUMENTS = (
+    "Use keyword arguments to select jobs by the arguments that they were enqueued with. For example, `order_id=7` "
+    "matches the jobs whose `order_id` is 7, whatever their other arguments are."
+)
 ARGUMENT_NOTES = {
-    "app.worker": "You can pass the [settings](settings.md) by name. The result has the methods of [`worker`](#worker).",
+    "app.worker": "Any [setting](settings.md) can be a keyword argument. The call returns a "
+    "[`Worker`](#worker-class-worker), which you can also start and stop yourself.",
     "app.run": "It takes the same [settings](settings.md) as [`app.worker`](#appworker).",
-    "app.around_run": "The arguments are the [tasks](#task) to wrap. A bare `@app.around_run` wraps all tasks.",
+    "app.around_run": "In the signature, `*given` stands for the [tasks](#task) to wrap.",
     "app.costs.total": "For the keyword arguments, see [`app.costs.sum`](#appcostssum).",
     "budget.set": "For the keyword arguments, see the table under [`app.budget`](#appbudget).",
     **dict.fromkeys(("t.enqueued", "t.assert_enqueued", "t.refute_enqueued", "t.result"), _TASK_ARGUMENTS),
@@ -194,7 +198,7 @@ def api() -> str:
         - A `datetime` that you pass needs a time zone. Times that Relet returns are in UTC.
         - A `Priority` is `"low"`, `"normal"`, `"high"`, `"critical"` or an integer.
         - In a signature, `P` stands for a task's parameters, and `R` for its return type.
-        - The *store* is the database that holds the jobs.
+        - The *store* is the database that holds the jobs. The [glossary](../glossary.md) explains the other terms.
         - You can pass an id as a `UUID` or as a string.
         - The parameter `by` says who made a change, for the audit log. It defaults to the user who runs the process.
         - If a parameter's default is shown as `...`, leaving it out keeps the value that is currently set.
@@ -213,11 +217,15 @@ def api() -> str:
         """
         ## What can be an argument or a result
 
-        Relet stores arguments and results as JSON, and uses your type hints to restore them. A hint can be `str`, a
-        number, `bool`, `None`, a list, tuple, set or dictionary, a dataclass, `TypedDict`, `NamedTuple`, an enum,
-        `datetime`, `date`, `time`, `timedelta`, `UUID`, `Decimal`, `Path` or `bytes`. Classes of msgspec, attrs and
-        pydantic work too, and so do unions whose members look different in JSON. A parameter without a hint takes
-        whatever `json.dumps` takes.
+        Relet stores arguments and results as JSON, and uses your type hints to restore them. For example, a parameter
+        that is annotated as `datetime` is stored as text, but your task receives a `datetime`. A parameter without a
+        hint takes whatever `json.dumps` takes.
+
+        A hint can be `str`, a number, `bool`, `None`, a list, tuple, set or dictionary, a dataclass, `TypedDict`,
+        `NamedTuple`, an enum, `datetime`, `date`, `time`, `timedelta`, `UUID`, `Decimal`, `Path` or `bytes`. Classes of
+        msgspec, attrs and pydantic work too. A union works if its members look different in JSON, as in `int | str`.
+
+        The values must follow these rules:
 
         - Integers must fit 64 bits, and floats must be finite.
         - Text must contain no NUL character and no lone surrogate.
@@ -235,7 +243,10 @@ def _exports_section() -> str:
     described = {entry.kind for entry in PUBLIC_OBJECTS}
     exports = {name: getattr(relet, name) for name in relet.__all__}
     above = ", ".join(f"`{name}`" for name, export in exports.items() if export in described)
-    parts = [f"## Other imports\n\nBesides {above}, you can import these names from `relet`."]
+    parts = [
+        f"## Other imports\n\nThe sections above cover the classes {above}. This section describes the other names "
+        "that you can import from `relet`."
+    ]
     for name, export in exports.items():
         if export in described:
             continue
@@ -252,7 +263,9 @@ def _exports_section() -> str:
 
 
 def _object_section(entry: PublicObject) -> str:
-    parts = [f"## {entry.title}" if entry.title else f"### `{entry.name}`"]
+    parts = [f"## {entry.title}" if entry.title else ""]
+    if entry.title != entry.kind.__name__:
+        parts.append(f"### `{entry.name}` (class `{entry.kind.__name__}`)")
     if entry.kind is App:
         parts.append(code_block(signature_of("app = App", App)))
     parts.append(docstring_text(inspect.getdoc(entry.kind)))
@@ -288,7 +301,10 @@ def _member_section(owner: str, name: str, members: Mapping[str, Any]) -> Iterat
         yield ARGUMENT_NOTES.get(full_name, "")
         if options := options_of(value):
             title = OPTION_TITLES.get(options)
-            yield f"For `**options`, see [{title}](#{_anchor(title)})." if title else _options_table(options)
+            if title:
+                yield f"For `**options`, see [{title}](#{_anchor(title)})."
+            else:
+                yield f"You can pass these options as keyword arguments:\n\n{_options_table(options)}"
     else:
         attribute = _as_attribute(value)
         yield code_block(f"{full_name}: {attribute.annotation}") if attribute.annotation else ""

@@ -29,8 +29,15 @@ OBVIOUS_HELP = re.compile(
 )
 """Matches the help texts that the page omits, because the command's usage line already makes them obvious."""
 EXTRA_NOTES = {
+    "demo": " The demo starts workers of its own, runs sample jobs on them, and then checks the results of those jobs.",
+    "run": " Pass a task's name and arguments for the first, or `--once` for the second.",
+    "uptime": " The error budget is the downtime that a queue may still have before it misses the uptime target, "
+    "which you set with `--objective`.",
+    "why": " Routines and schedules are Relet's [periodic tasks](../how-to/routines.md).",
+    "move": " The command copies Relet's own tables from one database to the other, but not your application's tables. "
+    "[The guide](../how-to/move.md) lists the steps.",
     "worker": " You can pass any [setting](settings.md) as a flag, for example `log_level` as `--log-level`."
-    " `-q` is short for `--queues`, and `--help-all` lists all flags."
+    " `-q` is short for `--queues`, and `--help-all` lists all flags.",
 }
 _EXIT_MEANINGS = {
     Exit.OK: "The command succeeded. For a worker, all its jobs had finished when it exited.",
@@ -84,9 +91,11 @@ def command_line() -> str:
         3. The setting `app` in `pyproject.toml` or `relet.toml`.
         4. The only `App` in `app.py`, `tasks.py`, `main.py` or `<package>/tasks.py`.
 
-        For the database's URL, the order is the flag `--url`, the variable `RELET_URL`, the two configuration
-        files, and then the `App`. If your code and your settings name different databases, a command that needs the
-        `App` stops with an error. Pass `--url` to choose one.
+        A command takes the database's URL from the flag `--url`, or else from the variable `RELET_URL`. Without
+        either, it looks in `pyproject.toml` and `relet.toml`, and finally uses the URL of your `App`.
+
+        Suppose that your code passes one database to `App(…)`, but your settings name another. A command that needs to
+        load the `App` then stops with an error instead of guessing. Pass `--url` to say which database you mean.
         """,
         "## Exit statuses\n\n" + table(("Status", "Meaning"), exits),
         "## Flags of all commands",
@@ -105,8 +114,9 @@ def command_line() -> str:
         """,
         f"## Arguments of a task\n\n```text\n{HELP.partition(chr(10))[2].rstrip()}\n```",
         "## Filters",
-        "Many commands select jobs or dead letters with these flags. A job must match all flags that you give. "
-        "If a command also takes `ID …`, give it either ids, or a filter, or `--all`.",
+        "Many commands select jobs or dead letters (permanently failed jobs) with the flags below. A job must match all "
+        "flags that you give. Some of these commands also accept job ids, shown as `ID …`. Select their jobs in only "
+        "one way: by ids, by filter flags, or with `--all`.",
         *(f"`{name}`:\n\n```text\n{chr(10).join(_help_lines(_filter_arguments(name), 0))}\n```" for name in FILTERS),
         *(_section(name, parser, set(common)) for name, parser in _subcommands(build("*"))),
     )

@@ -61,20 +61,22 @@ def http() -> str:
         A long list comes in pages. To get the next page, pass the response's field `next` as the parameter `before`
         or `after`, whichever the request takes.
 
-        Every request that changes something accepts two optional headers. `{KEY_HEADER}` makes it safe to repeat
-        the request, and `{REASON_HEADER}` gives a reason for the audit log.
+        Every request that changes something accepts two optional headers. Put a unique string in `{KEY_HEADER}`, and
+        you can safely send the request again if its response is lost: Relet makes the change only once. Use
+        `{REASON_HEADER}` to say why you made the change, and Relet saves that text in the audit log.
 
         ## Requests
 
-        Each line shows a method, a path and the name of the operation. It ends with the equivalent
-        [command](command-line.md), or is followed by a description. You can restrict a token to certain operations
-        by their names, for example to `jobs.why`.
+        The list below has one entry for each request. An entry shows the HTTP method, the path, and a name such as
+        `jobs.why`. Then comes the [command](command-line.md) that does the same thing, or a description if there is no
+        such command.
 
-        A GET request needs the role `viewer`, and other requests need `operator`. If a request needs a different
-        role, that role is in parentheses.
+        Each API token has a role. A GET request needs at least the role `viewer`, and other requests need `operator`.
+        The exceptions are marked in the list, with the required role in parentheses. You can also restrict a token to
+        certain requests by their names, for example to `jobs.why`.
 
-        An operation whose name ends in `-matching` changes many items, which you select by a filter or by their
-        ids. With `dry_run`, it only counts them.
+        A request whose name ends in `-matching`, such as `jobs.cancel-matching`, changes many items at once. You select
+        the items by a filter or by their ids. Pass `dry_run` to count them without changing anything.
         """,
         "```text\n" + "\n\n".join(blocks) + "\n```",
     )

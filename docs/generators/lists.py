@@ -39,9 +39,10 @@ def settings() -> str:
         4. The key `log_level` under `[tool.relet]` in `pyproject.toml`.
         5. The key `log_level` in `relet.toml`.
 
-        Relet looks for `pyproject.toml` and `relet.toml` in the current directory and its parents. Only `relet worker`
-        has a flag for every setting. Other commands have `--url` and `--app`, and read the remaining settings from
-        the environment and those files.
+        Relet looks for `pyproject.toml` and `relet.toml` in the current directory and its parents.
+
+        Only `relet worker` has a flag for every setting. Other commands have `--url` and `--app`, and read the
+        remaining settings from environment variables, `pyproject.toml` and `relet.toml`.
 
         Write a duration as `250ms`, `30s`, `5m`, `1h30m`, `2d` or a number of seconds. Write a size as `256K`, `1G`
         or a number of bytes.
@@ -188,8 +189,9 @@ def errors() -> str:
         message says what happened, whether any data was changed, and what to do next. For common errors, see
         [Troubleshooting](../how-to/incident.md).
 
-        Your task can raise or return `Snooze`, `RetryLater`, `Reject` or `Cancel` to choose how its run ends.
-        Import these four from `relet`.
+        Four exceptions are for your own tasks to raise, or to return. `Snooze` postpones the job, and `RetryLater`
+        retries it after a delay that you choose. `Reject` fails the job permanently, and `Cancel` cancels it. Import
+        these four from `relet`.
 
         In this list, each exception is indented under its base class.
         """,

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import ast
 import inspect
+import re
 import textwrap
 from collections.abc import Iterator
 from importlib import import_module
 from pkgutil import iter_modules
-from typing import Any
+from types import NoneType, UnionType
+from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
 
 from msgspec import Struct
 
@@ -16,6 +18,7 @@ import relet
 import relet.app
 import relet.records
 from docs.generators.markdown import cell, field_docs, page
+from docs.generators.signatures import docstring_text
 from relet.app.limit import TaskLimit
 from relet.app.options import CallSpec, TaskSpec
 from relet.records.record import OPENAPI_NAMES, Record
@@ -32,10 +35,11 @@ def records() -> str:
         API](api.md), from commands with `--json`, and from the HTTP API. If a field has a different name in JSON,
         this page shows both names as `python_name` → `json_name`.
 
-        In Python, an id is a `UUID`, and a time is a `datetime` in UTC. In JSON, both are strings. The web server
-        lists the JSON types of all fields at `/api/v1/openapi.json`.
+        Each field is listed with its Python type. An id is a `UUID`, and a time is a `datetime` in UTC. In JSON, both
+        are strings. The web server lists the JSON types of all fields at `/api/v1/openapi.json`.
 
-        In JSON, Relet redacts the secrets in arguments, results and messages. Python code gets the original values.
+        When Relet outputs a record as JSON, it masks the secrets, such as passwords, that it finds in arguments,
+        results and messages. The Python API returns the original values.
 
         To keep queries fast, Relet stops some counts at a limit. If that limit is 100,000, for example, a count of
         100,000 jobs means "at least 100,000".
@@ -50,7 +54,8 @@ def records() -> str:
         `--jsonl`, it prints each record on its own line instead. This is the output of each command with `--json`:
         """,
         "```text\n" + "\n".join(lines) + "\n```",
-        "`relet demo --json` and `relet top --jsonl` print one object per line for as long as they run.",
+        "Two commands print a stream instead of a single result. `relet demo --json` and `relet top --jsonl` keep "
+        "printing JSON objects, one per line, until they exit.",
     )
 
 
@@ -158,22 +163,42 @@ def json_names(kind: type[Any]) -> dict[str, str]:
 
 
 def _section(name: str, kind: type[Any]) -> str:
-    """Render a record's section, with undocumented fields first. Inherited fields are covered by a link to the base."""
+    """Render a record's section, with a list of its fields. Inherited fields are covered by a link to the base."""
     names = {kind: name for name, kind in record_classes().items()}
     parent = next((base for base in kind.__mro__[1:] if base in names), None)
     docs = dict(_all_field_docs(kind))
+    hints = get_type_hints(kind)
     inherited = json_names(parent) if parent else {}
-    shown = {
-        field: f"`{field}`" if field == json_name else f"`{field}` → `{json_name}`"
+    items = [
+        f"- `{field}`{'' if field == json_name else f' → `{json_name}`'} ({_linked_type(hints[field], names)})"
+        + (f": {cell(docs[field])}" if docs.get(field) else "")
         for field, json_name in json_names(kind).items()
         if field not in inherited
-    }
-    plain = ", ".join(text for field, text in shown.items() if not docs.get(field))
-    items = "\n".join(f"- {text}: {cell(docs[field])}" for field, text in shown.items() if docs.get(field))
-    description = cell(inspect.getdoc(kind) or "")
-    python = "" if kind.__name__ == name else f" Its Python class is `{kind.__name__}`."
-    more = f" It has the fields of [{names[parent]}](#{names[parent].lower()}), and:" if parent else ""
-    return "\n\n".join(part for part in (f"## {name}", f"{description}{python}{more}", plain, items) if part)
+    ]
+    base = f"all fields of [{names[parent]}](#{names[parent].lower()}), and also " if parent else ""
+    introduction = f"The record's Python class is `{kind.__name__}`. It has {base}these fields:"
+    return "\n\n".join((f"## {name}", docstring_text(inspect.getdoc(kind)), introduction, "\n".join(items)))
+
+
+def _linked_type(hint: Any, names: dict[type[Any], str]) -> str:
+    """Format a field's type. A type that contains another record links to that record's section."""
+    text = _type_text(hint)
+    words = re.findall(r"\w+", text)
+    section = next((name for kind, name in names.items() if kind.__name__ in words), None)
+    return f"[`{text}`](#{section.lower()})" if section else f"`{text}`"
+
+
+def _type_text(hint: Any) -> str:
+    """Format a resolved type hint as Python source, without the names of modules."""
+    origin = get_origin(hint)
+    if origin is Literal:
+        return " | ".join(f'"{value}"' for value in get_args(hint))
+    arguments = [_type_text(argument) for argument in get_args(hint)]
+    if origin in (Union, UnionType):
+        return " | ".join(arguments)
+    if origin:
+        return f"{origin.__name__}[{', '.join(arguments)}]"
+    return {NoneType: "None", ...: "..."}.get(hint) or hint.__name__
 
 
 def _all_field_docs(kind: type[Any]) -> Iterator[tuple[str, str]]:

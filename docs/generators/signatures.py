@@ -90,10 +90,18 @@ def docstring_text(doc: str | None) -> str:
         if position % 2:
             parts.append(code_block(textwrap.dedent(part).strip()))
         elif part.strip():
-            pieces = re.sub(r":\n(?= *- )", ":\n\n", part.strip()).split("`")
+            paragraphs = re.sub(r":\n(?= *- )", ":\n\n", part.strip()).split("\n\n")
+            pieces = "\n\n".join(map(_with_errors_apart, paragraphs)).split("`")
             pieces[::2] = [piece.replace("<", "&lt;") for piece in pieces[::2]]
             parts.append("`".join(pieces))
     return "\n\n".join(parts)
+
+
+def _with_errors_apart(paragraph: str) -> str:
+    """Start a new paragraph at the first "Raises …" sentence, so that the errors do not read as part of another topic."""
+    if paragraph.startswith(("Raises ", "- ")):
+        return paragraph
+    return re.sub(r"(?<=\.)\s+(?=Raises\s)", "\n\n", paragraph, count=1)
 
 
 def code_block(text: str) -> str:
