@@ -244,8 +244,8 @@ def _exports_section() -> str:
     exports = {name: getattr(relet, name) for name in relet.__all__}
     above = ", ".join(f"`{name}`" for name, export in exports.items() if export in described)
     parts = [
-        f"## Other imports\n\nThe sections above cover the classes {above}. This section describes the other names "
-        "that you can import from `relet`."
+        "## Other imports",
+        f"This section describes the names that you can import from `relet`, except for {above}, which are above.",
     ]
     for name, export in exports.items():
         if export in described:
@@ -264,7 +264,7 @@ def _exports_section() -> str:
 
 def _object_section(entry: PublicObject) -> str:
     parts = [f"## {entry.title}" if entry.title else ""]
-    if entry.title != entry.kind.__name__:
+    if entry.title != entry.kind.__name__ or entry.name.startswith("app."):
         parts.append(f"### `{entry.name}` (class `{entry.kind.__name__}`)")
     if entry.kind is App:
         parts.append(code_block(signature_of("app = App", App)))

@@ -18,7 +18,6 @@ import relet
 import relet.app
 import relet.records
 from docs.generators.markdown import cell, field_docs, page
-from docs.generators.signatures import docstring_text
 from relet.app.limit import TaskLimit
 from relet.app.options import CallSpec, TaskSpec
 from relet.records.record import OPENAPI_NAMES, Record
@@ -177,7 +176,7 @@ def _section(name: str, kind: type[Any]) -> str:
     ]
     base = f"all fields of [{names[parent]}](#{names[parent].lower()}), and also " if parent else ""
     introduction = f"The record's Python class is `{kind.__name__}`. It has {base}these fields:"
-    return "\n\n".join((f"## {name}", docstring_text(inspect.getdoc(kind)), introduction, "\n".join(items)))
+    return "\n\n".join((f"## {name}", cell(inspect.getdoc(kind) or ""), introduction, "\n".join(items)))
 
 
 def _linked_type(hint: Any, names: dict[type[Any], str]) -> str:

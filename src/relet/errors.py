@@ -164,13 +164,16 @@ class ModuleFailed(ReletError):
 
 
 class StepFailed(ReletError):
-    """A step of this flow (a task that stores the result of each step) has failed permanently.
+    """Raised inside a flow (a durable workflow) when one of its steps has failed permanently.
 
-    The step's original exception is not kept, but `kind` holds its class name. Every later run of the flow raises the
-    same StepFailed. If the flow does not catch it, the flow becomes a dead letter and its steps are undone.
+    The step's original exception is not kept, but the attribute `kind` holds its class name. Relet saves the failure,
+    so the step raises the same StepFailed whenever the flow resumes.
 
-    `defect` is True if the step failed because of a bug, such as a NameError. The flow's steps are then not undone, so
-    that the flow can continue after a fix.
+    If the flow does not catch StepFailed, the whole flow fails permanently and becomes a dead letter. Relet then
+    reverses its finished steps by running their `undo` tasks.
+
+    The attribute `defect` is True if the step failed because of a bug, such as a NameError. In that case, Relet does
+    not reverse the flow's finished steps, so that you can fix the bug and let the flow continue.
     """
 
     def __init__(
@@ -188,8 +191,11 @@ class StepFailed(ReletError):
 class JobFailed(ReletError):
     """The job whose result you were waiting for has failed permanently.
 
-    `error`, `stack` and `attempts` hold its last error, traceback and number of failed attempts. When `flow.run` raises
-    this error, `defect` is True if the job failed because of a bug, as for `StepFailed`.
+    The attributes `error`, `stack` and `attempts` hold the failed job's last error, its traceback, and the number of
+    failed attempts.
+
+    If a flow gets `JobFailed` from `flow.run`, the attribute `defect` says whether the child job failed because of a
+    bug, such as a NameError.
     """
 
     def __init__(

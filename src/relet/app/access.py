@@ -14,7 +14,7 @@ from relet.records.access import EncryptionKey, KeyReport, TokenInfo
 
 
 class ApiTokens(AdminNamespace):
-    """`app.tokens`: the tokens for the HTTP API and for signing in to the dashboard."""
+    """Use `app.tokens` to manage the access tokens with which users call the HTTP API and sign in to the dashboard."""
 
     def list(self) -> list[TokenInfo]:
         """List the tokens, newest first, without their secret text."""
@@ -45,7 +45,7 @@ class ApiTokens(AdminNamespace):
         return run_operation(self._app, access.add, by, name=name, role=role, scopes=scopes, lasts=lifetime)
 
     def revoke(self, token_id: str, *, by: str = "") -> None:
-        """Revoke a token, and end the sign-ins that were made with it.
+        """Revoke an API token. Users who signed in to the dashboard with that token are signed out.
 
         Raises NotFound if the token does not exist or is already revoked.
         """
@@ -53,30 +53,32 @@ class ApiTokens(AdminNamespace):
 
 
 class EncryptionKeys(AdminNamespace):
-    """`app.keys`: the keys with which stored values are encrypted."""
+    """Use `app.keys` to list and rotate the keys that encrypt job data in the database."""
 
     def list(self) -> list[EncryptionKey]:
         """List the encryption keys, each with the number of stored values that it encrypts.
 
-        The list includes every key that is configured in this process, and every key that a stored value is encrypted
-        with. To count the values, this call reads all of them.
+        The list includes the keys that this process is configured with, and also any other key that data in the
+        database is still encrypted with. The call reads every stored value in order to count them, so it can be slow.
         """
         return run_operation(self._app, keys.ls).keys
 
     def rotate(self, *, force: bool = False, by: str = "") -> KeyReport:
-        """Re-encrypt all stored values with the first of the configured encryption keys, while workers keep running.
+        """Re-encrypt all job data with the current key, which is the first one in the setting `keys`.
 
-        Raises Refused if no keys are configured. Unless you pass `force`, also raises Refused if a live worker does not
-        have the first key.
+        Workers can keep running in the meantime.
+
+        Raises Refused if no keys are configured. The call is also refused if a running worker does not have the current
+        key, because that worker could not read the re-encrypted data. Pass `force=True` to rotate anyway.
         """
         return run_operation(self._app, keys.rotate, by, force=force)
 
     def hash(self, value: object) -> str:
-        """Hash `value` as Relet hashes sensitive task arguments, so that you can look up the jobs that were given this
-        value.
+        """Return the hash that Relet stores in place of a sensitive value, such as an e-mail address in an `order` key.
 
-        For example, the task option `order="mail:{email:hash}"` runs the jobs for one address in order, but stores only
-        a hash of the address. Find those jobs with `app.lines[f"mail:{app.keys.hash(email)}"]`.
+        Suppose that a task has the option `order="mail:{email:hash}"`, so that the jobs for one e-mail address run in
+        order. The key in the database then contains a hash instead of the address. To look up those jobs, you need the
+        same hash: `app.lines[f"mail:{app.keys.hash(email)}"]`.
 
         Raises UsageError if the setting `hash_key` is not set.
         """

@@ -19,7 +19,10 @@ from relet.records.admin import BulkAction, BulkJob, BulkPreview, CustomerInfo, 
 
 
 class BulkActions(AdminNamespace):
-    """`app.bulk`: apply one change to all matching jobs, with progress and an undo."""
+    """Use `app.bulk` to apply one change, such as a cancellation, to all jobs that match a filter.
+
+    A change to many jobs at once is called a bulk action. You can follow its progress, and undo it afterwards.
+    """
 
     def preview(self, verb: BulkKindName, **query: Unpack[JobConditions]) -> BulkPreview:
         """Show what a bulk action such as "cancel" would do, without changing any job.
@@ -49,8 +52,10 @@ class BulkActions(AdminNamespace):
         - `priority`: for "prioritize", the jobs' new priority.
         - `note`: the reason for the action.
 
-        The call changes jobs for up to a second, and workers do the rest in the background. Raises UsageError without a
-        filter.
+        The call itself works on the jobs for up to a second, and then returns. If any jobs are left, the workers change
+        them in the background.
+
+        Raises UsageError without a filter.
         """
         reject_empty_filters("app.bulk", query)
         return run_operation(
@@ -71,24 +76,30 @@ class BulkActions(AdminNamespace):
     def jobs(
         self, action_id: UUID | str, outcome: str = "done", *, after: UUID | str | None = None, limit: int = 50
     ) -> list[BulkJob]:
-        """Return a page of the jobs that a bulk action selected, filtered by what the action did to them.
+        """List the jobs of a bulk action, one page at a time. By default, these are the jobs that it has changed.
 
-        `outcome` is "pending", "done", "skipped", "undone" or "kept". "kept" means that you undid the bulk action, but
-        the change to this job could not be reversed.
+        `outcome` selects the jobs by what the action did to them: "pending" (nothing yet), "done" or "skipped". After
+        you have undone the action, "undone" selects the jobs that were restored, and "kept" selects those whose change
+        could not be reversed.
 
         Raises NotFound if the bulk action does not exist.
         """
         return run_operation(self._app, bulk_actions.jobs, id=action_id, outcome=outcome, after=after, limit=limit).jobs
 
     def stop(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
-        """Stop a bulk action after the chunk of jobs that it is changing now.
+        """Stop a bulk action that is still running.
+
+        A bulk action changes its jobs in chunks. It finishes the current chunk, and leaves the remaining jobs alone.
 
         Raises NotFound if the bulk action does not exist, and Refused if the action is not running.
         """
         return run_operation(self._app, bulk_actions.stop, by, id=action_id)
 
     def undo(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
-        """Undo a bulk action. Jobs that it cancelled are enqueued again as copies. Deleted flows are not restored.
+        """Reverse the changes that a bulk action has made.
+
+        If the action cancelled jobs, they are enqueued again as new copies. If it deleted jobs, those that were flows
+        (durable workflows) cannot be restored.
 
         Raises NotFound if the bulk action does not exist, and Refused if the action was already undone.
         """
@@ -100,9 +111,10 @@ class BulkActions(AdminNamespace):
 
 
 class Customers(AdminNamespace):
-    """`app.customers`: inspect, pause and throttle jobs by customer.
+    """Use `app.customers` to inspect, pause or throttle all jobs that belong to one customer.
 
-    In each method, the parameter `field` names the part of a job that identifies its customer:
+    Relet needs to know which customer a job belongs to. In each method, the parameter `field` says where in the job to
+    find the customer's id:
 
     - "tenant": the job's tenant, which the task option `fair_by` sets.
     - "customer": the tenant if the job has one, or else an argument such as `customer_id`.
@@ -150,7 +162,7 @@ class Customers(AdminNamespace):
 
 
 class Views(AdminNamespace):
-    """`app.views`: the dashboard's saved job searches, which are called views."""
+    """Use `app.views` to manage the job searches that are saved in the dashboard, which are called views."""
 
     def save(self, name: str, query: str, *, by: str = "") -> SavedView:
         """Save a query for the dashboard's search bar under a name. It replaces any saved query of that name."""

@@ -13,7 +13,11 @@ from relet.records.alerts import AlertChannel
 
 
 class Alerts(AdminNamespace):
-    """`app.alerts`: the channels that are told when a problem begins and ends."""
+    """Use `app.alerts` to set up where Relet sends its alerts: to Slack, by e-mail, or to PagerDuty.
+
+    Each destination for alerts is called a channel. A channel gets one message when a problem begins, and another when
+    the problem ends.
+    """
 
     def add(
         self,
@@ -67,5 +71,5 @@ class Alerts(AdminNamespace):
         return run_operation(self._app, alerts.delete, by, name=name)
 
     def list(self) -> list[AlertChannel]:
-        """List the channels, with the result of the last message to each."""
+        """List the alert channels, and show for each whether its last alert was delivered."""
         return run_operation(self._app, alerts.ls).channels

@@ -68,7 +68,8 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
 
         app = App("sqlite:///jobs.db")                 # or postgresql://…, sqlite+stdlib:///…
 
-    Creating an App does no I/O: each process opens the store at first use. All methods may be called from any thread.
+    Creating an App does not connect to the database. Each process connects when it first needs to. You may call the
+    app's methods from any thread.
     """
 
     def __init__(
@@ -84,9 +85,10 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         Without `url`, the app uses the variable `RELET_URL`, or else the setting `url` in `pyproject.toml` or
         `relet.toml`. The default is "sqlite:///relet.db".
 
-        The app reads its other settings from the same places at first use, unless you pass a complete `Settings`
-        object as `settings`. In tests, `clock` replaces the system clock, and `ids` replaces the generator of job
-        ids.
+        The app reads all other settings from environment variables, `pyproject.toml` and `relet.toml` when it is first
+        used. To bypass those sources, pass a complete `Settings` object as `settings`.
+
+        The parameters `clock` and `ids` are for tests. They replace the system clock and the generator of job ids.
         """
         super().__init__(url, settings, clock, ids)
         self.inbound_hooks: dict[str, InboundHook] = {}
@@ -101,7 +103,8 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
     def job(self, job_id: UUID | str, task: Task[..., Any] | None = None) -> Job[Any]:
         """Return a handle to the job with this id, without reading the database.
 
-        If you pass `task`, the job's result is converted to that task's return type.
+        Results are stored as JSON. Pass the job's task as `task` if you want `job.result()` to convert the result back
+        to that task's return type, such as a dataclass.
         """
         return Job(self, as_uuid(job_id).bytes, task)
 
@@ -115,15 +118,19 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
     ) -> Batch:
         """Create a batch: a group of jobs that you track together, with callbacks for when they finish.
 
-        For example: `with app.batch("import", on_success=publish.call()) as batch: batch.add(load.call(1))`. The jobs
-        are enqueued in one transaction at the end of the block, or when you call `batch.enqueue()`.
+        Add calls to the batch inside a `with` block. They are enqueued in one transaction at the end of the block, or
+        when you call `batch.enqueue()`.
+
+            with app.batch("import", on_success=publish.call()) as batch:
+                batch.add(load.call(1))
 
         - `label`: the batch's name in commands and the dashboard.
         - `on_complete`: a call to run when all jobs have ended, successfully or not.
         - `on_success`: a call to run when all jobs have succeeded.
         - `on_failure`: a call to run as soon as one job fails permanently or is cancelled.
 
-        Each callback is enqueued as a job, at most once. A callback is cancelled if its condition can no longer be met.
+        Each of the three callbacks is enqueued as a job of its own, at most once. A callback that can no longer apply
+        is cancelled. For example, `on_failure` is cancelled when all jobs have succeeded.
         """
         from relet.app.batch import Batch
 
@@ -198,8 +205,9 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         - `rule`: when the breaker opens, and for how long. The default is the rule that you last passed for this name,
           or else `Breaker()`.
 
-        An exception in the `with` block counts as a failure. While the breaker is open, entering the block raises
-        `BreakerOpen`. In a task, that exception postpones the job without using an attempt.
+        The breaker counts an exception in the `with` block as a failure, and opens after too many failures. While it is
+        open, entering the block raises `BreakerOpen`. If a task does not catch that exception, its job is postponed,
+        which does not count towards the job's retry limit.
 
         Raises UsageError for an invalid name.
         """
@@ -212,22 +220,28 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         """Declare a spending limit per hour, day, week or month (UTC): `app.budget("claude", "20 USD/day",
         queue="ai")`.
 
-        A budget adds up what jobs report spending, for example with `ctx.cost`. Only amounts in the budget's unit, such
-        as USD, count. To count only part of the spending, pass a `queue`, `task`, `model` ("claude*") or `tenant`. The
-        event `budget.warned` is emitted when the fraction `warn` (by default 0.8) is spent.
+        A budget adds up the costs that jobs report, for example with `ctx.cost`. A budget in USD counts only costs in
+        USD. To count only part of the spending, pass a `queue`, a `task`, a `tenant`, or a `model` such as "claude*".
 
-        When a budget is used up, Relet pauses its `queue` until the period ends. Running jobs continue. To pause other
-        queues, list their names in the option `closes`. With `on_exceeded="reject"`, the queues refuse new jobs instead
-        of pausing.
+        When 80% of the amount is spent, Relet emits the event `budget.warned`. To be warned earlier or later, set the
+        option `warn` to another fraction than 0.8.
 
-        A used-up budget can also stop all jobs that use a given `Limit` (a rate or concurrency limit that tasks share).
-        Pass the name of that `Limit` as the option `limit`. If you also pass `per="tenant"`, each tenant may spend the
-        full amount, and only the jobs of a tenant that has done so are stopped.
+        When a budget is used up, Relet pauses the queue that you passed as `queue` until the budget's period (such as
+        the day) ends. Running jobs continue. To pause other queues, list their names in the option `closes`. With
+        `on_exceeded="reject"`, the queues refuse new jobs instead of pausing.
 
-        Each worker of this app saves the declared budget in the store when it starts. A change made at run time
-        (`app.budgets["claude"].set(…)`, `relet budgets set`) takes precedence.
+        A budget can stop jobs by their rate or concurrency limit instead of by their queue. Suppose that all tasks that
+        call a model share a `Limit` named "claude". With `limit="claude"`, none of their jobs starts once the budget is
+        used up.
 
-        Raises UsageError for an invalid name, amount or option, or if the budget would stop no queue and no `Limit`.
+        To give each tenant (such as a customer) a budget of its own, pass `per="tenant"` together with `limit`. Each
+        tenant may then spend the full amount. When one tenant has spent it, only that tenant's jobs stop.
+
+        Each worker saves the budget from your code in the database when it starts. If you have changed the budget at
+        run time, with `app.budgets["claude"].set(…)` or `relet budgets set`, your change stays in force.
+
+        Raises UsageError for an invalid name, amount or option. A budget must have something to stop when it is used
+        up, so it is also an error to name neither a queue nor a `Limit`.
         """
         check_option_names("app.budget()", BudgetOptions, given)
         checked_name = budget_name(name)
@@ -246,9 +260,11 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         """Declare a periodic task: `@app.routine(every="1m", depends_on=["fetch-data"])`. You can also pass a `Routine`
         class: `clean_up = app.routine(CleanUp)`.
 
-        The periodic task is named after its function or class, so `fetch_data` becomes "fetch-data". Each run is an
-        ordinary job. No separate scheduler is needed: a worker saves the schedule when it starts, and the workers
-        together create one job each time it is due. Control the task with `app.routines["fetch-data"]`.
+        The periodic task is named after its function or class, so `fetch_data` becomes "fetch-data". Use that name to
+        pause or trigger the task, through `app.routines["fetch-data"]`.
+
+        You need no separate scheduler such as Celery beat. A worker saves the schedule in the database when it starts.
+        Each time the task is due, the workers together create one ordinary job for it.
 
         Raises DefinitionError for an invalid option, if the name is taken, or if the function has required parameters
         besides a `Context`.
@@ -324,8 +340,8 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
             @app.mock(lambda prompt: "<h1>A page</h1>")
             def ask_model(prompt: str) -> str: ...
 
-        The replacement is called if `RELET_MOCK=1` is set, in `relet up --dev`, and under `relet.testing`. It must have
-        the same signature as the decorated function.
+        Relet calls `stand_in` instead of the real function in three cases: when `RELET_MOCK=1` is set, under `relet up
+        --dev`, and in tests that use `relet.testing`. Both functions must have the same signature.
         """
 
         def declare(real: Callable[P, R]) -> Callable[P, R]:
@@ -347,8 +363,9 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         return run_operation(self, health.doctor, checklist=checklist)
 
     def health(self) -> Health:
-        """Return the current and past health of queues and workers, judged by the thresholds in the `health_…`
-        settings.
+        """Return whether each queue and worker is healthy, and since when.
+
+        The `health_…` settings define what counts as unhealthy, for example how many recent runs may fail.
         """
         from relet.operations import health
 
@@ -359,8 +376,8 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
 
         A queue's uptime is the fraction of the time in which it had a worker that could run its jobs.
 
-        `objective` is the target uptime as a percentage. The result also shows how much more downtime that target
-        allows.
+        `objective` is the uptime that you aim for, as a percentage such as 99.9. For each period, the result shows how
+        much more downtime the queue may have before it misses that target.
         """
         from relet.operations import health
 
@@ -390,8 +407,8 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
     def recover(self) -> list[RecoveredWorker]:
         """Requeue the jobs of workers that have stopped sending heartbeats, and mark those workers as dead.
 
-        A worker counts as dead when it has not renewed its lease in time. Running workers also do this check
-        automatically.
+        A worker counts as dead when its last heartbeat is older than its setting `lease` allows. You rarely need to
+        call this method, because running workers look for dead ones automatically.
         """
         from relet.operations import workers
 
@@ -401,12 +418,13 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         """Register a function to call when a job (of `task`, or of any task) fails permanently and becomes a dead
         letter.
 
-        The function receives the `DeadJob` after the dead letter is written. It runs in a background thread of the
-        worker that ran the job last, and its exceptions are logged.
+        Your function is called after the failure has been saved, with a `DeadJob` record that describes the job and its
+        error. It runs in a background thread of the worker that last ran the job. If it raises an exception, the
+        exception is logged.
 
-        The function is called at most once for each dead letter, and it can be missed. That happens if the worker is
-        killed just then, or if the job failed because its worker died. If you must not miss a dead letter, poll
-        `app.dead.list()`.
+        Your function is never called twice for one dead letter, but it may not be called at all. The call is lost if
+        the worker is killed just after the job has failed, or if the job failed because its worker died. If you must
+        see every failed job, poll `app.dead.list()`.
         """
         return lambda hook: self.hooks.add(task, hook)
 
@@ -416,8 +434,12 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
             with app.worker(slots=20, queues={"billing": 3}):
                 report.enqueue("2030-01").result()
 
-        Keyword arguments override settings for this worker only. The worker logs to the logger `relet`, unless you
-        pass a function as `emit` to receive its events. Raises SettingsError for an invalid setting.
+        Keyword arguments such as `slots=20` override the app's settings for this worker only.
+
+        The worker logs what it does to the Python logger `relet`. To handle those events yourself instead, pass a
+        function as `emit`.
+
+        Raises SettingsError for an invalid setting.
         """
         from relet.logs.events import EventLogger
         from relet.logs.output import enable_own_loggers

@@ -60,7 +60,10 @@ def _trigger_of(name: str, call: Call[Any], batch_id: bytes) -> After:
 
 
 class Batch:
-    """A group of jobs that are enqueued and tracked together. Fill it, and enqueue it once; no job can be added later."""
+    """A group of jobs that are enqueued together, and whose progress you track as a whole. `app.batch()` creates one.
+
+    Add all calls first, and then enqueue the batch. You cannot add jobs to a batch that is already enqueued.
+    """
 
     def __init__(
         self,
@@ -79,19 +82,30 @@ class Batch:
         self._calls: list[Call[Any]] = []
         self._is_enqueued = written
         self.jobs: list[Job[Any]] = []
-        """The batch's jobs, in the order in which they were added. Empty until this `Batch` object has enqueued them.
+        """The batch's jobs, in the order in which you added their calls.
 
-        A call creates no job if an existing job has the same unique key. The list then has that existing job, with
-        `created` set to False. The existing job is not a member of the batch.
+        The list is empty until you have enqueued the batch through this `Batch` object.
+
+        Suppose that you add a call of a task with the option `unique`, and a job with the same key already exists. No
+        new job is created, and `batch.jobs` contains the existing job instead, with `created` set to False. That job
+        does not become a member of the batch, so the batch does not wait for it.
         """
 
     @property
     def id(self) -> UUID:
-        """The batch's id, which is known before the enqueue. Jobs can depend on the batch: `task.options(after=batch)`."""
+        """The batch's id, which is available even before you enqueue the batch.
+
+        To make another job wait for the whole batch, enqueue that job with `task.options(after=batch)`.
+        """
         return UUID(bytes=self._id_bytes)
 
     def add(self, call: Call[Any]) -> Call[Any]:
-        """Add a call and return it, so that other calls can depend on it. Raises UsageError if the batch is already enqueued."""
+        """Add a task call to the batch, as in `batch.add(load.call(1))`.
+
+        Returns the same call, which you can pass to `after` to make another call wait for it.
+
+        Raises UsageError if the batch is already enqueued.
+        """
         self.add_many((call,))
         return call
 
@@ -145,7 +159,11 @@ class Batch:
         return await await_(self._until_ended(timeout), self.progress, self._app.threads)
 
     def walk(self, state: str = "") -> Iterator[Job[Any]]:
-        """Iterate over the batch's jobs, oldest first; `state` may be "open", "succeeded", "dead" or "cancelled"."""
+        """Iterate over the batch's jobs, oldest first.
+
+        To get only some of the jobs, pass a `state`: "open" (not finished yet), "succeeded", "dead" (failed
+        permanently) or "cancelled".
+        """
         if state not in ("", "open", "succeeded", "dead", "cancelled"):
             raise UsageError(
                 f"state={state!r} is not a valid filter for a batch's jobs. "
@@ -197,7 +215,7 @@ class Batch:
 
 
 class Batches:
-    """`app.batches`: the stored batches."""
+    """Use `app.batches` to list the batches in the database."""
 
     def __init__(self, app: EnqueueMixin) -> None:
         self._app = app

@@ -28,7 +28,7 @@ from relet.store.open import open_store
 
 
 class Circuit:
-    """A handle to one circuit breaker."""
+    """One circuit breaker, as `app.breakers["name"]` returns it."""
 
     def __init__(self, app: AdminApp, name: str, calls: Callable[[str], BreakerCalls]) -> None:
         self._app = app
@@ -82,8 +82,9 @@ class Circuit:
     def open(self, reason: str = "", *, until: datetime | Duration | None = None, by: str = "") -> None:
         """Open the circuit breaker by hand, so that it blocks new jobs or calls.
 
-        `until` is when the breaker starts to test whether the service has recovered. Pass a datetime, a duration from
-        now, or the date from a Retry-After header. By default, the breaker stays open until you call `close`.
+        By default, the breaker stays open until you call `close`. If you pass `until`, the breaker starts to allow
+        trial runs at that time, to test whether the service has recovered. `until` can be a datetime, a duration from
+        now, or the date from a Retry-After header.
 
         All workers see the open breaker within about a second, and running jobs continue. Raises NotFound if the
         breaker does not exist.
@@ -119,7 +120,7 @@ class Circuit:
 
 
 class Breakers:
-    """`app.breakers`: the circuit breakers; get one with `app.breakers["name"]`."""
+    """Use `app.breakers` to list the circuit breakers, or to get one by name: `app.breakers["name"]`."""
 
     def __init__(self, app: AdminApp) -> None:
         self._app = app
@@ -156,7 +157,8 @@ class Breakers:
     def flush(self) -> None:
         """Wait until this process has saved the successes and failures of its `with app.breaker(…)` blocks.
 
-        Relet writes them to the database in the background, usually within milliseconds.
+        Relet saves the outcome of each `with app.breaker(…)` block in the background, usually within milliseconds. Call
+        `flush` if you need the outcomes to be in the database before you continue.
         """
         for calls in tuple(self._calls.values()):
             calls.flush()

@@ -26,8 +26,10 @@ class Budget(Handle):
     def set(self, amount: str | None = None, *, by: str = "", **given: Any) -> None:
         """Change or create the budget for all workers, overriding its declaration in code: `set("30 USD/day")`.
 
-        This takes the options of `app.budget`, and omitted options keep their values. Any jobs that the old budget was
-        blocking can run again, until the new budget is used up.
+        `budget.set` takes the same options as `app.budget`. An option that you omit keeps its current value.
+
+        If the budget was used up and was holding back jobs, those jobs can run again after the change, until the new
+        amount is used up too.
 
         Raises UsageError for an invalid amount or option.
         """
@@ -39,8 +41,9 @@ class Budget(Handle):
     def forget(self, *, by: str = "") -> bool:
         """Remove the budget. If it was used up, the jobs that it was holding back may run again.
 
-        If the budget is declared in code, the next worker that starts creates it again. Returns False if there was no
-        such budget.
+        If your code declares the budget with `app.budget`, the budget comes back when the next worker starts.
+
+        Returns False if there was no such budget.
         """
         try:
             return bool(run_and_count(self._app, budgets.forget, by, name=self.name))
@@ -50,8 +53,12 @@ class Budget(Handle):
     def lift(self, key: str = "", *, by: str = "") -> bool:
         """Let jobs run again although this budget is used up. They may overspend until the budget's period ends.
 
-        For a per-tenant budget, pass the tenant as `key`. Returns False if the budget was not blocking any queue or
-        `Limit`. Raises NotFound if the budget does not exist.
+        If each tenant (such as a customer) has an amount of its own, because the budget has `per="tenant"`, pass the
+        tenant whose jobs should run again as `key`.
+
+        Returns False if the budget was not blocking any queue or `Limit`.
+
+        Raises NotFound if the budget does not exist.
         """
         return bool(run_and_count(self._app, budgets.lift, by, name=self.name, key=key))
 
@@ -62,12 +69,14 @@ class Budget(Handle):
     def status(self, key: str = "") -> BudgetUse:
         """Return the budget's spending in the current period.
 
-        For a per-tenant budget, pass the tenant as `key`. Raises NotFound if the budget does not exist.
+        If the budget has `per="tenant"`, pass a tenant's name as `key` to get that tenant's spending.
+
+        Raises NotFound if the budget does not exist.
         """
         return run_operation(self._app, budgets.show, name=self.name, key=key, limit=1).budget.use
 
     def keys(self, *, after: str | None = None, limit: int = 50) -> list[BudgetUse]:
-        """Return a page of tenants with their spending in the budget's current period.
+        """List how much each tenant (such as a customer) has spent in the budget's current period, one page at a time.
 
         For the next page, pass the last tenant as `after`. Raises NotFound if the budget does not exist.
         """
@@ -77,7 +86,10 @@ class Budget(Handle):
 
 
 class Budgets(Handles[Budget]):
-    """`app.budgets`: the spending limits; iterate over them, or get one by name."""
+    """Use `app.budgets` to inspect and change the spending limits that `app.budget` declares.
+
+    Iterate over the budgets, or get one by name: `app.budgets["claude"]`.
+    """
 
     _handle = Budget
 

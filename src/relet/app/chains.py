@@ -36,7 +36,8 @@ class _Composition(ChainAdvice):
     def enqueue(self, *, tx: object | None = None) -> list[Job[Any]]:
         """Enqueue all calls in one transaction, and return their jobs in the order in which the calls were written.
 
-        If a chain ends with a call, the result of the last job is the result of the chain.
+        To get the final result of a chain, call `result()` on the last job in the returned list. A group has no single
+        result, and neither has a chain that ends with a group. Read the result of each of the group's jobs instead.
         """
         return self.calls[0].task.app.enqueue_many(self.calls, tx=tx) if self.calls else []
 
@@ -52,13 +53,14 @@ class _Composition(ChainAdvice):
 
 
 class Chain(_Composition):
-    """Task calls that run in sequence, each after the previous one has succeeded. Iterate over the chain to get the
-    calls.
+    """A sequence of task calls, as `chain(…)` returns it. Each call runs after the previous one has succeeded.
+
+    Iterate over the chain to get its calls.
     """
 
 
 class Group(_Composition):
-    """Task calls that run in parallel. Iterate over the group to get the calls."""
+    """A set of task calls that run in parallel, as `group(…)` returns it. Iterate over the group to get its calls."""
 
 
 Step = Call[Any] | Chain | Group
@@ -67,10 +69,14 @@ Step = Call[Any] | Chain | Group
 def chain(*calls: Step) -> Chain:
     """Run calls, groups and chains in sequence: `chain(fetch.call(1), clean.partial()).enqueue()`.
 
-    A step written as `task.partial(…)` gets the previous step's result as its first argument. A step written as
-    `task.call(…)` does not. If a job fails permanently or is cancelled, the later jobs are cancelled. To prevent that,
-    set their option `on_dep_failure` to "run" (run anyway) or "hold" (wait until the failed job is retried and
-    succeeds). Raises UsageError if there are no steps.
+    To pass a job's result on to the next job in the chain, write the next one as `task.partial(…)`. It gets the result
+    as its first argument. A job that you write as `task.call(…)` gets only its own arguments.
+
+    If a job in the chain fails permanently or is cancelled, the later jobs are cancelled. To prevent that, set their
+    option `on_dep_failure`. With "run", they run anyway. With "hold", they wait until the failed job is retried and
+    succeeds.
+
+    Raises UsageError if the chain is empty.
     """
     if not calls:
         raise UsageError("chain() got no steps. It takes calls of tasks, as in chain(fetch.call(1), store.partial()).")
@@ -83,9 +89,9 @@ def group(*steps: Step | Iterable[Step]) -> Group:
     """Run calls and chains in parallel: `group(fetch.call(page) for page in pages)`. Pass them one by one, or as
     iterables.
 
-    If the group is part of a chain, the chain's next step waits for every member of the group. If that step is a
-    `task.partial(…)`, it gets the list of the members' results. A group inside a group is flattened, so its members'
-    results are in the same list.
+    A group inside a chain works like Celery's chord: the next call in the chain waits for every member of the group. If
+    you write that call as `task.partial(…)`, it gets a list of the members' results. Nested groups are flattened, so
+    you get one list, and not a list of lists.
     """
     given = [member for step in steps for member in _as_iterable(step)]
     return Group(member for step in given for member in (step.steps if isinstance(step, Group) else (step,)))

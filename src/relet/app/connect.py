@@ -141,8 +141,10 @@ class ConnectionMixin:
         )
 
     def cluster_health(self) -> ClusterHealth:
-        """Return which nodes of the database cluster respond, which is the leader, and how many more failures it can
-        survive.
+        """Report the health of a replicated database.
+
+        The result says which database nodes respond, which of them is the leader (the primary), and how many more nodes
+        can fail without stopping the work.
 
         This works even if no node responds.
         """
@@ -153,8 +155,10 @@ class ConnectionMixin:
     def open(self) -> Self:
         """Open the store now instead of at first use.
 
-        This creates a SQLite file, or checks PostgreSQL. Raises StoreError if the database cannot be reached, or if its
-        schema does not fit this version of Relet.
+        With SQLite, the call creates the database file if it is missing. With PostgreSQL, it connects and checks the
+        schema.
+
+        Raises StoreError if the database cannot be reached, or if its schema does not fit this version of Relet.
         """
         with self.shared.use():
             return self

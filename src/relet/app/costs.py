@@ -22,7 +22,7 @@ from relet.records.costs import Cost
 
 
 class Costs(AdminNamespace):
-    """`app.costs`: totals of the usage and costs that jobs have reported."""
+    """Use `app.costs` to add up the usage and costs that jobs have reported."""
 
     def sum(
         self,
@@ -42,9 +42,11 @@ class Costs(AdminNamespace):
         - `until`: the end of the period. The default is now.
         - `task`, `queue`, `model`, `tenant`: count only the costs that match these values.
 
-        Relet stores costs as totals per hour (kept for 35 days) and per day (kept for 400 days), so `since` and `until`
-        are rounded outwards. They are rounded to whole hours if you group by "hour", or if `since` is at most two days
-        ago. Otherwise they are rounded to whole days in UTC.
+        Relet stores costs only as totals per hour (kept for 35 days) and per day (kept for 400 days). It therefore
+        widens your period to whole hours or whole days. For example, 10:20 to 11:40 becomes 10:00 to 12:00.
+
+        `since` and `until` are rounded to whole hours if you group by "hour", or if `since` is at most two days ago. In
+        all other cases, they are rounded to whole days in UTC.
 
         Returns at most 10,000 rows, sorted by time and name. Raises UsageError for an invalid argument.
         """
@@ -53,5 +55,8 @@ class Costs(AdminNamespace):
         return run_operation(self._app, costs.add_up, by=group_by, since=since, until=until, **filters).costs
 
     def total(self, **wanted: Any) -> dict[str, Decimal]:
-        """Return the totals by unit: `{"USD": Decimal("0.1875"), "tokens": Decimal(37500)}`. It takes the filters of `sum`."""
+        """Add up the reported costs by unit, with the same filters as `app.costs.sum`.
+
+        The result is a dictionary such as `{"USD": Decimal("0.1875"), "tokens": Decimal(37500)}`.
+        """
         return sum_by_unit((cost.unit, cost.amount) for cost in self.sum(**wanted))

@@ -64,7 +64,10 @@ class DeadConditions(TypedDict, total=False):
 
 
 class Dead(AdminNamespace):
-    """`app.dead`: the dead letters, which are jobs that have failed for good and wait for your decision."""
+    """Use `app.dead` to inspect, retry and delete dead letters.
+
+    A dead letter is a job that has failed permanently. Relet keeps it until you decide what to do with it.
+    """
 
     def list(
         self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[DeadConditions]
@@ -90,7 +93,8 @@ class Dead(AdminNamespace):
     def undo(self, job_id: UUID | str, *, by: str = "") -> UUID:
         """Give up on a flow (a durable workflow) that has failed permanently, and undo its finished steps.
 
-        Relet enqueues a job that calls each step's `undo` task, such as a refund for a charge. Returns that job's id.
+        A step of a flow can name an `undo` task that reverses it, such as a refund for a charge. This method enqueues
+        one job that runs the `undo` tasks of the finished steps, and returns the id of that job.
 
         Raises NotFound if the job is not a dead letter, and Refused if there is nothing to undo.
         """
@@ -111,10 +115,14 @@ class Dead(AdminNamespace):
         return run_operation(self._app, dead.stats).queues
 
     def retry(self, job_id: UUID | str, *, patch: Mapping[str, Any] | None = None, by: str = "") -> None:
-        """Run a dead job again with its attempts reset; `patch` overrides arguments by name.
+        """Run a permanently failed job again, with its full number of attempts.
 
-        Raises NotFound if the job is not a dead letter, PayloadError if the patch does not fit the task, and
-        UniqueConflict if another job has its unique key.
+        To correct some of the job's arguments first, pass their new values as `patch`, for example `{"currency":
+        "EUR"}`.
+
+        Raises NotFound if the job is not a dead letter, and PayloadError if `patch` does not fit the task's parameters.
+        Raises UniqueConflict if the task has the option `unique`, and another job has taken the same key in the
+        meantime.
         """
         run_operation(self._app, dead.retry, by, id=as_uuid(job_id), patch=dict(patch or {}))
         self._app.shared.note_written(as_uuid(job_id).bytes)
@@ -123,16 +131,19 @@ class Dead(AdminNamespace):
         """Retry a permanently failed flow from an earlier step, for example because that step's saved result is out of
         date.
 
-        The chosen step and all later steps run again, even if they had succeeded. Returns the labels of those steps.
+        The step that you choose and all later steps run again, even if they had succeeded. The method returns a list
+        that names those steps, such as `["download", "mail[ann]"]`.
 
         - `job_id`: the flow's job id.
         - `step`: the label of the first step to run again, as `app.flows.show` lists it. A label is the step's name,
           with its key in brackets if it has one: "download" or "mail[ann]".
         - `dry_run`: if True, only return the labels, and change nothing.
 
-        Raises Refused if the retry would repeat a child job that has not finished. It is also raised if the retry would
-        repeat a step that has an `undo` task and may already have taken effect. For example, if a charge ran twice,
-        Relet could refund only the second one.
+        Raises Refused if one of the steps to repeat is a child job that has not finished yet.
+
+        Raises Refused, too, if one of the steps to repeat has an `undo` task and may already have taken effect. Suppose
+        that a step charges a card, and its `undo` task refunds the charge. If the step ran twice, Relet could later
+        refund only the second charge.
 
         Raises NotFound if the dead flow or the step does not exist, and UniqueConflict if another job has the flow's
         unique key.
@@ -153,13 +164,14 @@ class Dead(AdminNamespace):
     ) -> int:
         """Retry the matching dead letters, and return their number.
 
-        Without a filter, all unresolved dead letters match. A job is not retried if another job has its unique key.
+        If you pass no filter, the call retries every dead letter that is not marked as resolved. A job of a task with
+        the option `unique` is skipped if another job has taken the same key in the meantime.
 
         - `patch`: new values for the jobs' arguments, by name. Use it, for example, if the task has gained a parameter.
         - `dry_run`: if True, only count the matching jobs, and change nothing.
 
-        Raises PayloadError at the first job whose patched arguments do not fit its task. Raises UsageError for a filter
-        that is None or empty.
+        Raises PayloadError as soon as it reaches a job whose arguments, with `patch` applied, do not fit its task.
+        Raises UsageError if you pass a filter with the value None or an empty value, such as `queue=""`.
         """
         return self._change_matching(dead.retry_many, by, query, dry_run, patch=dict(patch or {}), strict=True)
 
@@ -168,14 +180,18 @@ class Dead(AdminNamespace):
     ) -> int:
         """Mark the matching dead letters as dealt with, and return their number. With `dry_run`, only count them.
 
-        Without a filter, all unresolved dead letters match. Raises UsageError for a filter that is None or empty.
+        If you pass no filter, the call marks every unresolved dead letter as resolved.
+
+        Raises UsageError if you pass a filter with the value None or an empty value, such as `queue=""`.
         """
         return self._change_matching(dead.resolve_many, by, query, dry_run, note=note)
 
     def delete_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[DeadConditions]) -> int:
         """Permanently delete the matching dead letters and their jobs, and return their number.
 
-        With `dry_run`, only count them. Raises UsageError without a filter, and for a filter that is None or empty.
+        With `dry_run=True`, the call only counts the matching dead letters, and deletes nothing.
+
+        Raises UsageError if you pass no filter, or a filter with the value None or an empty value, such as `queue=""`.
         """
         if not query:
             raise UsageError(
@@ -185,7 +201,10 @@ class Dead(AdminNamespace):
         return self._change_matching(dead.delete_many, by, query, dry_run)
 
     def resolve(self, job_id: UUID | str, *, by: str = "", note: str = "") -> None:
-        """Mark a dead letter as dealt with, so that it is deleted after the retention period `keep_dead`.
+        """Mark a dead letter (a permanently failed job) as resolved, which means that you have dealt with it.
+
+        Relet keeps unresolved dead letters forever. It deletes a resolved one after the time in the setting
+        `keep_dead`.
 
         Raises NotFound if the job is not a dead letter.
         """
@@ -200,8 +219,10 @@ class Dead(AdminNamespace):
         run_operation(self._app, dead.delete, by, id=as_uuid(job_id))
 
     def causes(self, *, task: AnyTask | str | None = None, queue: str | None = None) -> list[CauseInfo]:
-        """Group similar failures by task and error, and return the largest group first. Only the newest 10,000
-        unresolved dead letters are read.
+        """Group the permanently failed jobs by their task and error, and return the groups, the largest first.
+
+        A group of jobs with the same task and error is called a cause. Only the newest 10,000 dead letters that are not
+        resolved are taken into account.
         """
         return run_operation(
             self._app, causes.ls, task=task_name_of(task), queue=queue, limit=causes.MOST_FAILURES
@@ -216,16 +237,20 @@ class Dead(AdminNamespace):
     def mute(self, cause: str, *, by: str = "", note: str = "") -> int:
         """Silence a known error: mark all present and future dead letters with the same task and error as resolved.
 
-        `cause` is the key of a group of similar failures, from `app.dead.causes()`. Returns the number of dead letters
-        that were resolved now. Raises NotFound if no unresolved dead letter has this cause.
+        `cause` says which error to silence. `app.dead.causes()` groups the dead letters by task and error, and you pass
+        the `key` of one of those groups.
+
+        Returns the number of existing dead letters that the call marked as resolved.
+
+        Raises NotFound if no unresolved dead letter belongs to that group.
         """
         return run_operation(self._app, causes.mute, by, causes=[cause], note=note).jobs
 
     def note(self, cause: str, note: str, *, by: str = "") -> None:
         """Attach a note to a group of dead letters that have the same task and error.
 
-        `cause` is the group's key, from `app.dead.causes()`. The note is kept, and shown again if the error recurs
-        later.
+        Find the group of dead letters in the result of `app.dead.causes()`, and pass its `key` as `cause`. Relet keeps
+        the note, and shows it again if the same error comes back later.
 
         Raises NotFound if no group has this key.
         """
@@ -234,8 +259,8 @@ class Dead(AdminNamespace):
     def unmute(self, cause: str, *, reopen: bool = False, by: str = "") -> bool:
         """Stop silencing an error, so that its new dead letters stay unresolved. This reverses `mute`.
 
-        `cause` identifies the task and the error, as in `mute`. With `reopen=True`, the dead letters that `mute`
-        resolved become unresolved again.
+        Pass the same `cause` that you passed to `app.dead.mute`. The dead letters that were marked as resolved because
+        of the muting stay resolved, unless you pass `reopen=True`.
 
         Returns False if the error was not muted.
         """

@@ -114,9 +114,13 @@ class TaskMixin(Producer):
     ) -> Any:
         """Declare a function as a task: `@app.task`, or `@app.task(queue="billing", timeout="2m")`.
 
-        If the first parameter is annotated as `Context`, the worker passes the running job's context. If it is
-        annotated as `Flow` or `AsyncFlow`, the task is a durable flow, which saves each step's result and resumes after
-        a crash. Raises DefinitionError for invalid options and type hints, and TypeError for an unknown option.
+        To learn about the running job or to report progress, annotate the function's first parameter as `Context`. The
+        worker fills in that parameter, so callers leave it out.
+
+        If you annotate the first parameter as `Flow` or `AsyncFlow`, the task becomes a durable workflow, called a
+        flow. A flow saves the result of each of its steps, and resumes after a crash.
+
+        Raises DefinitionError for invalid options and type hints, and TypeError for an unknown option.
         """
         check_option_names("app.task()", TaskOptions, given)
 
@@ -132,18 +136,23 @@ class TaskMixin(Producer):
     def around_run(self, *given: Any) -> Any:
         """Register middleware: a generator function that wraps each run of a task.
 
-        It applies to all tasks, unless you name some, as in `@app.around_run(charge, refund)`.
+        A bare `@app.around_run` wraps all tasks. To wrap only some, pass them as arguments, as in
+        `@app.around_run(charge, refund)`.
 
             @app.around_run
             def tenant(ctx: Context) -> Iterator[None]:
                 with database.tenant(ctx.tags["tenant"]):
                     yield                               # the function runs here; what it raises is raised here
 
-        If the hook raises before the `yield`, the task is not called, and the run fails. An exception that the hook
-        raises after the `yield` is only logged. However, if it raises one of the exceptions that control a job, such as
-        `RetryLater` or `Reject`, that still takes effect.
+        If the hook raises an exception before its `yield`, the task is not called, and the run fails.
 
-        An `async` hook can wrap only async tasks. The hook that was declared first is the outermost.
+        After the `yield`, the task has already run, so an exception that the hook raises there is only logged. The
+        exceptions that tell Relet what to do with a job, such as `RetryLater` and `Reject`, are different: they still
+        take effect.
+
+        If you register several hooks, they are nested, and the one that you declared first is the outermost.
+
+        An `async` hook can wrap only async tasks.
 
         Raises DefinitionError if the hook is not a generator function, or requires more than one parameter.
         """
@@ -187,8 +196,10 @@ class TaskMixin(Producer):
                 async with create_pool(DSN) as shop.pool:
                     yield
 
-        If the hook raises before the `yield`, the worker does not start. An `async` hook runs on the same event loop as
-        the async tasks. A synchronous hook runs in a thread of its own.
+        If the setup code before the `yield` raises an exception, the worker does not start.
+
+        An `async` hook runs on the same event loop as the async tasks, so they can use the connections that it opens. A
+        synchronous hook runs in a thread of its own.
 
         Raises DefinitionError if the hook is not a generator function, or has required parameters.
         """

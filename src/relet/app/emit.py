@@ -22,9 +22,11 @@ class EventMixin(EnqueueMixin):
         - `value`: the value that `wait_for` returns, True by default.
         - `tx`: your database connection or session. The event then takes effect when your transaction commits.
 
-        Returns how many `wait_for` calls the event woke up. That is 0 if no flow is waiting yet, or if an earlier event
-        has already ended the wait. Inside a transaction, nothing wakes up before the commit, so the result is the
-        number of calls that are waiting now.
+        Returns the number of waiting `flow.wait_for` calls that received the event. The number is 0 if no flow is
+        waiting yet, or if an earlier event has already ended the wait.
+
+        If you send the event inside a transaction, the flows wake up only when you commit. The return value is then the
+        number of `flow.wait_for` calls that are waiting for the event at the time of your call.
 
         Raises PayloadError if the value is too large or cannot be stored as JSON, UsageError for an invalid name or
         `tx`, and StoreError if the database fails.

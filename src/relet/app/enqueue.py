@@ -90,8 +90,8 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
     def enqueue_many(self, calls: Iterable[Call[R]], *, tx: object | None = None) -> list[Job[R]]:
         """Enqueue all calls or none, in one transaction, and return their jobs in order.
 
-        Raises the same errors as `task.enqueue`. The message begins with the index of the call that caused the error,
-        counted from 0: "call 17: …".
+        Raises the same errors as `task.enqueue`. The error message says which of the `calls` is at fault, by its index
+        in the list. For example, a message that begins with "call 17:" is about `calls[17]`.
         """
         call_list = check_calls(self, calls)
         tx = _common_transaction(call_list, tx)
@@ -113,9 +113,11 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         - `arguments`: the task's keyword arguments. The values may be in their JSON form.
         - `job_id`: an id for the new job, which makes the call safe to repeat. The same id never creates a second job.
 
-        If this app declares the task, Relet checks the arguments as `task.enqueue` does. Otherwise it only checks that
-        the names are valid and the values are JSON. It then does not know the task's queue and priority, so pass them
-        as options.
+        If this app declares a task with that name, Relet checks the arguments against the task's signature, as
+        `task.enqueue` does.
+
+        If this app does not declare the task, Relet can check only that the names are valid and the values are JSON. It
+        cannot see the task's queue and priority either, so pass those as options.
         """
         check_option_names("app.enqueue_by_name()", CallOptions, given)
         _ = self.settings
@@ -152,28 +154,34 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             return DetachedRun(task, self.clock, self.ids, self.prices).context
 
     def bind(self, tx: object) -> AbstractContextManager[None]:
-        """Within this block, write every job that this app enqueues in your database transaction `tx`.
+        """Make every enqueue inside a `with app.bind(tx):` block part of your database transaction `tx`.
 
         Use `app.bind` around code that enqueues jobs but has no access to your transaction. It applies to the current
         thread, or to the current asyncio task and the tasks that it starts.
 
-        A FastAPI dependency that yields inside `app.bind` must be an `async def`. A plain `def` raises UsageError,
-        because FastAPI would run the request outside the block.
+        If you use `with app.bind(tx): yield` in a FastAPI dependency, declare the dependency with `async def`. With a
+        plain `def`, FastAPI would run your request handler outside the block, so its jobs would miss the transaction.
+        Relet raises UsageError in that case.
         """
         return bind_transaction(self._binding, BoundTransaction(tx))
 
     def transaction(self) -> AppTransaction:
-        """Open a transaction on the store's database, outside any job, to write your own tables and enqueue jobs
-        atomically.
+        """Open a transaction on Relet's database, in which you can both write your own tables and enqueue jobs.
+
+        Use `app.transaction()` in code that runs outside a job, such as a web request.
 
             with app.transaction() as db:           # async with, in async code
                 db.execute("insert into orders …")
                 ship.enqueue(7)                     # written in the same transaction
 
-        `db` is the driver's connection, as in `ctx.transaction()`. The transaction commits at the end of the block, and
-        rolls back if the block raises. It includes everything done through this app in the block, such as enqueues,
-        cancels and pauses. Inside another `app.transaction()` or a task's `ctx.transaction()`, the block joins that
-        outer transaction. On SQLite, an open transaction blocks all other writers, so keep the block short.
+        `db` is a connection of the database driver, such as psycopg. The transaction commits at the end of the block,
+        and rolls back if the block raises. Everything that you do through this app inside the block is part of the
+        transaction, for example enqueuing a job, cancelling one, or pausing a queue.
+
+        If you nest the block inside another `app.transaction()`, or inside a task's `ctx.transaction()`, it becomes
+        part of the outer transaction.
+
+        On SQLite, an open transaction blocks all other writers, so keep the block short.
         """
         return AppTransaction(self, self._binding, lambda: self._after_write([]))
 

@@ -41,7 +41,10 @@ class OutgoingJob(NamedTuple):
 
 
 class Enqueue:
-    """The argument of an `around_enqueue` hook: the jobs being enqueued, and the headers to store with them."""
+    """The object that your `app.around_enqueue` hook receives each time jobs are enqueued.
+
+    The hook can see which jobs are being enqueued, and attach headers, such as a request id, to them.
+    """
 
     __slots__ = ("_created", "_jobs", "headers", "trace")
 
@@ -49,14 +52,20 @@ class Enqueue:
         self._jobs = jobs
         self._created = created
         self.headers: dict[str, str] = {}
-        """Strings to store with each job. Set them before the `yield`. The job's runs read them in `ctx.headers`."""
+        """A dictionary of strings that is stored with each job, and that the task can read as `ctx.headers`.
+
+        Set the headers before your hook's `yield`, because the jobs are written at the `yield`.
+        """
         self.trace: dict[str, str] = {}
         """A dictionary for a tracing library to fill with its trace context. The task reads it as JSON in `ctx.trace`.
         """
 
     @property
     def jobs(self) -> list[OutgoingJob]:
-        """The jobs being enqueued, in order. Each has `id`, `task`, `queue` and `created`."""
+        """The jobs that are being enqueued, in order. Each has the attributes `id`, `task`, `queue` and `created`.
+
+        `created` becomes True after the hook's `yield`, unless the job turned out to duplicate an existing one.
+        """
         return [OutgoingJob(UUID(bytes=job.id), job.task, job.queue, job.id in self._created) for job in self._jobs]
 
 

@@ -19,7 +19,10 @@ from relet.store.port.metrics import DepthRow
 
 
 class Spread(msgspec.Struct, frozen=True):
-    """The distribution of a duration over many runs. Percentiles are interpolated within the buckets of a histogram."""
+    """The mean and the percentiles of a duration, such as the run time of a task's jobs.
+
+    The percentiles are estimates, because Relet stores a histogram and interpolates within its buckets.
+    """
 
     count: int
     mean: timedelta | None
@@ -97,7 +100,10 @@ class DepthInfo(msgspec.Struct, frozen=True):
 
 
 class Figures(AdminNamespace):
-    """Statistics of finished runs. Workers write them once a second, so a crash loses at most a second of them."""
+    """Use `app.figures` to read job statistics, such as how many runs succeeded and how long they took.
+
+    Each worker saves its statistics once a second. If a worker crashes, at most its last second is missing from them.
+    """
 
     def totals(self, *, since: datetime | Duration | None = None, queue: str = "") -> list[FigureInfo]:
         """Return how many runs succeeded or failed, and how long they took, for each queue and task.
@@ -106,7 +112,7 @@ class Figures(AdminNamespace):
           start is rounded down to a whole minute, or to a whole hour if it is more than six hours ago.
         - `queue`: count only this queue. The default is all queues.
 
-        Without `since`, the counts cover all time. They then never decrease, even when old jobs are deleted.
+        If you omit `since`, you get all-time totals. These totals never decrease, even when old jobs are deleted.
         """
         with self._app.shared.use() as store:
             since_at = to_timestamp(store, since, "since")
@@ -129,8 +135,11 @@ class Figures(AdminNamespace):
         - `queue`: count only this queue.
         - `task`: count only the task with this name.
 
-        Relet keeps per-minute statistics for six hours, and hourly statistics for 35 days. The series has no point for
-        a period in which no run ended. Raises UsageError for an invalid `step`.
+        Relet keeps per-minute statistics for six hours, and hourly statistics for 35 days.
+
+        If no run ended during an interval, the series leaves that interval out instead of reporting zero.
+
+        Raises UsageError for an invalid `step`.
         """
         span_us = to_us(step, name="step")
         if span_us <= 0 or span_us % MINUTE or (span_us > HOUR and span_us % HOUR):

@@ -93,11 +93,13 @@ class FlowContext(Context):
 
     @property
     def idempotency_key(self) -> str:
-        """A key to pass to services that must act only once for this flow. The idempotency key stays the same when the
-        flow is retried or resumes. It changes when the flow restarts itself with `flow.again`.
+        """A string that identifies this flow. Pass it as the idempotency key to a service such as a payment API.
 
-        All steps of the flow see the same `flow.idempotency_key`. For a key that is unique to one step, read
-        `idempotency_key` from that step's `Context`, which `relet.current()` also returns.
+        The key stays the same when the flow is retried or resumes, so the service can ignore a repeated request. It
+        changes only when the flow restarts itself with `flow.again`.
+
+        `flow.idempotency_key` is the same in all steps of the flow. If each step needs a key of its own, read
+        `relet.current().idempotency_key` inside the step, or `ctx.idempotency_key` if the step takes a `Context`.
         """
         self._methods.note_key_read()
         return str(self.job_id if self._round == 1 else uuid5(self.job_id, f"round {self._round}"))
@@ -110,11 +112,13 @@ class FlowContext(Context):
         return from_at(self._created_at)
 
     def under(self, key: Key) -> Self:
-        """Return a copy of this `Flow` object with its own namespace for steps, so that you can repeat the same steps.
+        """Return a copy of `flow` that saves its steps under the prefix `key`, so that you can run the same steps
+        again.
 
-        A flow saves each step's result under the step's name and key, and each such pair may be used only once. The
-        copy puts `key` in front of the keys of its steps. For example, to call a helper function that contains steps
-        once for each order, write `ship(flow.under(order.id), order)`.
+        Suppose that your helper function `ship(flow, order)` runs a step named "pack". Calling the helper for a second
+        order would fail, because a flow may use each combination of step name and key only once. Write
+        `ship(flow.under(order.id), order)` instead. The order's id is then put in front of the key of each step, so
+        every order gets a "pack" step of its own.
         """
         scoped = copy.copy(self)
         scoped._prefix = self._full_key(key)
@@ -159,10 +163,11 @@ def _prefixed_key(prefix: str, key: object) -> str:
 
 
 class Flow(FlowContext):
-    """The context of a durable flow. A flow is a task that saves each step's result, so it can resume after a crash or
-    a wait.
+    """The object that a durable workflow (a flow) receives as its first argument, to run its steps and to wait.
 
-    Call these methods only from the thread in which the flow's function runs.
+    A flow is a task that saves the result of each step, so that it can resume after a crash or a wait.
+
+    Call the methods of `flow` only from the thread in which the flow's function runs.
     """
 
     def step(
@@ -187,10 +192,13 @@ class Flow(FlowContext):
           if the flow is undone, for example after a cancellation.
         - `retry`: a `Retry` policy, or the total number of tries. The default is the retry policy of the step's task.
 
-        A step's result is always converted to JSON and back to the function's return type, even on the first run.
+        The value that `flow.step` returns has been converted to JSON and back to the function's return type, even the
+        first time that the step runs. The flow therefore sees the same value before and after it resumes.
 
-        Raises StepFailed if the step's last try fails. Invalid use, such as a repeated step without a `key`, fails the
-        flow's current attempt with a UsageError that your code cannot catch.
+        Raises StepFailed if the step still fails after all its retries.
+
+        If you use `flow.step` incorrectly, for example by running the same step twice without a `key`, the flow's
+        current attempt fails with a UsageError. Your flow cannot catch that error.
         """
         return run_synchronously(self._methods.step(what, name, self._full_key(key), undo, retry))
 
@@ -249,17 +257,19 @@ class Flow(FlowContext):
         - `return_exceptions`: if True, return a job's error as its result instead of raising it, as `asyncio.gather`
           does.
 
-        Raises JobFailed or JobCancelled for the first job that did not succeed. If a job failed because of a bug, such
-        as a NameError, that job's failure is raised instead.
+        Raises JobFailed or JobCancelled if any child job does not succeed. If several do not, you normally get the
+        error of the first one. However, a job that failed because of a bug, such as a NameError, takes precedence.
         """
         return run_synchronously(self._run_all(calls, key, name, return_exceptions))
 
     def start(self, call: Call[Any], /, *, key: Key | None = None, name: str | None = None) -> UUID:
         """Enqueue `call` exactly once, and return the job's id without waiting for the job.
 
-        The started job is independent of the flow, which never cancels it or reverses its effects. If an existing job
-        has the same unique key as `call`, the task's option `on_conflict` decides what happens. `flow.start` may then
-        return the existing job's id, or raise UniqueConflict.
+        The new job is independent of the flow. If the flow is cancelled or undone, the job is not cancelled, and its
+        effects are not reversed.
+
+        If the task has the option `unique` and a job with the same key already exists, the task's option `on_conflict`
+        applies, as in any enqueue. `flow.start` may then return the existing job's id, or raise UniqueConflict.
         """
         return run_synchronously(self._methods.start(call, name, self._full_key(key)))
 
@@ -295,8 +305,8 @@ class Flow(FlowContext):
     ) -> tuple[str, Any] | None:
         """Wait for the first of several events, and return its name and value. Returns None if `timeout` passes first.
 
-        `events` maps each event's name to the type of its value. Relet saves which event came first, so the flow gets
-        the same answer whenever it resumes.
+        `events` maps the name of each event to the expected type of its value, as in `{"approved": bool, "rejected":
+        str}`. Relet saves which event came first, so the flow gets the same answer whenever it resumes.
         """
         return run_synchronously(self._methods.first(events, timeout, self._full_key(key)))
 
@@ -313,11 +323,13 @@ class Flow(FlowContext):
     ) -> Iterator[tuple[Self, Any]]:
         """Loop over the events that `app.emit` sends under one name: `for turn, value in flow.each("message")`.
 
-        The loop waits for the next event, and then yields a pair. `value` is the event's value. `turn` is a copy of
-        `flow` for this one iteration, which is `flow.under(n)` for the n-th event.
+        Each iteration waits for the next event, and gives you two things. `value` is the value that was sent with the
+        event. `turn` is an object with the same methods as `flow`, which you use to run the steps of this iteration.
+        For the n-th event, it equals `flow.under(n)`.
 
-        Inside the loop, write `turn.step(…)` instead of `flow.step(…)`. A flow saves a step's result under the step's
-        name, and `turn` adds the iteration's number, so that the same step can run again for each event.
+        In a loop `for turn, value in flow.each(…)`, write `turn.step(…)` instead of `flow.step(…)`. A flow saves each
+        step's result under the step's name, so it cannot run the same step twice. `turn` adds the number of the
+        iteration to that name, so that the step can run once for each event.
 
         - `event`: the event's name. The loop gets every such event since the flow was enqueued, in order.
         - `type_`: the expected type of the value. An event that does not fit is skipped, and noted in the job's log.
@@ -332,28 +344,34 @@ class Flow(FlowContext):
     def again(self, /, *args: Any, **kwargs: Any) -> NoReturn:
         """Restart the flow from its beginning with these arguments, and forget the results of its steps.
 
-        Use `flow.again` in a flow that repeats forever, so that its history does not keep growing. Each pass is called
-        a round. The job keeps its id, its deadline, and any unique key or order key. Steps of earlier rounds can no
-        longer be undone.
+        Use `flow.again` in a flow that repeats forever, so that its list of saved steps does not keep growing. Each
+        pass from the beginning is called a round.
 
-        Wait for the flow's child jobs and other asyncio tasks before you restart it. Otherwise the current attempt
-        fails.
+        After `flow.again`, the flow is still the same job. It keeps its id, its deadline, and its keys from the options
+        `unique` and `order`. Because the steps of earlier rounds are forgotten, they can no longer be undone.
+
+        Before you call `flow.again`, wait until the flow's child jobs have ended, and also any asyncio tasks that the
+        flow has started. If one is unfinished, the flow's current attempt fails.
         """
         assert_never(run_synchronously(self._methods.again(args, kwargs)))
 
     def now(self, *, key: Key | None = None) -> datetime:
-        """Return the time at which the flow first reached this call, in UTC, by the database's clock.
+        """Return the current time, and save it, so that the flow gets the same time whenever it resumes.
 
-        The value is saved, so the flow gets the same time whenever it resumes.
+        A flow runs its function again from the top each time it resumes, so `datetime.now()` would give a different
+        answer each time. `flow.now()` always returns the time at which the flow first reached the call. The time is in
+        UTC, and comes from the database's clock.
         """
         return run_synchronously(self._methods.now(self._full_key(key)))
 
 
 class AsyncFlow(FlowContext):
-    """The context of an `async def` flow. It has the same methods as `Flow`, but you await them.
+    """The object that a durable workflow (a flow) receives as its first argument if it is an `async def` function.
 
-    You can run several of these calls concurrently with `asyncio.gather` or a `TaskGroup`. When all of them are
-    waiting, for example in `flow.sleep`, the flow is suspended and no longer occupies a worker.
+    `AsyncFlow` has the same methods as `Flow`, but you await them.
+
+    An async flow can run several steps or waits concurrently, with `asyncio.gather` or a `TaskGroup`. When all of them
+    are waiting, for example in `flow.sleep`, the flow is suspended and no longer occupies a worker.
     """
 
     @overload

@@ -12,7 +12,7 @@ from relet.records.flows import FlowInfo, FlowSteps
 
 
 class Flows:
-    """`app.flows`: inspect durable flows, send them events, and skip their sleeps."""
+    """Use `app.flows` to inspect durable workflows (flows), send them events, and wake them early from a sleep."""
 
     def __init__(self, app: OperationApp) -> None:
         self._app = app
@@ -38,7 +38,10 @@ class Flows:
         return [*iterate_items(self._app, flows.ls, lambda page: page.flows, before=before, limit=limit, **filters)]
 
     def show(self, job_id: UUID | str) -> FlowSteps:
-        """Return a durable flow with its steps. If the flow was undone, the steps that reversed its work are included.
+        """Return the status of a flow (a durable workflow) and all its steps.
+
+        If the flow's work was reversed, for example after a cancellation, the result also lists the `undo` steps that
+        did so.
 
         Raises NotFound if the job does not exist.
         """
@@ -47,17 +50,20 @@ class Flows:
     def skip(self, job_id: UUID | str, step: str, *, by: str = "") -> None:
         """Wake a waiting flow early: end its `flow.sleep`, or make its `flow.wait_for` time out now.
 
-        `step` is the label of the sleep or wait, as `app.flows.show` lists it, such as "sleep[reminder]".
+        `step` says which sleep or wait to end. Pass its label as `app.flows.show` lists it. For example, the label of
+        `flow.sleep("1d", key="reminder")` is "sleep[reminder]".
 
-        Raises NotFound if the flow or the step does not exist. Raises Refused unless the step is an unfinished sleep,
-        or an unfinished wait with a timeout.
+        Raises NotFound if the flow or the step does not exist. Only an unfinished `flow.sleep`, or an unfinished
+        `flow.wait_for` that has a timeout, can be skipped. Any other step raises Refused.
         """
         run_operation(self._app, flows.skip, by, id=job_id, step=step)
 
     def emit(self, event: str, value: Any = True, *, by: str = "") -> int:
         """Send an event as `app.emit` does, and record it in the audit log, for example for a manual approval.
 
-        Returns the number of `flow.wait_for` calls that the event ended. Unlike `app.emit`, this does not use the
-        transaction of an enclosing `app.bind` or Django `atomic()` block.
+        Returns the number of waiting `flow.wait_for` calls that received the event.
+
+        Unlike `app.emit`, this method never joins your database transaction, even inside an `app.bind` block or
+        Django's `atomic()`.
         """
         return run_operation(self._app, flows.emit, by, event=event, value=flows.to_event_value(event, value)).answered

@@ -81,7 +81,7 @@ class JobConditions(TypedDict, total=False):
 
 
 class Jobs(AdminNamespace):
-    """`app.jobs`: find and change jobs, by id or by filter."""
+    """Use `app.jobs` to find and change jobs, by id or by filter."""
 
     def list(
         self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[JobConditions]
@@ -107,7 +107,9 @@ class Jobs(AdminNamespace):
         )
 
     def counts(self) -> dict[State, int]:
-        """Return the number of jobs in each state. Counting stops at 100,000, so that value means "or more"."""
+        """Return the number of jobs in each state. Counting stops at 100,000, so a count of 100,000 means "at least
+        100,000".
+        """
         with self._app.shared.use() as store:
             return store.insights.counts()
 
@@ -134,8 +136,8 @@ class Jobs(AdminNamespace):
         - `grace`: how long a running job gets to stop before it is forced. The default is the setting `cancel_grace`.
         - `dry_run`: if True, only count the matching jobs, and change nothing.
 
-        Raises UsageError unless you pass jobs, a filter or `all=True`. Raises NotFound for an unknown id, and then
-        cancels nothing.
+        Raises UsageError if you do not say which jobs to cancel, by passing jobs, a filter or `all=True`. Raises
+        NotFound if one of the ids does not exist. In that case, none of the jobs is cancelled.
         """
         job_ids, reason = _parse_cancel_arguments(which, reason, query, everything=all)
         options = {"reason": storable(reason), "grace": grace}
@@ -192,7 +194,9 @@ class Jobs(AdminNamespace):
         return self._change_matching(rerun.run_many_again, by, query, dry_run)
 
     def retry_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
-        """Retry the matching dead jobs with their attempts reset, and return their number.
+        """Retry the permanently failed jobs that match the filters, and return their number.
+
+        Each job starts again with its full number of attempts.
 
         With `dry_run`, only count the jobs. Raises UsageError without a filter.
         """
@@ -233,8 +237,10 @@ class Jobs(AdminNamespace):
     def snooze(self, job_id: UUID | str, until: datetime | Duration | None = None, *, by: str = "") -> None:
         """Change the start time of a job that is waiting to run.
 
-        `until` is the new start time, as a datetime or a duration from now. Omit it to make the job due now. If the
-        job's `expires` or `deadline` would pass before the new start time, that limit is removed.
+        `until` is the new start time, as a datetime or a duration from now. Omit it to make the job due now.
+
+        A job can have a time limit from the option `expires` or `deadline`. If you postpone the job beyond that limit,
+        Relet removes the limit, so that the job can still run.
 
         Raises NotFound if the job does not exist, and Refused if it is running or has ended.
         """
@@ -246,21 +252,26 @@ class Jobs(AdminNamespace):
         """Take a hung job from its worker and requeue it, without stopping the worker. This does not count as a failed
         attempt.
 
-        The hung code is not stopped, so the job's side effects may happen twice. If that code continues, the database
-        rejects its writes. Raises NotFound if the job does not exist, and Refused if it is not running.
+        Relet does not stop the hung function, so it may wake up while another run of the job is under way. Side
+        effects, such as sending a mail, can then happen twice. The database rejects whatever the old run still tries to
+        save for the job, such as its result.
+
+        Raises NotFound if the job does not exist, and Refused if it is not running.
         """
         _raise_if_unchanged(run_operation(self._app, reorder.release, by, id=as_uuid(job_id)))
 
     def delete(self, job_id: UUID | str, *, by: str = "") -> None:
         """Remove a job that succeeded or was cancelled, with its history.
 
-        Raises NotFound if the job does not exist. Raises Refused if it is in another state, or if an unfinished job
-        still needs its outcome.
+        Raises NotFound if the job does not exist. Raises Refused if the job has neither succeeded nor been cancelled,
+        or if an unfinished job depends on it and still needs its outcome.
         """
         run_operation(self._app, jobs.delete, by, id=as_uuid(job_id))
 
     def again(self, job_id: UUID | str, *, patch: Mapping[str, Any] | None = None, by: str = "") -> Job[Any]:
-        """Enqueue a copy of a job, with the same task and options. `patch` overrides arguments by name.
+        """Enqueue a copy of a job, with the same task and options.
+
+        To change some of the copy's arguments, pass their new values as `patch`, for example `{"order_id": 8}`.
 
         Raises NotFound if the job does not exist, PayloadError if the arguments do not fit the task, and Refused if the
         stored arguments cannot be read.

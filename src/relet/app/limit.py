@@ -36,12 +36,16 @@ class Limit:
     - `units`: how much of the rate one job uses, 1 by default. To limit tokens instead of jobs, for example, name an
       argument: `"{n_tokens}"`.
 
-    A job over the limit waits without blocking other jobs. The job that has waited longest starts first. Priority gives
-    a head start: each level counts as ten more minutes of waiting.
+    When a limit is reached, further jobs that use it wait, while other jobs keep running. As soon as the limit has room
+    again, the job that has waited longest starts.
 
-    Relet enforces a limit by counting, in the database, the ready and running jobs that have passed it. Workers
-    therefore cannot exceed the limit by racing each other, and a crashed worker cannot use up part of the limit for
-    good.
+    A higher priority moves a job forward among those that wait for a limit. Each priority level counts as ten minutes
+    of waiting. For example, a new "high" job goes before a "normal" job that has waited nine minutes, but after one
+    that has waited eleven.
+
+    To enforce a limit, Relet counts the jobs in the database that the limit has allowed to start, and that are still
+    ready or running. Two workers therefore cannot exceed the limit by starting jobs at the same moment, and a worker
+    that crashes cannot leave part of the limit taken forever.
 
     Raises UsageError for invalid values, or if you pass neither `rate` nor `concurrency`.
     """

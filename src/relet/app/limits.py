@@ -27,8 +27,10 @@ class SharedLimit(Handle):
         - `concurrency`: how many jobs may run at once.
         - `rate`: how often jobs may start, such as "50/min".
 
-        Omit a value to keep it, or pass None to remove it. Jobs that have already passed the old limit and are waiting
-        for a worker still start.
+        If you omit `concurrency` or `rate`, it keeps its current value. Pass None to remove it.
+
+        Lowering a limit does not hold back jobs that the old limit has already allowed to run. They still start, even
+        if they are waiting for a free worker at the time of the change.
 
         Raises UsageError for an invalid name or value, or if you pass neither value.
         """
@@ -42,7 +44,7 @@ class SharedLimit(Handle):
         )
 
     def forget(self, *, by: str = "") -> bool:
-        """Remove the limit. If it is declared in code, the next worker that starts creates it again.
+        """Remove this rate or concurrency limit. If your code declares it, it comes back when the next worker starts.
 
         Returns False if the limit had neither a concurrency nor a rate set. Raises NotFound if the limit does not
         exist.
@@ -54,7 +56,8 @@ class SharedLimit(Handle):
     ) -> None:
         """Pause the jobs that use this shared limit, for example while the API that they call is down.
 
-        Running jobs continue. Jobs that have already passed the limit and are waiting for a worker still start.
+        The pause does not affect jobs that the limit has already allowed to run. Running jobs continue, and jobs that
+        only wait for a free worker still start.
 
         - `key`: pause only the jobs with this key. For a limit with `per="{customer_id}"`, the key is a customer id. By
           default, all of the limit's jobs are paused.
@@ -81,7 +84,10 @@ class SharedLimit(Handle):
         return run_operation(self._app, limits.show, name=self.name, limit=1).limit
 
     def keys(self, *, after: str | None = None, limit: int = 50) -> list[KeyInfo]:
-        """Return a sorted page of the limit's keys. For a limit with `per="{customer_id}"`, each customer id is a key.
+        """Show the usage of a limit that applies separately to each key, such as each customer.
+
+        For example, a limit with `per="{customer_id}"` has one entry for each customer id. The entries are sorted by
+        key, and come one page at a time.
 
         For the next page, pass the last key as `after`. Raises NotFound if the limit does not exist.
         """
@@ -89,7 +95,10 @@ class SharedLimit(Handle):
 
 
 class SharedLimits(Handles[SharedLimit]):
-    """`app.limits`: the limits that tasks share (`Limit`); iterate over them, or get one by name."""
+    """Use `app.limits` to inspect and change the rate and concurrency limits that tasks declare with `Limit`.
+
+    Iterate over the limits, or get one by name: `app.limits["stripe"]`.
+    """
 
     _handle = SharedLimit
 

@@ -18,11 +18,12 @@ from relet.store.port.page import page_size
 class OrderLine:
     """A group of unfinished jobs that run one at a time, in order: `app.lines["account:7"]`.
 
-    The jobs form a group because the task option `order` gives them the same key, here "account:7". Each method raises
-    NotFound if no unfinished job has that key.
+    A line consists of the jobs to which the task option `order` has given the same key, such as "account:7". When all
+    of them have finished, the line no longer exists, and its methods raise NotFound.
 
-    `retry`, `skip` and `release` act on the group's first job, which may have changed since you looked. To be safe,
-    pass the id of the job that you expect as `head`. The method then raises Refused if another job is first.
+    The methods `retry`, `skip` and `release` act on whichever job is first in the line. That may no longer be the job
+    that you saw when you inspected the line. To avoid acting on the wrong job, pass the id of the job that you mean as
+    `head`. The method then raises Refused if another job is first.
     """
 
     def __init__(self, app: OperationApp, key: str) -> None:
@@ -30,7 +31,7 @@ class OrderLine:
         self.key = key
 
     def status(self) -> LineInfo:
-        """Return the first job of this group of jobs that run in order, and how many jobs wait behind it."""
+        """Return the job that is first in this line of ordered jobs, and the number of jobs that wait behind it."""
         return run_operation(self._app, lines.show, key=self.key, limit=1).line
 
     def waiting(self, *, limit: int = 50) -> list[JobInfo]:
@@ -38,22 +39,28 @@ class OrderLine:
         return run_operation(self._app, lines.show, key=self.key, limit=page_size(limit)).jobs
 
     def retry(self, *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Retry the first job of this group of jobs that run in order. It runs now, and the others still wait for it.
+        """Run the first job in this line of ordered jobs again now, for example after you have fixed its error.
 
-        Raises Refused unless that job has failed permanently or is scheduled for later.
+        The later jobs keep waiting until it has finished.
+
+        The line's first job must have failed permanently, or be scheduled for a later time. Otherwise the call raises
+        Refused.
         """
         return run_operation(self._app, lines.retry, by, key=self.key, head=head)
 
     def skip(self, reason: str = "", *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Give up on the first job in this group of jobs that run in order, so that the next one can run. If the first
-        job has failed permanently, it is marked as resolved. Otherwise it is cancelled, and the next job runs once it
-        has stopped.
+        """Give up on the first job in this line of ordered jobs, so that the next one can run.
+
+        If the first job has failed permanently, `skip` marks it as resolved. If it has not finished yet, `skip` cancels
+        it, and the next job starts once it has stopped.
         """
         return run_operation(self._app, lines.skip, by, key=self.key, head=head, reason=reason)
 
     def release(self, *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Unblock a group of jobs that run in order: the remaining jobs stop waiting for the first one. The first job
-        is not cancelled or changed, so it may run at the same time as the others, or after them.
+        """Let the later jobs in this line of ordered jobs go ahead, without waiting for the first job.
+
+        Unlike `skip`, `release` does not cancel or change the first job. That job may therefore still run, at the same
+        time as the others or after them.
         """
         return run_operation(self._app, lines.release, by, key=self.key, head=head)
 
@@ -62,8 +69,10 @@ class OrderLine:
 
 
 class OrderLines(AdminNamespace):
-    """`app.lines`: the groups of jobs that run one at a time, in order, because the task option `order` gives them the
-    same key. Get one group with `app.lines["account:7"]`.
+    """Use `app.lines` to inspect and unblock jobs that must run in order.
+
+    The task option `order` gives each job a key, such as "account:7". The unfinished jobs with the same key run one at
+    a time, and are called a line. Get one line with `app.lines["account:7"]`.
     """
 
     def __getitem__(self, key: str) -> OrderLine:

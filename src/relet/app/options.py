@@ -188,7 +188,8 @@ class TaskOptions(TypedDict, total=False):
 class CallOptions(TypedDict, total=False):
     """The options of `task.options(...)`.
 
-    None leaves an option unchanged. `unique=False` and `fair_by=False` turn off the task's option for this call.
+    An option that you set to None keeps the value that it already has. To turn off the task's `unique` or `fair_by`
+    option for one job, pass False, as in `send.options(unique=False)`.
     """
 
     delay: Duration | None

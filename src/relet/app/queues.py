@@ -14,7 +14,7 @@ from relet.records.queues import QueueInfo, ShareInfo
 
 
 class Queue(Handle):
-    """A handle to one queue, which need not have jobs."""
+    """One queue, as `app.queues["billing"]` returns it. You can pause or limit a queue even if it has no jobs yet."""
 
     _noun = "Queue"
 
@@ -66,8 +66,8 @@ class Queue(Handle):
     def unlimit(self, *, forget: bool = False, by: str = "") -> None:
         """Remove the queue's concurrency and rate limits, including those that are declared in code.
 
-        By default, the removal also overrides the code when workers restart. With `forget=True`, the next worker that
-        starts restores the limits from the code.
+        Suppose that your code declares limits with `app.queue(…)`. By default, those limits stay removed even after the
+        workers restart. With `forget=True`, they stay removed only until the next worker starts and saves them again.
         """
         run_operation(self._app, queues.unlimit, by, name=self.name, forget=forget)
 
@@ -78,22 +78,27 @@ class Queue(Handle):
         - `weight`: from 1, which every tenant has by default, to 1,000. A tenant of weight 3 starts three jobs for each
           job of a tenant of weight 1.
 
-        The new weight applies to jobs that become ready from now on, and overrides a weight that is declared in code.
+        The new weight affects only jobs that become ready to run after this call. If your code sets a weight for the
+        same tenant, with `app.queue(shares=…)`, the new weight overrides it.
+
         Raises UsageError for an invalid value.
         """
         run_operation(self._app, queues.share, by, name=self.name, tenant=tenant, weight=weight)
 
     def unshare(self, tenant: str, *, by: str = "") -> bool:
-        """Reset a tenant's weight to the default of 1. The weight sets the tenant's share of the queue's job starts.
+        """Undo `queue.share`, so that a tenant (such as a customer) gets the default share of the queue, a weight of 1.
 
-        If the code declares a weight for the tenant, the next worker that starts restores it. Returns False if the
-        tenant had no weight set.
+        If your code gives the tenant a weight with `app.queue(shares=…)`, that weight comes back when the next worker
+        starts.
+
+        Returns False if the tenant had no weight set.
         """
         return bool(run_and_count(self._app, queues.unshare, by, name=self.name, tenant=tenant))
 
     def shares(self) -> list[ShareInfo]:
-        """List the tenants (such as customers) that share this queue, with the number of ready jobs of each, the
-        busiest first.
+        """List the tenants (such as customers) that share this queue, and how many jobs each has ready to run.
+
+        The tenant with the most ready jobs comes first.
         """
         return run_operation(self._app, queues.shares, name=self.name).shares
 
@@ -107,12 +112,15 @@ class Queue(Handle):
 
 
 class Queues(Handles[Queue]):
-    """`app.queues`: get one queue with `app.queues["billing"]`."""
+    """Use `app.queues` to list the queues, or to get one by name: `app.queues["billing"]`."""
 
     def __getitem__(self, name: str) -> Queue:
         """Return the handle of a queue, without reading the store. The queue need not have jobs."""
         return Queue(self._app, queue_name(name))
 
     def list(self) -> list[QueueInfo]:
-        """List every queue that has jobs or is paused, drained or limited, by name."""
+        """List the queues, sorted by name.
+
+        A queue is listed if it has jobs, is paused, is closed to new jobs (drained), or has a limit.
+        """
         return run_operation(self._app, queues.ls).queues

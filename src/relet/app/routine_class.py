@@ -38,11 +38,16 @@ R = TypeVar("R")
 
 
 class Routine:
-    """The base class of a periodic task: override `run`, and set the options of `@app.routine` as attributes.
+    """The base class for writing a periodic task as a class instead of a function.
 
-    `run` may be `async def`. Each job creates a new instance, without arguments. With `continuous = True`, one job
-    calls `run` repeatedly on the same instance. The task is named after the class (`CleanUp` becomes `clean-up`),
-    unless you set `name`.
+    Put the work in the method `run`, which may be `async def`. Set the options of `@app.routine`, such as `every`, as
+    class attributes.
+
+    For each job, Relet creates a new instance of your class, without arguments. If you set `continuous = True`, a
+    single job calls `run` in an endless loop, always on the same instance.
+
+    The periodic task is named after the class, so `CleanUp` becomes `clean-up`. Set the attribute `name` to choose
+    another name.
     """
 
     name: ClassVar[str]

@@ -41,9 +41,10 @@ __all__ = ["Backfill", "FiringInfo", "RoutineHandle", "RoutineStatus", "Routines
 
 
 class RoutineHandle(Handle):
-    """A handle to one periodic task (`@app.routine`).
+    """One periodic task (`@app.routine`), as `app.routines["name"]` returns it.
 
-    A worker saves the task in the database when it starts. Until then, all methods raise NotFound.
+    A periodic task exists in the database only after a worker with that task in its code has started. Until then, all
+    methods of this object raise NotFound.
     """
 
     kind = ScheduleKind.ROUTINE
@@ -97,11 +98,12 @@ class RoutineHandle(Handle):
         - `limit`: the most runs to create, 1,000 by default.
         - `dry_run`: if True, only list the scheduled times, and create nothing.
 
-        The missed runs execute one at a time, unless the task has `overlap="allow"`. Repeating the call creates no
-        duplicates.
+        The jobs that a backfill creates run one at a time, unless the periodic task has the option `overlap="allow"`.
+        It is safe to backfill the same period twice, because a scheduled time that already has a run gets no second
+        one.
 
-        Raises UsageError if the range has no scheduled times or `end` is in the future. Raises Refused if the task is
-        disabled or its queue refuses new jobs.
+        Raises UsageError if the task was never due between `start` and `end`, or if `end` is in the future. Raises
+        Refused if the task is disabled or its queue refuses new jobs.
         """
         given = {"name": self.name, "start": start, "end": end, "limit": limit, "dry_run": dry_run}
         return run_operation(self._app, self._operations.backfill, by, **given)
@@ -138,7 +140,10 @@ class RoutineHandle(Handle):
 
 
 class Routines(Handles[RoutineHandle]):
-    """`app.routines`: the periodic tasks that are declared in code; get one with `app.routines["name"]`."""
+    """Use `app.routines` to manage the periodic tasks that your code declares with `@app.routine`.
+
+    Get one by name with `app.routines["name"]`.
+    """
 
     _handle = RoutineHandle
 
@@ -161,7 +166,10 @@ class ScheduleOptions(WhenOptions, total=False):
 
 
 class ScheduleHandle(RoutineHandle):
-    """A handle to one schedule. All methods raise NotFound if it does not exist."""
+    """One periodic job that was added at run time, as `app.schedules["name"]` returns it.
+
+    All methods raise NotFound if the schedule does not exist.
+    """
 
     kind = ScheduleKind.SCHEDULE
     _noun = "Schedule"
@@ -169,7 +177,10 @@ class ScheduleHandle(RoutineHandle):
     def __init__(self, app: AdminApp, name: str, changed: bool | None = None) -> None:
         super().__init__(app, name)
         self.changed = changed
-        """True if the `upsert` that returned this handle created or changed the schedule."""
+        """On the result of `app.schedules.upsert`, whether that call created the schedule or changed it.
+
+        False means that an identical schedule already existed.
+        """
 
     def status(self) -> ScheduleStatus:
         """Return the schedule's definition and current state."""
@@ -199,9 +210,10 @@ It is a copy of the API's `schedules.put`, without the part that builds the defi
 
 
 class Schedules(Handles[ScheduleHandle]):
-    """`app.schedules`: the periodic jobs that are added at run time.
+    """Use `app.schedules` to add and manage periodic jobs at run time, for example one report for each customer.
 
-    Look one up with `app.schedules["name"]`. For periodic jobs that are declared in code, see `app.routines`.
+    Get one schedule by name with `app.schedules["name"]`. For periodic jobs that are declared in code, see
+    `app.routines`.
     """
 
     _handle = ScheduleHandle
@@ -209,11 +221,15 @@ class Schedules(Handles[ScheduleHandle]):
     def upsert(self, name: str, call: Call[Any], *, by: str = "", **given: Unpack[ScheduleOptions]) -> ScheduleHandle:
         """Create or replace a schedule: `upsert("report-7", report.call(7), cron="0 6 * * *", tz="Europe/Oslo")`.
 
-        The timing, the call and all options are replaced. The schedule keeps its history, and stays paused or disabled
-        if it was. If you do not change the interval, the times of the next runs stay the same. Queue, priority and
-        timeout come from the call (`report.options(queue="slow").call(7)`).
+        If a schedule with this name exists, its timing, its call and all its options are replaced by those that you
+        pass. The schedule keeps its history, and stays paused or disabled if it was. If you do not change the interval,
+        the times of the next runs stay the same.
 
-        Raises UsageError and PayloadError for invalid values, and Refused if an `@app.routine` has this name.
+        To set the queue, priority or timeout of the scheduled jobs, put them on the call that you pass, as in
+        `report.options(queue="slow").call(7)`.
+
+        Raises UsageError for an invalid option, and PayloadError for arguments that do not fit the task. Raises Refused
+        if a periodic task in your code (`@app.routine`) already has this name.
         """
         check_option_names("app.schedules.upsert()", ScheduleOptions, given)
         check_calls(cast("Producer", self._app), [call])

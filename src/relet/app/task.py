@@ -63,7 +63,10 @@ Without such a limit (the option `max_wait`), a steady stream of enqueues would 
 
 
 class Call(Generic[R_co]):
-    """A task together with its arguments, not yet enqueued. The arguments are checked and encoded at the enqueue."""
+    """A task together with its arguments, as `task.call(…)` returns it. Creating a `Call` does not enqueue a job.
+
+    Relet checks the arguments and converts them to JSON only when you enqueue the call.
+    """
 
     __slots__ = ("args", "kwargs", "parents", "task")
 
@@ -77,8 +80,9 @@ class Call(Generic[R_co]):
         """
 
     def after(self, *parents: Call[Any] | Parent) -> Self:
-        """Make this call wait for `parents`, which are jobs, batches, or calls that are enqueued together with it. Returns this
-        call.
+        """Make this call's job wait until other jobs have ended, and return this call.
+
+        Each of the `parents` can be a job, a batch, or another call that you enqueue together with this one:
 
             a, b = fetch.call(1), fetch.call(2)
             app.enqueue_many([a, b, merge.call().after(a, b)])
@@ -176,7 +180,8 @@ class Producer(Protocol):
 class Task(TaskAdvice, Generic[P, R]):
     """A function that can be enqueued, as `@app.task` returns it. Calling it directly just runs the function.
 
-    `P` is the list of parameters that a caller passes. It omits a leading `Context`, which the worker fills in.
+    In the signatures below, `P` stands for the parameters of your function, which you pass when you enqueue it. If the
+    function's first parameter is a `Context`, leave that one out, because the worker fills it in.
     """
 
     def __init__(
@@ -222,14 +227,18 @@ class Task(TaskAdvice, Generic[P, R]):
         return self.fn(*self._with_context(args), **kwargs)
 
     def call(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
-        """Return a `Call` with these arguments, for `app.enqueue_many`, a batch, a chain or a flow; nothing is enqueued yet."""
+        """Bundle the task with these arguments as a `Call`, without enqueuing it, like a Celery signature.
+
+        Pass the `Call` to `app.enqueue_many`, or use it in a batch, a chain or a flow.
+        """
         return Call(self, args, kwargs)
 
     def partial(self, *args: Any, **kwargs: Any) -> Call[R]:
         """Return a `Call` for use in a chain, like Celery's `s()`.
 
-        The task gets the previous step's result as its first argument, followed by these arguments. In the first step
-        of a chain, or outside a chain, this is the same as `call`.
+        In `chain(fetch.call(1), clean.partial("strict"))`, the task `clean` gets the result of `fetch` as its first
+        argument, and "strict" as its second. Where there is no previous task, at the start of a chain or outside one,
+        `partial` behaves like `call`.
         """
         return PartialCall(self, args, kwargs)
 
@@ -237,9 +246,11 @@ class Task(TaskAdvice, Generic[P, R]):
         """Store a job that calls the task with these arguments, and return its `Job`. Once it is committed, the job survives any
         crash.
 
-        Raises PayloadError if an argument does not match its type hint, and UniqueConflict if the job is a duplicate
-        and `on_conflict` is "raise". Raises Refused if the queue is closed to new jobs (drained), and StoreError if the
-        database fails.
+        Raises PayloadError if an argument does not match its type hint, and StoreError if the database fails. Raises
+        Refused if an operator has closed (drained) the queue, so that it accepts no new jobs.
+
+        A task with the option `unique` allows only one unfinished job for each key. If you have also set
+        `on_conflict="raise"`, enqueuing a duplicate raises UniqueConflict.
         """
         return self.app.submit(Call(self, args, kwargs))
 

@@ -34,25 +34,29 @@ class AddedWebhook(msgspec.Struct, frozen=True):
 
 
 class WebhookHandle(Handle):
-    """A handle to one webhook."""
+    """One outgoing webhook, as `app.webhooks["name"]` returns it."""
 
     _noun = "Webhook"
 
     def info(self) -> WebhookInfo:
         """Return the webhook's definition and state.
 
-        Like the other methods, this raises NotFound if the webhook does not exist.
+        Raises NotFound if the webhook does not exist, as all methods of a webhook do.
         """
         return run_operation(self._app, webhooks.show, name=self.name)
 
     def test(self, *, by: str = "") -> UUID:
-        """Send the webhook a `webhook.test` message, and return the id of the delivery."""
+        """Send a test event, of the type `webhook.test`, to the webhook's URL.
+
+        Returns the id of the message. Pass it to `app.webhooks.attempts` to see whether the message arrived.
+        """
         return UUID(run_operation(self._app, webhooks.test, by, name=self.name).delivery)
 
     def rotate(self, secret: str | None = None, *, keep: Duration = ROTATION_US / 1e6, by: str = "") -> str:
         """Replace the signing secret, and return the new one.
 
-        For the duration `keep` (a day by default), messages are signed with the old secret as well.
+        For a while, Relet signs each message with both the old and the new secret, so that the receiver has time to
+        switch. `keep` sets how long that lasts, and is one day by default.
 
         Raises UsageError if `secret` or `keep` is invalid.
         """
@@ -72,7 +76,7 @@ class WebhookHandle(Handle):
 
 
 class Webhooks(Handles[WebhookHandle]):
-    """`app.webhooks`: the outgoing webhooks; get one with `app.webhooks["name"]`."""
+    """Use `app.webhooks` to manage the URLs to which Relet sends events. Get one with `app.webhooks["name"]`."""
 
     _handle = WebhookHandle
 
@@ -135,13 +139,18 @@ class Webhooks(Handles[WebhookHandle]):
         return run_operation(self._app, webhooks.deliveries, webhook=webhook, state=state, **page).deliveries
 
     def attempts(self, delivery_id: UUID | str) -> list[DeliveryTry]:
-        """Return the attempts to send a message, oldest first. Raises NotFound if the message does not exist."""
+        """List each attempt that Relet has made to deliver one webhook message, oldest first.
+
+        Raises NotFound if the message does not exist.
+        """
         return run_operation(self._app, webhooks.delivery, id=delivery_id).tries
 
     def redeliver(self, delivery_id: UUID | str, *, job_id: UUID | None = None) -> UUID:
         """Send a webhook message again with the same id and body, and return the id of the job that sends it.
 
-        `job_id` is an id for that job, which makes the call safe to repeat. The same id never creates a second job.
+        Relet sends the message from a background job. If you may have to repeat this call, choose that job's id
+        yourself, and pass it as `job_id`. A second call with the same id creates no second job.
+
         Raises NotFound if the message does not exist, and Refused if it is still being sent or its webhook is disabled.
         """
         sender_id = UUID(bytes=self._app.ids.job()) if job_id is None else job_id

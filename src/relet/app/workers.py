@@ -18,10 +18,14 @@ __all__ = ["LeaseInfo", "Leases", "RecoveredWorker", "WorkerInfo", "Workers"]
 
 
 class Workers(AdminNamespace):
-    """`app.workers`: the registry of worker processes."""
+    """Use `app.workers` to list the worker processes, and to ask them to shut down."""
 
     def list(self, *, ended_within: Duration = 0) -> list[WorkerInfo]:
-        """List live workers, workers that missed their heartbeats, and workers that exited within `ended_within`."""
+        """List the workers, including those that have stopped sending heartbeats.
+
+        Workers that have exited are left out by default. To include those that exited in the last hour, for example,
+        pass `ended_within="1h"`.
+        """
         return run_operation(self._app, workers.ls, ended_within=ended_within).workers
 
     def wanted(self, queue: str = "", *, within: Duration = "30s", slots: int = 0) -> ScaleHint:
@@ -40,8 +44,10 @@ class Workers(AdminNamespace):
     def drain(self, worker: UUID | str, *, by: str = "") -> list[UUID]:
         """Ask a worker, by id or name, to take no new jobs, finish its running ones, and exit.
 
-        Several workers may have the same name, so the call returns the ids of all that it asked. Raises NotFound if
-        there is no such worker.
+        If several workers have the name that you pass, all of them are asked to shut down. The call returns the ids of
+        those workers.
+
+        Raises NotFound if there is no such worker.
         """
         return run_operation(self._app, workers.drain, by, worker=worker).sessions
 
@@ -52,8 +58,9 @@ class Workers(AdminNamespace):
     def promote(self, worker: UUID | str, *, by: str = "") -> UUID:
         """Make a spare (standby) worker the active one, as in a manual failover.
 
-        Workers with the same `seat` setting form a failover group, in which only one worker runs jobs. The worker that
-        was active until now finishes its running jobs, and takes no new ones.
+        Workers with the same value for the setting `seat` form a failover group. One of them is active and runs jobs,
+        while the others stand by. When you promote a standby worker, the previously active one finishes its running
+        jobs, and takes no new ones.
 
         Raises NotFound if there is no such worker, and Refused if it is not a standby.
         """
@@ -61,7 +68,7 @@ class Workers(AdminNamespace):
 
 
 class Leases(AdminNamespace):
-    """`app.leases`: the jobs that are running now, each with the worker that runs it."""
+    """Use `app.leases` to see which jobs are running now, and which worker runs each of them."""
 
     def list(self, limit: int = 1000) -> list[LeaseInfo]:
         """List the running jobs with their workers, the longest-running first."""

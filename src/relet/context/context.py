@@ -96,7 +96,10 @@ class ContextBackend(Protocol):
 
 
 class Lease:
-    """The worker's time-limited right to run this job. While it is valid, no other worker gets the job."""
+    """The worker's time-limited right to run the current job, which a task reads as `ctx.lease`.
+
+    The worker renews the lease with each heartbeat. As long as the lease is valid, no other worker gets the job.
+    """
 
     __slots__ = ("_backend", "token", "worker_id")
 
@@ -113,16 +116,24 @@ class Lease:
 
     @property
     def remaining(self) -> float:
-        """The seconds until the lease lapses unless it is renewed; 0 if it is lost. The worker renews it automatically."""
+        """The number of seconds for which this worker may still run the job without renewing its lease.
+
+        The worker renews the lease automatically. If it has already lost the lease, the value is 0.
+        """
         return 0.0 if self._backend.lost() else max(0, self._backend.lease_left_us()) / 1e6
 
     @property
     def expires_at(self) -> datetime:
-        """The time at which the lease lapses unless it is renewed, by this host's clock, in UTC."""
+        """The time at which this worker loses the job, unless it renews its lease first.
+
+        The time is in UTC, according to the clock of the worker's machine.
+        """
         return datetime.fromtimestamp(self._backend.now() / 1e6 + self.remaining, UTC)
 
     def check(self) -> None:
-        """Raise LeaseLost if the lease has expired or was revoked, so that another worker may be running the job.
+        """Check that this worker still owns the job, and raise LeaseLost if it does not.
+
+        A worker loses a job when its lease expires or is revoked. Another worker may then be running the same job.
 
         The check is cheap, so call it before each side effect.
         """
@@ -134,7 +145,10 @@ class Lease:
             )
 
     def on_lost(self, callback: Callable[[], object]) -> None:
-        """Call `callback` once when the lease is lost, usually from another thread. It must be quick."""
+        """Register a function to call if this worker loses the job, because another worker may then run the job too.
+
+        `callback` is called once, usually from a different thread than the task's, and must return quickly.
+        """
         self._backend.on_lost(callback)
 
 
@@ -169,8 +183,9 @@ class Transaction:
 
 
 class Context:
-    """Gives a running task its job's details, and methods to report progress, logs and costs. The methods are
-    thread-safe.
+    """The object through which a running task reads the details of its job, and reports progress, logs and costs.
+
+    Its methods are thread-safe.
 
     A task gets its `Context` if its first parameter is annotated with this class.
     """
@@ -189,7 +204,10 @@ class Context:
 
     @property
     def idempotency_key(self) -> str:
-        """A key that is unique to this job and the same in all its runs: pass it to services that must act only once."""
+        """A string that identifies this job, and stays the same when the job is retried.
+
+        Pass `ctx.idempotency_key` to a service such as a payment API, so that a retry of the job does not charge twice.
+        """
         return str(self.job_id)
 
     @property
@@ -204,20 +222,28 @@ class Context:
 
     @property
     def attempt(self) -> int:
-        """The number of this attempt, starting at 1. Only failed runs increase it."""
+        """The number of this attempt, starting at 1.
+
+        The attempt number goes up only after a run has failed. A run that was interrupted by a deploy, for example, is
+        repeated with the same number.
+        """
         return self._info.attempt
 
     @property
     def crashes(self) -> int:
         """The number of times that this job has crashed the process that ran it.
 
-        A crash counts only if no other job was running in that process, so that this job must be the cause.
+        If a process dies while it runs several jobs, Relet cannot tell which of them was the cause. A crash is
+        therefore counted here only if this job was running alone in the process.
         """
         return self._info.crashes
 
     @property
     def epoch(self) -> int:
-        """The number of times that a worker has picked up this job, including this run. It equals `lease.token`."""
+        """The number of times that a worker has picked up this job, which is 1 in the job's first run.
+
+        The same number is available as `ctx.lease.token`.
+        """
         return self._info.epoch
 
     @property
@@ -237,10 +263,11 @@ class Context:
 
     @property
     def fire(self) -> Fire | None:
-        """The schedule that created this job, and the time for which the job was scheduled. None if no schedule created
-        it.
+        """For a job of a periodic task or schedule, the schedule's name and the time at which the job was due.
 
-        A job of a periodic task (`@app.routine`) always has this value, even if it was triggered manually.
+        For any other job, the value is None.
+
+        In a periodic task (`@app.routine`), `ctx.fire` is never None, even if you started the run manually.
         """
         fired = self._info.fired
         return None if fired is None else Fire.of(fired)
@@ -254,7 +281,8 @@ class Context:
     def parents(self) -> tuple[ParentResult, ...]:
         """The outcomes and results of the jobs and batches that this job depends on, in the order in which they were given.
 
-        The first access reads the store; in an async task, write `await ctx.aparents()`.
+        The first use of `ctx.parents` makes a blocking database query. In an async task, write `await ctx.aparents()`
+        instead, so that the event loop is not blocked.
         """
         if self._parents is None:
             self._parents = tuple(self._backend.parents())
@@ -274,16 +302,19 @@ class Context:
     def cancelled(self) -> bool:
         """True if this run should end now, because the job was cancelled, it timed out, or the worker must exit.
 
-        An async task is cancelled automatically. A synchronous task must check `ctx.cancelled` and stop by itself.
+        An `async def` task does not need to check this flag, because Relet cancels its asyncio task. A synchronous task
+        must check `ctx.cancelled` from time to time, and stop by itself.
         """
         return self._backend.stop_reason() is not None
 
     @property
     def stopping(self) -> bool:
-        """True if the worker is shutting down, or `cancelled` is true. The task should finish its current piece of work
-        and return.
+        """True if the task should finish its current piece of work and return.
 
-        If the task is still running when the worker's shutdown grace period ends, it is cancelled.
+        `ctx.stopping` becomes true when the worker begins to shut down, and also whenever `ctx.cancelled` is true.
+
+        A worker that shuts down gives its running tasks some time to finish (the setting `grace`). A task that is still
+        running after that time is cancelled.
         """
         return self._backend.stopping() is not None
 
@@ -301,7 +332,8 @@ class Context:
     def is_final(self, error: BaseException) -> bool:
         """Return True if raising `error` in this run would make the job fail permanently, instead of being retried.
 
-        Use it in a hook that should report only a job's last error. The call changes nothing.
+        For example, an `app.around_run` hook can use `is_final` to report an error to your error tracker only when no
+        retry will follow. Calling `is_final` has no effect on the job.
         """
         return self._backend.is_final(error)
 
@@ -340,7 +372,10 @@ class Context:
         )
 
     def usage(self, **amounts: Decimal | float | str) -> None:
-        """Record what the run consumed: `ctx.usage(gpu_seconds=3.2, pages=4)`. It is counted even if the run fails.
+        """Record quantities that the job has consumed, under names of your choice: `ctx.usage(gpu_seconds=3.2,
+        pages=4)`.
+
+        The amounts are counted even if the run fails afterwards.
 
         Raises UsageError unless each amount is a number from 0 to 10^15.
         """
@@ -376,8 +411,10 @@ class Context:
             reply = client.messages.create(…)
             ctx.llm(reply.model, input_tokens=reply.usage.input_tokens, output_tokens=reply.usage.output_tokens)
 
-        `input_tokens` is the whole input. It must include `cache_read_tokens` and `cache_write_tokens`, the parts that
-        were read from or written to the provider's prompt cache.
+        `input_tokens` is the total number of input tokens, including cached ones. Suppose that a prompt has 1,000
+        tokens, of which 800 were read from the provider's prompt cache. Pass `input_tokens=1000` and
+        `cache_read_tokens=800`. Tokens that were written to the cache (`cache_write_tokens`) are part of the total in
+        the same way.
 
         Relet looks up the model's price in `app.prices`, stores the cost together with that price, and returns the
         cost. If the model has no price, the method returns None. The tokens are still counted, and cost reports also
@@ -396,8 +433,8 @@ class Context:
         `until` is when the pause ends. Pass a datetime, a duration such as "30s", a number of seconds, or the date from
         a Retry-After header. Raises UsageError for any other value.
 
-        The queue is paused when this worker next writes to the database, and running jobs continue. If the queue is
-        already paused for longer, the longer pause stays.
+        The pause does not begin during this call, but with the worker's next write to the database. Running jobs
+        continue. If the queue is already paused until a later time, this call does not shorten that pause.
         """
         info = self._info
         delay_us, resume_at = span_or_at(until, name="until")

@@ -20,8 +20,9 @@ from relet.job.moment import from_at
 
 @dataclass(frozen=True, slots=True)
 class Fire:
-    """Describes the schedule that created the running job: why it did so, and for which time. A task reads this as
-    `ctx.fire`.
+    """Tells a periodic task for which time its current job was scheduled, and why the job was created.
+
+    The task reads this object as `ctx.fire`.
     """
 
     at: datetime
@@ -36,10 +37,9 @@ class Fire:
     cause: str = "due"
     """Why the schedule created this job.
 
-    - "due": a scheduled time arrived.
-    - "kept up": a task that must always be running (`continuous=True`) needed a new job.
-    - "triggered by …": a user started it manually.
-    - "made up for by …": a user requested a backfill of missed runs.
+    "due" means that a scheduled time arrived. "kept up" means that a task that must always be running
+    (`continuous=True`) needed a new job. "triggered by …" names the user who started the job manually, and
+    "made up for by …" names the user who requested a backfill of missed runs.
     """
     schedule: str = ""
     """The name of the schedule or routine (scheduled task) that created the job."""

@@ -94,11 +94,12 @@ class Breaker:
     - `ignore`: exception classes that never count as failures, even if they match `only`.
     - `only`: exception classes that count as failures. The default is every `Exception`.
 
-    The breaker also counts a timeout or a crashed child process as a failure. An `ExceptionGroup` is a failure if any
-    exception in it is one.
+    A run that times out, or whose child process crashes, counts as a failure for the breaker. A run that raises an
+    `ExceptionGroup` counts as a failure if at least one exception in the group would.
 
-    The breaker ignores a run that raises `Snooze` or `Reject`, is cancelled, or loses its lease (the worker's right to
-    run the job). Such a run is neither a failure nor a success.
+    Some runs say nothing about the health of the service, so the breaker counts them as neither a failure nor a
+    success. These are runs that are cancelled, runs in which the task raises `Snooze` or `Reject`, and runs whose
+    worker loses its lease (its right to run the job).
 
     Raises UsageError for invalid values.
     """

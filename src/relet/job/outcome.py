@@ -12,7 +12,7 @@ from relet.job.moment import from_at
 
 
 class Snooze(Verdict):
-    """Raise this in a task to run the job again after `delay` without using an attempt."""
+    """Raise this in a task to run the job again after `delay`, without counting towards the job's retry limit."""
 
     def __init__(self, delay: Duration, reason: str = "") -> None:
         super().__init__(reason or "snoozed")
@@ -23,8 +23,8 @@ class Snooze(Verdict):
 class BreakerOpen(Snooze):
     """Raised when a call is refused because its circuit breaker is open. `until` (UTC) is the time to try again.
 
-    If a task does not catch it, the job runs again at that time, or when the breaker has closed, without using an
-    attempt.
+    If a task does not catch `BreakerOpen`, its job is postponed until the time `until`, or until the breaker has
+    closed. The postponement does not count towards the job's retry limit.
     """
 
     def __init__(self, breaker: str, until: int, delay_us: int, because: str) -> None:
@@ -39,7 +39,7 @@ class BreakerOpen(Snooze):
 class RetryLater(Verdict):
     """Raise this in a task to fail the attempt and retry after `delay` instead of the usual backoff.
 
-    It uses an attempt.
+    Unlike `Snooze`, `RetryLater` counts towards the job's retry limit.
     """
 
     def __init__(self, delay: Duration, reason: str = "") -> None:
@@ -49,7 +49,7 @@ class RetryLater(Verdict):
 
 
 class Reject(Verdict):
-    """Raise this in a task to make the job a dead letter at once, without retries."""
+    """Raise this in a task to fail the job permanently, without any retries. The job is kept as a dead letter."""
 
     def __init__(self, reason: str = "") -> None:
         super().__init__(reason or "rejected")

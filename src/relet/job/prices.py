@@ -38,7 +38,8 @@ class Priced(msgspec.Struct, frozen=True):
 class Price:
     """The price of an AI model per million input and output tokens, for example `Price("0.25", "1.25")`.
 
-    Tokens read from or written to a cache cost the same as other input, unless `cache_read` or `cache_write` is given.
+    By default, tokens that are read from or written to the provider's prompt cache have the normal input price. To give
+    them prices of their own, pass `cache_read` and `cache_write`.
     """
 
     input: Decimal

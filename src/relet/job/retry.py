@@ -34,8 +34,11 @@ class Retry:
       connection errors, timeouts, and HTTP statuses such as 429, 502, 503 and 504. The default is 0 (off), but a task
       without a `retry` option gets 10.
 
-    If an exception matches neither `on` nor `give_up_on`, Relet checks its cause (`raise … from cause`). An
-    `ExceptionGroup` is retried only if every exception in it would be.
+    If your task wraps one exception in another, with `raise … from cause`, Relet first looks for the outer exception in
+    `on` and `give_up_on`. If it is in neither, Relet looks for the cause.
+
+    If the task raises an `ExceptionGroup`, the job is retried only if every exception in the group qualifies for a
+    retry.
 
     Raises DefinitionError if `max` is below 1, or if `backoff` is an unknown name or an empty list.
     """

@@ -23,7 +23,8 @@ class State(StrEnum):
     A "waiting" job waits for other jobs or for a limit, and a "scheduled" job for its start time. A "ready" job needs
     only a free worker. A "dead" job has failed permanently.
 
-    A job has exactly one state, which is stored as one row in the table of that name.
+    A job is in exactly one state at a time. The database has a table for each state, and the job has a row in the table
+    of its current state.
     """
 
     WAITING = "waiting"

@@ -42,14 +42,18 @@ class AuditEntry(Record, frozen=True):
     via: str
     """How the user was identified: "token", "browser", "open" (sign-in is turned off), "python", "cli" or "mcp"."""
     act: str
+    """The name of the action, such as "queues.pause"."""
     subject: str
+    """The object that was changed, such as the queue "mail"."""
     asked: Value
     """The parameters of the command or API call that this entry records."""
     reason: RedactedText
     done: int | None
     """The number of items, such as jobs, that the recorded action changed."""
     was: Value
+    """The object's state before the change, if it was recorded."""
     became: Value
+    """The object's state after the change, if it was recorded."""
     outcome: RedactedText | None
     """The outcome: "done", or the reason why the action failed. Null if the outcome is unknown."""
 
@@ -74,14 +78,15 @@ class EncryptionKey(Record, frozen=True):
 
 
 class KeyReport(Record, frozen=True):
-    """The number of stored values that are encrypted with each key.
+    """A report on how much of the job data in the database is encrypted with each key, as `relet keys ls` prints it.
 
-    The count needs a scan of all values. If the request reaches its time limit, it covers only the values scanned so
-    far.
+    To count the encrypted values, Relet must read all of them. If that takes longer than the request's time limit, the
+    report covers only the values read so far, and the field `next` lets you continue from there.
     """
 
     keys: list[EncryptionKey]
     rewritten: int
+    """The number of values that a key rotation has re-encrypted."""
     left: int
     """The number of values that are not encrypted with the current key."""
     next: str | None

@@ -15,10 +15,11 @@ from relet.records.record import Record
 
 
 class BulkAction(Record, frozen=True):
-    """A bulk action, which applies one change to many jobs, and its progress."""
+    """The progress of a bulk action, which applies one change, such as a cancellation, to many jobs."""
 
     id: UUID
     verb: str
+    """The change that the action makes, such as "cancel" or "retry"."""
     query: Data
     """The filters that select which jobs this bulk action changes."""
     note: RedactedText
@@ -69,9 +70,10 @@ class BulkJob(Record, frozen=True):
 
 
 class HoldInfo(Record, frozen=True):
-    """A rule that pauses one customer's jobs in all queues, or limits how often they may start.
+    """A pause or throttle that an operator has put on one customer's jobs, in all queues. Relet calls it a hold.
 
-    Commands and the API call such a rule a hold. It applies to the jobs in which `field` equals `value`.
+    The fields `field` and `value` say which jobs are affected. For example, "args.shop" and "acme" select the jobs
+    whose argument `shop` is "acme".
     """
 
     field: str
@@ -133,14 +135,16 @@ class CustomerInfo(Record, frozen=True):
 
 
 class TaskStats(Record, frozen=True):
-    """Statistics of one task's attempts that finished in a given period. Times are in seconds, and estimated from
-    histograms.
+    """How often one task ran and failed in a given period, and how long its jobs waited and ran.
+
+    The times are in seconds. They are estimates, because Relet stores histograms instead of individual times.
     """
 
     task: str
     runs: int
     failures: int
     dead: int
+    """The number of jobs that failed permanently."""
     wait_median: float | None
     wait_p95: float | None
     duration_median: float | None

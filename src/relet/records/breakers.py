@@ -32,6 +32,7 @@ class BreakerStatus(Record, frozen=True):
     None if the breaker is closed, or if it stays open until an operator closes it.
     """
     probes_out: int
+    """The number of trial runs that the half-open breaker has let through, and that have not finished yet."""
     because: RedactedText
     """The reason why the breaker is open."""
     last_error: RedactedText

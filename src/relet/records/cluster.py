@@ -10,7 +10,10 @@ from relet.store.port.nodes import Kind, NodeRole, NodeRow, NodeStatusReport
 
 
 class NodeInfo(Record, frozen=True):
-    """One node of a cluster, or one host of a PostgreSQL URL. Unknown values are null."""
+    """The status of one database server: a node of a Relet cluster, or one of the hosts in a PostgreSQL URL.
+
+    A field is null if Relet could not find out its value.
+    """
 
     number: int
     """The node's number, starting at 1, in the order of `cluster.toml` or of the URL."""
@@ -18,10 +21,8 @@ class NodeInfo(Record, frozen=True):
     role: NodeRole
     """The database node's role.
 
-    - "leader": the primary.
-    - "follower": a standby replica.
-    - "stale": a former primary that was replaced, but is still running.
-    - "down": the node does not respond, or its etcd does not work.
+    The "leader" is the primary, and a "follower" is a standby replica. A "stale" node is a former primary that was
+    replaced, but is still running. A node is "down" if it does not respond, or if its etcd does not work.
     """
     position: int | None
     """How far this node has written the replication log to disk.

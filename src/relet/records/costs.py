@@ -21,9 +21,10 @@ TIME_GROUPS = ("day", "hour")
 
 
 class Cost(Record, frozen=True):
-    """A sum of costs or usage in one unit, as shown by `relet costs`.
+    """One row of the report that `relet costs` prints: a total of costs or usage in one unit, such as USD.
 
-    Fields such as `task` and `model` are set only if the sums were grouped by them, and are null otherwise.
+    You choose how the report is grouped. If you group it by task, for example, each row has its `task` set. The fields
+    that you did not group by, such as `model`, are null.
     """
 
     unit: str
@@ -55,12 +56,15 @@ class Cost(Record, frozen=True):
 
 
 class BudgetUse(Record, frozen=True):
-    """The spending from a budget in the current period, in total or for one tenant."""
+    """How much of a budget has been spent in its current period, such as today. The amount covers either all jobs, or
+    only those of one tenant (such as a customer).
+    """
 
     key: RedactedText
     """The tenant, or empty for all tenants together."""
     spent: Amount
     began_at: datetime
+    """The start of the current period."""
     until: datetime
     """The end of the current period."""
     warned: bool
@@ -93,7 +97,10 @@ class BudgetUse(Record, frozen=True):
 
 
 class BudgetInfo(Record, frozen=True):
-    """A budget and its spending in the current period, in total or for one tenant, as shown by `relet budgets`."""
+    """A spending limit, and how much of it has been spent in the current period, as `relet budgets` shows it.
+
+    The spending covers either all jobs, or only those of the tenant (such as a customer) in the field `key`.
+    """
 
     name: str
     rule: str
@@ -108,10 +115,13 @@ class BudgetInfo(Record, frozen=True):
     tenant: RedactedText
     """The tenant whose costs count against the budget, or empty for all tenants."""
     per: str
+    """"tenant" if each tenant may spend the full amount."""
     closes: tuple[str, ...]
     """The queues that are paused, or refuse new jobs, when the budget is used up."""
     limit: str
+    """The name of the `Limit` whose jobs stop when the budget is used up."""
     warn: Amount
+    """The fraction of the amount at which the event `budget.warned` is emitted."""
     on_exceeded: str
     """The action taken when the budget is used up: "pause" (jobs wait) or "reject" (new jobs are refused)."""
     origin: str
@@ -122,6 +132,7 @@ class BudgetInfo(Record, frozen=True):
     """The tenant whose spending is shown, or empty for all tenants together."""
     spent: Amount = Decimal()
     began_at: datetime | None = None
+    """The start of the current period."""
     until: datetime | None = None
     """The end of the current period."""
     state: str = "open"

@@ -29,9 +29,12 @@ class DeadJob(Record, frozen=True):
     """
     error: RedactedText
     stack: RedactedText
+    """The traceback of the error."""
     claims: int
+    """The number of times that a worker has picked up the job."""
     attempts: int = field(name="failed_attempts")
     crashes: int
+    """The number of times that the job has crashed the process that ran it."""
     failed_at: datetime
     resolved: bool
     resolved_at: datetime | None
@@ -53,6 +56,7 @@ class DeadStats(Record, frozen=True):
     total: int
     resolved: int
     open: int = 0
+    """The number of dead letters that are not resolved."""
 
     @classmethod
     def of(cls, row: tuple[str, int, int]) -> DeadStats:
@@ -67,6 +71,7 @@ class CauseInfo(Record, frozen=True):
     """
 
     key: str
+    """The id of this group, which methods such as `app.dead.mute` take as `cause`."""
     task: str
     line: RedactedText
     """The first line of the error, without quoted parts, ids and numbers."""
@@ -110,7 +115,10 @@ class CauseInfo(Record, frozen=True):
 
 
 class MutedCause(Record, frozen=True):
-    """A known error of one task that an operator has silenced. New dead letters with it are resolved automatically."""
+    """An error that an operator has muted for one task, because it is already known.
+
+    When another job of that task fails permanently with this error, Relet marks the failure as resolved automatically.
+    """
 
     key: str
     task: str

@@ -59,6 +59,7 @@ class StepInfo(Record, frozen=True):
     error: RedactedText
     """The last error, even if a later try succeeded."""
     stack: RedactedText
+    """The traceback of the error."""
     undo: str | None
     """The name of the task that reverses this step if the flow is undone, such as a refund for a charge."""
     child_id: UUID | None
@@ -153,9 +154,10 @@ def _fan_out_rows(jobs: Sequence[StepInfo]) -> list[StepInfo]:
 
 
 class FlowInfo(Record, frozen=True):
-    """The status of a flow (a durable workflow), which has the same id as its job.
+    """The status of a flow (a durable workflow). A flow runs as a job, and has the id of that job.
 
-    A flow has this record only after it has saved at least one step, wait or child job.
+    A flow that has only just started has no FlowInfo yet. The record appears when the flow saves its first step, wait
+    or child job.
     """
 
     id: UUID
@@ -175,6 +177,7 @@ class FlowInfo(Record, frozen=True):
     More than ten child jobs that were started together appear as one entry.
     """
     undo_id: UUID | None
+    """The id of the job that reverses the flow's finished steps if the flow is undone."""
     undo_state: State | None
     """The state of the job that undoes the flow's finished steps.
 
@@ -207,9 +210,10 @@ class FlowInfo(Record, frozen=True):
 
 
 class FlowSteps(Record, frozen=True):
-    """All steps of a flow, in the order in which they began.
+    """All steps of a flow (a durable workflow), in the order in which they began.
 
-    If the flow was undone and restarted, the earlier steps are included.
+    A flow can be retried from the beginning after its finished steps were reversed (undone). The list then also
+    contains the steps from before that retry.
     """
 
     state: State
@@ -228,22 +232,27 @@ class FlowSteps(Record, frozen=True):
 
 
 class FlowCheck(Record, frozen=True):
-    """The result of checking whether an unfinished flow can resume under the current code.
+    """The result of `relet flows check` for one unfinished flow. It says whether the flow can resume under your current
+    code.
 
-    The check compares the steps that the flow has saved with those that the code now calls. It matches them by label,
-    such as `mail[ann]`.
+    The check compares the steps that the flow has already saved with the steps that your code now calls. It recognizes
+    a step by its name and key. For example, `mail[ann]` is the step "mail" with the key "ann".
     """
 
     id: UUID
     task: str
     ok: bool
+    """Whether the flow would resume where it stopped."""
     next_steps: tuple[RedactedText, ...]
+    """The steps, waits or child jobs that the flow would start next."""
     waits: tuple[RedactedText, ...]
+    """The events, sleeps and child jobs that the flow would still wait for."""
     unused: tuple[RedactedText, ...]
     """The steps that the flow has stored from earlier runs, but that the current code no longer calls."""
     inserted: tuple[RedactedText, ...]
     """The newly added steps that would run out of order, because this flow has already finished later steps."""
     unknown_tasks: tuple[str, ...]
+    """The tasks that the flow needs but this app does not have: the flow's own task, or an undo task."""
     error: RedactedText
     stranded: tuple[RedactedText, ...] = ()
     """The events, sleeps and child jobs that the flow still waits for, but that were removed from its code."""

@@ -123,7 +123,10 @@ class Span(Record, frozen=True):
 
 
 class Spans(Record, frozen=True):
-    """The uptime of all queues together. Time counts as downtime when any queue was down."""
+    """The combined uptime of all queues over the last day, week and month.
+
+    Whenever at least one queue was down, that time counts as downtime.
+    """
 
     day: Span
     week: Span

@@ -50,11 +50,15 @@ class JobInfo(Record, frozen=True):
     attempts: int = field(name="failed_attempts")
     """The number of runs that have failed."""
     crashes: int
+    """The number of times that the job has crashed the process that ran it."""
     releases: int
+    """The number of times that the job was requeued unfinished, for example because its worker shut down."""
     worker: str | None
     """The worker that is running the job, or that finished it."""
     progress: float | None = field(name="percent")
+    """The percentage that the job last reported with `ctx.progress`."""
     message: RedactedText | None
+    """The message that the job last reported with `ctx.progress`."""
     error: RedactedText | None
     cancel_asked: RedactedText | None
     """The reason for a pending cancellation. It is set while a running job has been asked to stop, but has not stopped
@@ -95,9 +99,10 @@ class JobInfo(Record, frozen=True):
 
 
 class BondInfo(Record, frozen=True):
-    """A job or batch that is linked to a given job by a dependency, as listed in `job.parents` or `job.children`.
+    """One dependency between jobs, as listed in `job.parents` or `job.children`.
 
-    A parent is a job or batch that the given job waits for. A child is a job that waits for the given job.
+    If job B waits for job A, then A is the parent and B is the child. B's `job.parents` has a record that describes A,
+    and A's `job.children` has one that describes B. A parent can also be a whole batch.
     """
 
     id: UUID
@@ -105,6 +110,7 @@ class BondInfo(Record, frozen=True):
     name: RedactedText | None
     """The task name or batch label at the other end of the dependency, or None if that job or batch was deleted."""
     is_batch: bool = field(name="batch")
+    """Whether the other end of the dependency is a batch instead of a job."""
     state: str | None
     """The current state of the job or batch at the other end of the dependency.
 
@@ -137,12 +143,14 @@ class AttemptInfo(Record, frozen=True):
     """One finished run of a job. `outcome` is a value such as success, failure, timeout, snooze or lost."""
 
     claim: int
+    """Which run of the job this is: 1 the first time that a worker picked the job up, then 2, and so on."""
     worker: str | None
     started_at: datetime
     ended_at: datetime
     outcome: str
     error: RedactedText
     stack: RedactedText
+    """The traceback of the error."""
     seconds: float = 0.0
     """The time from when a worker picked up the job to the end of the run, or 0 if the clock was set back meanwhile."""
     wait_seconds: float | None = None
@@ -164,12 +172,14 @@ class LogEntry(Record, frozen=True):
     """One log line that a running job wrote."""
 
     claim: int
+    """Which run of the job this is: 1 the first time that a worker picked the job up, then 2, and so on."""
     n: int
     """The line's number within its run, starting at 0."""
     at: datetime
     level: str
     message: RedactedText
     fields: Data
+    """The extra keyword arguments that were passed to `ctx.log`."""
 
     @classmethod
     def of(cls, row: LogLine) -> LogEntry:
@@ -181,6 +191,7 @@ class UsageEntry(Record, frozen=True):
     """One amount of cost or usage, such as money or tokens, that a run of a job reported."""
 
     claim: int
+    """Which run of the job this is: 1 the first time that a worker picked the job up, then 2, and so on."""
     kind: str
     amount: Amount
     unit: str
@@ -193,11 +204,12 @@ class UsageEntry(Record, frozen=True):
 
 
 class BatchInfo(Record, frozen=True):
-    """A snapshot of one batch. `total` is the sum of `open`, `succeeded`, `dead` and `cancelled`."""
+    """The progress of a batch, which is a group of jobs that were enqueued together."""
 
     id: UUID
     label: RedactedText
     total: int
+    """The number of jobs in the batch, which is the sum of `open`, `succeeded`, `dead` and `cancelled`."""
     open: int
     """The number of jobs that have not finished."""
     succeeded: int
@@ -224,7 +236,8 @@ class BatchInfo(Record, frozen=True):
 class EnqueuedJob(Record, frozen=True):
     """The result of enqueuing a job.
 
-    With `--wait`, `relet enqueue` prints the full record of the finished job instead.
+    `relet enqueue --json` prints this record. With `--wait`, the command waits for the job to finish, and prints a full
+    Job record instead.
     """
 
     id: UUID
@@ -260,11 +273,12 @@ class Change(Record, frozen=True):
 
 
 class WhyJob(Record, frozen=True):
-    """An explanation of why a job is not running, or how it finished, as sentences with the main reason first."""
+    """An explanation of why a job is not running, or how it finished, as `relet jobs why` prints it."""
 
     id: UUID
     state: State
     why: list[RedactedText]
+    """The explanation as a list of sentences, with the main reason first."""
 
 
 def _waits_without_timeout(row: JobRow) -> bool:

@@ -16,9 +16,10 @@ from relet.store.port.rows import GateRow, LimitRow
 
 
 class KeyInfo(Record, frozen=True):
-    """The current usage of a shared concurrency or rate limit for one key.
+    """How much of a concurrency or rate limit is in use for one key, such as one customer.
 
-    A limit can apply separately to each key, for example to each customer id.
+    For example, a limit with `per="{customer_id}"` applies to each customer separately, and has one of these records
+    for each customer id.
     """
 
     key: RedactedText

@@ -67,14 +67,16 @@ class QueueInfo(Record, frozen=True):
 
 
 class ShareInfo(Record, frozen=True):
-    """One of the tenants (such as customers) that share a queue.
+    """One tenant's share of a queue. A tenant is a customer or team, as named by the task option `fair_by`.
 
-    A tenant is listed if it has jobs in the queue, had some recently, or was given a weight that sets its share.
+    A queue has such a record for each tenant that has jobs in it, or had some recently. A tenant whose share you have
+    set is listed too, even without jobs.
     """
 
     tenant: RedactedText
     """The tenant's name, from the jobs' `fair_by` option. It is "" for jobs without a tenant."""
     weight: int
+    """The size of the tenant's share. A tenant of weight 3 starts three jobs for each job of a tenant of weight 1."""
     ready: int
     oldest_ready_at: datetime | None
     queue: str = ""

@@ -160,7 +160,7 @@ class FiringInfo(Record, frozen=True):
 class Backfill(Record, frozen=True):
     """The result of a backfill, which creates jobs for the past runs that a periodic task has missed.
 
-    For a dry run, it describes the jobs that would be created.
+    After a dry run, the record describes the jobs that a real backfill would create.
     """
 
     jobs: tuple[UUID, ...]
@@ -187,17 +187,16 @@ class Backfill(Record, frozen=True):
 
 
 class Triggered(Record, frozen=True):
-    """The result of starting a routine or schedule manually: its name, and the id of the new job."""
+    """The result of starting a periodic task manually. It holds the periodic task's name, and the id of the new job."""
 
     name: str
     job_id: UUID
 
 
 class WhySchedule(Record, frozen=True):
-    """An explanation of why a routine or schedule is not running, or when it will run, as sentences with the main
-    reason first.
-    """
+    """An explanation of why a periodic task is not running, or when it will run."""
 
     name: str
     state: str
     why: list[RedactedText]
+    """The explanation as a list of sentences, with the main reason first."""

@@ -56,7 +56,7 @@ class SlotInfo(Record, frozen=True):
 
 
 class OutputLine(Record, frozen=True):
-    """A line that a supervised program has printed."""
+    """One line of output from a process that `relet up` runs, as shown by `relet up logs`."""
 
     at: str
     slot: str

@@ -95,7 +95,7 @@ class Who(Record, frozen=True):
 
 
 class TaskInfo(Record, frozen=True):
-    """A task that this server's app declares."""
+    """One of the tasks that your app declares, as the HTTP API lists it."""
 
     name: str
     queue: str

@@ -26,7 +26,10 @@ _STATE_BY_REQUEST = {"drain": "draining", "stop": "stopping"}
 
 
 class WorkerInfo(Record, frozen=True):
-    """One worker process, running or exited. Each start of a worker gets a new id, which is called its session id."""
+    """One worker process, which may be running or may have exited.
+
+    A worker gets a new id each time it starts, even if its name stays the same. In JSON, that id is called `session`.
+    """
 
     id: UUID = field(name="session")
     name: str = field(name="worker")
@@ -38,15 +41,18 @@ class WorkerInfo(Record, frozen=True):
     """The queues that the worker serves. Empty means all queues."""
     tasks: tuple[str, ...]
     offers: tuple[str, ...]
+    """The worker's capabilities, such as a GPU, from its setting `offers`."""
     slots: int
     """The maximum number of jobs that the worker runs at once."""
     tier: int
+    """The worker's setting `tier`. Above 0, the worker takes only jobs that other workers have left waiting."""
     seat: str
     """The name of the worker's failover group, or empty if it has none.
 
     Only one worker of a group runs jobs. The others stand by to take over.
     """
     seat_rank: int
+    """The worker's rank in its failover group. The lowest number is preferred as the active worker."""
     seat_holder: str
     """The name of the active worker in this worker's failover group, or empty if there is none.
 
@@ -70,6 +76,7 @@ class WorkerInfo(Record, frozen=True):
     rss_bytes: int
     started_at: datetime
     renewed_at: datetime
+    """The time of the worker's last heartbeat."""
     ended_at: datetime | None
     end_cause: RedactedText | None
     asked: str
@@ -121,12 +128,16 @@ class LeaseInfo(Record, frozen=True):
     task: str
     queue: str
     claim: int
+    """Which run of the job this is: 1 the first time that a worker picked the job up, then 2, and so on."""
     worker: str
     claimed_at: datetime
     locked_until: datetime
+    """The time at which the lease expires, unless the worker renews it."""
     expired: bool
     progress: float | None = field(name="percent")
+    """The percentage that the job last reported with `ctx.progress`."""
     message: RedactedText | None
+    """The message that the job last reported with `ctx.progress`."""
     session: UUID | None = None
     """The id of the worker process that is running the job."""
     attempts: int = field(default=0, name="failed_attempts")
@@ -145,14 +156,15 @@ class LeaseInfo(Record, frozen=True):
 
 
 class RecoveredWorker(Record, frozen=True):
-    """A worker that stopped renewing its lease, and whose running jobs were taken back.
+    """A worker that stopped sending heartbeats, so that Relet took its running jobs away from it.
 
-    The counts say how many of those jobs were requeued, failed permanently or were cancelled.
+    The record says how many of those jobs were put back in the queue, failed permanently, or were cancelled.
     """
 
     id: UUID = field(name="session")
     worker: str
     returned: int
+    """The number of jobs that were put back in the queue."""
     dead: int
     cancelled: int
 

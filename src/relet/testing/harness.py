@@ -36,7 +36,9 @@ CrashPoint = Literal["claim", "mid", "before_commit", "after_commit"]
 
 
 class Harness:
-    """The test harness that `relet_test(app)` returns, with an in-memory store and a manual clock.
+    """The test harness that `relet_test(app)` returns, which the examples call `t`.
+
+    The harness keeps the app's jobs in memory instead of in your database. Its clock moves only when the test moves it.
 
     See `relet.testing`.
     """
@@ -114,7 +116,7 @@ class Harness:
 
     # ── advancing time and running jobs ───────────────────────────────────────────────────────────────────────────────
     def advance(self, duration: Duration) -> None:
-        """Move the clock forward for the store, the leases and the app.
+        """Move the test's clock forward by `duration`, without running any jobs.
 
         Call `run_until_idle` to run the jobs that become due.
         """
@@ -136,10 +138,14 @@ class Harness:
     def fire(self) -> list[str]:
         """Enqueue a job for each periodic task or schedule that is due now, and return their names.
 
-        Call `run_until_idle` to run the jobs. A periodic task with `depends_on` gets its job only after the tasks that
-        it depends on have succeeded. So call `fire` again after running their jobs.
+        `t.fire()` only enqueues the jobs, so call `t.run_until_idle()` to run them.
 
-        A periodic task or schedule with an interval (`every`) is first due at the moment when the harness is created.
+        Suppose that the periodic task "report" has `depends_on=["fetch"]`. The first `t.fire()` enqueues only "fetch",
+        because "report" must wait until "fetch" has succeeded. Run that job, and call `t.fire()` again to enqueue
+        "report".
+
+        A periodic task or schedule with an interval, such as `every="1h"`, is due as soon as the test harness is
+        created. You need not move the clock to get its first run.
         """
         self._correct_schedules()
         return self._fire_due()
@@ -208,9 +214,10 @@ class Harness:
         self._keep_alive()
 
     def run_at_most(self, most: Mapping[Task[..., Any], int]) -> int:
-        """Run the due jobs as `run_until_idle` does, but limit how often some tasks run: `t.run_at_most({poll: 3})`.
+        """Run the jobs that are due, as `run_until_idle` does, but run certain tasks only a limited number of times.
 
-        Use this for tasks that enqueue themselves again and would otherwise never stop.
+        Suppose that the task `poll` enqueues itself again each time it runs, so that `run_until_idle` would never
+        finish. `t.run_at_most({poll: 3})` runs `poll` at most three times.
         """
         return self._run_due_jobs({task.name: count for task, count in most.items()})
 
@@ -297,7 +304,7 @@ class Harness:
 
     # ── injecting faults ──────────────────────────────────────────────────────────────────────────────────────────────
     def crash(self, task: Task[..., R], at: CrashPoint | str = "mid") -> Job[R]:
-        """Simulate a worker that claims the task's next job and is killed, after which the job is requeued.
+        """Simulate a crash: a worker takes the task's next job, and is killed. The job goes back into the queue.
 
         `at` selects the moment of the crash:
 
@@ -306,10 +313,12 @@ class Harness:
         - "before_commit": after the function has returned, but before its result is stored.
         - "after_commit": after the result is stored, but before the worker receives the confirmation.
 
-        Side effects of the function are not undone. `run_until_idle` then runs the job again.
+        As in a real crash, whatever the task did before the crash, such as sending a mail, stays done. Call
+        `run_until_idle` afterwards to run the job again.
 
-        For a flow, `at` can also name a step, such as "charge" or "mail[ann]". The worker is then killed after the step
-        has run, but before its result is recorded.
+        If the task is a flow (a durable workflow), `at` can also be the name of a step, such as "charge", or
+        "mail[ann]" for the step "mail" with the key "ann". The worker is then killed after the step has run, but before
+        its result is saved.
         """
         if at not in get_args(CrashPoint):
             return self._crash_at_step(task, at)
@@ -352,8 +361,11 @@ class Harness:
     ) -> int:
         """Test that a flow behaves correctly wherever it is interrupted.
 
-        The harness runs the flow many times, each time as a new job, and returns the number of jobs. It simulates a
-        crash, a cancellation, or both, just before and just after each step's result is saved.
+        The harness runs the flow many times, each time as a new job, and interrupts each job at a different point. The
+        points are just before and just after each step's result is saved. At every point, the harness tries a crash, a
+        cancellation, and both together.
+
+        Returns the number of jobs that were run.
 
         - `flow`: the flow's task followed by its arguments, or a `task.call(…)`.
         - `events`: the events to send when the flow waits for them, as names and values. The clock skips other waits.
@@ -413,10 +425,13 @@ class Harness:
         return worker.killed
 
     def zombie(self, task: Task[..., R], for_: Duration = "3m") -> Job[R]:
-        """Simulate a worker that takes the task's next job and then freezes until another worker runs the job.
+        """Test what happens when a worker freezes, so that a job runs twice.
 
-        `for_` is how long the worker is frozen. It then wakes up and runs the task's function too. This method asserts
-        that the database rejects the frozen worker's late result.
+        A simulated worker takes the task's next job, and freezes for the duration `for_`. Meanwhile, a second worker
+        takes over the job and runs it.
+
+        When the frozen worker wakes up, it does not know that it has lost the job, and runs the task's function too.
+        `t.zombie` asserts that the database rejects this late, second result.
         """
         pause_us = to_us(for_, name="for_")
         zombie = self._new_worker(max(1, pause_us // 2))

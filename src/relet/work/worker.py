@@ -89,7 +89,10 @@ class WorkerApp(DeclaringApp, Protocol):
 
 
 class Worker(WorkerContextManager):
-    """Runs the jobs of an app in this process. A worker can be started only once."""
+    """A worker that runs the app's jobs inside the current process, as `app.worker()` returns it.
+
+    You can start a `Worker` object only once.
+    """
 
     def __init__(
         self,
@@ -128,7 +131,7 @@ class Worker(WorkerContextManager):
         self._exit_causes: dict[bytes, str] = {}
         self._drain_deadline: int | None = None
         self.gave_back = False
-        """True if jobs were still running when the worker ended, and were requeued."""
+        """True if the worker shut down before all its jobs had finished, and put those jobs back in the queue."""
         self._stop_requested = Event()
         self._claims_stopped = Event()
         self._stopped = Event()
@@ -272,10 +275,13 @@ class Worker(WorkerContextManager):
         hooks.on_command = self._handle_command
 
     def drain(self, grace: Duration | None = None) -> None:
-        """Stop claiming jobs, give running jobs `grace` to finish, requeue the rest, and shut down.
+        """Shut the worker down gracefully.
 
-        `grace` defaults to the setting of the same name. Returns immediately, so call `wait` to block until the
-        shutdown is complete. A second call can shorten the grace period.
+        The worker takes no new jobs, and gives its running jobs the time `grace` to finish. Jobs that are still running
+        after that are put back in the queue. The default for `grace` is the setting of the same name.
+
+        `drain` returns immediately, so call `wait` if you want to block until the worker has shut down. To speed up a
+        shutdown that has already begun, call `drain` again with a shorter `grace`.
         """
         grace_us = self.settings.grace_us if grace is None else to_us(grace, name="grace")
         deadline = self._clock.steady() + grace_us
@@ -313,7 +319,11 @@ class Worker(WorkerContextManager):
         return self._stopped.wait(to_us(timeout, name="timeout") / SECOND)
 
     def run(self) -> None:
-        """Start the worker and block until it ends: the first SIGTERM or SIGINT drains it, and the second stops it."""
+        """Start the worker, and block until it has shut down.
+
+        The first SIGTERM or SIGINT starts a graceful shutdown, in which running jobs get time to finish (`drain`). A
+        second signal puts them back in the queue at once (`stop`).
+        """
         from relet.work.signals import run_until_signal
 
         run_until_signal(self)
@@ -517,5 +527,9 @@ class Worker(WorkerContextManager):
 
     @property
     def healthy(self) -> bool:
-        """False if the worker is alive but has made no progress for a long time, and should be restarted."""
+        """Whether the worker is functioning. False means that it is stuck, and should be restarted.
+
+        A worker is unhealthy if, for example, its event loop has been blocked for a long time, or one of its internal
+        threads has died.
+        """
         return self.status().healthy

@@ -51,8 +51,10 @@ class WasmMixin(TaskMixin):
         - `tasks`: the tasks that the module may call if it is a flow (a durable workflow). It can run them as steps, as
           jobs, or to undo a step. To declare a flow, make `flow: Flow` the function's first parameter.
 
-        Only workers need the module's file and the extra `relet[wasm]`. Raises DefinitionError for an invalid
-        declaration.
+        The WebAssembly file and the extra `relet[wasm]` must be installed where the workers run. A process that only
+        enqueues the task needs neither.
+
+        Raises DefinitionError for an invalid declaration.
         """
         check_option_names("app.wasm()", TaskOptions, given)
         limits = _parse_limits(path, given.pop("memory", DEFAULT_MEMORY), fuel)
