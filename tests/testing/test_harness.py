@@ -148,6 +148,20 @@ def test_harness_can_cap_the_number_of_runs_of_a_task_that_keeps_enqueuing_itsel
     assert len(t.enqueued(again)) == 4
 
 
+def test_play_reports_the_total_of_its_runs_when_it_gives_up(
+    app: App, t: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("relet.testing.harness.MAX_RUNS", 5)
+
+    @app.task(name="again")
+    def again() -> None:
+        again.options(delay="1m").enqueue()
+
+    again.enqueue()
+    with pytest.raises(AssertionError, match="stopped after 5 runs"):
+        t.play("1h")
+
+
 def test_unserializable_result_fails_job(app: App, t: Harness) -> None:
     @app.task(name="bad", retry=1)
     def bad() -> object:

@@ -224,7 +224,8 @@ class Harness:
     def _run_due_jobs(self, most: dict[str, int], max_runs: int = MAX_RUNS) -> int:
         """Run due jobs one at a time, including the jobs that they enqueue, and return the number of runs.
 
-        `most` limits the number of runs by task name. Raises AssertionError after `max_runs` runs.
+        `most` limits the number of runs by task name. `max_runs` is what the test's call has left of `MAX_RUNS`.
+        Raises AssertionError if that is not enough.
         """
         for runs in range(max_runs):
             claim = self._claim_startable([name for name in self.app.tasks if most.get(name, 1) > 0])
@@ -235,9 +236,8 @@ class Harness:
             self._worker.settle(*self._worker.run(claim))
             self._call_dead_hooks(claim)
         raise AssertionError(
-            f"The test harness stopped after {max_runs:,} runs, and there is still work. If jobs enqueue themselves, "
-            "use "
-            f"t.run_at_most({{task: 3}}). {describe_jobs(self._store)}"
+            f"The test harness stopped after {MAX_RUNS:,} runs, and there is still work. If jobs enqueue themselves, "
+            f"use t.run_at_most({{task: 3}}). {describe_jobs(self._store)}"
         )
 
     def _claim_startable(self, tasks: Sequence[str], worker: ManualWorker | None = None) -> Claim | None:
