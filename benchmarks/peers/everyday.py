@@ -22,7 +22,7 @@ from benchmarks.peers.adapters.probe import RUN_RECORD, WARM_UP_JOBS
 from benchmarks.peers.deployment import BenchmarkFailed, Deployment, deploy, kill
 from benchmarks.peers.environment import CACHE, Environment, NotInstalled, install_requirements
 from benchmarks.peers.redis_server import redis_server, redis_version
-from benchmarks.peers.report import conditions, write
+from benchmarks.peers.report import caption, conditions, write
 from benchmarks.peers.systems import Store, System
 from benchmarks.testbed import tree_cpu, wait_for
 from tests.support.pages import FIGURES, between_marks
@@ -81,9 +81,10 @@ def main() -> int:
     except (NotInstalled, PostgresUnavailable, BenchmarkFailed) as error:
         _log(f"nothing was written, because the comparison failed: {error}")
         return 1
-    run_conditions["rounds"] = str(min(map(len, samples.values())))
-    described = "; ".join(f"{name} {value}" for name, value in run_conditions.items())
-    text = f"Measured by `make bench-everyday`: {described}.\n\n{_speed_table(samples)}\n\n{_durability_table(environment)}"
+    rounds = min(map(len, samples.values()))
+    head = f"{caption('make bench-everyday', run_conditions)} Each system was measured in {rounds} rounds."
+    run_conditions["rounds"] = str(rounds)
+    text = f"{head}\n\n{_speed_table(samples)}\n\n{_durability_table(environment)}"
     print(text)
     if args.write:
         between_marks(FIGURES, text, "everyday")

@@ -16,7 +16,7 @@ from pathlib import Path
 from benchmarks.peers.adapters.probe import STEPS
 from benchmarks.peers.environment import CACHE, Environment, install_requirements
 from benchmarks.peers.measure import Bench, drain_one_worker, drain_two_workers
-from benchmarks.peers.report import conditions
+from benchmarks.peers.report import caption, conditions
 from benchmarks.peers.systems import System
 from tests.support.pages import FIGURES, between_marks
 from tests.support.postgres import PostgresServer
@@ -69,7 +69,7 @@ def main() -> int:
     log(f"installing missing packages into {environment.cache}")
     install_requirements(environment, "requirements-flows.txt")
     with tempfile.TemporaryDirectory(prefix="relet-peers-") as home, PostgresServer.launch() as server:
-        run_conditions = "; ".join(f"{name} {value}" for name, value in conditions(server, environment).items())
+        run_conditions = conditions(server, environment)
         bench = Bench(list(SIDES), environment, server, Path(home), args.seconds, log)
         for system in SIDES:
             # A low initial rate estimate makes the warm-up use the minimum number of flows.
@@ -81,7 +81,7 @@ def main() -> int:
         bench.recovery(args.patience)
     if any(results.failures for results in bench.results.values()):
         return 1
-    text = f"Measured by `make bench-flow-peers`: {run_conditions}.\n\n{_table(bench, args.patience)}"
+    text = f"{caption('make bench-flow-peers', run_conditions)}\n\n{_table(bench, args.patience)}"
     print(text)
     if args.write:
         between_marks(FIGURES, text, "flow-peers")

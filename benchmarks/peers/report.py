@@ -6,7 +6,7 @@ import os
 import platform
 import statistics
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 import psycopg
@@ -46,6 +46,17 @@ def conditions(server: PostgresServer | None, environment: Environment) -> dict[
             f"{shown.pop('server_version')} ({', '.join(f'{k}={v}' for k, v in shown.items())})"
         )
     return run_conditions
+
+
+def caption(command: str, run_conditions: Mapping[str, str]) -> str:
+    """Return the sentences that introduce a table of results: which command measured them, when and with what."""
+    software = dict(run_conditions)
+    date, on_machine, load = (software.pop(name) for name in ("date", "machine", "initial load average"))
+    versions = ", ".join(f"{name} {version}" for name, version in software.items())
+    return (
+        f"Measured by `{command}` on {date}. The machine was {on_machine}, with load averages of {load} at the start. "
+        f"The software was {versions}."
+    )
 
 
 def _server_setting(connection: psycopg.Connection[tuple[str]], name: str) -> str:
@@ -200,8 +211,7 @@ def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> Iterable[str]:
 
 def publish(bench: Bench, run_conditions: dict[str, str], skipped: dict[str, str]) -> None:
     """Write the results into docs/reference/figures.md, and their context into benchmarks/peers/README.md."""
-    shown = ("date", "machine", "initial load average")
-    head = f"Measured by `make bench-peers`: {', '.join(f'{name} {run_conditions[name]}' for name in shown)}."
+    head = caption("make bench-peers", run_conditions)
     between_marks(FIGURES, "\n".join([head, "", *results_table(bench)]), "peers")
     between_marks(PAGE, "\n".join(context_lines(bench, run_conditions, skipped)).rstrip(), "peers")
 
