@@ -40,7 +40,7 @@ def main() -> int:
     engines = ["sqlite", "postgres"] if args.engine == "both" else [args.engine]
     records = [_soak(engine, args, seed) for engine in engines]
     if args.write:
-        between_marks(FIGURES, "\n".join(_table(records)), "reign" if args.kills else "soak")
+        between_marks(FIGURES, "\n".join(_table(records, args)), "reign" if args.kills else "soak")
     return 1 if any(record["violations"] for record in records) else 0
 
 
@@ -88,11 +88,16 @@ SHOWN_WHEN_SUPERVISED = (
 )
 
 
-def _table(records: list[dict[str, Any]]) -> list[str]:
+def _table(records: list[dict[str, Any]], args: argparse.Namespace) -> list[str]:
     machine = f"{time.strftime('%Y-%m-%d')}, {platform.system()} {platform.machine()}, {os.cpu_count()} cores"
     shown = SHOWN_WHEN_SUPERVISED if "orphaned_processes" in records[0] else SHOWN
+    action = (
+        f"killed `relet up`, which supervises the workers, {args.kills} times"
+        if args.kills
+        else f"caused the faults described above for {args.seconds:.0f} s"
+    )
     lines = [
-        f"Measured by `make soak`: {machine}, {records[0]['length']} on each engine.",
+        f"Measured by `make soak`: {machine}. For each database, the test {action}.",
         "",
         f"| | {' | '.join(one['engine'] for one in records)} |",
         "|---" * (len(records) + 1) + "|",

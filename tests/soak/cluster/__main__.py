@@ -70,7 +70,10 @@ def table(records: list[dict[str, Any]]) -> str:
         pauses = [one["pauses"][fault] for one in records]
         rows[f"{fault}: longest `enqueue` on the other nodes"] = f"median {median(pauses):.1f} s, worst {max(pauses)} s"
     seeds = f"seeds {records[0]['seed']} to {records[-1]['seed']}"
-    head = f"Measured by `python -m tests.soak.cluster`, {seeds}: {this_machine()}.\n\n| | |\n|---|---|\n"
+    head = (
+        f"Measured by `python -m tests.soak.cluster`: {this_machine()}. The table combines the runs of the cluster test "
+        f"with the random {seeds}, which choose the order, timing and targets of the faults.\n\n| | |\n|---|---|\n"
+    )
     return head + "\n".join(f"| {name.replace('_', ' ')} | {value} |" for name, value in rows.items())
 
 
