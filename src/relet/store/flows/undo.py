@@ -136,7 +136,7 @@ def refuse_child_retry(tx: Tx, job_id: bytes, options: Options) -> None:
         raise Refused(
             f"Job {id_text(job_id)} cannot be retried: its flow {id_text(flow_id)} no longer uses this job. The flow "
             "was cancelled or undone, or retried from an earlier step. Nothing was changed. Mark the job as resolved, "
-            "or delete it. A retry of the flow creates a new job for this work."
+            "or delete it. To run this work again, retry the flow if it has failed, or enqueue a new flow."
         )
 
 
