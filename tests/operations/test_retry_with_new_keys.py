@@ -3,6 +3,7 @@
 import pytest
 
 from relet import App, Limit, Reject
+from relet.errors import UniqueConflict
 from relet.testing import Harness
 
 
@@ -96,3 +97,37 @@ def test_retried_job_belongs_to_its_new_tenant(app: App, t: Harness):
     assert [job.id for job in app.jobs.list(tenant="b")] == [dead.id]
     t.run_until_idle()
     assert done == ["corrected"]
+
+
+def dead_letter_from_sql(app: App, t: Harness, args: str):
+    inbox = "relet.inbox" if app.url.startswith("postgres") else "relet_inbox"
+    with app.transaction() as db:
+        db.execute(f"insert into {inbox} (task, args) values ('book', '{args}')")
+    t.run_until_idle()
+    (dead,) = app.jobs.list(state="dead")
+    return app.job(dead.id)
+
+
+@pytest.mark.parametrize("args", ['{"label": "corrected"}', '{"account": null}'])
+def test_corrected_sql_row_gets_the_keys_that_its_arguments_lacked(app: App, t: Harness, args: str):
+    book, done = declare(app, order="account:{account}", order_on_dead="continue", fair_by="{account}")
+    dead = dead_letter_from_sql(app, t, args)
+    book.options(delay="1h").enqueue("typo", "valid")
+    book.enqueue("b", "other")
+
+    app.dead.retry(dead.id, patch={"account": "typo", "label": "corrected"})
+    assert (dead.info().state, dead.info().order) == ("waiting", "account:typo")
+    assert dead.id in [job.id for job in app.jobs.list(tenant="typo")]
+
+    book.enqueue("typo", "valid")
+    t.play("2h")
+    assert (dead.info().state, done) == ("dead", ["other", "valid", "valid"])
+
+
+def test_corrected_sql_row_is_refused_while_another_job_has_its_unique_key(app: App, t: Harness):
+    book, _ = declare(app, unique="{account}")
+    dead = dead_letter_from_sql(app, t, '{"label": "corrected"}')
+    book.enqueue("b", "earlier")
+
+    with pytest.raises(UniqueConflict):
+        app.dead.retry(dead.id, patch={"account": "b"})

@@ -89,19 +89,31 @@ def _changed_keys(call: Invocation, job_id: bytes, args: str) -> dict[str, Any]:
     task = None if row is None else call.app.tasks.get(row.task)
     if row is None or task is None:
         return {}
+    stored = options_of(row.options)
     try:
         arguments = _decode_arguments(task.codec, args)
         new = task.job_of(job_id, args, lambda: arguments).options
+        # An invalid row that was inserted by SQL has no keys if it lacks an argument that a template needs.
+        if not any(getattr(stored, name) for name in _KEY_OPTIONS) and not _fills_templates(task, job_id, row.args):
+            return {name: getattr(new, name) for name in (*_KEY_OPTIONS, "order_continues") if getattr(new, name)}
         # The job may be older than a parameter that the task's templates now use.
         old = task.job_of(job_id, row.args, lambda: arguments | _decode_arguments(task.codec, row.args)).options
     except (UsageError, Refused):
         return {}
-    stored = options_of(row.options)
     return {
         name: getattr(new, name)
         for name in _KEY_OPTIONS
         if getattr(stored, name) == getattr(old, name) != getattr(new, name)
     }
+
+
+def _fills_templates(task: Any, job_id: bytes, args: str) -> bool:
+    """Return whether these arguments are enough to compute all of the task's keys."""
+    try:
+        task.job_of(job_id, args, lambda: _decode_arguments(task.codec, args))
+    except (UsageError, Refused):
+        return False
+    return True
 
 
 def _decode_arguments(codec: Codec, text: str) -> dict[str, Any]:
