@@ -16,7 +16,7 @@ FLOOD_GAP_US = 5 * MS
 POLLING_US = SECOND
 """How long a worker turns notifications off and polls for jobs, when notifications arrive too fast.
 
-It then turns them on again to see whether they have slowed down.
+After that time, the worker turns them on again as soon as it is idle, to see whether they have slowed down.
 """
 MAX_EMPTY_POLLS = 8
 """A worker switches from polling back to notifications as soon as this many polls in a row find no job."""
