@@ -72,8 +72,9 @@ def http() -> str:
         such command.
 
         Each API token has a role. A GET request needs at least the role `viewer`, and other requests need `operator`.
-        The exceptions are marked in the list, with the required role in parentheses. You can also restrict a token to
-        certain requests by their names, for example to `jobs.why`.
+        The exceptions are marked in the list, with the required role in parentheses. To restrict a token further,
+        create it with `--scope` and a pattern for the request names in the list. For example, a token with
+        `--scope "jobs.*"` may make only the requests whose names start with `jobs.`, such as `jobs.why`.
 
         A request whose name ends in `-matching`, such as `jobs.cancel-matching`, changes many items at once. You select
         the items by a filter or by their ids. Pass `dry_run` to count them without changing anything.

@@ -85,10 +85,12 @@ def programs() -> str:
         `relet up` starts your workers and other programs, and restarts them when they fail. This page lists its
         configuration keys. [The guide](../how-to/supervisor.md) has examples.
 
-        Keys under `[up]` in `relet.toml`, or under `[tool.relet.up]` in `pyproject.toml`, apply to all programs. A
-        nested table such as `[up.mailer]` defines one program, and can override those keys. A program without a
-        command is a worker, and also takes every [setting](settings.md). Keys that the process manager PM2 also has
-        use PM2's names.
+        Define each program that `relet up` should run in a table of its own in `relet.toml`, such as `[up.mailer]`.
+        Options that you put directly under `[up]` apply to all programs, unless a program's table overrides them. In
+        `pyproject.toml`, write `[tool.relet.up]` instead of `[up]`.
+
+        If a table has no `command`, `relet up` runs a Relet worker, and you can put any [setting](settings.md) in that
+        table too. Where the process manager PM2 has the same option, Relet uses PM2's name for it.
 
         A duration needs a unit, as in `500ms`, `30s` or `5m`. Write a size as `512M` or `2G`. The default of each
         key is in parentheses.
@@ -123,9 +125,10 @@ def states() -> str:
         "States and outcomes",
         f"A job has exactly one state at a time. The final states are {ended}, although you can retry a dead job.",
         "![The states of a job, and the usual changes between them](../images/job-states.svg)",
-        "You can also cancel a job that is waiting, scheduled or ready. "
-        "If a job waits for other jobs and also has a delay, it goes from waiting to scheduled.",
         table(("State", "Meaning"), rows),
+        "The diagram shows only the usual changes of state. You can cancel a job before it runs, too, whether it is "
+        "`waiting`, `scheduled` or `ready`. A job that depends on other jobs and has a delay is first `waiting` for "
+        "those jobs, and then `scheduled` for whatever remains of the delay.",
         "## Outcomes\n\nAn outcome says how one run of a job ended. `job.attempts` and `relet jobs show` list them.",
         table(
             ("Outcome", "Meaning", "Uses an attempt"),

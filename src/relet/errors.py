@@ -172,8 +172,9 @@ class StepFailed(ReletError):
     If the flow does not catch StepFailed, the whole flow fails permanently and becomes a dead letter. Relet then
     reverses its finished steps by running their `undo` tasks.
 
-    The attribute `defect` is True if the step failed because of a bug, such as a NameError. In that case, Relet does
-    not reverse the flow's finished steps, so that you can fix the bug and let the flow continue.
+    If the step failed because of a bug, such as a NameError, the exception's attribute `defect` is True. Relet then
+    runs no `undo` tasks. The work that the workflow has already done stays in place, so that you can fix the bug and
+    let it continue.
     """
 
     def __init__(

@@ -31,7 +31,7 @@ class ApiTokens(AdminNamespace):
     ) -> MadeToken:
         """Create a token for the HTTP API and the dashboard.
 
-        Save the secret in the result's field `token`, because you cannot read it again later.
+        The returned record has the secret in its field `token`. Keep a copy, because you cannot read it again later.
 
         - `role`: "viewer" (the default) may read. "operator" may also change jobs, queues and workers. "admin" may also
           manage tokens, webhooks and keys.
@@ -74,11 +74,11 @@ class EncryptionKeys(AdminNamespace):
         return run_operation(self._app, keys.rotate, by, force=force)
 
     def hash(self, value: object) -> str:
-        """Return the hash that Relet stores in place of a sensitive value, such as an e-mail address in an `order` key.
+        """Return the hash that Relet stores in place of a sensitive value, such as an e-mail address.
 
         Suppose that a task has the option `order="mail:{email:hash}"`, so that the jobs for one e-mail address run in
-        order. The key in the database then contains a hash instead of the address. To look up those jobs, you need the
-        same hash: `app.lines[f"mail:{app.keys.hash(email)}"]`.
+        order. Relet stores those jobs under a key that contains a hash instead of the address. `app.lines` looks up
+        ordered jobs by their key, so you need the same hash to find them: `app.lines[f"mail:{app.keys.hash(email)}"]`.
 
         Raises UsageError if the setting `hash_key` is not set.
         """

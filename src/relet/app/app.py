@@ -129,8 +129,9 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         - `on_success`: a call to run when all jobs have succeeded.
         - `on_failure`: a call to run as soon as one job fails permanently or is cancelled.
 
-        Each of the three callbacks is enqueued as a job of its own, at most once. A callback that can no longer apply
-        is cancelled. For example, `on_failure` is cancelled when all jobs have succeeded.
+        Each of the callbacks `on_complete`, `on_success` and `on_failure` is enqueued as a job of its own, at most
+        once. A callback that can no longer apply is cancelled. For example, `on_failure` is cancelled when all jobs
+        have succeeded.
         """
         from relet.app.batch import Batch
 
@@ -230,9 +231,9 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         the day) ends. Running jobs continue. To pause other queues, list their names in the option `closes`. With
         `on_exceeded="reject"`, the queues refuse new jobs instead of pausing.
 
-        A budget can stop jobs by their rate or concurrency limit instead of by their queue. Suppose that all tasks that
-        call a model share a `Limit` named "claude". With `limit="claude"`, none of their jobs starts once the budget is
-        used up.
+        Instead of pausing a whole queue when the money is spent, you can pause only the tasks that share a rate or
+        concurrency limit. Suppose that all tasks that call a language model use a `Limit` named "claude". With
+        `limit="claude"`, none of their jobs starts once the budget is used up.
 
         To give each tenant (such as a customer) a budget of its own, pass `per="tenant"` together with `limit`. Each
         tenant may then spend the full amount. When one tenant has spent it, only that tenant's jobs stop.
@@ -240,8 +241,8 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         Each worker saves the budget from your code in the database when it starts. If you have changed the budget at
         run time, with `app.budgets["claude"].set(…)` or `relet budgets set`, your change stays in force.
 
-        Raises UsageError for an invalid name, amount or option. A budget must have something to stop when it is used
-        up, so it is also an error to name neither a queue nor a `Limit`.
+        Raises UsageError for an invalid name, amount or option. It is also an error if the options do not say which
+        jobs to stop when the amount is spent, so name at least a queue or a `limit`.
         """
         check_option_names("app.budget()", BudgetOptions, given)
         checked_name = budget_name(name)

@@ -86,7 +86,7 @@ class Batch:
 
         The list is empty until you have enqueued the batch through this `Batch` object.
 
-        Suppose that you add a call of a task with the option `unique`, and a job with the same key already exists. No
+        Suppose that a task has the option `unique`, and you add a job to the batch that duplicates an existing one. No
         new job is created, and `batch.jobs` contains the existing job instead, with `created` set to False. That job
         does not become a member of the batch, so the batch does not wait for it.
         """
@@ -102,7 +102,8 @@ class Batch:
     def add(self, call: Call[Any]) -> Call[Any]:
         """Add a task call to the batch, as in `batch.add(load.call(1))`.
 
-        Returns the same call, which you can pass to `after` to make another call wait for it.
+        Returns the object that you passed in, so that you can make another job wait for this one. For example, after
+        `first = batch.add(load.call(1))`, write `batch.add(load.call(2).after(first))`.
 
         Raises UsageError if the batch is already enqueued.
         """

@@ -155,7 +155,7 @@ class Breakers:
         return run_operation(self._app, breakers.ls).breakers
 
     def flush(self) -> None:
-        """Wait until this process has saved the successes and failures of its `with app.breaker(…)` blocks.
+        """Wait until the circuit breaker results that this process has buffered are written to the database.
 
         Relet saves the outcome of each `with app.breaker(…)` block in the background, usually within milliseconds. Call
         `flush` if you need the outcomes to be in the database before you continue.

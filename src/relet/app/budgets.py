@@ -24,12 +24,13 @@ class Budget(Handle):
     _noun = "Budget"
 
     def set(self, amount: str | None = None, *, by: str = "", **given: Any) -> None:
-        """Change or create the budget for all workers, overriding its declaration in code: `set("30 USD/day")`.
+        """Change or create this limit on the costs that jobs report, as in `budget.set("30 USD/day")`.
 
-        `budget.set` takes the same options as `app.budget`. An option that you omit keeps its current value.
+        The change applies to all workers, and overrides the budget's declaration in code. `budget.set` takes the same
+        options as `app.budget`. An option that you omit keeps its current value.
 
-        If the budget was used up and was holding back jobs, those jobs can run again after the change, until the new
-        amount is used up too.
+        Suppose that jobs have stopped because they have spent the 20 USD that the budget allows for the day. If you
+        raise the amount to 30 USD, they can start again, until that is used up too.
 
         Raises UsageError for an invalid amount or option.
         """
@@ -39,9 +40,10 @@ class Budget(Handle):
         run_operation(self._app, budgets.change, by, name=self.name, amount=amount, **given)
 
     def forget(self, *, by: str = "") -> bool:
-        """Remove the budget. If it was used up, the jobs that it was holding back may run again.
+        """Delete this spending limit. If it was used up, the jobs that it was holding back can start.
 
-        If your code declares the budget with `app.budget`, the budget comes back when the next worker starts.
+        If your code declares the limit with `app.budget`, the deletion is temporary: the next worker that starts
+        creates the budget again.
 
         Returns False if there was no such budget.
         """
@@ -53,8 +55,8 @@ class Budget(Handle):
     def lift(self, key: str = "", *, by: str = "") -> bool:
         """Let jobs run again although this budget is used up. They may overspend until the budget's period ends.
 
-        If each tenant (such as a customer) has an amount of its own, because the budget has `per="tenant"`, pass the
-        tenant whose jobs should run again as `key`.
+        A budget with `per="tenant"` limits the spending of each tenant, such as a customer, separately. To let one
+        tenant's waiting jobs start, pass that tenant as `key`.
 
         Returns False if the budget was not blocking any queue or `Limit`.
 
@@ -76,9 +78,10 @@ class Budget(Handle):
         return run_operation(self._app, budgets.show, name=self.name, key=key, limit=1).budget.use
 
     def keys(self, *, after: str | None = None, limit: int = 50) -> list[BudgetUse]:
-        """List how much each tenant (such as a customer) has spent in the budget's current period, one page at a time.
+        """List the costs that jobs have reported in the budget's current period, by tenant (such as a customer).
 
-        For the next page, pass the last tenant as `after`. Raises NotFound if the budget does not exist.
+        Each tenant is one key of the budget. The list comes one page at a time. For the next page, pass the last tenant
+        as `after`. Raises NotFound if the budget does not exist.
         """
         details = run_operation(self._app, budgets.show, name=self.name, after=after, limit=page_size(limit))
         overall = [details.budget] if after is None and details.budget.spent else []

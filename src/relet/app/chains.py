@@ -26,7 +26,8 @@ class _Composition(ChainAdvice):
         self.calls: tuple[Call[Any], ...] = tuple(
             call for step in self.steps for call in ((step,) if isinstance(step, Call) else step.calls)
         )
-        """All calls, including those of nested chains and groups, in the order in which they were written."""
+        """Every `task.call(…)` in this chain or group, including nested ones, in the order in which they were written.
+        """
         if len(set(map(id, self.calls))) < len(self.calls):
             raise UsageError(
                 f"{self!r} contains the same call twice, but one call object can become only one job. Write "

@@ -94,7 +94,8 @@ class Dead(AdminNamespace):
         """Give up on a flow (a durable workflow) that has failed permanently, and undo its finished steps.
 
         A step of a flow can name an `undo` task that reverses it, such as a refund for a charge. This method enqueues
-        one job that runs the `undo` tasks of the finished steps, and returns the id of that job.
+        one job that runs the `undo` tasks of the steps that the flow had finished before it failed. It returns the id
+        of that job.
 
         Raises NotFound if the job is not a dead letter, and Refused if there is nothing to undo.
         """
@@ -120,9 +121,9 @@ class Dead(AdminNamespace):
         To correct some of the job's arguments first, pass their new values as `patch`, for example `{"currency":
         "EUR"}`.
 
-        Raises NotFound if the job is not a dead letter, and PayloadError if `patch` does not fit the task's parameters.
-        Raises UniqueConflict if the task has the option `unique`, and another job has taken the same key in the
-        meantime.
+        Raises NotFound if the job is not a dead letter, and PayloadError if the new arguments in `patch` do not fit the
+        task's parameters. Raises UniqueConflict if the task has the option `unique`, and another job has taken the same
+        key in the meantime.
         """
         run_operation(self._app, dead.retry, by, id=as_uuid(job_id), patch=dict(patch or {}))
         self._app.shared.note_written(as_uuid(job_id).bytes)
@@ -131,8 +132,9 @@ class Dead(AdminNamespace):
         """Retry a permanently failed flow from an earlier step, for example because that step's saved result is out of
         date.
 
-        The step that you choose and all later steps run again, even if they had succeeded. The method returns a list
-        that names those steps, such as `["download", "mail[ann]"]`.
+        A flow saves the result of each of its steps, and a normal retry reuses those results. With `retry_from`, the
+        step that you choose and all later steps run again, even if they had succeeded. The method returns the labels of
+        those steps.
 
         - `job_id`: the flow's job id.
         - `step`: the label of the first step to run again, as `app.flows.show` lists it. A label is the step's name,
@@ -141,12 +143,13 @@ class Dead(AdminNamespace):
 
         Raises Refused if one of the steps to repeat is a child job that has not finished yet.
 
-        Raises Refused, too, if one of the steps to repeat has an `undo` task and may already have taken effect. Suppose
-        that a step charges a card, and its `undo` task refunds the charge. If the step ran twice, Relet could later
-        refund only the second charge.
+        Raises Refused, too, if repeating a step would lose what is needed to reverse it. Suppose that a step charges a
+        card, and has `undo=refund`. Running the step again would discard its saved result, the receipt that `refund`
+        needs. Relet therefore refuses to repeat any step that has an `undo` task and may already have taken effect.
 
-        Raises NotFound if the dead flow or the step does not exist, and UniqueConflict if another job has the flow's
-        unique key.
+        Raises NotFound if there is no permanently failed flow with this id, or if it has no such step. Raises
+        UniqueConflict if the flow's task has the option `unique`, and another job has taken the same key in the
+        meantime.
         """
         from relet.operations import flows
 
@@ -170,8 +173,9 @@ class Dead(AdminNamespace):
         - `patch`: new values for the jobs' arguments, by name. Use it, for example, if the task has gained a parameter.
         - `dry_run`: if True, only count the matching jobs, and change nothing.
 
-        Raises PayloadError as soon as it reaches a job whose arguments, with `patch` applied, do not fit its task.
-        Raises UsageError if you pass a filter with the value None or an empty value, such as `queue=""`.
+        If you change the jobs' arguments with `patch`, the call raises PayloadError at the first job whose new
+        arguments do not fit its task. Raises UsageError if you pass a filter with the value None or an empty value,
+        such as `queue=""`.
         """
         return self._change_matching(dead.retry_many, by, query, dry_run, patch=dict(patch or {}), strict=True)
 
@@ -221,8 +225,8 @@ class Dead(AdminNamespace):
     def causes(self, *, task: AnyTask | str | None = None, queue: str | None = None) -> list[CauseInfo]:
         """Group the permanently failed jobs by their task and error, and return the groups, the largest first.
 
-        A group of jobs with the same task and error is called a cause. Only the newest 10,000 dead letters that are not
-        resolved are taken into account.
+        Each such group of failed jobs is called a cause. Jobs that you have marked as resolved (dealt with) are left
+        out, and only the newest 10,000 of the others are taken into account.
         """
         return run_operation(
             self._app, causes.ls, task=task_name_of(task), queue=queue, limit=causes.MOST_FAILURES
@@ -237,8 +241,8 @@ class Dead(AdminNamespace):
     def mute(self, cause: str, *, by: str = "", note: str = "") -> int:
         """Silence a known error: mark all present and future dead letters with the same task and error as resolved.
 
-        `cause` says which error to silence. `app.dead.causes()` groups the dead letters by task and error, and you pass
-        the `key` of one of those groups.
+        Use this when the same error keeps filling the list of permanently failed jobs. To select the error, call
+        `app.dead.causes()`, which groups those jobs by task and error. Pass the `key` of one group as `cause`.
 
         Returns the number of existing dead letters that the call marked as resolved.
 
@@ -249,18 +253,18 @@ class Dead(AdminNamespace):
     def note(self, cause: str, note: str, *, by: str = "") -> None:
         """Attach a note to a group of dead letters that have the same task and error.
 
-        Find the group of dead letters in the result of `app.dead.causes()`, and pass its `key` as `cause`. Relet keeps
-        the note, and shows it again if the same error comes back later.
+        `app.dead.causes()` lists the groups of failed jobs. Pass the `key` of one group as `cause`, and your text as
+        `note`. Relet keeps the text, and shows it again if the same error comes back later.
 
         Raises NotFound if no group has this key.
         """
         run_operation(self._app, causes.note, by, cause=cause, note=note)
 
     def unmute(self, cause: str, *, reopen: bool = False, by: str = "") -> bool:
-        """Stop silencing an error, so that its new dead letters stay unresolved. This reverses `mute`.
+        """Reverse `app.dead.mute`: stop marking the jobs that fail with this error as resolved (dealt with).
 
-        Pass the same `cause` that you passed to `app.dead.mute`. The dead letters that were marked as resolved because
-        of the muting stay resolved, unless you pass `reopen=True`.
+        As `cause`, pass the same key with which you selected the error in `app.dead.mute`. The failed jobs that Relet
+        has already marked as resolved because the error was muted keep that mark, unless you pass `reopen=True`.
 
         Returns False if the error was not muted.
         """

@@ -146,9 +146,9 @@ class TaskMixin(Producer):
 
         If the hook raises an exception before its `yield`, the task is not called, and the run fails.
 
-        After the `yield`, the task has already run, so an exception that the hook raises there is only logged. The
-        exceptions that tell Relet what to do with a job, such as `RetryLater` and `Reject`, are different: they still
-        take effect.
+        By the time that your generator continues after its `yield`, the task has already run. If the hook raises an
+        error there, Relet therefore only logs it. However, the hook can still decide what happens to the job, by
+        raising an exception that is meant for this purpose, such as `RetryLater` or `Reject`.
 
         If you register several hooks, they are nested, and the one that you declared first is the outermost.
 

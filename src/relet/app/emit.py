@@ -22,11 +22,12 @@ class EventMixin(EnqueueMixin):
         - `value`: the value that `wait_for` returns, True by default.
         - `tx`: your database connection or session. The event then takes effect when your transaction commits.
 
-        Returns the number of waiting `flow.wait_for` calls that received the event. The number is 0 if no flow is
-        waiting yet, or if an earlier event has already ended the wait.
+        Returns the number of `flow.wait_for` calls that this event has woken up. The number is 0 if no workflow has
+        reached its `wait_for` yet, or if an earlier event with the same name has already woken it.
 
-        If you send the event inside a transaction, the flows wake up only when you commit. The return value is then the
-        number of `flow.wait_for` calls that are waiting for the event at the time of your call.
+        If you send the event inside a transaction, the flows receive it and wake up only when you commit. `app.emit`
+        cannot know yet how many will receive it, so it returns the number of `flow.wait_for` calls that are waiting for
+        the event at that moment.
 
         Raises PayloadError if the value is too large or cannot be stored as JSON, UsageError for an invalid name or
         `tx`, and StoreError if the database fails.

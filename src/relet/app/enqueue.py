@@ -156,12 +156,14 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
     def bind(self, tx: object) -> AbstractContextManager[None]:
         """Make every enqueue inside a `with app.bind(tx):` block part of your database transaction `tx`.
 
-        Use `app.bind` around code that enqueues jobs but has no access to your transaction. It applies to the current
-        thread, or to the current asyncio task and the tasks that it starts.
+        Use `app.bind` when code that you call enqueues jobs, and you cannot pass your transaction to it. Its jobs then
+        exist only if you commit. This applies to the enqueues in the current thread, or in the current asyncio task and
+        the tasks that it starts.
 
-        If you use `with app.bind(tx): yield` in a FastAPI dependency, declare the dependency with `async def`. With a
-        plain `def`, FastAPI would run your request handler outside the block, so its jobs would miss the transaction.
-        Relet raises UsageError in that case.
+        To make the jobs of a FastAPI request part of its transaction, you can write `with app.bind(tx): yield` in a
+        dependency. Declare that dependency with `async def`. FastAPI runs a plain `def` dependency separately from your
+        request handler, so the handler would enqueue its jobs outside the transaction. Relet raises UsageError in that
+        case.
         """
         return bind_transaction(self._binding, BoundTransaction(tx))
 

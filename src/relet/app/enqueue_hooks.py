@@ -41,9 +41,8 @@ class OutgoingJob(NamedTuple):
 
 
 class Enqueue:
-    """The object that your `app.around_enqueue` hook receives each time jobs are enqueued.
-
-    The hook can see which jobs are being enqueued, and attach headers, such as a request id, to them.
+    """The object that your `app.around_enqueue` hook receives each time jobs are enqueued. It lets that hook see which
+    jobs are being enqueued, and attach headers, such as a request id, to them.
     """
 
     __slots__ = ("_created", "_jobs", "headers", "trace")
@@ -54,7 +53,8 @@ class Enqueue:
         self.headers: dict[str, str] = {}
         """A dictionary of strings that is stored with each job, and that the task can read as `ctx.headers`.
 
-        Set the headers before your hook's `yield`, because the jobs are written at the `yield`.
+        An `app.around_enqueue` hook is a generator, and Relet writes the jobs when it reaches its `yield`. Set the
+        headers before that point.
         """
         self.trace: dict[str, str] = {}
         """A dictionary for a tracing library to fill with its trace context. The task reads it as JSON in `ctx.trace`.
@@ -62,9 +62,11 @@ class Enqueue:
 
     @property
     def jobs(self) -> list[OutgoingJob]:
-        """The jobs that are being enqueued, in order. Each has the attributes `id`, `task`, `queue` and `created`.
+        """The jobs that are being enqueued, in order, for an `app.around_enqueue` hook to inspect.
 
-        `created` becomes True after the hook's `yield`, unless the job turned out to duplicate an existing one.
+        Each job has the attributes `id`, `task` and `queue`, and the flag `created`. Relet writes the jobs when your
+        `app.around_enqueue` generator reaches its `yield`. After that, `created` is True, unless the job turned out to
+        duplicate an existing one.
         """
         return [OutgoingJob(UUID(bytes=job.id), job.task, job.queue, job.id in self._created) for job in self._jobs]
 

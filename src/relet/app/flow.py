@@ -95,8 +95,9 @@ class FlowContext(Context):
     def idempotency_key(self) -> str:
         """A string that identifies this flow. Pass it as the idempotency key to a service such as a payment API.
 
-        The key stays the same when the flow is retried or resumes, so the service can ignore a repeated request. It
-        changes only when the flow restarts itself with `flow.again`.
+        This idempotency key stays the same when the flow is retried, or continues after a wait or a crash. A payment
+        API can therefore recognize a repeated request, and ignore it. The key changes only if the flow deliberately
+        starts over by calling `flow.again`.
 
         `flow.idempotency_key` is the same in all steps of the flow. If each step needs a key of its own, read
         `relet.current().idempotency_key` inside the step, or `ctx.idempotency_key` if the step takes a `Context`.
@@ -106,19 +107,20 @@ class FlowContext(Context):
 
     @property
     def enqueued_at(self) -> datetime:
-        """The time at which the flow was enqueued, or last restarted itself with `flow.again`, in UTC. Use it to
-        distinguish flows that began before a deploy from later ones.
+        """The time in UTC at which this workflow was enqueued.
+
+        Use it to distinguish flows that began before a deploy from later ones. If the flow starts over by calling
+        `flow.again`, the value becomes the time of that call.
         """
         return from_at(self._created_at)
 
     def under(self, key: Key) -> Self:
-        """Return a copy of `flow` that saves its steps under the prefix `key`, so that you can run the same steps
-        again.
+        """Return a copy of `flow` that saves its steps separately, so that the same steps can run once for each `key`.
 
         Suppose that your helper function `ship(flow, order)` runs a step named "pack". Calling the helper for a second
-        order would fail, because a flow may use each combination of step name and key only once. Write
-        `ship(flow.under(order.id), order)` instead. The order's id is then put in front of the key of each step, so
-        every order gets a "pack" step of its own.
+        order would fail, because the flow has already saved a result for "pack". Write
+        `ship(flow.under(order.id), order)` instead, and every order gets a "pack" step of its own. This works like
+        passing `key=order.id` to each step. If a step has a `key` already, the order's id is put in front of it.
         """
         scoped = copy.copy(self)
         scoped._prefix = self._full_key(key)
@@ -192,13 +194,15 @@ class Flow(FlowContext):
           if the flow is undone, for example after a cancellation.
         - `retry`: a `Retry` policy, or the total number of tries. The default is the retry policy of the step's task.
 
-        The value that `flow.step` returns has been converted to JSON and back to the function's return type, even the
-        first time that the step runs. The flow therefore sees the same value before and after it resumes.
+        Relet saves a step's result as JSON, and returns the saved copy when the flow resumes later. So that your code
+        sees the same value every time, the first call also returns a value that was converted to JSON and back to the
+        function's return type.
 
         Raises StepFailed if the step still fails after all its retries.
 
-        If you use `flow.step` incorrectly, for example by running the same step twice without a `key`, the flow's
-        current attempt fails with a UsageError. Your flow cannot catch that error.
+        If you use `flow.step` incorrectly, the flow's current attempt fails with a UsageError, which your code cannot
+        catch. For example, it is an error to call `flow.step` for the same function in a loop without passing a
+        different `key` each time.
         """
         return run_synchronously(self._methods.step(what, name, self._full_key(key), undo, retry))
 
@@ -265,8 +269,8 @@ class Flow(FlowContext):
     def start(self, call: Call[Any], /, *, key: Key | None = None, name: str | None = None) -> UUID:
         """Enqueue `call` exactly once, and return the job's id without waiting for the job.
 
-        The new job is independent of the flow. If the flow is cancelled or undone, the job is not cancelled, and its
-        effects are not reversed.
+        The job that `flow.start` enqueues is independent of the workflow that started it. If the workflow is cancelled,
+        or its steps are reversed after a failure, the job is not cancelled, and its effects are not reversed.
 
         If the task has the option `unique` and a job with the same key already exists, the task's option `on_conflict`
         applies, as in any enqueue. `flow.start` may then return the existing job's id, or raise UniqueConflict.
@@ -321,15 +325,14 @@ class Flow(FlowContext):
     def each(
         self, event: str, type_: Any = Any, /, *, idle: Duration | None = None, key: Key | None = None
     ) -> Iterator[tuple[Self, Any]]:
-        """Loop over the events that `app.emit` sends under one name: `for turn, value in flow.each("message")`.
+        """Loop over the events that `app.emit` sends under one name, such as the messages of a chat.
 
-        Each iteration waits for the next event, and gives you two things. `value` is the value that was sent with the
-        event. `turn` is an object with the same methods as `flow`, which you use to run the steps of this iteration.
-        For the n-th event, it equals `flow.under(n)`.
+        In `for turn, value in flow.each("message")`, each iteration waits for the next event named "message". `value`
+        is the value that was sent with the event. `turn` is a copy of `flow` for this iteration, with the same methods.
 
-        In a loop `for turn, value in flow.each(…)`, write `turn.step(…)` instead of `flow.step(…)`. A flow saves each
-        step's result under the step's name, so it cannot run the same step twice. `turn` adds the number of the
-        iteration to that name, so that the step can run once for each event.
+        Inside a `flow.each` loop, write `turn.step(…)` instead of `flow.step(…)`. A flow saves each step's result under
+        the step's name, so it cannot run the same step twice. `turn` adds the number of the iteration to that name, as
+        `flow.under(n)` would for the n-th event. The step can then run once in every iteration.
 
         - `event`: the event's name. The loop gets every such event since the flow was enqueued, in order.
         - `type_`: the expected type of the value. An event that does not fit is skipped, and noted in the job's log.
@@ -344,11 +347,13 @@ class Flow(FlowContext):
     def again(self, /, *args: Any, **kwargs: Any) -> NoReturn:
         """Restart the flow from its beginning with these arguments, and forget the results of its steps.
 
-        Use `flow.again` in a flow that repeats forever, so that its list of saved steps does not keep growing. Each
-        pass from the beginning is called a round.
+        A flow saves the result of every step that it runs, so in an endless loop its history would keep growing.
+        Instead of looping, call `flow.again` to start over with an empty history. Each pass from the beginning is
+        called a round.
 
-        After `flow.again`, the flow is still the same job. It keeps its id, its deadline, and its keys from the options
-        `unique` and `order`. Because the steps of earlier rounds are forgotten, they can no longer be undone.
+        After the restart, the flow is still the same job, with the same id and deadline. If its task has the option
+        `unique` or `order`, it still blocks duplicates and keeps its place in the order. Relet has forgotten the steps
+        from before the restart, so it can no longer reverse them with their `undo` tasks.
 
         Before you call `flow.again`, wait until the flow's child jobs have ended, and also any asyncio tasks that the
         flow has started. If one is unfinished, the flow's current attempt fails.
@@ -356,7 +361,7 @@ class Flow(FlowContext):
         assert_never(run_synchronously(self._methods.again(args, kwargs)))
 
     def now(self, *, key: Key | None = None) -> datetime:
-        """Return the current time, and save it, so that the flow gets the same time whenever it resumes.
+        """Return the current time, and save it. Use this in a flow instead of `datetime.now()`.
 
         A flow runs its function again from the top each time it resumes, so `datetime.now()` would give a different
         answer each time. `flow.now()` always returns the time at which the flow first reached the call. The time is in

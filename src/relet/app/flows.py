@@ -26,7 +26,7 @@ class Flows:
         before: UUID | str | None = None,
         limit: int = 50,
     ) -> list[FlowInfo]:
-        """Return a page of the flows that are in progress or have failed permanently, newest first.
+        """Return a page of the flows (durable workflows) that are in progress or have failed permanently, newest first.
 
         - `task`: only the flows of this task.
         - `waiting_for`: only flows that wait for an event with this name. `*` matches any text, as in "approved:*".
@@ -59,11 +59,11 @@ class Flows:
         run_operation(self._app, flows.skip, by, id=job_id, step=step)
 
     def emit(self, event: str, value: Any = True, *, by: str = "") -> int:
-        """Send an event as `app.emit` does, and record it in the audit log, for example for a manual approval.
+        """Send an event, such as a manual approval, to the workflows that wait for it, and record it in the audit log.
 
         Returns the number of waiting `flow.wait_for` calls that received the event.
 
-        Unlike `app.emit`, this method never joins your database transaction, even inside an `app.bind` block or
-        Django's `atomic()`.
+        The event is delivered as with `app.emit`. Unlike `app.emit`, however, this method never joins your database
+        transaction, even inside an `app.bind` block or Django's `atomic()`.
         """
         return run_operation(self._app, flows.emit, by, event=event, value=flows.to_event_value(event, value)).answered

@@ -109,7 +109,7 @@ class HandleApp(OperationApp, Protocol):
 
 
 class Job(JobAdvice, Generic[R_co]):
-    """A handle to one job, as `task.enqueue` returns it. It reads the store only when you ask for something."""
+    """A handle to one job, as `task.enqueue` returns it. It reads the database only when you ask for something."""
 
     __slots__ = ("_app", "_id_bytes", "created", "in_transaction", "task")
 
@@ -128,7 +128,8 @@ class Job(JobAdvice, Generic[R_co]):
         self.created = created
         """True if the enqueue created a new job, and False if it returned an existing job with the same unique key.
 
-        The existing job keeps its own arguments. Only the options `debounce` and `rerun` replace them.
+        When an enqueue turns out to be a duplicate, the job that already exists keeps its own arguments. It takes those
+        of the duplicate only if you use the option `debounce` or `rerun`.
         """
         self.in_transaction = in_transaction
         """True if the job was written in the caller's transaction, so that it exists only after that commits."""
@@ -172,7 +173,10 @@ class Job(JobAdvice, Generic[R_co]):
 
     @property
     def parents(self) -> list[BondInfo]:
-        """The jobs and batches that this job depends on, unfinished ones first; at most 1,000."""
+        """The jobs that this job depends on, and the batches (from `app.batch`) that it depends on as a whole.
+
+        The unfinished ones come first, and the list has at most 1,000 entries.
+        """
         with self._app.shared.use() as store:
             return [BondInfo.of(row, parent=True) for row in store.insights.parents(self._id_bytes, MAX_DEPENDENCIES)]
 
@@ -236,8 +240,9 @@ class Job(JobAdvice, Generic[R_co]):
     async def events(self, after: str = "") -> AsyncIterator[JobEvent]:
         """Iterate with `async for` over the job's state changes, progress and log lines until it has finished.
 
-        The store is polled every 100 ms, so a state or progress value that lasts less than that may be missed. Log
-        lines are never missed. For a flow, each change of a step is also an event.
+        Relet polls the database every 100 ms, so a state or progress value that lasts less than that may be missed. Log
+        lines are never missed. For a flow, you also get an event when one of its steps changes, for example when it
+        fails or finishes. A flow with many steps is polled less often.
 
         To continue an interrupted stream, pass the `cursor` of the last event that you received as `after`. For a flow,
         you may then get some step events a second time, starting with the first unfinished step.

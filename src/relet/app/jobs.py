@@ -252,9 +252,9 @@ class Jobs(AdminNamespace):
         """Take a hung job from its worker and requeue it, without stopping the worker. This does not count as a failed
         attempt.
 
-        Relet does not stop the hung function, so it may wake up while another run of the job is under way. Side
-        effects, such as sending a mail, can then happen twice. The database rejects whatever the old run still tries to
-        save for the job, such as its result.
+        Once the job is back in its queue, a worker can start it again. Relet does not stop the original run, which may
+        wake up while the new one is under way. Side effects, such as sending a mail, can then happen twice. The
+        database rejects whatever the old run still tries to save for the job, such as its result.
 
         Raises NotFound if the job does not exist, and Refused if it is not running.
         """
@@ -271,7 +271,8 @@ class Jobs(AdminNamespace):
     def again(self, job_id: UUID | str, *, patch: Mapping[str, Any] | None = None, by: str = "") -> Job[Any]:
         """Enqueue a copy of a job, with the same task and options.
 
-        To change some of the copy's arguments, pass their new values as `patch`, for example `{"order_id": 8}`.
+        By default, the new job gets the same arguments as the original. To change some of them, pass their new values
+        as `patch`, for example `{"order_id": 8}`.
 
         Raises NotFound if the job does not exist, PayloadError if the arguments do not fit the task, and Refused if the
         stored arguments cannot be read.

@@ -43,9 +43,10 @@ class Limit:
     of waiting. For example, a new "high" job goes before a "normal" job that has waited nine minutes, but after one
     that has waited eleven.
 
-    To enforce a limit, Relet counts the jobs in the database that the limit has allowed to start, and that are still
-    ready or running. Two workers therefore cannot exceed the limit by starting jobs at the same moment, and a worker
-    that crashes cannot leave part of the limit taken forever.
+    Relet keeps count in the database, so two workers cannot exceed a limit by starting jobs at the same moment. A job
+    counts towards `concurrency` from the moment that the limit lets it through, for as long as it is waiting for a free
+    worker or running. Because the count comes from the jobs themselves, a worker that crashes cannot use up the limit's
+    capacity forever.
 
     Raises UsageError for invalid values, or if you pass neither `rate` nor `concurrency`.
     """

@@ -70,7 +70,7 @@ class SharedLimit(Handle):
         run_operation(self._app, limits.pause, by, name=self.name, key=key, until=until, reason=reason)
 
     def resume(self, key: str | None = None, *, by: str = "") -> bool:
-        """End a pause of this limit, for one `key` (such as a customer id) or for the whole limit.
+        """Let the jobs that `limit.pause` has held back start again, for one `key` (such as a customer id) or for all.
 
         Returns False if there was no such pause. Raises NotFound if the limit does not exist.
         """
@@ -86,8 +86,8 @@ class SharedLimit(Handle):
     def keys(self, *, after: str | None = None, limit: int = 50) -> list[KeyInfo]:
         """Show the usage of a limit that applies separately to each key, such as each customer.
 
-        For example, a limit with `per="{customer_id}"` has one entry for each customer id. The entries are sorted by
-        key, and come one page at a time.
+        For example, if the limit has `per="{customer_id}"`, you get one record for each customer id, which says how
+        much of the limit that customer's jobs are using. The records are sorted by key, and come one page at a time.
 
         For the next page, pass the last key as `after`. Raises NotFound if the limit does not exist.
         """

@@ -21,9 +21,10 @@ class OrderLine:
     A line consists of the jobs to which the task option `order` has given the same key, such as "account:7". When all
     of them have finished, the line no longer exists, and its methods raise NotFound.
 
-    The methods `retry`, `skip` and `release` act on whichever job is first in the line. That may no longer be the job
-    that you saw when you inspected the line. To avoid acting on the wrong job, pass the id of the job that you mean as
-    `head`. The method then raises Refused if another job is first.
+    When the first job holds up the others, you can call `retry` to run it again, `skip` to give up on it, or `release`
+    to let the others pass it. These methods act on whichever job is first at that moment, which may no longer be the
+    job that you saw earlier. To avoid acting on the wrong job, pass the id of the job that you mean as `head`. The
+    method then raises Refused if another job is first.
     """
 
     def __init__(self, app: OperationApp, key: str) -> None:
@@ -31,36 +32,36 @@ class OrderLine:
         self.key = key
 
     def status(self) -> LineInfo:
-        """Return the job that is first in this line of ordered jobs, and the number of jobs that wait behind it."""
+        """Return the first of the jobs that share this `order` key, and the number of jobs that wait behind it."""
         return run_operation(self._app, lines.show, key=self.key, limit=1).line
 
     def waiting(self, *, limit: int = 50) -> list[JobInfo]:
-        """Return the jobs that wait behind the first job of this ordered group, in the order in which they will run."""
+        """Return the jobs with this `order` key that wait behind the first one, in the order in which they will run."""
         return run_operation(self._app, lines.show, key=self.key, limit=page_size(limit)).jobs
 
     def retry(self, *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Run the first job in this line of ordered jobs again now, for example after you have fixed its error.
+        """Retry the first of the jobs that share this `order` key now, for example after you have fixed its error.
 
-        The later jobs keep waiting until it has finished.
-
-        The line's first job must have failed permanently, or be scheduled for a later time. Otherwise the call raises
-        Refused.
+        Jobs with the same `order` key run one at a time, so the later ones keep waiting until the first has finished.
+        Raises Refused unless that job has failed permanently, or is scheduled for a later time.
         """
         return run_operation(self._app, lines.retry, by, key=self.key, head=head)
 
     def skip(self, reason: str = "", *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Give up on the first job in this line of ordered jobs, so that the next one can run.
+        """Cancel or dismiss the first of the jobs that share this `order` key, so that the next one can run.
 
-        If the first job has failed permanently, `skip` marks it as resolved. If it has not finished yet, `skip` cancels
-        it, and the next job starts once it has stopped.
+        Jobs with the same `order` key run one at a time, so the first one holds up the others. If it has failed
+        permanently, `skip` marks the failure as resolved (dealt with), without running the job again. If it has not
+        finished yet, `skip` cancels it, and the next job starts once it has stopped.
         """
         return run_operation(self._app, lines.skip, by, key=self.key, head=head, reason=reason)
 
     def release(self, *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Let the later jobs in this line of ordered jobs go ahead, without waiting for the first job.
+        """Stop waiting for the first of the jobs that share this `order` key, and let the later ones go ahead.
 
-        Unlike `skip`, `release` does not cancel or change the first job. That job may therefore still run, at the same
-        time as the others or after them.
+        Jobs with the same `order` key run one at a time, so a first job that is stuck holds up all the others.
+        `release` lets the others run, but unlike `line.skip`, it does not cancel or change the stuck job. That job may
+        therefore still run, at the same time as the others or after them.
         """
         return run_operation(self._app, lines.release, by, key=self.key, head=head)
 

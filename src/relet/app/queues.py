@@ -66,8 +66,9 @@ class Queue(Handle):
     def unlimit(self, *, forget: bool = False, by: str = "") -> None:
         """Remove the queue's concurrency and rate limits, including those that are declared in code.
 
-        Suppose that your code declares limits with `app.queue(…)`. By default, those limits stay removed even after the
-        workers restart. With `forget=True`, they stay removed only until the next worker starts and saves them again.
+        If your code declares limits with `app.queue(…)`, Relet remembers that you have removed them, so they stay
+        removed even after the workers restart. Pass `forget=True` if Relet should not remember the removal. The limits
+        in your code then apply again as soon as the next worker starts.
         """
         run_operation(self._app, queues.unlimit, by, name=self.name, forget=forget)
 
@@ -78,8 +79,8 @@ class Queue(Handle):
         - `weight`: from 1, which every tenant has by default, to 1,000. A tenant of weight 3 starts three jobs for each
           job of a tenant of weight 1.
 
-        The new weight affects only jobs that become ready to run after this call. If your code sets a weight for the
-        same tenant, with `app.queue(shares=…)`, the new weight overrides it.
+        The change to the tenant's share of the queue affects only jobs that become ready to run after this call. It
+        overrides any share that your code gives the same tenant with `app.queue(shares=…)`.
 
         Raises UsageError for an invalid value.
         """
@@ -88,8 +89,8 @@ class Queue(Handle):
     def unshare(self, tenant: str, *, by: str = "") -> bool:
         """Undo `queue.share`, so that a tenant (such as a customer) gets the default share of the queue, a weight of 1.
 
-        If your code gives the tenant a weight with `app.queue(shares=…)`, that weight comes back when the next worker
-        starts.
+        If your code sets this tenant's share of the queue with `app.queue(shares=…)`, the reset is temporary. The share
+        in your code applies again when the next worker starts.
 
         Returns False if the tenant had no weight set.
         """

@@ -59,8 +59,9 @@ class RoutineHandle(Handle):
         return run_operation(self._app, self._operations.show, name=self.name)
 
     def why(self) -> list[str]:
-        """Explain why the periodic task is not running, or when it will run, in sentences with the main
-        reason first.
+        """Explain why the periodic task is not running, or when it will run.
+
+        Returns a list of sentences. The first one gives the main reason.
         """
         return run_operation(self._app, self._operations.why, name=self.name).why
 
@@ -134,7 +135,8 @@ class RoutineHandle(Handle):
     def delete(self, *, by: str = "") -> None:
         """Delete a periodic task that was removed from the code. Its jobs are kept.
 
-        Raises Refused if a running worker still has the task in its code, because that worker would create it again.
+        Workers register the periodic tasks (`@app.routine`) of their code in the database. The call therefore raises
+        Refused if a running worker still has this one in its code, because that worker would register it again.
         """
         run_operation(self._app, self._operations.delete, by, name=self.name)
 
@@ -212,8 +214,8 @@ It is a copy of the API's `schedules.put`, without the part that builds the defi
 class Schedules(Handles[ScheduleHandle]):
     """Use `app.schedules` to add and manage periodic jobs at run time, for example one report for each customer.
 
-    Get one schedule by name with `app.schedules["name"]`. For periodic jobs that are declared in code, see
-    `app.routines`.
+    Each periodic job that you add this way is called a schedule. Get one by name with `app.schedules["name"]`. For
+    periodic jobs that are declared in code, see `app.routines`.
     """
 
     _handle = ScheduleHandle

@@ -82,7 +82,8 @@ class Call(Generic[R_co]):
     def after(self, *parents: Call[Any] | Parent) -> Self:
         """Make this call's job wait until other jobs have ended, and return this call.
 
-        Each of the `parents` can be a job, a batch, or another call that you enqueue together with this one:
+        Pass the jobs to wait for as `parents`. Each can be an existing job, a batch, or a `task.call(…)` that you
+        enqueue together with this one:
 
             a, b = fetch.call(1), fetch.call(2)
             app.enqueue_many([a, b, merge.call().after(a, b)])
@@ -229,7 +230,8 @@ class Task(TaskAdvice, Generic[P, R]):
     def call(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Bundle the task with these arguments as a `Call`, without enqueuing it, like a Celery signature.
 
-        Pass the `Call` to `app.enqueue_many`, or use it in a batch, a chain or a flow.
+        The returned `Call` describes a job that does not exist yet. Pass it to `app.enqueue_many`, add it to a batch or
+        a chain, or run it as a step of a workflow with `flow.step`.
         """
         return Call(self, args, kwargs)
 

@@ -62,7 +62,8 @@ class Workers(AdminNamespace):
         while the others stand by. When you promote a standby worker, the previously active one finishes its running
         jobs, and takes no new ones.
 
-        Raises NotFound if there is no such worker, and Refused if it is not a standby.
+        Raises NotFound if there is no such worker, and Refused if it is not standing by to take over from an active
+        one.
         """
         return run_operation(self._app, workers.promote, by, worker=worker).sessions[0]
 

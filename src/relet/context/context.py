@@ -107,8 +107,10 @@ class Lease:
         self.token = token
         """The fencing token: a number that rises each time a worker claims the job.
 
-        Send the token with your writes to an external system, and make that system reject any token lower than the
-        highest that it has seen. An old run that has lost its lease then cannot overwrite the data of a newer run.
+        Suppose that a worker freezes, and another takes over the job. The new run gets a higher `ctx.lease.token` than
+        the old one. Send this number with your writes to an external system, and make that system reject any number
+        lower than the highest that it has seen. If the old run wakes up, it then cannot overwrite the data of the new
+        run.
         """
         self.worker_id = worker_id
         """The name of the worker that holds the lease."""
@@ -116,9 +118,10 @@ class Lease:
 
     @property
     def remaining(self) -> float:
-        """The number of seconds for which this worker may still run the job without renewing its lease.
+        """The number of seconds for which this job is still reserved for this worker.
 
-        The worker renews the lease automatically. If it has already lost the lease, the value is 0.
+        The worker extends this reservation, its lease, automatically with each heartbeat. If the worker has already
+        lost the job, `remaining` is 0.
         """
         return 0.0 if self._backend.lost() else max(0, self._backend.lease_left_us()) / 1e6
 
@@ -133,9 +136,9 @@ class Lease:
     def check(self) -> None:
         """Check that this worker still owns the job, and raise LeaseLost if it does not.
 
-        A worker loses a job when its lease expires or is revoked. Another worker may then be running the same job.
-
-        The check is cheap, so call it before each side effect.
+        A worker holds its jobs for a limited time, called its lease, which it keeps renewing. If the lease expires or
+        is revoked, another worker may start the same job while this run is still going. The check is cheap, so call it
+        before each side effect.
         """
         if self._backend.lost() or self._backend.lease_left_us() <= 0:
             raise LeaseLost(
@@ -145,9 +148,11 @@ class Lease:
             )
 
     def on_lost(self, callback: Callable[[], object]) -> None:
-        """Register a function to call if this worker loses the job, because another worker may then run the job too.
+        """Register a function to call if this worker loses its right to run the job, for example after missed
+        heartbeats.
 
-        `callback` is called once, usually from a different thread than the task's, and must return quickly.
+        When the worker loses that right, another worker may start the same job, and Relet calls `callback` once. The
+        call usually comes from a different thread than the task's, and must return quickly.
         """
         self._backend.on_lost(callback)
 
@@ -265,9 +270,8 @@ class Context:
     def fire(self) -> Fire | None:
         """For a job of a periodic task or schedule, the schedule's name and the time at which the job was due.
 
-        For any other job, the value is None.
-
-        In a periodic task (`@app.routine`), `ctx.fire` is never None, even if you started the run manually.
+        A job of a periodic task (`@app.routine`) has this information even if you started the run manually. For a job
+        that comes from neither a periodic task nor a schedule, `ctx.fire` is None.
         """
         fired = self._info.fired
         return None if fired is None else Fire.of(fired)
@@ -281,8 +285,8 @@ class Context:
     def parents(self) -> tuple[ParentResult, ...]:
         """The outcomes and results of the jobs and batches that this job depends on, in the order in which they were given.
 
-        The first use of `ctx.parents` makes a blocking database query. In an async task, write `await ctx.aparents()`
-        instead, so that the event loop is not blocked.
+        The first use of `ctx.parents` loads the results of those earlier jobs with a blocking database query. In an
+        async task, write `await ctx.aparents()` instead, so that the event loop is not blocked.
         """
         if self._parents is None:
             self._parents = tuple(self._backend.parents())
@@ -420,7 +424,8 @@ class Context:
         cost. If the model has no price, the method returns None. The tokens are still counted, and cost reports also
         list them under the unit "unpriced tokens".
 
-        Raises UsageError if a count is not an integer from 0 to 10^12, or if the cached tokens exceed `input_tokens`.
+        Raises UsageError if a number of tokens is not an integer from 0 to 10^12, or if `cache_read_tokens` and
+        `cache_write_tokens` together exceed `input_tokens`.
         """
         tokens = tokens_of(input_tokens, output_tokens, cache_read_tokens, cache_write_tokens)
         return self._spending.model(model, provider, tokens, self._backend.now(), details)
@@ -459,7 +464,8 @@ class Context:
                 conn.execute("insert into payments …")
 
         `conn` is a psycopg, apsw or sqlite3 connection to the database that holds the jobs. Do not commit it yourself.
-        When the task returns, Relet commits your writes together with the job's success, logs and reported usage.
+        When the task returns, Relet commits your writes together with the job's success, its logs, and the costs and
+        usage that it has reported, for example with `ctx.cost`.
 
         Your writes are rolled back if the block or the task raises, or if another worker has taken over the job.
 

@@ -20,7 +20,7 @@ from relet.job.moment import from_at
 
 @dataclass(frozen=True, slots=True)
 class Fire:
-    """Tells a periodic task for which time its current job was scheduled, and why the job was created.
+    """The details of a periodic task's current run: when it was due, and what started it, such as a manual trigger.
 
     The task reads this object as `ctx.fire`.
     """

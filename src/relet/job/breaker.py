@@ -94,8 +94,8 @@ class Breaker:
     - `ignore`: exception classes that never count as failures, even if they match `only`.
     - `only`: exception classes that count as failures. The default is every `Exception`.
 
-    A run that times out, or whose child process crashes, counts as a failure for the breaker. A run that raises an
-    `ExceptionGroup` counts as a failure if at least one exception in the group would.
+    The circuit breaker also counts a failure when a run times out, or when its child process crashes. If a run raises
+    an `ExceptionGroup`, the breaker checks each exception in the group, and one that counts as a failure is enough.
 
     Some runs say nothing about the health of the service, so the breaker counts them as neither a failure nor a
     success. These are runs that are cancelled, runs in which the task raises `Snooze` or `Reject`, and runs whose

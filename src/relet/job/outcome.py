@@ -23,8 +23,9 @@ class Snooze(Verdict):
 class BreakerOpen(Snooze):
     """Raised when a call is refused because its circuit breaker is open. `until` (UTC) is the time to try again.
 
-    If a task does not catch `BreakerOpen`, its job is postponed until the time `until`, or until the breaker has
-    closed. The postponement does not count towards the job's retry limit.
+    If a task does not catch `BreakerOpen`, Relet postpones its job until the time in the exception's attribute `until`.
+    If the circuit breaker closes before then, the job is woken early. The postponement does not count towards the job's
+    retry limit.
     """
 
     def __init__(self, breaker: str, until: int, delay_us: int, because: str) -> None:

@@ -99,7 +99,10 @@ class HoldInfo(Record, frozen=True):
 
 
 class HoldChange(HoldInfo, frozen=True):
-    """The result of pausing, throttling or resuming a customer, including the number of jobs affected."""
+    """The result of pausing, throttling or resuming a customer, including the number of jobs affected.
+
+    Relet calls such a pause or throttle a hold.
+    """
 
     jobs: int = 0
     """The number of the customer's jobs that are ready, scheduled or waiting."""
@@ -118,7 +121,10 @@ class HoldChange(HoldInfo, frozen=True):
 
 
 class CustomerInfo(Record, frozen=True):
-    """The job counts and costs of one customer. The field `value` holds the customer's id, such as a tenant name."""
+    """How many jobs one customer has, and what they have spent, such as money or tokens.
+
+    The field `value` holds the customer's id, such as a tenant name.
+    """
 
     value: RedactedText
     waiting: int

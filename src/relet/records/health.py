@@ -125,7 +125,8 @@ class Span(Record, frozen=True):
 class Spans(Record, frozen=True):
     """The combined uptime of all queues over the last day, week and month.
 
-    Whenever at least one queue was down, that time counts as downtime.
+    A queue is down while it has no functioning worker. Whenever at least one queue was down, that time counts as
+    downtime.
     """
 
     day: Span

@@ -140,7 +140,11 @@ class BondInfo(Record, frozen=True):
 
 
 class AttemptInfo(Record, frozen=True):
-    """One finished run of a job. `outcome` is a value such as success, failure, timeout, snooze or lost."""
+    """One finished run of a job.
+
+    `outcome` says how the run ended, for example "success", "failure" or "timeout". It is "snooze" if the job was
+    postponed without counting as a failure, and "lost" if its worker died or stopped sending heartbeats.
+    """
 
     claim: int
     """Which run of the job this is: 1 the first time that a worker picked the job up, then 2, and so on."""

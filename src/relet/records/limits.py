@@ -53,7 +53,8 @@ class KeyInfo(Record, frozen=True):
 class LimitInfo(Record, frozen=True):
     """A named concurrency or rate limit that applies to jobs across queues.
 
-    Counts of jobs and keys stop at 10,000, which means "10,000 or more".
+    A limit can apply to each key, such as each customer id, separately. The counts of such keys and of jobs stop at
+    10,000, which means "10,000 or more".
     """
 
     name: str

@@ -67,7 +67,10 @@ class QueueInfo(Record, frozen=True):
 
 
 class ShareInfo(Record, frozen=True):
-    """One tenant's share of a queue. A tenant is a customer or team, as named by the task option `fair_by`.
+    """One tenant's share of a queue: how many of its jobs workers start, compared with those of other tenants.
+
+    A tenant is a customer or team. For example, the task option `fair_by="{customer_id}"` makes each customer id a
+    tenant.
 
     A queue has such a record for each tenant that has jobs in it, or had some recently. A tenant whose share you have
     set is listed too, even without jobs.

@@ -46,8 +46,10 @@ class ScheduleCounts(Record, frozen=True):
 
 
 class Status(Record, frozen=True):
-    """An overview of the jobs, queues, workers and problems. Circuit breakers are listed only if they are open or
-    half-open.
+    """An overview of the jobs, queues, workers and problems.
+
+    A circuit breaker stops jobs or calls after repeated failures. It is listed only while it blocks them (it is open),
+    or lets only a few trial runs through (it is half-open).
     """
 
     url: str

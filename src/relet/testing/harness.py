@@ -136,7 +136,10 @@ class Harness:
         return runs
 
     def fire(self) -> list[str]:
-        """Enqueue a job for each periodic task or schedule that is due now, and return their names.
+        """In a test, enqueue the periodic jobs that are due now.
+
+        This covers the periodic tasks that your code declares, and the schedules that were added with `app.schedules`.
+        Returns the names of the tasks and schedules that got a job.
 
         `t.fire()` only enqueues the jobs, so call `t.run_until_idle()` to run them.
 
@@ -361,9 +364,10 @@ class Harness:
     ) -> int:
         """Test that a flow behaves correctly wherever it is interrupted.
 
-        The harness runs the flow many times, each time as a new job, and interrupts each job at a different point. The
-        points are just before and just after each step's result is saved. At every point, the harness tries a crash, a
-        cancellation, and both together.
+        `t.crash_everywhere` runs the flow once undisturbed, and then many more times, each time as a new job that it
+        interrupts at a different point. The points are just before and just after each step's result is saved. At every
+        point, it simulates a crash, a cancellation, and both together. Each job must end as the undisturbed one did,
+        except that a job that was asked to cancel may end as cancelled.
 
         Returns the number of jobs that were run.
 
@@ -373,8 +377,9 @@ class Harness:
         - `check`: a function that verifies side effects. It receives each job after the job and any undo actions of its
           steps have finished.
 
-        Raises AssertionError if a crash changes the flow's result, if undoing a step fails, or if `check` fails. The
-        message says which fault was simulated, and where.
+        Raises AssertionError if a simulated crash changes the flow's result, if the `undo` task that should reverse a
+        step fails, or if the function that you passed as `check` fails. The message says which fault was simulated, and
+        where.
         """
         call = flow if isinstance(flow, Call) else flow.call(*args, **kwargs)
         if not call.task.spec.flow:
@@ -427,11 +432,10 @@ class Harness:
     def zombie(self, task: Task[..., R], for_: Duration = "3m") -> Job[R]:
         """Test what happens when a worker freezes, so that a job runs twice.
 
-        A simulated worker takes the task's next job, and freezes for the duration `for_`. Meanwhile, a second worker
-        takes over the job and runs it.
-
-        When the frozen worker wakes up, it does not know that it has lost the job, and runs the task's function too.
-        `t.zombie` asserts that the database rejects this late, second result.
+        `t.zombie` simulates a worker that takes the task's next job, and then freezes for the duration `for_`.
+        Meanwhile, a second worker takes over the job and runs it. When the frozen worker wakes up, it does not know
+        that it has lost the job, and runs the task's function too. `t.zombie` asserts that the database rejects this
+        late, second result.
         """
         pause_us = to_us(for_, name="for_")
         zombie = self._new_worker(max(1, pause_us // 2))
