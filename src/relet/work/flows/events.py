@@ -284,8 +284,7 @@ def _unknown_in_event(row: StepRow, expected: _EventType) -> str:
         return ""
     if not unknown_in_result(expected.codec, text, subject):
         return ""
-    unknown = unknown_in_plain_event(text, row.args, expected.schema)
-    return unknown and f"{unknown} in {subject}"
+    return unknown_in_plain_event(text, row.args, expected.schema, subject)
 
 
 def _decode(row: StepRow, expected: _EventType, *, is_new: bool = False) -> Any:
