@@ -111,7 +111,7 @@ class HandleApp(OperationApp, Protocol):
 class Job(JobAdvice, Generic[R_co]):
     """A handle to one job, as `task.enqueue` returns it. It reads the database only when you ask for something."""
 
-    __slots__ = ("_app", "_id_bytes", "created", "in_transaction", "task")
+    __slots__ = ("_app", "_id_bytes", "_reader", "created", "in_transaction", "task")
 
     def __init__(
         self,
@@ -123,6 +123,8 @@ class Job(JobAdvice, Generic[R_co]):
     ) -> None:
         self._app = app
         self._id_bytes = job_id
+        self._reader = RUNNING.get(None)
+        """The run that created this handle. It counts as the reader of the result in threads that do not inherit it."""
         self.task = task
         """The job's task, if this handle knows it."""
         self.created = created
@@ -349,7 +351,7 @@ class Job(JobAdvice, Generic[R_co]):
             reason = row.error or ""
             why = f": {reason.removesuffix('.')}" if reason else ""
             raise JobCancelled(f"{self._label(row)} was cancelled{why}.", job_id=self.id, reason=reason)
-        return decode_stored_result(self.task, row.result)
+        return decode_stored_result(self.task, row.result, self._reader, self._app.tasks.get(row.task))
 
     def _not_found_error(self) -> NotFound:
         if self.in_transaction:
@@ -366,18 +368,24 @@ class Job(JobAdvice, Generic[R_co]):
         return f"Job {self.id} ({row.task})"
 
 
-def decode_stored_result(task: JobTask | None, stored: str | None, reader: Running | None = None) -> Any:
+def decode_stored_result(
+    task: JobTask | None, stored: str | None, reader: Running | None = None, writer: JobTask | None = None
+) -> Any:
     """Decode a stored result to the task's return type, or to plain JSON values if the task is unknown.
 
     If a running job reads a result with a field or enum value that its code does not know, the job is left to a worker
     with newer code. `reader` is that job's run, for threads that do not inherit it.
+
+    `writer` is the task that returned the result, if that may be another one than `task`. A field that `writer`
+    declares is not new, even if `task` lacks it.
     """
     if stored is None:
         return None
     if task is None:
         return msgspec.json.decode(require_decrypted(stored, "The result"))
     run = RUNNING.get(reader)
-    if run is None or not (unknown := unknown_in_result(task.codec, stored, f"the result of {task.name}")):
+    writer = writer or task
+    if run is None or not (unknown := unknown_in_result(writer.codec, stored, f"the result of {writer.name}")):
         return task.codec.decode_result(stored)
     run.leave_to_newer_code(unknown)
     result = task.codec.decode_result(stored)

@@ -121,6 +121,7 @@ class ManualWorker:
         try:
             return run, run.admit() or run.decode() or self._execute(run)
         finally:
+            run.mark_finished()
             if self._flows.pop(run.key, None) is not None:
                 # Wait for the flow's background writes to finish, by queuing a no-op behind them and waiting for it.
                 self._record_writer.submit(int).result()

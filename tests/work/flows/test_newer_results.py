@@ -189,3 +189,54 @@ def test_flow_check_reports_a_parent_result_that_the_code_does_not_know(app: App
 @one_engine
 def test_code_outside_a_job_reads_a_newer_result_at_once(app: App, t: Harness):
     assert finish_on_newer_code(app, t, OldRefund, NewRefund, NewRefund(5, True)).result() == OldRefund(5)
+
+
+@one_engine
+def test_result_that_is_read_as_the_type_of_another_task_causes_no_delay(app: App, t: Harness):
+    summary = deploy(app, "summary", lambda: None, {"return": OldRefund})
+    parent = planner(app, NewRefund, NewRefund(5, True)).enqueue()
+    t.run_until_idle()
+    job = deploy(app, "read", lambda: repr(app.job(parent.id, summary).result())).enqueue()
+    t.run_until_idle()
+    assert (job.info().result, job.logs) == ("Refund(amount=5)", [])
+
+
+@one_engine
+def test_handle_that_a_task_passes_to_a_thread_leaves_the_job_to_a_newer_worker(app: App, t: Harness):
+    def read() -> str:
+        with ThreadPoolExecutor() as pool:
+            return repr(pool.submit(app.job(parent.id, app.tasks["plan"]).result).result())
+
+    parent = finish_on_newer_code(app, t, OldRefund, NewRefund, NewRefund(5, True))
+    job = deploy(app, "read", read).enqueue()
+    t.run_until_idle()
+    assert waits_for_newer_code(app, job)
+
+
+@one_engine
+def test_handle_that_outlives_its_job_reads_a_newer_result_at_once(app: App, t: Harness):
+    handles: list[Job[Any]] = []
+    parent = finish_on_newer_code(app, t, OldRefund, NewRefund, NewRefund(5, True))
+    deploy(app, "keep", lambda: handles.append(app.job(parent.id, app.tasks["plan"]))).enqueue()
+    t.run_until_idle()
+    assert handles[0].result() == OldRefund(5)
+
+
+@one_engine
+@pytest.mark.parametrize("caught", [(), (Exception,)])
+def test_step_whose_thread_reads_a_newer_result_is_repeated_twelve_times(app: App, t: Harness, caught: Any):
+    starts: list[None] = []
+
+    def pay(flow: Flow) -> str:
+        def read() -> str:
+            starts.append(None)
+            with ThreadPoolExecutor() as pool, suppress(*caught):
+                return pool.submit(first_parent, flow).result()
+            return "default"
+
+        return flow.step(read)
+
+    parent = finish_on_newer_code(app, t, OldRefund, NewRefund, NewRefund(5, True))
+    job = deploy(app, "pay", pay).options(after=parent).enqueue()
+    t.play("70m")
+    assert (job.info().result, len(starts)) == ("Refund(amount=5)", 13)

@@ -24,7 +24,6 @@ from relet.context import Context
 from relet.context.run_info import RunInfo
 from relet.errors import UsageError, Verdict
 from relet.job.job import Claim, Counters
-from relet.job.newer_code import repeat_on_newer_code
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, Settle, SettleAnswer
 from relet.job.steps import LOG_FIELD, StepKey, StepRow, StepState
@@ -185,6 +184,8 @@ class StepTry(Run):
 
     def returned(self, value: Any) -> Outcome:
         self.has_returned = not isinstance(value, Verdict)
+        if self._flow.requeue is not None:
+            self._adopt_requeue()
         outcome = Run.returned(self, value)
         if outcome.defect and _contains_job_handle(value):
             return replace(outcome, error=f"{outcome.error} {_USE_START}")
@@ -210,6 +211,8 @@ class StepTry(Run):
 
     def _failed(self, error: BaseException) -> Outcome:
         self.error_kind = type(error).__name__
+        if self._flow.requeue is not None:
+            self._adopt_requeue()
         return self.raised(error)
 
     def _try_decide(self) -> bool:
@@ -261,9 +264,12 @@ class StepTry(Run):
             self._outage_error = None
 
     def _outcome_for_newer_code(self, unknown: str) -> Outcome | None:
-        """Requeue the whole flow, which will repeat only this step and so uses no further share of its rate limits."""
-        outcome = repeat_on_newer_code(self._flow.claim, unknown)
-        return outcome and replace(outcome, resumes=True)
+        return self._flow.outcome_for_repeated_step(unknown)
+
+    def _adopt_requeue(self) -> None:
+        """End this step like its flow, if a thread of the step may have read a result that needs newer code."""
+        if self._flow.requeues_steps:
+            self.requeue = self._flow.requeue
 
     def note(self, note: JobUpdate) -> None:
         self._journal.report(note)

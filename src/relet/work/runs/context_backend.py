@@ -21,7 +21,7 @@ from relet.job.job import Claim, ClaimKey, Counters, Options
 from relet.job.newer_code import LeftToNewerCode, leave_to_newer_code, repeat_on_newer_code
 from relet.job.outcome import Ended, Outcome
 from relet.job.steps import StepKey, StepRow
-from relet.store.connections.current import ReplayedCode
+from relet.store.connections.current import RUNNING, ReplayedCode
 from relet.store.connections.shared_connection import SharedConnection, transaction_connection
 from relet.store.db.db_connection import EventLoopDeadlock
 from relet.store.open import store_location
@@ -95,6 +95,8 @@ class RunContextBackend(ABC):
 
     The run ends with this outcome even if the task catches `LeftToNewerCode`.
     """
+    requeues_steps = False
+    """True if this flow's running steps must end with `requeue` too, because any of them may have read the result."""
     _entered_again = False
     """True if the task has entered `ctx.transaction()` more than once. All those blocks share one transaction."""
     graceful_stop_reason: str | None = None
@@ -290,9 +292,18 @@ class RunContextBackend(ABC):
             raise LeftToNewerCode(self.requeue)
 
     def _outcome_for_newer_code(self, unknown: str) -> Outcome | None:
-        if self.registered.spec.flow:
+        if not self.registered.spec.flow:
+            return repeat_on_newer_code(self.claim, unknown)
+        if RUNNING.get(None) is not None:
             return leave_to_newer_code(self.claim, unknown, started=True)
-        return repeat_on_newer_code(self.claim, unknown)
+        # The caller is a thread that did not inherit its run, so it may be working for a step.
+        self.requeues_steps = True
+        return self.outcome_for_repeated_step(unknown)
+
+    def outcome_for_repeated_step(self, unknown: str) -> Outcome | None:
+        """Requeue this flow, which will repeat only one step and so uses no further share of its rate limits."""
+        outcome = repeat_on_newer_code(self.claim, unknown)
+        return outcome and replace(outcome, resumes=True)
 
     def drop_effects(self, error: BaseException) -> None:
         if self._lost_with(error):
@@ -307,6 +318,10 @@ class RunContextBackend(ABC):
     def _lost_with(self, error: BaseException) -> bool:
         """Return True if this error means that the connection of the run's transaction was lost."""
         return self.effects is not None and all(map(self.effects.is_connection_loss, leaf_errors(error)))
+
+    def mark_finished(self) -> None:
+        """Record that the task's function has finished, so that a later read of a result cannot requeue the job."""
+        self._finished = True
 
     def drop_references(self) -> None:
         """Break the run's reference cycles once its function has finished.
