@@ -59,16 +59,21 @@ def leave_to_newer_code(claim: Claim, unknown: str, *, started: bool) -> Outcome
     return _requeue(unknown, min(SECOND << releases, _MAX_DELAY_US), started=started, resumes=resumes)
 
 
-def repeat_on_newer_code(claim: Claim, unknown: str) -> Outcome | None:
+def repeat_on_newer_code(claim: Claim, unknown: str, deadline_us: int | None) -> Outcome | None:
     """Return an outcome that requeues a job whose task or step has started, and will start again from the top.
 
     Return None if the job has been requeued too often. The delays grow longer than those of `leave_to_newer_code`, so
-    that old workers repeat the work only a few times.
+    that old workers repeat the work only a few times. `deadline_us` is the job's deadline, counted from its enqueue.
     """
     releases = claim.counters.releases
     if releases >= _MAX_RELEASES_IF_REPEATED:
         return None
-    return _requeue(unknown, SECOND << releases, started=True, resumes=False)
+    delay_us = SECOND << releases
+    if deadline_us is not None:
+        # A pause that lasted past the deadline would fail the job, even if a newer worker came in time.
+        left_us = claim.created_at + deadline_us - claim.claimed_at
+        delay_us = min(delay_us, max(SECOND, left_us // 2))
+    return _requeue(unknown, delay_us, started=True, resumes=False)
 
 
 def _requeue(unknown: str, delay_us: int, *, started: bool, resumes: bool) -> Outcome:

@@ -240,3 +240,18 @@ def test_step_whose_thread_reads_a_newer_result_is_repeated_twelve_times(app: Ap
     job = deploy(app, "pay", pay).options(after=parent).enqueue()
     t.play("70m")
     assert (job.info().result, len(starts)) == ("Refund(amount=5)", 13)
+
+
+@one_engine
+@pytest.mark.parametrize("place", ["task", "step"])
+def test_pause_ends_before_the_deadline_of_the_job(app: App, t: Harness, place: str):
+    def step(flow: Flow) -> str:
+        return flow.step(lambda: first_parent(flow), name="read")
+
+    parent = finish_on_newer_code(app, t, OldRefund, NewRefund, NewRefund(5, True))
+    read = deploy(app, "read", {"task": first_parent, "step": step}[place], deadline="30m")
+    job = read.options(after=parent).enqueue()
+    t.play("18m")
+    planner(app, NewRefund, None)
+    t.play("20m")
+    assert job.info().result == "Refund(amount=5, dry_run=True)"

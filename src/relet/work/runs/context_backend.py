@@ -280,6 +280,11 @@ class RunContextBackend(ABC):
     def is_final(self, error: BaseException) -> bool:
         """Return True if the job would not be retried after failing with this error."""
 
+    @property
+    @abstractmethod
+    def deadline_us(self) -> int | None:
+        """The job's deadline, in microseconds after it was enqueued, or None."""
+
     def parents(self) -> list[ParentResult]:
         return self.task.left_by_parents(self.claim.job_id, self)
 
@@ -293,7 +298,7 @@ class RunContextBackend(ABC):
 
     def _outcome_for_newer_code(self, unknown: str) -> Outcome | None:
         if not self.registered.spec.flow:
-            return repeat_on_newer_code(self.claim, unknown)
+            return repeat_on_newer_code(self.claim, unknown, self.deadline_us)
         if RUNNING.get(None) is not None:
             return leave_to_newer_code(self.claim, unknown, started=True)
         # The caller is a thread that did not inherit its run, so it may be working for a step.
@@ -302,7 +307,7 @@ class RunContextBackend(ABC):
 
     def outcome_for_repeated_step(self, unknown: str) -> Outcome | None:
         """Requeue this flow, which will repeat only one step and so uses no further share of its rate limits."""
-        outcome = repeat_on_newer_code(self.claim, unknown)
+        outcome = repeat_on_newer_code(self.claim, unknown, self.deadline_us)
         return outcome and replace(outcome, resumes=True)
 
     def drop_effects(self, error: BaseException) -> None:
