@@ -382,3 +382,64 @@ def test_app_uses_the_database_url_that_a_test_sets_explicitly(tmp_path: Path, m
     with app:
         assert app.jobs.list() == []
     assert {file.name for file in tmp_path.glob("*.db")} == {"given.db", "named.db", "set.db"}
+
+
+MONKEYPATCHED = """
+from pathlib import Path
+import pytest
+from shop import app, place_order
+
+def patch(monkeypatch, **settings):
+    monkeypatch.setattr(app, "settings", app.settings.override(settings))
+
+def test_own_store(monkeypatch):
+    patch(monkeypatch, url="sqlite:///own.db")
+    place_order(1)
+    assert Path("own.db").exists()
+
+def test_other_setting(monkeypatch):
+    patch(monkeypatch, lease="45s")
+    place_order(2)
+
+def test_no_store():
+    place_order(3)
+
+@pytest.fixture(scope="class")
+def class_store():
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        patch(monkeypatch, url="sqlite:///class.db")
+        yield
+
+@pytest.mark.usefixtures("class_store")
+class TestNested:
+    def test_own_store(self, monkeypatch):
+        patch(monkeypatch, url="sqlite:///own.db")
+        place_order(4)
+
+    def test_class_store_is_restored(self):
+        place_order(5)
+        assert Path("class.db").exists()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "app", ['App("sqlite:///shop.db")', 'App(settings=Settings.load(code={"url": "sqlite:///shop.db"}))']
+)
+@pytest.mark.parametrize(
+    ("tests", "stores"),
+    [
+        (["test_own_store", "test_no_store"], {"own.db"}),
+        (["test_no_store", "test_own_store"], {"own.db"}),
+        (["test_other_setting"], set()),
+        (["TestNested", "test_no_store"], {"own.db", "class.db"}),
+    ],
+)
+def test_monkeypatch_chooses_a_store_for_its_test_in_any_order(
+    tmp_path: Path, app: str, tests: list[str], stores: set[str]
+) -> None:
+    shop = SHOP.replace('App("sqlite:///shop.db")', app)
+    (tmp_path / "shop.py").write_text(f"from relet.settings import Settings\n{shop}")
+    (tmp_path / "test_shop.py").write_text(MONKEYPATCHED)
+    run(tmp_path, "-m", "pytest", *(f"test_shop.py::{test}" for test in tests))
+    assert {file.name for file in tmp_path.glob("*.db")} == stores

@@ -61,11 +61,13 @@ class ConnectionMixin:
             url or settings
         )
         """Whether the store's URL was passed by a test, rather than by the program's own code or settings."""
-        self._configured_url = ""
+        self._configured_url = "" if settings is None or self._store_chosen_by_test else settings.url
         """The database URL that the application is configured with.
 
         It is empty until the settings are loaded. It also stays empty if a test created the app with its own URL.
         """
+        self._earlier_test_urls: set[str] = set()
+        """The URLs that tests chose and then replaced. They remain test stores when a fixture's cleanup restores them."""
         self._settings = settings
         self._folder: Path | None = None
         """The working directory at the time the settings were read.
@@ -99,8 +101,12 @@ class ConnectionMixin:
     def settings(self, settings: Settings) -> None:
         """Replace the settings. An open store is closed, and opened again at its next use."""
         self.shared.close()
+        if self._store_chosen_by_test and self._settings is not None:
+            self._earlier_test_urls.add(self._settings.url)
         self._settings, self._folder = settings, working_folder()
-        self._store_chosen_by_test = settings.url != self._configured_url and is_chosen_by_test(settings)
+        self._store_chosen_by_test = settings.url != self._configured_url and (
+            settings.url in self._earlier_test_urls or is_chosen_by_test(settings)
+        )
         self._on_settings_changed(settings)
 
     def _load_settings(self) -> Settings:

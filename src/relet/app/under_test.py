@@ -23,6 +23,8 @@ from relet.store.shared import SharedStore
 
 _TEST_MODULE_NAMES = frozenset({"conftest", "test", "tests"})
 _APP_MODULES = ("relet.app.under_test", "relet.app.connect", "relet.app.enqueue", "relet.app.app")
+_PATCHERS = ("_pytest.monkeypatch",)
+"""The modules through which a test may set `app.settings`. The code that called them has chosen the store."""
 _RUNNERS = ("unittest", "_pytest")
 _UNITTEST = ("unittest.case", "unittest.suite")
 """The modules of `unittest` that call user code.
@@ -93,7 +95,7 @@ def is_chosen_by_test(url_or_settings: object) -> bool:
     if not any(runner in sys.modules for runner in _RUNNERS):
         return False
     frame: FrameType | None = sys._getframe(1)  # pyright: ignore[reportPrivateUsage]  the only way to inspect the caller
-    while frame is not None and frame.f_globals.get("__name__") in _APP_MODULES:
+    while frame is not None and frame.f_globals.get("__name__") in (*_APP_MODULES, *_PATCHERS):
         frame = frame.f_back
     if frame is not None and _package(frame) == "relet":
         # An app that Relet itself creates, as for a CLI command, keeps its URL and gets no in-memory test database.
