@@ -3,13 +3,13 @@
 During a rolling deploy, old workers take jobs that new code has enqueued. Running such a job would drop a value, and
 failing it would lose the work. The old worker therefore requeues the job for a worker with newer code.
 
-This uses no attempt, but increases the job's count of requeues (`Counters.releases`). That count limits the wait,
-because the newer worker may never come.
+This uses no attempt, but increases the job's count of requeues (`Counters.releases`). The wait is limited, because
+the newer worker may never come.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from relet.job.codec import Codec
 from relet.job.job import Claim, Flag
@@ -29,11 +29,13 @@ _MAX_RELEASES = 124
 
 The delays double from one second to `_MAX_DELAY_US`, and add up to an hour.
 """
-_MAX_RELEASES_IF_REPEATED = 12
-"""How often a job may be requeued if each requeue repeats work that the task has already done.
+_MAX_REPEATS = 12
+"""How often in a row a task or step that has started may be stopped and requeued for a worker with newer code.
 
 The delays double from one second without a limit, and add up to a little more than an hour.
 """
+_STARTS_AGAIN = ", and stopped the code that read it"
+"""The end of the reason for such a repeat. Do not reword it, because `count_repeats` recognizes them by this text."""
 _PATH_CHARS = 200
 
 
@@ -56,30 +58,48 @@ def leave_to_newer_code(claim: Claim, unknown: str, *, started: bool) -> Outcome
         return None
     # A flow that has started has been counted against its rate limits, and must not be counted again.
     resumes = started or bool(claim.flags & Flag.RESUMES)
-    return _requeue(unknown, min(SECOND << releases, _MAX_DELAY_US), started=started, resumes=resumes)
+    return _requeue(_reason(unknown), min(SECOND << releases, _MAX_DELAY_US), started=started, resumes=resumes)
 
 
-def repeat_on_newer_code(claim: Claim, unknown: str, deadline_us: int | None) -> Outcome | None:
+def count_repeats(history: Iterable[tuple[str, str]]) -> int:
+    """Count the outcomes of `repeat_on_newer_code` in a job's earlier runs, given as (outcome, error), oldest first.
+
+    The count starts again after a run that went on until its worker stopped or its flow had to wait. A job that lives
+    through many deploys thus gets the full number of repeats in each.
+    """
+    repeats = 0
+    for ended, error in history:
+        if ended in (Ended.RELEASE, Ended.WAIT):
+            repeats = 0
+        elif error.startswith(WAITS_FOR_NEWER_CODE) and error.endswith(_STARTS_AGAIN):
+            repeats += 1
+    return repeats
+
+
+def repeat_on_newer_code(claim: Claim, unknown: str, repeats: int, deadline_us: int | None) -> Outcome | None:
     """Return an outcome that requeues a job whose task or step has started, and will start again from the top.
 
-    Return None if the job has been requeued too often. The delays grow longer than those of `leave_to_newer_code`, so
-    that old workers repeat the work only a few times. `deadline_us` is the job's deadline, counted from its enqueue.
+    Return None if `repeats`, the result of `count_repeats`, has reached its limit. The delays grow longer than those of
+    `leave_to_newer_code`, so that old workers repeat the work only a few times. `deadline_us` is the job's deadline,
+    counted from its enqueue.
     """
-    releases = claim.counters.releases
-    if releases >= _MAX_RELEASES_IF_REPEATED:
+    if repeats >= _MAX_REPEATS:
         return None
-    delay_us = SECOND << releases
+    delay_us = SECOND << repeats
     if deadline_us is not None:
         # A pause that lasted past the deadline would fail the job, even if a newer worker came in time.
         left_us = claim.created_at + deadline_us - claim.claimed_at
         delay_us = min(delay_us, max(SECOND, left_us // 2))
-    return _requeue(unknown, delay_us, started=True, resumes=False)
+    return _requeue(_reason(unknown) + _STARTS_AGAIN, delay_us, started=True, resumes=False)
 
 
-def _requeue(unknown: str, delay_us: int, *, started: bool, resumes: bool) -> Outcome:
-    reason = (
+def _reason(unknown: str) -> str:
+    return (
         f"{WAITS_FOR_NEWER_CODE} for up to an hour, because the last worker did not know {clip(unknown, _PATH_CHARS)}"
     )
+
+
+def _requeue(reason: str, delay_us: int, *, started: bool, resumes: bool) -> Outcome:
     return Outcome(
         Ended.SNOOZE, error=storable(reason), delay_us=delay_us, started=started, is_release=True, resumes=resumes
     )

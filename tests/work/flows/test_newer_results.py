@@ -255,3 +255,40 @@ def test_pause_ends_before_the_deadline_of_the_job(app: App, t: Harness, place: 
     planner(app, NewRefund, None)
     t.play("20m")
     assert job.info().result == "Refund(amount=5, dry_run=True)"
+
+
+@postgres_in_ci
+def test_flow_waits_for_a_newer_worker_again_in_a_later_deploy(app: App, t: Harness):
+    def read_twice(flow: Flow) -> list[str]:
+        first = flow.step(lambda: first_parent(flow), name="first")
+        flow.sleep("1d")
+        return [first, flow.step(lambda: first_parent(flow), name="second")]
+
+    parent = finish_on_newer_code(app, t, OldRefund, NewRefund, NewRefund(5, True))
+    job = deploy(app, "read", read_twice).options(after=parent).enqueue()
+    t.play("1h")
+    assert job.info().releases == 12
+    planner(app, NewRefund, None)
+    t.play("1h")
+
+    planner(app, OldRefund, None)
+    t.advance("1d")
+    t.run_until_idle()
+    assert waits_for_newer_code(app, job)
+    planner(app, NewRefund, None)
+    t.play("2s")
+    assert job.info().result == ["Refund(amount=5, dry_run=True)"] * 2
+
+
+@one_engine
+def test_earlier_wait_for_an_unknown_argument_does_not_shorten_the_wait_for_a_result(app: App, t: Harness):
+    def read(ctx: Context, dry_run: bool) -> str:
+        return first_parent(ctx)
+
+    parent = finish_on_newer_code(app, t, OldRefund, NewRefund, NewRefund(5, True))
+    job = deploy(app, "read", read).options(after=parent).enqueue(True)
+    deploy(app, "read", first_parent)
+    t.play("10m")
+    deploy(app, "read", read)
+    t.play("10m")
+    assert waits_for_newer_code(app, job)

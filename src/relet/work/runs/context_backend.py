@@ -8,7 +8,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 from msgspec.structs import replace
 
@@ -18,7 +18,7 @@ from relet.context.run_info import ParentResult, RunInfo
 from relet.errors import StoreError, UsageError
 from relet.job.error_matching import leaf_errors
 from relet.job.job import Claim, ClaimKey, Counters, Options
-from relet.job.newer_code import LeftToNewerCode, leave_to_newer_code, repeat_on_newer_code
+from relet.job.newer_code import LeftToNewerCode, count_repeats, leave_to_newer_code, repeat_on_newer_code
 from relet.job.outcome import Ended, Outcome
 from relet.job.steps import StepKey, StepRow
 from relet.store.connections.current import RUNNING, ReplayedCode
@@ -31,6 +31,9 @@ from relet.store.port.values import JobUpdate, JobUsage, LogLine
 from relet.work.claiming.update_buffer import Line, LineKey, key_of
 from relet.work.registry import RegisteredTask
 from relet.work.runs.pace import Pace
+
+if TYPE_CHECKING:
+    from relet.app import App
 
 _EARLIER_BLOCKS_ROLLED_BACK = (
     "A ctx.transaction() block raised an error, so the writes of this run's earlier blocks were rolled back too. "
@@ -95,6 +98,8 @@ class RunContextBackend(ABC):
 
     The run ends with this outcome even if the task catches `LeftToNewerCode`.
     """
+    _repeats: int | None = None
+    """How often in a row this job's work has been repeated to wait for newer code, once that has been looked up."""
     requeues_steps = False
     """True if this flow's running steps must end with `requeue` too, because any of them may have read the result."""
     _entered_again = False
@@ -298,7 +303,7 @@ class RunContextBackend(ABC):
 
     def _outcome_for_newer_code(self, unknown: str) -> Outcome | None:
         if not self.registered.spec.flow:
-            return repeat_on_newer_code(self.claim, unknown, self.deadline_us)
+            return self._outcome_for_repeat(unknown)
         if RUNNING.get(None) is not None:
             return leave_to_newer_code(self.claim, unknown, started=True)
         # The caller is a thread that did not inherit its run, so it may be working for a step.
@@ -307,8 +312,16 @@ class RunContextBackend(ABC):
 
     def outcome_for_repeated_step(self, unknown: str) -> Outcome | None:
         """Requeue this flow, which will repeat only one step and so uses no further share of its rate limits."""
-        outcome = repeat_on_newer_code(self.claim, unknown, self.deadline_us)
+        outcome = self._outcome_for_repeat(unknown)
         return outcome and replace(outcome, resumes=True)
+
+    def _outcome_for_repeat(self, unknown: str) -> Outcome | None:
+        # Each repeat has counted as a release, so a job without releases needs no read of its history.
+        if self._repeats is None and self.claim.counters.releases:
+            with cast("App", self.task.app).shared.use() as store:
+                history = store.insights.attempts(self.claim.job_id)
+            self._repeats = count_repeats((attempt.outcome, attempt.error) for attempt in history)
+        return repeat_on_newer_code(self.claim, unknown, self._repeats or 0, self.deadline_us)
 
     def drop_effects(self, error: BaseException) -> None:
         if self._lost_with(error):
