@@ -5,8 +5,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from relet import App, Context, State
-from relet.errors import PayloadError, Refused, ReletWarning, UniqueConflict, UsageError
+from relet import App, Context, State, chain
+from relet.errors import DefinitionError, PayloadError, Refused, ReletWarning, UniqueConflict, UsageError
 from tests.app.work import work_off
 
 
@@ -190,3 +190,16 @@ def test_blocking_enqueue_in_event_loop_warns_once(app: App) -> None:
     with pytest.warns(ReletWarning, match=r"await add\.aenqueue") as seen:
         asyncio.run(main())
     assert [warning.filename for warning in seen] == [__file__]
+
+
+@pytest.mark.parametrize("option", ["unique", "fair_by"])
+def test_key_that_is_not_text_is_refused_with_an_example(app: App, option: str) -> None:
+    with pytest.raises(DefinitionError, match=r"must be text, not True.*order:\{order_id\}"):
+        app.task(name="ship", **{option: True})(lambda order_id: None)
+
+
+def test_chain_that_is_added_to_a_batch_as_one_call_is_refused_with_advice(app: App) -> None:
+    add, _ = declare(app)
+    with pytest.raises(UsageError, match=r"got a Chain.*batch\.add_many\(chain"), app.batch() as batch:
+        batch.add(chain(add.call(1), add.call(2)))
+    assert app.jobs.list() == []

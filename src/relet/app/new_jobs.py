@@ -12,6 +12,7 @@ from typing import Any, NoReturn, TypeGuard, TypeVar
 
 from msgspec.structs import replace
 
+from relet.app.migration_hints import ChainAdvice
 from relet.app.options import CallOptions, CallSpec, TaskSpec, apply_call_options
 from relet.app.task import Call, CallResults, PartialCall, Producer, Task, build_job
 from relet.errors import PayloadError, UniqueConflict, UsageError
@@ -25,6 +26,7 @@ from relet.job.shapes import Shape
 
 R = TypeVar("R")
 _CALL_TYPES: tuple[type[object], ...] = (Call, PartialCall)
+_ADVICE_FOR_CHAINS = "A chain or group counts as many calls. Write batch.add_many(chain(…)), or chain(…).enqueue()."
 
 
 def build_jobs(calls: Sequence[Call[Any]], ids: Sequence[bytes]) -> list[NewJob]:
@@ -112,9 +114,9 @@ def check_calls(app: Producer, calls: Iterable[Call[R]]) -> list[Call[R]]:
     call_list = list(calls)
     for position, call in enumerate(call_list):
         if type(call) not in _CALL_TYPES:
+            advice = _ADVICE_FOR_CHAINS if isinstance(call, ChainAdvice) else "Write task.call(…)."
             raise UsageError(
-                f"call {position}: expected a call of a task, got a {type(call).__name__}. Write task.call(…). "
-                "Nothing was enqueued."
+                f"call {position}: expected a call of a task, got a {type(call).__name__}. {advice} Nothing was enqueued."
             )
         if call.task.app is not app:
             raise UsageError(f"call {position}: {call.task.name} is a task of another app. Nothing was enqueued.")

@@ -75,6 +75,11 @@ class KeyTemplate(msgspec.Struct, frozen=True):
         `{email:hash}` inserts a keyed hash of the value. A template without fields is a constant. `{{` and `}}` are
         literal braces. Raises `DefinitionError`.
         """
+        if not isinstance(text, str):  # pyright: ignore[reportUnnecessaryIsInstance]  `unique=True` is a likely mistake
+            raise DefinitionError(
+                f"task {task_name!r}: a key must be text, not {shown(text)}. Give a template that names the arguments "
+                "which identify the job, such as 'order:{order_id}'."
+            )
         try:
             return _parse(text, signature, task_name)
         except ValueError as flaw:
