@@ -9,6 +9,8 @@ import pytest
 
 from relet.cli.output import Output
 from relet.cli.table import PLAIN, Column, Style, format_table
+from relet.job.moment import from_at
+from relet.records.formatting import ago
 from relet.records.output import safe_text
 from tests.cli.conftest import Cli, SampleStore
 
@@ -99,3 +101,9 @@ def test_closed_output_pipe_prints_no_error(shop: SampleStore) -> None:
 
 def test_text_for_the_terminal_has_control_characters_escaped_and_secrets_redacted() -> None:
     assert safe_text("a\nb\x1b[1m token=abc") == "a\\nb\\x1b[1m token=[redacted]"
+
+
+@pytest.mark.parametrize(("ahead_us", "text"), [(-3_000_000, "3s"), (30_000, "0s"), (3_000_000, "in 3s")])
+def test_time_just_after_the_command_started_is_not_shown_as_future(ahead_us: int, text: str) -> None:
+    now = 1_700_000_000_000_000
+    assert ago(from_at(now + ahead_us), now) == text

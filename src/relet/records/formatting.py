@@ -24,7 +24,8 @@ def ago(when: datetime | str | None, now: int) -> str:
     if when is None:
         return ""
     past = now - to_epoch_us(when)
-    return format_us(past) if past >= 0 else f"in {format_us(-past)}"
+    # A command reads `now` before it reads its records, so a time that has just passed can be a little later than `now`.
+    return format_us(max(0, past)) if past > -SECOND else f"in {format_us(-past)}"
 
 
 def clock(when: datetime | str | None) -> str:
