@@ -83,14 +83,15 @@ def programs() -> str:
         "Programs of relet up",
         """
         `relet up` starts your workers and other programs, and restarts them when they fail. This page lists its
-        configuration keys. [The guide](../how-to/supervisor.md) has examples.
+        configuration keys. Where the process manager PM2 has the same option, Relet uses PM2's name for it.
+        [The guide](../how-to/supervisor.md) has examples.
 
         Define each program that `relet up` should run in a table of its own in `relet.toml`, such as `[up.mailer]`.
         Options that you put directly under `[up]` apply to all programs, unless a program's table overrides them. In
         `pyproject.toml`, write `[tool.relet.up]` instead of `[up]`.
 
-        If a table has no `command`, `relet up` runs a Relet worker, and you can put any [setting](settings.md) in that
-        table too. Where the process manager PM2 has the same option, Relet uses PM2's name for it.
+        If you give a program no `command` in `relet.toml`, `relet up` runs it as a Relet worker. You can then put any
+        worker [setting](settings.md) next to the program's other options.
 
         A duration needs a unit, as in `500ms`, `30s` or `5m`. Write a size as `512M` or `2G`. The default of each
         key is in parentheses.
@@ -192,9 +193,10 @@ def errors() -> str:
         message says what happened, whether any data was changed, and what to do next. For common errors, see
         [Troubleshooting](../how-to/incident.md).
 
-        Four exceptions are for your own tasks to raise, or to return. `Snooze` postpones the job, and `RetryLater`
-        retries it after a delay that you choose. `Reject` fails the job permanently, and `Cancel` cancels it. Import
-        these four from `relet`.
+        A task can decide what happens to its job by raising one of four exceptions, which you import from `relet`.
+        `Reject` fails the job permanently, and `Cancel` cancels it. `Snooze` and `RetryLater` both run the job again
+        after a delay that you choose, but only `RetryLater` counts towards its retry limit. You can also write `return`
+        in place of `raise`, as in `return Snooze("5m")`.
 
         In this list, each exception is indented under its base class.
         """,

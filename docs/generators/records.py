@@ -176,7 +176,10 @@ def _section(name: str, kind: type[Any]) -> str:
     ]
     base = f"all fields of [{names[parent]}](#{names[parent].lower()}), and also " if parent else ""
     introduction = f"The record's Python class is `{kind.__name__}`. It has {base}these fields:"
-    return "\n\n".join((f"## {name}", cell(inspect.getdoc(kind) or ""), introduction, "\n".join(items)))
+    description = cell(inspect.getdoc(kind) or "")
+    # The link to a base record makes sense only next to the description, so the two share a paragraph.
+    paragraphs = [f"{description} {introduction}"] if parent else [description, introduction]
+    return "\n\n".join((f"## {name}", *paragraphs, "\n".join(items)))
 
 
 def _linked_type(hint: Any, names: dict[type[Any], str]) -> str:

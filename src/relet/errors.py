@@ -166,8 +166,10 @@ class ModuleFailed(ReletError):
 class StepFailed(ReletError):
     """Raised inside a flow (a durable workflow) when one of its steps has failed permanently.
 
-    The step's original exception is not kept, but the attribute `kind` holds its class name. Relet saves the failure,
-    so the step raises the same StepFailed whenever the flow resumes.
+    Relet does not keep the exception that made the step fail, but the attribute `kind` holds its class name.
+
+    A workflow's function runs again from the top whenever it resumes, for example after a crash. Relet remembers which
+    of its steps have failed, so such a step raises the same StepFailed each time.
 
     If the flow does not catch StepFailed, the whole flow fails permanently and becomes a dead letter. Relet then
     reverses its finished steps by running their `undo` tasks.
@@ -195,8 +197,8 @@ class JobFailed(ReletError):
     The attributes `error`, `stack` and `attempts` hold the failed job's last error, its traceback, and the number of
     failed attempts.
 
-    If a flow gets `JobFailed` from `flow.run`, the attribute `defect` says whether the child job failed because of a
-    bug, such as a NameError.
+    A workflow can run another task as a child job with `flow.run`, which raises `JobFailed` if that job fails
+    permanently. The attribute `defect` then says whether the cause was a bug, such as a NameError.
     """
 
     def __init__(

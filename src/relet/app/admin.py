@@ -78,9 +78,11 @@ class BulkActions(AdminNamespace):
     ) -> list[BulkJob]:
         """List the jobs of a bulk action, one page at a time. By default, these are the jobs that it has changed.
 
-        `outcome` selects the jobs by what the action did to them: "pending" (nothing yet), "done" or "skipped". After
-        you have undone the action, "undone" selects the jobs that were restored, and "kept" selects those whose change
-        could not be reversed.
+        A bulk action changes many jobs, for example by cancelling them. Pass `outcome="pending"` to list the jobs that
+        it has not reached yet, "done" for those that it has changed, or "skipped" for those that it left alone.
+
+        After you have undone a bulk action, `outcome="undone"` lists the jobs that were restored. To list the jobs that
+        could not be restored, and so remain changed, pass "kept".
 
         Raises NotFound if the bulk action does not exist.
         """

@@ -227,22 +227,26 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         When 80% of the amount is spent, Relet emits the event `budget.warned`. To be warned earlier or later, set the
         option `warn` to another fraction than 0.8.
 
-        When a budget is used up, Relet pauses the queue that you passed as `queue` until the budget's period (such as
-        the day) ends. Running jobs continue. To pause other queues, list their names in the option `closes`. With
-        `on_exceeded="reject"`, the queues refuse new jobs instead of pausing.
+        When the jobs have spent the whole amount, Relet pauses the queue that you passed as `queue`. A daily budget
+        pauses it until the day ends, for example. Running jobs continue.
+
+        To choose which queues a spent budget pauses, list their names in the option `closes`. Only those are then
+        paused. If they should refuse new jobs instead of pausing, pass `on_exceeded="reject"`.
 
         Instead of pausing a whole queue when the money is spent, you can pause only the tasks that share a rate or
         concurrency limit. Suppose that all tasks that call a language model use a `Limit` named "claude". With
         `limit="claude"`, none of their jobs starts once the budget is used up.
 
-        To give each tenant (such as a customer) a budget of its own, pass `per="tenant"` together with `limit`. Each
-        tenant may then spend the full amount. When one tenant has spent it, only that tenant's jobs stop.
+        To let each customer spend the full amount separately, pass `per="tenant"`. Relet takes a job's customer, or
+        tenant, from its tag `tenant` or the task option `fair_by`. When one customer has spent the amount, only that
+        customer's jobs stop. Relet stops them through a `Limit` that applies to each customer separately, so you must
+        also pass the name of such a `Limit` as `limit`.
 
         Each worker saves the budget from your code in the database when it starts. If you have changed the budget at
         run time, with `app.budgets["claude"].set(…)` or `relet budgets set`, your change stays in force.
 
-        Raises UsageError for an invalid name, amount or option. It is also an error if the options do not say which
-        jobs to stop when the amount is spent, so name at least a queue or a `limit`.
+        Raises UsageError for an invalid name, amount or option. A budget must also say which jobs to stop when the
+        amount is spent. Name their queue in `queue` or `closes`, or name the `Limit` that they share in `limit`.
         """
         check_option_names("app.budget()", BudgetOptions, given)
         checked_name = budget_name(name)
@@ -258,8 +262,10 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
     def routine(
         self, cls: type[Routine] | None = None, /, *, name: str | None = None, **given: Unpack[RoutineOptions]
     ) -> Any:
-        """Declare a periodic task: `@app.routine(every="1m", depends_on=["fetch-data"])`. You can also pass a `Routine`
-        class: `clean_up = app.routine(CleanUp)`.
+        """Declare a periodic task by decorating a function, as in `@app.routine(every="1m")`.
+
+        To make a periodic task wait until another one has succeeded, add `depends_on=["fetch-data"]`. If you prefer a
+        class to a function, subclass `relet.Routine`, and register your class with `clean_up = app.routine(CleanUp)`.
 
         The periodic task is named after its function or class, so `fetch_data` becomes "fetch-data". Use that name to
         pause or trigger the task, through `app.routines["fetch-data"]`.
@@ -336,13 +342,13 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         return declare
 
     def mock(self, stand_in: Callable[P, R], /) -> Callable[[Callable[P, R]], Callable[P, R]]:
-        """Decorate a function so that `stand_in` is called in its place in development and tests:
+        """Replace a function with a fake while you develop or test. Pass the fake to the decorator:
 
             @app.mock(lambda prompt: "<h1>A page</h1>")
             def ask_model(prompt: str) -> str: ...
 
-        Relet calls `stand_in` instead of the real function in three cases: when `RELET_MOCK=1` is set, under `relet up
-        --dev`, and in tests that use `relet.testing`. Both functions must have the same signature.
+        Relet calls the fake, `stand_in`, instead of the real function in three cases: when `RELET_MOCK=1` is set, under
+        `relet up --dev`, and in tests that use `relet.testing`. Both functions must have the same signature.
         """
 
         def declare(real: Callable[P, R]) -> Callable[P, R]:

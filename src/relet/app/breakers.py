@@ -155,7 +155,8 @@ class Breakers:
         return run_operation(self._app, breakers.ls).breakers
 
     def flush(self) -> None:
-        """Wait until the circuit breaker results that this process has buffered are written to the database.
+        """Wait until the successes and failures that this process has recorded for circuit breakers are in the
+        database.
 
         Relet saves the outcome of each `with app.breaker(…)` block in the background, usually within milliseconds. Call
         `flush` if you need the outcomes to be in the database before you continue.

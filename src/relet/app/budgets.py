@@ -24,10 +24,12 @@ class Budget(Handle):
     _noun = "Budget"
 
     def set(self, amount: str | None = None, *, by: str = "", **given: Any) -> None:
-        """Change or create this limit on the costs that jobs report, as in `budget.set("30 USD/day")`.
+        """Set how much jobs may spend under this budget, as in `budget.set("30 USD/day")`. If no budget with this name
+        exists yet, the call creates it.
 
-        The change applies to all workers, and overrides the budget's declaration in code. `budget.set` takes the same
-        options as `app.budget`. An option that you omit keeps its current value.
+        A budget adds up the costs that jobs report, for example with `ctx.cost`. Your change applies to all workers,
+        and overrides the budget's declaration in code. `budget.set` takes the same options as `app.budget`. An option
+        that you omit keeps its current value.
 
         Suppose that jobs have stopped because they have spent the 20 USD that the budget allows for the day. If you
         raise the amount to 30 USD, they can start again, until that is used up too.
@@ -42,8 +44,8 @@ class Budget(Handle):
     def forget(self, *, by: str = "") -> bool:
         """Delete this spending limit. If it was used up, the jobs that it was holding back can start.
 
-        If your code declares the limit with `app.budget`, the deletion is temporary: the next worker that starts
-        creates the budget again.
+        A budget that your code declares with `app.budget` does not stay deleted: the next worker that starts creates it
+        again.
 
         Returns False if there was no such budget.
         """
@@ -55,8 +57,8 @@ class Budget(Handle):
     def lift(self, key: str = "", *, by: str = "") -> bool:
         """Let jobs run again although this budget is used up. They may overspend until the budget's period ends.
 
-        A budget with `per="tenant"` limits the spending of each tenant, such as a customer, separately. To let one
-        tenant's waiting jobs start, pass that tenant as `key`.
+        With `per="tenant"`, each customer has a budget of their own, and their jobs wait once it is used up. To let
+        just one customer overspend, pass that customer's tenant name as `key`.
 
         Returns False if the budget was not blocking any queue or `Limit`.
 
@@ -80,7 +82,8 @@ class Budget(Handle):
     def keys(self, *, after: str | None = None, limit: int = 50) -> list[BudgetUse]:
         """List the costs that jobs have reported in the budget's current period, by tenant (such as a customer).
 
-        Each tenant is one key of the budget. The list comes one page at a time. For the next page, pass the last tenant
+        You get one record for each tenant, with the tenant's name in the field `key`. If anything was spent, the first
+        page begins with the total of all tenants, whose `key` is empty. For the next page, pass the last record's `key`
         as `after`. Raises NotFound if the budget does not exist.
         """
         details = run_operation(self._app, budgets.show, name=self.name, after=after, limit=page_size(limit))

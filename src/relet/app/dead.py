@@ -129,8 +129,8 @@ class Dead(AdminNamespace):
         self._app.shared.note_written(as_uuid(job_id).bytes)
 
     def retry_from(self, job_id: UUID | str, step: str, *, dry_run: bool = False, by: str = "") -> Sequence[str]:
-        """Retry a permanently failed flow from an earlier step, for example because that step's saved result is out of
-        date.
+        """Retry a permanently failed flow (a durable workflow), and repeat some steps that it had already completed.
+        Use this, for example, if a step fetched data that is now out of date.
 
         A flow saves the result of each of its steps, and a normal retry reuses those results. With `retry_from`, the
         step that you choose and all later steps run again, even if they had succeeded. The method returns the labels of
@@ -141,11 +141,12 @@ class Dead(AdminNamespace):
           with its key in brackets if it has one: "download" or "mail[ann]".
         - `dry_run`: if True, only return the labels, and change nothing.
 
-        Raises Refused if one of the steps to repeat is a child job that has not finished yet.
+        A step of a workflow can be a separate job, started with `flow.run` for example. If you try to repeat such a
+        step before its job has finished, `retry_from` raises Refused.
 
-        Raises Refused, too, if repeating a step would lose what is needed to reverse it. Suppose that a step charges a
-        card, and has `undo=refund`. Running the step again would discard its saved result, the receipt that `refund`
-        needs. Relet therefore refuses to repeat any step that has an `undo` task and may already have taken effect.
+        Suppose that a workflow charges a card in one step, and names a task that can reverse the charge: `undo=refund`.
+        Repeating the step would discard its saved result, the receipt that `refund` needs. `retry_from` therefore
+        raises Refused for any step with `undo=` that may already have taken effect.
 
         Raises NotFound if there is no permanently failed flow with this id, or if it has no such step. Raises
         UniqueConflict if the flow's task has the option `unique`, and another job has taken the same key in the
@@ -207,8 +208,8 @@ class Dead(AdminNamespace):
     def resolve(self, job_id: UUID | str, *, by: str = "", note: str = "") -> None:
         """Mark a dead letter (a permanently failed job) as resolved, which means that you have dealt with it.
 
-        Relet keeps unresolved dead letters forever. It deletes a resolved one after the time in the setting
-        `keep_dead`.
+        Relet keeps a permanently failed job until you mark it as dealt with by calling `resolve`. It then deletes the
+        job after the time in the setting `keep_dead`.
 
         Raises NotFound if the job is not a dead letter.
         """
@@ -241,8 +242,9 @@ class Dead(AdminNamespace):
     def mute(self, cause: str, *, by: str = "", note: str = "") -> int:
         """Silence a known error: mark all present and future dead letters with the same task and error as resolved.
 
-        Use this when the same error keeps filling the list of permanently failed jobs. To select the error, call
-        `app.dead.causes()`, which groups those jobs by task and error. Pass the `key` of one group as `cause`.
+        When a known error keeps filling the list of permanently failed jobs, mute it. Relet then marks each such job as
+        dealt with, as `app.dead.resolve` would. To select the error, call `app.dead.causes()`, which groups the failed
+        jobs by task and error. Pass the `key` of one group as `cause`.
 
         Returns the number of existing dead letters that the call marked as resolved.
 
@@ -261,10 +263,14 @@ class Dead(AdminNamespace):
         run_operation(self._app, causes.note, by, cause=cause, note=note)
 
     def unmute(self, cause: str, *, reopen: bool = False, by: str = "") -> bool:
-        """Reverse `app.dead.mute`: stop marking the jobs that fail with this error as resolved (dealt with).
+        """Stop ignoring an error that you silenced with `app.dead.mute`. Jobs that fail with it need your attention
+        again, because Relet no longer resolves them automatically.
 
-        As `cause`, pass the same key with which you selected the error in `app.dead.mute`. The failed jobs that Relet
-        has already marked as resolved because the error was muted keep that mark, unless you pass `reopen=True`.
+        `cause` identifies the error. Pass the same value as you did to `app.dead.mute`: the `key` of an entry in
+        `app.dead.causes()`.
+
+        Unmuting an error affects only future failures. To make the jobs that the mute has already silenced count as
+        unresolved failures again, pass `reopen=True`.
 
         Returns False if the error was not muted.
         """

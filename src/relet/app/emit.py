@@ -25,9 +25,9 @@ class EventMixin(EnqueueMixin):
         Returns the number of `flow.wait_for` calls that this event has woken up. The number is 0 if no workflow has
         reached its `wait_for` yet, or if an earlier event with the same name has already woken it.
 
-        If you send the event inside a transaction, the flows receive it and wake up only when you commit. `app.emit`
-        cannot know yet how many will receive it, so it returns the number of `flow.wait_for` calls that are waiting for
-        the event at that moment.
+        If you call `app.emit` inside a transaction, the waiting workflows get the event only when you commit. The call
+        has therefore woken none of them yet when it returns. Instead, it returns how many `flow.wait_for` calls are
+        waiting for the event at that moment.
 
         Raises PayloadError if the value is too large or cannot be stored as JSON, UsageError for an invalid name or
         `tx`, and StoreError if the database fails.

@@ -116,8 +116,9 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         If this app declares a task with that name, Relet checks the arguments against the task's signature, as
         `task.enqueue` does.
 
-        If this app does not declare the task, Relet can check only that the names are valid and the values are JSON. It
-        cannot see the task's queue and priority either, so pass those as options.
+        If this app does not declare the task, Relet cannot check the arguments against a signature. It checks only that
+        the task's name and the argument names are well formed, and that the values can be stored as JSON. Relet does
+        not know the task's queue and priority either, so pass those as options.
         """
         check_option_names("app.enqueue_by_name()", CallOptions, given)
         _ = self.settings
@@ -160,10 +161,10 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         exist only if you commit. This applies to the enqueues in the current thread, or in the current asyncio task and
         the tasks that it starts.
 
-        To make the jobs of a FastAPI request part of its transaction, you can write `with app.bind(tx): yield` in a
-        dependency. Declare that dependency with `async def`. FastAPI runs a plain `def` dependency separately from your
-        request handler, so the handler would enqueue its jobs outside the transaction. Relet raises UsageError in that
-        case.
+        In FastAPI, a dependency can put all jobs of a request into one transaction. Open your transaction `tx` in an
+        `async def` dependency, and write `with app.bind(tx): yield`. In a plain `def` dependency, `app.bind` raises
+        UsageError. FastAPI runs such a dependency in another thread, so your request handler would not see the
+        transaction.
         """
         return bind_transaction(self._binding, BoundTransaction(tx))
 

@@ -64,9 +64,9 @@ class Enqueue:
     def jobs(self) -> list[OutgoingJob]:
         """The jobs that are being enqueued, in order, for an `app.around_enqueue` hook to inspect.
 
-        Each job has the attributes `id`, `task` and `queue`, and the flag `created`. Relet writes the jobs when your
-        `app.around_enqueue` generator reaches its `yield`. After that, `created` is True, unless the job turned out to
-        duplicate an existing one.
+        Each entry of `enqueue.jobs` has the attributes `id`, `task`, `queue` and `created`. A hook is a generator
+        function that you write, and Relet saves the jobs at its `yield`. Read `created` after the `yield`: it is True
+        for a new job, and False for one that duplicated an existing job.
         """
         return [OutgoingJob(UUID(bytes=job.id), job.task, job.queue, job.id in self._created) for job in self._jobs]
 

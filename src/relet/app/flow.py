@@ -93,7 +93,8 @@ class FlowContext(Context):
 
     @property
     def idempotency_key(self) -> str:
-        """A string that identifies this flow. Pass it as the idempotency key to a service such as a payment API.
+        """A string that is different each time you enqueue the workflow. Pass it as the idempotency key to a service
+        such as a payment API.
 
         This idempotency key stays the same when the flow is retried, or continues after a wait or a crash. A payment
         API can therefore recognize a repeated request, and ignore it. The key changes only if the flow deliberately
@@ -109,18 +110,21 @@ class FlowContext(Context):
     def enqueued_at(self) -> datetime:
         """The time in UTC at which this workflow was enqueued.
 
-        Use it to distinguish flows that began before a deploy from later ones. If the flow starts over by calling
-        `flow.again`, the value becomes the time of that call.
+        Compare `flow.enqueued_at` with the time of a deploy to tell whether this workflow began before it. Calling
+        `flow.again`, which restarts the workflow from its beginning, resets the value to the time of that call.
         """
         return from_at(self._created_at)
 
     def under(self, key: Key) -> Self:
-        """Return a copy of `flow` that saves its steps separately, so that the same steps can run once for each `key`.
+        """Return a copy of `flow` that uses `key` as a namespace for its steps. A workflow can then run the same steps
+        several times, for example once for each order.
 
-        Suppose that your helper function `ship(flow, order)` runs a step named "pack". Calling the helper for a second
-        order would fail, because the flow has already saved a result for "pack". Write
-        `ship(flow.under(order.id), order)` instead, and every order gets a "pack" step of its own. This works like
-        passing `key=order.id` to each step. If a step has a `key` already, the order's id is put in front of it.
+        A workflow saves each step's result under the step's name, so a helper `ship(flow, order)` with a step named
+        "pack" would fail for the second order. Write `ship(flow.under(order.id), order)` instead, and every order gets
+        a "pack" step of its own.
+
+        `flow.under(order.id)` has the same effect as passing `key=order.id` to each `flow.step` call. If a call passes
+        its own key, the two are combined: for order 7, `key="box"` becomes "7/box".
         """
         scoped = copy.copy(self)
         scoped._prefix = self._full_key(key)
@@ -194,15 +198,15 @@ class Flow(FlowContext):
           if the flow is undone, for example after a cancellation.
         - `retry`: a `Retry` policy, or the total number of tries. The default is the retry policy of the step's task.
 
-        Relet saves a step's result as JSON, and returns the saved copy when the flow resumes later. So that your code
-        sees the same value every time, the first call also returns a value that was converted to JSON and back to the
-        function's return type.
+        Relet saves a step's result as JSON. `flow.step` always returns a copy that was rebuilt from that JSON, using
+        the return annotation of the step's function. Your code therefore sees the same value when the step has just run
+        as when the workflow resumes later.
 
         Raises StepFailed if the step still fails after all its retries.
 
-        If you use `flow.step` incorrectly, the flow's current attempt fails with a UsageError, which your code cannot
-        catch. For example, it is an error to call `flow.step` for the same function in a loop without passing a
-        different `key` each time.
+        To call `flow.step` for the same function in a loop, pass a different `key` each time, such as `key=item.id`. If
+        you forget that, or misuse `flow.step` in another way, the workflow's current attempt fails with a UsageError.
+        An `except` block in your workflow cannot prevent this failure.
         """
         return run_synchronously(self._methods.step(what, name, self._full_key(key), undo, retry))
 
@@ -261,8 +265,9 @@ class Flow(FlowContext):
         - `return_exceptions`: if True, return a job's error as its result instead of raising it, as `asyncio.gather`
           does.
 
-        Raises JobFailed or JobCancelled if any child job does not succeed. If several do not, you normally get the
-        error of the first one. However, a job that failed because of a bug, such as a NameError, takes precedence.
+        Raises JobFailed or JobCancelled if any child job does not succeed. If several do not, you get the error of the
+        one that comes first in `calls`. However, an exception that points to a bug in the code, such as a NameError,
+        takes precedence over other errors.
         """
         return run_synchronously(self._run_all(calls, key, name, return_exceptions))
 
@@ -309,8 +314,9 @@ class Flow(FlowContext):
     ) -> tuple[str, Any] | None:
         """Wait for the first of several events, and return its name and value. Returns None if `timeout` passes first.
 
-        `events` maps the name of each event to the expected type of its value, as in `{"approved": bool, "rejected":
-        str}`. Relet saves which event came first, so the flow gets the same answer whenever it resumes.
+        For example, `flow.first({"approved": bool, "rejected": str})` waits until someone sends either of these two
+        events with `app.emit`. The dictionary gives the expected type of each event's value. Relet saves which event
+        came first, so the answer stays the same if the workflow's function runs again, as it does after a crash.
         """
         return run_synchronously(self._methods.first(events, timeout, self._full_key(key)))
 
@@ -325,14 +331,16 @@ class Flow(FlowContext):
     def each(
         self, event: str, type_: Any = Any, /, *, idle: Duration | None = None, key: Key | None = None
     ) -> Iterator[tuple[Self, Any]]:
-        """Loop over the events that `app.emit` sends under one name, such as the messages of a chat.
+        """Make a workflow handle a series of events, such as the messages of a chat, one at a time. Your application
+        sends each event with `app.emit`.
 
         In `for turn, value in flow.each("message")`, each iteration waits for the next event named "message". `value`
-        is the value that was sent with the event. `turn` is a copy of `flow` for this iteration, with the same methods.
+        is the value that was sent with the event. `turn` has the same methods as `flow`, and you use it in place of
+        `flow` inside the loop.
 
-        Inside a `flow.each` loop, write `turn.step(…)` instead of `flow.step(…)`. A flow saves each step's result under
-        the step's name, so it cannot run the same step twice. `turn` adds the number of the iteration to that name, as
-        `flow.under(n)` would for the n-th event. The step can then run once in every iteration.
+        A workflow saves each step's result under the step's name, so calling the same `flow.step(…)` in a second
+        iteration would fail. That is why the loop `for turn, value in flow.each(…)` gives you `turn`. Write
+        `turn.step(…)`, and Relet saves a separate result for each iteration, under the iteration's number.
 
         - `event`: the event's name. The loop gets every such event since the flow was enqueued, in order.
         - `type_`: the expected type of the value. An event that does not fit is skipped, and noted in the job's log.
@@ -351,9 +359,12 @@ class Flow(FlowContext):
         Instead of looping, call `flow.again` to start over with an empty history. Each pass from the beginning is
         called a round.
 
-        After the restart, the flow is still the same job, with the same id and deadline. If its task has the option
-        `unique` or `order`, it still blocks duplicates and keeps its place in the order. Relet has forgotten the steps
-        from before the restart, so it can no longer reverse them with their `undo` tasks.
+        A workflow that starts over with `flow.again` is still the same job, with the same id and deadline. With the
+        task option `unique`, it still blocks duplicates. With the option `order`, the jobs that are lined up behind it
+        keep waiting.
+
+        The steps that ran before `flow.again` can no longer be reversed, because Relet has forgotten them. For example,
+        it will not refund an earlier charge, even if that step had `undo=refund`.
 
         Before you call `flow.again`, wait until the flow's child jobs have ended, and also any asyncio tasks that the
         flow has started. If one is unfinished, the flow's current attempt fails.
@@ -361,7 +372,7 @@ class Flow(FlowContext):
         assert_never(run_synchronously(self._methods.again(args, kwargs)))
 
     def now(self, *, key: Key | None = None) -> datetime:
-        """Return the current time, and save it. Use this in a flow instead of `datetime.now()`.
+        """Read the current time inside a workflow. Use this instead of `datetime.now()`.
 
         A flow runs its function again from the top each time it resumes, so `datetime.now()` would give a different
         answer each time. `flow.now()` always returns the time at which the flow first reached the call. The time is in

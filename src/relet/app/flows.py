@@ -40,8 +40,8 @@ class Flows:
     def show(self, job_id: UUID | str) -> FlowSteps:
         """Return the status of a flow (a durable workflow) and all its steps.
 
-        If the flow's work was reversed, for example after a cancellation, the result also lists the `undo` steps that
-        did so.
+        A workflow's step can name a task that reverses it, as in `undo=refund`. If Relet has run such tasks, for
+        example after a cancellation, the returned record lists them too.
 
         Raises NotFound if the job does not exist.
         """
@@ -53,8 +53,10 @@ class Flows:
         `step` says which sleep or wait to end. Pass its label as `app.flows.show` lists it. For example, the label of
         `flow.sleep("1d", key="reminder")` is "sleep[reminder]".
 
-        Raises NotFound if the flow or the step does not exist. Only an unfinished `flow.sleep`, or an unfinished
-        `flow.wait_for` that has a timeout, can be skipped. Any other step raises Refused.
+        You can skip only a `flow.sleep` or `flow.wait_for` in which the workflow is still waiting. Skipping a
+        `flow.wait_for` makes it time out, so it must have a timeout. Anything else raises Refused.
+
+        Raises NotFound if the workflow does not exist, or has no step with this label.
         """
         run_operation(self._app, flows.skip, by, id=job_id, step=step)
 
@@ -63,7 +65,8 @@ class Flows:
 
         Returns the number of waiting `flow.wait_for` calls that received the event.
 
-        The event is delivered as with `app.emit`. Unlike `app.emit`, however, this method never joins your database
-        transaction, even inside an `app.bind` block or Django's `atomic()`.
+        `app.flows.emit` delivers an event to workflows in the same way as `app.emit`, but never as part of your
+        database transaction. For example, an event that you send inside Django's `atomic()` stays sent even if you roll
+        back. The same holds for a transaction that you have passed to `app.bind`.
         """
         return run_operation(self._app, flows.emit, by, event=event, value=flows.to_event_value(event, value)).answered

@@ -151,8 +151,8 @@ class Job(JobAdvice, Generic[R_co]):
     def progress(self) -> Progress | None:
         """The percentage and message that the running job last passed to `ctx.progress`, or None.
 
-        A flow (a durable workflow) keeps its last progress while it is suspended in a wait. Raises NotFound if the job
-        does not exist.
+        While a workflow is suspended, for example in `flow.sleep`, `job.progress` still returns the percentage and
+        message that it reported last. Raises NotFound if the job does not exist.
         """
         self._app.warn_on_loop("job.progress", "job.ainfo()", 3)
         row = self._read_row()
@@ -246,8 +246,9 @@ class Job(JobAdvice, Generic[R_co]):
         lines are never missed. For a flow, you also get an event when one of its steps changes, for example when it
         fails or finishes. A flow with many steps is polled less often.
 
-        To continue an interrupted stream, pass the `cursor` of the last event that you received as `after`. For a flow,
-        you may then get some step events a second time, starting with the first unfinished step.
+        To continue an interrupted stream, pass the `cursor` of the last event that you received as `after`. If the job
+        is a workflow, you may get some events about its steps a second time. The repetition starts at the first step
+        that you had not seen finish.
         """
         from asyncio import sleep
 

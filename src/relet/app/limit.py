@@ -43,10 +43,12 @@ class Limit:
     of waiting. For example, a new "high" job goes before a "normal" job that has waited nine minutes, but after one
     that has waited eleven.
 
-    Relet keeps count in the database, so two workers cannot exceed a limit by starting jobs at the same moment. A job
-    counts towards `concurrency` from the moment that the limit lets it through, for as long as it is waiting for a free
-    worker or running. Because the count comes from the jobs themselves, a worker that crashes cannot use up the limit's
-    capacity forever.
+    A job counts towards `concurrency` as soon as the limit has room for it, even if the job must still wait for a free
+    worker.
+
+    Relet enforces limits in the database, so two workers cannot exceed one by starting jobs at the same moment. For
+    `concurrency`, it counts the jobs that are running or waiting for a worker. A worker that crashes therefore cannot
+    use up the limit's capacity forever.
 
     Raises UsageError for invalid values, or if you pass neither `rate` nor `concurrency`.
     """

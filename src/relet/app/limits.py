@@ -29,8 +29,8 @@ class SharedLimit(Handle):
 
         If you omit `concurrency` or `rate`, it keeps its current value. Pass None to remove it.
 
-        Lowering a limit does not hold back jobs that the old limit has already allowed to run. They still start, even
-        if they are waiting for a free worker at the time of the change.
+        Lowering a limit does not affect jobs that have already passed it and only wait for a free worker. Suppose that
+        ten such jobs are in the queue when you lower `concurrency` from 10 to 2. All ten still start.
 
         Raises UsageError for an invalid name or value, or if you pass neither value.
         """
@@ -77,7 +77,10 @@ class SharedLimit(Handle):
         return bool(run_and_count(self._app, limits.resume, by, name=self.name, key=key))
 
     def status(self) -> LimitInfo:
-        """Return the limit's concurrency and rate, how many jobs it has allowed to start, and how many wait for it.
+        """Return the settings of this concurrency or rate limit, and how busy it is right now.
+
+        The result counts the jobs that the limit is holding back. It also counts those that have passed the limit, and
+        are now running or waiting for a free worker.
 
         Raises NotFound if the limit does not exist.
         """
@@ -86,8 +89,9 @@ class SharedLimit(Handle):
     def keys(self, *, after: str | None = None, limit: int = 50) -> list[KeyInfo]:
         """Show the usage of a limit that applies separately to each key, such as each customer.
 
-        For example, if the limit has `per="{customer_id}"`, you get one record for each customer id, which says how
-        much of the limit that customer's jobs are using. The records are sorted by key, and come one page at a time.
+        If a `Limit` has `per="{customer_id}"`, it applies to each customer separately, and each customer id is a key.
+        `limit.keys` then returns one record for each customer, which says how much of the limit that customer's jobs
+        are using. The records are sorted by customer id, and come one page at a time.
 
         For the next page, pass the last key as `after`. Raises NotFound if the limit does not exist.
         """

@@ -21,10 +21,12 @@ class OrderLine:
     A line consists of the jobs to which the task option `order` has given the same key, such as "account:7". When all
     of them have finished, the line no longer exists, and its methods raise NotFound.
 
-    When the first job holds up the others, you can call `retry` to run it again, `skip` to give up on it, or `release`
-    to let the others pass it. These methods act on whichever job is first at that moment, which may no longer be the
-    job that you saw earlier. To avoid acting on the wrong job, pass the id of the job that you mean as `head`. The
-    method then raises Refused if another job is first.
+    The jobs in a line run one at a time, so a first job that fails or is stuck holds up the others. Call `retry` to run
+    it again, `skip` to give up on it, or `release` to let the others pass it.
+
+    By the time you call `retry`, `skip` or `release`, another job may have moved to the front of the line. To avoid
+    acting on the wrong job, pass the id of the job that you mean as `head`. The method then raises Refused if another
+    job is first.
     """
 
     def __init__(self, app: OperationApp, key: str) -> None:
@@ -32,36 +34,39 @@ class OrderLine:
         self.key = key
 
     def status(self) -> LineInfo:
-        """Return the first of the jobs that share this `order` key, and the number of jobs that wait behind it."""
+        """For this line of jobs that run one at a time, return the first job and how many jobs wait behind it."""
         return run_operation(self._app, lines.show, key=self.key, limit=1).line
 
     def waiting(self, *, limit: int = 50) -> list[JobInfo]:
-        """Return the jobs with this `order` key that wait behind the first one, in the order in which they will run."""
+        """Return the jobs that wait for their turn in this line, in the order in which they will run, one at a time.
+        The job at the front of the line is not included.
+        """
         return run_operation(self._app, lines.show, key=self.key, limit=page_size(limit)).jobs
 
     def retry(self, *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Retry the first of the jobs that share this `order` key now, for example after you have fixed its error.
+        """Retry the job at the front of this line now, for example after you have fixed its error. The jobs in a line
+        run one at a time, so those behind it keep waiting until it has finished.
 
-        Jobs with the same `order` key run one at a time, so the later ones keep waiting until the first has finished.
-        Raises Refused unless that job has failed permanently, or is scheduled for a later time.
+        `line.retry` raises Refused if the job at the front of the line has nothing to retry. That job must have failed
+        permanently, or be scheduled for a later time.
         """
         return run_operation(self._app, lines.retry, by, key=self.key, head=head)
 
     def skip(self, reason: str = "", *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Cancel or dismiss the first of the jobs that share this `order` key, so that the next one can run.
+        """Give up on the job at the front of this line, so that the job behind it can run.
 
-        Jobs with the same `order` key run one at a time, so the first one holds up the others. If it has failed
-        permanently, `skip` marks the failure as resolved (dealt with), without running the job again. If it has not
-        finished yet, `skip` cancels it, and the next job starts once it has stopped.
+        The jobs in a line run one at a time, so the first job holds up the others. If the first job has failed
+        permanently, `skip` marks the failure as resolved, and does not run the job again. An unfinished first job is
+        cancelled instead, and must stop before the next job starts.
         """
         return run_operation(self._app, lines.skip, by, key=self.key, head=head, reason=reason)
 
     def release(self, *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Stop waiting for the first of the jobs that share this `order` key, and let the later ones go ahead.
+        """Let the other jobs in this line overtake the job at the front, instead of waiting for it to finish.
 
-        Jobs with the same `order` key run one at a time, so a first job that is stuck holds up all the others.
-        `release` lets the others run, but unlike `line.skip`, it does not cancel or change the stuck job. That job may
-        therefore still run, at the same time as the others or after them.
+        The jobs in a line run one at a time, so a first job that is stuck holds up all the others. `release` lets the
+        others run, but unlike `line.skip`, it does not cancel or change the stuck job. That job may therefore still
+        run, at the same time as the others or after them.
         """
         return run_operation(self._app, lines.release, by, key=self.key, head=head)
 

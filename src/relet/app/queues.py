@@ -73,14 +73,15 @@ class Queue(Handle):
         run_operation(self._app, queues.unlimit, by, name=self.name, forget=forget)
 
     def share(self, tenant: str, weight: int, *, by: str = "") -> None:
-        """Give one tenant (such as a customer) a larger share of the queue than the others.
+        """Make workers start more jobs of one tenant, such as a customer, than of the others in this queue. By default,
+        the tenants take equal turns.
 
         - `tenant`: the tenant, as the task option `fair_by` names it. "" stands for the jobs without a tenant.
         - `weight`: from 1, which every tenant has by default, to 1,000. A tenant of weight 3 starts three jobs for each
           job of a tenant of weight 1.
 
-        The change to the tenant's share of the queue affects only jobs that become ready to run after this call. It
-        overrides any share that your code gives the same tenant with `app.queue(shares=…)`.
+        A tenant's new `weight` affects only jobs that become ready to run after this call. It overrides any weight that
+        your code gives the same tenant with `app.queue(shares=…)`.
 
         Raises UsageError for an invalid value.
         """
@@ -89,8 +90,8 @@ class Queue(Handle):
     def unshare(self, tenant: str, *, by: str = "") -> bool:
         """Undo `queue.share`, so that a tenant (such as a customer) gets the default share of the queue, a weight of 1.
 
-        If your code sets this tenant's share of the queue with `app.queue(shares=…)`, the reset is temporary. The share
-        in your code applies again when the next worker starts.
+        `queue.unshare` does not permanently remove a weight that your code sets, as in
+        `app.queue("mail", shares={"acme": 3})`. The next worker that starts gives "acme" the weight 3 again.
 
         Returns False if the tenant had no weight set.
         """

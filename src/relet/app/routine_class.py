@@ -40,11 +40,13 @@ R = TypeVar("R")
 class Routine:
     """The base class for writing a periodic task as a class instead of a function.
 
-    Put the work in the method `run`, which may be `async def`. Set the options of `@app.routine`, such as `every`, as
-    class attributes.
+    Subclass `Routine`, and put the work in a method named `run`, which may be `async def`. Set the schedule and other
+    options as class attributes, such as `every = "1h"`. The options are the same as for `@app.routine`, the decorator
+    for periodic functions.
 
-    For each job, Relet creates a new instance of your class, without arguments. If you set `continuous = True`, a
-    single job calls `run` in an endless loop, always on the same instance.
+    Each time the periodic task runs, Relet creates a new instance of your `Routine` subclass, without arguments, and
+    calls its `run` method. For work that should never stop, set `continuous = True`. A single job then calls `run` over
+    and over on the same instance.
 
     The periodic task is named after the class, so `CleanUp` becomes `clean-up`. Set the attribute `name` to choose
     another name.

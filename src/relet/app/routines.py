@@ -103,8 +103,8 @@ class RoutineHandle(Handle):
         It is safe to backfill the same period twice, because a scheduled time that already has a run gets no second
         one.
 
-        Raises UsageError if the task was never due between `start` and `end`, or if `end` is in the future. Raises
-        Refused if the task is disabled or its queue refuses new jobs.
+        Raises UsageError if no scheduled time lies between `start` and `end`, or if `end` is in the future. Raises
+        Refused if the periodic task is disabled, or if its queue is closed to new jobs, as after `queue.close()`.
         """
         given = {"name": self.name, "start": start, "end": end, "limit": limit, "dry_run": dry_run}
         return run_operation(self._app, self._operations.backfill, by, **given)
@@ -223,9 +223,9 @@ class Schedules(Handles[ScheduleHandle]):
     def upsert(self, name: str, call: Call[Any], *, by: str = "", **given: Unpack[ScheduleOptions]) -> ScheduleHandle:
         """Create or replace a schedule: `upsert("report-7", report.call(7), cron="0 6 * * *", tz="Europe/Oslo")`.
 
-        If a schedule with this name exists, its timing, its call and all its options are replaced by those that you
-        pass. The schedule keeps its history, and stays paused or disabled if it was. If you do not change the interval,
-        the times of the next runs stay the same.
+        If a schedule with this name exists, `upsert` replaces its timing, its task and arguments, and all its options.
+        The schedule keeps its history. If you had stopped it with `pause` or `disable`, it stays stopped. The times of
+        the next runs stay the same unless you change the interval.
 
         To set the queue, priority or timeout of the scheduled jobs, put them on the call that you pass, as in
         `report.options(queue="slow").call(7)`.

@@ -120,8 +120,8 @@ class Lease:
     def remaining(self) -> float:
         """The number of seconds for which this job is still reserved for this worker.
 
-        The worker extends this reservation, its lease, automatically with each heartbeat. If the worker has already
-        lost the job, `remaining` is 0.
+        A worker reserves each job that it runs for a limited time, called a lease, and renews the lease with each
+        heartbeat. If the worker has already lost the job, `remaining` is 0.
         """
         return 0.0 if self._backend.lost() else max(0, self._backend.lease_left_us()) / 1e6
 
@@ -151,8 +151,9 @@ class Lease:
         """Register a function to call if this worker loses its right to run the job, for example after missed
         heartbeats.
 
-        When the worker loses that right, another worker may start the same job, and Relet calls `callback` once. The
-        call usually comes from a different thread than the task's, and must return quickly.
+        A worker can lose a job while still running it, for example if its heartbeats do not reach the database. Another
+        worker may then start the same job, and Relet calls `callback` once. The call usually comes from a different
+        thread than the task's, and must return quickly.
         """
         self._backend.on_lost(callback)
 
@@ -270,8 +271,9 @@ class Context:
     def fire(self) -> Fire | None:
         """For a job of a periodic task or schedule, the schedule's name and the time at which the job was due.
 
-        A job of a periodic task (`@app.routine`) has this information even if you started the run manually. For a job
-        that comes from neither a periodic task nor a schedule, `ctx.fire` is None.
+        `ctx.fire` tells a periodic job when it was due, whether it comes from `@app.routine` or from `app.schedules`. A
+        job of `@app.routine` has it even if you started the run manually. In a job that is not periodic, `ctx.fire` is
+        None.
         """
         fired = self._info.fired
         return None if fired is None else Fire.of(fired)
@@ -285,8 +287,8 @@ class Context:
     def parents(self) -> tuple[ParentResult, ...]:
         """The outcomes and results of the jobs and batches that this job depends on, in the order in which they were given.
 
-        The first use of `ctx.parents` loads the results of those earlier jobs with a blocking database query. In an
-        async task, write `await ctx.aparents()` instead, so that the event loop is not blocked.
+        When a job depends on other jobs, its first use of `ctx.parents` loads their results with a blocking database
+        query. In an async task, write `await ctx.aparents()` instead, so that the event loop is not blocked.
         """
         if self._parents is None:
             self._parents = tuple(self._backend.parents())
@@ -421,8 +423,10 @@ class Context:
         the same way.
 
         Relet looks up the model's price in `app.prices`, stores the cost together with that price, and returns the
-        cost. If the model has no price, the method returns None. The tokens are still counted, and cost reports also
-        list them under the unit "unpriced tokens".
+        cost.
+
+        If `app.prices` has no price for the model, `ctx.llm` counts the tokens as usual, but returns None. In place of
+        an amount of money, cost reports then show a number of "unpriced tokens".
 
         Raises UsageError if a number of tokens is not an integer from 0 to 10^12, or if `cache_read_tokens` and
         `cache_write_tokens` together exceed `input_tokens`.
@@ -438,8 +442,9 @@ class Context:
         `until` is when the pause ends. Pass a datetime, a duration such as "30s", a number of seconds, or the date from
         a Retry-After header. Raises UsageError for any other value.
 
-        The pause does not begin during this call, but with the worker's next write to the database. Running jobs
-        continue. If the queue is already paused until a later time, this call does not shorten that pause.
+        `ctx.pause_queue` does not wait for the database. The worker saves the pause in the background right away, and
+        only then does it take effect. Running jobs continue. If the queue is already paused until a later time, this
+        call does not shorten that pause.
         """
         info = self._info
         delay_us, resume_at = span_or_at(until, name="until")

@@ -20,8 +20,8 @@ from enum import StrEnum
 class State(StrEnum):
     """The state of a job: waiting, scheduled, ready, running, succeeded, cancelled or dead.
 
-    A "waiting" job waits for other jobs or for a limit, and a "scheduled" job for its start time. A "ready" job needs
-    only a free worker. A "dead" job has failed permanently.
+    A "waiting" job is held back by jobs that must finish first, or by a rate or concurrency limit. A "scheduled" job
+    waits for its start time, and a "ready" job only for a free worker. A "dead" job has failed permanently.
 
     A job is in exactly one state at a time. The database has a table for each state, and the job has a row in the table
     of its current state.

@@ -99,10 +99,7 @@ class HoldInfo(Record, frozen=True):
 
 
 class HoldChange(HoldInfo, frozen=True):
-    """The result of pausing, throttling or resuming a customer, including the number of jobs affected.
-
-    Relet calls such a pause or throttle a hold.
-    """
+    """The result of pausing, throttling or resuming a customer's jobs. Relet calls such a pause or throttle a hold."""
 
     jobs: int = 0
     """The number of the customer's jobs that are ready, scheduled or waiting."""
@@ -121,9 +118,10 @@ class HoldChange(HoldInfo, frozen=True):
 
 
 class CustomerInfo(Record, frozen=True):
-    """How many jobs one customer has, and what they have spent, such as money or tokens.
+    """The number of jobs that run on behalf of one of your customers, and what these jobs have cost, for example in
+    money or tokens.
 
-    The field `value` holds the customer's id, such as a tenant name.
+    The field `value` holds the customer's id, such as the value of the jobs' tag `tenant`.
     """
 
     value: RedactedText

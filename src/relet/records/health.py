@@ -123,10 +123,8 @@ class Span(Record, frozen=True):
 
 
 class Spans(Record, frozen=True):
-    """The combined uptime of all queues over the last day, week and month.
-
-    A queue is down while it has no functioning worker. Whenever at least one queue was down, that time counts as
-    downtime.
+    """For how much of the last day, week and month all queues were up at the same time. A queue is up while it has a
+    functioning worker.
     """
 
     day: Span

@@ -53,8 +53,8 @@ class KeyInfo(Record, frozen=True):
 class LimitInfo(Record, frozen=True):
     """A named concurrency or rate limit that applies to jobs across queues.
 
-    A limit can apply to each key, such as each customer id, separately. The counts of such keys and of jobs stop at
-    10,000, which means "10,000 or more".
+    A limit can apply separately to each customer id or other key, and `keys` is the number of such keys. To keep the
+    query fast, the fields `keys`, `passed` and `waiting` count only up to 10,000, which then means "10,000 or more".
     """
 
     name: str

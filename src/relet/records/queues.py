@@ -67,13 +67,12 @@ class QueueInfo(Record, frozen=True):
 
 
 class ShareInfo(Record, frozen=True):
-    """One tenant's share of a queue: how many of its jobs workers start, compared with those of other tenants.
+    """The weight of one tenant, such as a customer or team, in a queue. The higher a tenant's weight, the more of its
+    jobs start compared with those of other tenants. The task option `fair_by="{customer_id}"`, for example, makes each
+    customer id a tenant.
 
-    A tenant is a customer or team. For example, the task option `fair_by="{customer_id}"` makes each customer id a
-    tenant.
-
-    A queue has such a record for each tenant that has jobs in it, or had some recently. A tenant whose share you have
-    set is listed too, even without jobs.
+    A queue lists each tenant that has jobs in it, or had some recently. It also lists each tenant whose weight you have
+    set, even without jobs.
     """
 
     tenant: RedactedText

@@ -120,7 +120,7 @@ class RoutineStatus(Record, frozen=True):
 
 
 class ScheduleStatus(RoutineStatus, frozen=True, kw_only=True):
-    """A snapshot of the status of a schedule that was added at run time."""
+    """The status of a schedule, which is a periodic task that was added at run time instead of declared in code."""
 
     queue: str
     args: Data

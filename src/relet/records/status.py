@@ -48,8 +48,9 @@ class ScheduleCounts(Record, frozen=True):
 class Status(Record, frozen=True):
     """An overview of the jobs, queues, workers and problems.
 
-    A circuit breaker stops jobs or calls after repeated failures. It is listed only while it blocks them (it is open),
-    or lets only a few trial runs through (it is half-open).
+    The field `breakers` lists only the circuit breakers that are holding work back, usually after repeated failures.
+    Such a breaker either blocks all the work that it guards (it is open), or lets only a few trial runs through (it is
+    half-open).
     """
 
     url: str

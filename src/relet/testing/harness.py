@@ -138,17 +138,18 @@ class Harness:
     def fire(self) -> list[str]:
         """In a test, enqueue the periodic jobs that are due now.
 
-        This covers the periodic tasks that your code declares, and the schedules that were added with `app.schedules`.
-        Returns the names of the tasks and schedules that got a job.
+        `t.fire()` enqueues a job for each periodic task that is due, whether you declared it with `@app.routine` or
+        added it through `app.schedules`. It returns the names of those periodic tasks.
 
         `t.fire()` only enqueues the jobs, so call `t.run_until_idle()` to run them.
 
-        Suppose that the periodic task "report" has `depends_on=["fetch"]`. The first `t.fire()` enqueues only "fetch",
-        because "report" must wait until "fetch" has succeeded. Run that job, and call `t.fire()` again to enqueue
-        "report".
+        To test periodic tasks that depend on each other, enqueue them in stages. If "report" has
+        `depends_on=["fetch"]`, the first `t.fire()` enqueues only "fetch". Run that job, and once it has succeeded,
+        call `t.fire()` again to enqueue "report".
 
-        A periodic task or schedule with an interval, such as `every="1h"`, is due as soon as the test harness is
-        created. You need not move the clock to get its first run.
+        In a test, a periodic task with an interval, such as `every="1h"`, is due from the start. The first `t.fire()`
+        therefore enqueues it, and you need not let an hour pass with `t.advance`. The same holds for an interval that
+        you set through `app.schedules`.
         """
         self._correct_schedules()
         return self._fire_due()
@@ -217,7 +218,8 @@ class Harness:
         self._keep_alive()
 
     def run_at_most(self, most: Mapping[Task[..., Any], int]) -> int:
-        """Run the jobs that are due, as `run_until_idle` does, but run certain tasks only a limited number of times.
+        """In a test, run all jobs that are due, but limit how often the tasks in `most` may run. Use this for a task
+        that would otherwise keep the test running forever.
 
         Suppose that the task `poll` enqueues itself again each time it runs, so that `run_until_idle` would never
         finish. `t.run_at_most({poll: 3})` runs `poll` at most three times.
@@ -319,9 +321,9 @@ class Harness:
         As in a real crash, whatever the task did before the crash, such as sending a mail, stays done. Call
         `run_until_idle` afterwards to run the job again.
 
-        If the task is a flow (a durable workflow), `at` can also be the name of a step, such as "charge", or
-        "mail[ann]" for the step "mail" with the key "ann". The worker is then killed after the step has run, but before
-        its result is saved.
+        To crash a workflow in one of its steps, pass the step's name, as in `t.crash(checkout, at="charge")`. The
+        worker is then killed after the step has run, but before its result is saved. If the workflow calls the step
+        with a key, such as `key="ann"`, add the key in brackets: `at="mail[ann]"`.
         """
         if at not in get_args(CrashPoint):
             return self._crash_at_step(task, at)
