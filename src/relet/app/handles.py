@@ -342,7 +342,8 @@ class Job(JobAdvice, Generic[R_co]):
             error = row.error or ""
             raise JobFailed(
                 f"{self._label(row)} is dead after {plural(row.attempt, 'failed attempt')}: {error.removesuffix('.')}. "
-                "It stays in the dead letters; run it again with app.dead.retry(id).",
+                f"To see the task's traceback, read this error's attribute `stack`, or run: relet dead show {self.id}. "
+                "The job stays in the dead letters; run it again with app.dead.retry(id).",
                 job_id=self.id,
                 error=error,
                 stack=polled.stack,
