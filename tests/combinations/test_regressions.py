@@ -246,3 +246,31 @@ def test_undoing_the_deletion_of_a_dead_job_also_restores_its_pruned_parent(stag
         play.undo_bulk("deletion")
 
         assert play.app.job(play.model.ids["member"]).result() == "member"
+
+
+def test_job_that_has_accepted_a_failure_waits_for_the_retry_with_its_unique_key(stage: Stage):
+    """Once `held` is cancelled, only the unique key keeps `last` from starting beside the retried job."""
+    with stage.players() as (play,):
+        play.enqueue(call("first", does="reject", unique="key1"))
+        play.start()
+        play.enqueue(call("held", unique="key1", rerun=True, after=["first"], on_dep_failure="hold"))
+        play.enqueue(call("last", unique="key1", after=["first", "held"], on_dep_failure="run"))
+        play.finish()
+        play.work()
+
+        play.retry("first")
+        assert play.refusal is None
+        play.cancel("held")
+
+        assert {job.name: job.info.state for job in play.model.unfinished()} == {"first": "ready", "last": "waiting"}
+
+
+def test_head_of_a_line_can_be_retried_although_a_merged_duplicate_has_given_up_on_it(stage: Stage):
+    with stage.players() as (play,):
+        play.enqueue(call("head", does="reject", unique="key1", order="line1"))
+        play.enqueue(call("second", order="line1"), call("holder", unique="key1", after=["second"]))
+        play.enqueue(call("last", unique="key1", after=["holder"]), call("merged", unique="key1", after=["head"]))
+        play.work()
+        play.retry("head")
+
+        assert play.refusal is None

@@ -89,7 +89,7 @@ def run_first(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
     A newer job may have taken the key in the meantime. The call then fails, and returns that job's id.
 
     There is one exception. If the newer job is itself waiting for the dead job, neither could ever run. The dead job
-    then gets the key, and the newer job runs after it.
+    then gets the key, and all newer jobs run after it, even those that have already accepted its failure.
     """
     take_key = SqlStep("retry_unique", [{"task": task, "key": key, "job_id": job_id}], fetch=True)
     ((first,),) = yield take_key
@@ -114,7 +114,7 @@ def run_first(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
 def _wait_for_run(job_ids: Iterable[bytes], earlier_run: bytes) -> SqlScript[set[bytes]]:
     """Make these jobs wait for the job `earlier_run`, which has the same unique key.
 
-    The jobs must be locked and in the state `waiting`. Returns the ids of the jobs that did not already depend on
+    The jobs must be locked and in the state `waiting`. Returns the ids of the jobs that were not already waiting for
     `earlier_run`.
     """
     rows = [{"child_id": job_id, "parent_id": earlier_run} for job_id in job_ids]
