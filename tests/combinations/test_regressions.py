@@ -274,3 +274,15 @@ def test_head_of_a_line_can_be_retried_although_a_merged_duplicate_has_given_up_
         play.retry("head")
 
         assert play.refusal is None
+
+
+def test_two_dead_jobs_do_not_prevent_each_others_retry(stage: Stage):
+    """The unique key of each dead job is held by a job that waits behind the other dead job."""
+    with stage.players() as (play,):
+        play.enqueue(call("a", does="reject", unique="key1", order="line1"))
+        play.enqueue(call("b", does="reject", unique="key2", order="line2"))
+        play.work()
+        play.enqueue(call("like a", unique="key1", order="line2"), call("like b", unique="key2", order="line1"))
+        play.retry("a")
+
+        assert play.refusal is None

@@ -29,6 +29,7 @@ from math import inf
 from relet.job.job import Options
 from relet.job.steps import awaited_key_holder
 from relet.store.db.db_connection import Row
+from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.dependencies.stored_keys import base_key, key_range
 
@@ -57,8 +58,19 @@ def waits_for_dead_job(waiter: bytes, dead_job: bytes) -> SqlScript[bool]:
 
     The retry has just given `dead_job` its unique key back, so other jobs with that key now appear to wait for it. That
     alone does not count as a dependency.
+
+    Any other dead job counts as waiting for the jobs that hold its unique key, because they prevent its retry. Otherwise
+    two dead jobs could each prevent the retry of the other forever.
     """
-    return (yield from _Search({dead_job}, retried={dead_job}).starting_at([waiter]))
+    search = _Search({dead_job}, retried={dead_job}, more_waits=_holders_of_dead_jobs_keys)
+    return (yield from search.starting_at([waiter]))
+
+
+def _holders_of_dead_jobs_keys(job_ids: Collection[bytes]) -> SqlScript[set[bytes]]:
+    """Return the unfinished jobs that have the same unique key as one of the dead jobs among `job_ids`."""
+    dead = yield from _fetch("waits_dead_job", job_ids)
+    ranges = [key_range(task, key) for task, options in dead if (key := options_of(options).unique) is not None]
+    return {job_id for job_id, _ in (yield SqlStep("unique_runs", ranges, fetch=True))}
 
 
 def line_waits_for(order_key: str, awaited: Collection[bytes]) -> SqlScript[bool]:

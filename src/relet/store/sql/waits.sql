@@ -15,6 +15,10 @@ select s.child_id from relet.step s where s.job_id = :job_id and s.state = 'open
 -- Return the reasons why this flow could not enqueue child jobs with unique keys. Each names the job that had the key.
 select s.error from relet.step s where s.job_id = :job_id and s.state = 'open' and s.error_kind = 'UniqueConflict' and s.kind = 'run';
 
+-- name: waits_dead_job
+-- Return the task and options of a job if it is dead.
+select j.task, j.options from relet.dead d join relet.job j on j.id = d.job_id where d.job_id = :job_id;
+
 -- name: waits_position
 -- Return the order key and position of a job that waits in a line. Both are null if the job is in `waits_unplaced`.
 -- Also return a job with a unique key (flag 1) whose dependencies are not resolved yet, again with nulls.
