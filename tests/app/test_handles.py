@@ -34,7 +34,7 @@ def test_error_message_does_not_end_a_sentence_with_two_periods(app: App) -> Non
     failed, cancelled = fails.enqueue(), fails.enqueue()
     cancelled.cancel("Not needed.")
     work_off(app)
-    with pytest.raises(JobFailed, match=r"No such card\. It stays"):
+    with pytest.raises(JobFailed, match=r"No such card\. To see the task's traceback"):
         failed.result()
     with pytest.raises(JobCancelled, match=r"Not needed\.$"):
         cancelled.result()
