@@ -4,10 +4,12 @@ it.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import AsyncIterator, Callable, Sequence
 from decimal import Decimal
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar, cast
 from uuid import UUID
+from weakref import WeakSet
 
 import msgspec
 
@@ -22,6 +24,7 @@ from relet.job.envelope import require_decrypted
 from relet.job.newer_code import unknown_in_result
 from relet.job.state import State
 from relet.job.textsafe import storable
+from relet.logs import get_logger
 from relet.operations import jobs
 from relet.operations.python import OperationApp, run_and_count
 from relet.records import AttemptInfo, BondInfo, JobInfo, LogEntry, UsageEntry
@@ -48,6 +51,9 @@ The pause between polls grows with the time already waited. On such a connection
 factor, so 1 second of waiting counts as 25.
 """
 MAX_DEPENDENCIES = 1_000
+
+_LOG = get_logger("relet.results")
+_WARNED_OF_UNKNOWN_FIELD: WeakSet[Codec] = WeakSet()
 
 
 class Progress(NamedTuple):
@@ -387,6 +393,8 @@ def decode_stored_result(
         return msgspec.json.decode(require_decrypted(stored, "The result"))
     run = RUNNING.get(reader)
     writer = writer or task
+    if run is None:
+        _warn_if_thread_drops_field(writer, stored)
     if run is None or not (unknown := unknown_in_result(writer.codec, stored, f"the result of {writer.name}")):
         return task.codec.decode_result(stored)
     run.leave_to_newer_code(unknown)
@@ -397,6 +405,24 @@ def decode_stored_result(
         level="warning",
     )
     return result
+
+
+def _warn_if_thread_drops_field(writer: JobTask, stored: str) -> None:
+    """Warn, once per task, if a thread reads a result with a field that this process's code does not know.
+
+    The thread may be working for a job. Python does not record who started it, so that job cannot be requeued.
+    """
+    if threading.current_thread() is threading.main_thread() or writer.codec in _WARNED_OF_UNKNOWN_FIELD:
+        return
+    if path := writer.codec.unknown_result_field(stored):
+        _WARNED_OF_UNKNOWN_FIELD.add(writer.codec)
+        _LOG.warning(
+            "A thread read a result of task %s without the field %s, which this process's code does not know. The "
+            "stored result is unchanged. If a task started this thread, call app.job(...) in the task and pass the "
+            "Job to the thread, so that the job can wait for a worker with newer code.",
+            writer.name,
+            path,
+        )
 
 
 _HARNESS_HINT = " Under the test harness, call t.run_until_idle() first, because jobs do not run by themselves."

@@ -214,6 +214,28 @@ def test_handle_that_a_task_passes_to_a_thread_leaves_the_job_to_a_newer_worker(
 
 
 @one_engine
+def test_thread_that_creates_its_own_handle_warns_once_about_an_unknown_field(app: App, t: Harness, caplog: Any):
+    def read() -> None:
+        with ThreadPoolExecutor() as pool:
+            for _ in range(2):
+                pool.submit(lambda: app.job(parent.id, app.tasks["plan"]).result()).result()
+
+    parent = finish_on_newer_code(app, t, OldRefund, NewRefund, NewRefund(5, True))
+    job = deploy(app, "read", read).enqueue()
+    t.run_until_idle()
+    assert job.state == "succeeded"
+    assert caplog.text.count("read a result of task plan without the field dry_run") == 1
+
+
+@one_engine
+def test_thread_that_reads_a_result_of_its_own_version_does_not_warn(app: App, t: Harness, caplog: Any):
+    parent = finish_on_newer_code(app, t, OldRefund, OldRefund, OldRefund(5))
+    with ThreadPoolExecutor() as pool:
+        assert pool.submit(parent.result).result() == OldRefund(5)
+    assert "without the field" not in caplog.text
+
+
+@one_engine
 def test_handle_that_outlives_its_job_reads_a_newer_result_at_once(app: App, t: Harness):
     handles: list[Job[Any]] = []
     parent = finish_on_newer_code(app, t, OldRefund, NewRefund, NewRefund(5, True))
