@@ -85,6 +85,16 @@ def test_purge_cancels_the_pending_jobs_of_a_queue_and_reports_how_many(cli: Cli
     assert shop.state(running) is State.RUNNING
 
 
+def test_dry_run_of_a_purge_shows_every_kind_of_job_that_it_counts(cli: Cli, shop: SampleStore) -> None:
+    shop.add(3, queue="email", options=Options(order="ann"))
+    shop.add(4, queue="email", delay_us=60 * SECOND)
+    ran = cli("queues", "purge", "email", "--dry-run")
+    assert "7 jobs of email" in ran.err
+    titles, cells = (line.lower().split() for line in ran.out.splitlines())
+    row = dict(zip(titles, cells, strict=False))  # The last column, "limit", is empty.
+    assert (row["ready"], row["scheduled"], row["waiting"]) == ("1", "4", "2")
+
+
 def test_purging_or_resuming_an_unknown_queue_fails_and_suggests_a_similar_name(cli: Cli, shop: SampleStore) -> None:
     shop.add(queue="email")
     for verb in ("purge", "resume"):

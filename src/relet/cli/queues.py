@@ -254,8 +254,10 @@ def _require_known_queues(host: CommandHost, names: list[str]) -> None:
 
 
 def _print_queues(host: CommandHost, out: Output, names: list[str], **extra_fields: Any) -> None:
-    """Print the current state of the named queues."""
-    brief = [column for column in columns(0) if column.title in ("queue", "state", "ready", "running", "limit")]
+    """Print the current state of the named queues, with a count for each state of an unfinished job."""
+    by_title = {column.title: column for column in columns(0)}
+    by_title["waiting"] = Column("waiting", lambda queue: format_count(queue.waiting), right=True)
+    brief = [by_title[title] for title in ("queue", "state", "ready", "running", "scheduled", "waiting", "limit")]
     out.records(
         "queues", [queue for queue in host.perform(queues.ls).queues if queue.name in names], brief, **extra_fields
     )
