@@ -119,3 +119,14 @@ def test_changing_the_unit_or_period_of_a_budget_resets_its_recorded_spending(
     overspend(store)
     assert store.declare_budgets({"claude": per_tenant(amount)}, "w") == 1
     assert used(store) == spent
+
+
+def test_shorter_manual_pause_does_not_end_the_pause_of_a_tenant_over_budget(store: Store, bed: Bed):
+    bed.advance(TOMORROW - BEGINNING)
+    waiting = overspend(store)
+    store.pause_limit("llm", "acme", TOMORROW + HOUR, "ann")
+    bed.advance(2 * HOUR)
+    store.promote(10)
+    assert Worker(store).claim() == ()
+    assert store.lift_budget("claude", "acme", "ann")
+    assert ids(Worker(store).claim()) == waiting

@@ -233,6 +233,30 @@ def test_a_budget_set_by_an_operator_overrides_the_one_defined_in_code_until_it_
     assert store.declare_budgets({"claude": rule}, "w") == 1
 
 
+def test_shorter_manual_pause_does_not_end_the_pause_of_a_budget(store: Store, bed: Bed):
+    budget(store, "1 USD/day")
+    put(store, *news(2))
+    worker = Worker(store)
+    worker.turn(updates=cost_update(worker.take(), "1"))
+
+    store.pause_queue("default", "ann", "", BEGINNING + SECOND)
+    bed.advance(2 * SECOND)
+    assert worker.claim() == ()
+    assert store.insights.queues()[0].paused_by == "budget claude"
+
+
+@pytest.mark.parametrize("until", [None, TOMORROW, TOMORROW + DAY], ids=["open-ended", "as long", "longer"])
+def test_other_manual_pauses_replace_the_pause_of_a_budget(store: Store, until: int | None):
+    budget(store, "1 USD/day")
+    put(store, *news(2))
+    worker = Worker(store)
+    worker.turn(updates=cost_update(worker.take(), "1"))
+
+    store.pause_queue("default", "ann", "", until)
+    store.lift_budget("claude", "", "ann")
+    assert worker.claim() == ()
+
+
 def test_manually_paused_queue_stays_paused_when_its_spending_limit_is_lifted(store: Store):
     budget(store, "1 USD/day")
     put(store, *news(2))

@@ -68,7 +68,8 @@ class LimitPort(Protocol):
         """Pause the jobs that use a per-key limit, for one key (such as a customer) or for all if `key` is None.
 
         The pause lasts until the time `until`, or until `resume_limit` if that is None. Jobs that are already ready or
-        running continue. Returns False if there is no such limit.
+        running continue. If a budget has paused the key until after `until`, that pause is kept. Returns False if there
+        is no such limit.
         """
         ...
 

@@ -499,7 +499,10 @@ class Store(
         ...
 
     def pause_queue(self, queue: str, by: str, reason: str, resume_at: int | None) -> None:
-        """Stop workers claiming a queue's jobs until it is resumed, or until `resume_at`. Running jobs continue."""
+        """Stop workers claiming a queue's jobs until it is resumed, or until `resume_at`. Running jobs continue.
+
+        If a budget has paused the queue until after `resume_at`, that pause is kept.
+        """
         ...
 
     def resume_queue(self, queue: str) -> bool:

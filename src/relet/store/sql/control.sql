@@ -92,12 +92,15 @@ from (select job_id, epoch, attempt from relet.waiting union all select job_id, 
 where p.job_id = :job_id;
 
 -- name: queue_pause
--- Pause a queue. The latest call overwrites who paused it, since when and until when.
+-- Pause a queue. The latest call overwrites who paused it, since when and until when. A budget's pause that ends later
+-- is kept, because the budget pauses the queue only once in each period.
 insert into relet.queue (name, paused_at, paused_by, pause_reason, resume_at)
 values (:queue, relet.now_us(), :by, :reason, :resume_at)
 on conflict (name) do update
 set paused_at = excluded.paused_at, paused_by = excluded.paused_by,
-    pause_reason = excluded.pause_reason, resume_at = excluded.resume_at;
+    pause_reason = excluded.pause_reason, resume_at = excluded.resume_at
+where not coalesce(relet.queue.resume_at > excluded.resume_at, false)
+   or not exists (select 1 from relet.budget b where 'budget ' || b.name = relet.queue.paused_by);
 
 -- name: queue_close
 insert into relet.queue (name, closed_at, closed_by, close_reason)
