@@ -12,6 +12,7 @@ from relet import App, Context, Limit
 from relet.errors import NotFound, Refused, UsageError
 from relet.maintain.declarations import declare
 from relet.maintain.notifications import ReportBudgets
+from relet.testing import relet_test
 from tests.app.work import work_off
 
 
@@ -90,6 +91,23 @@ def test_per_tenant_budget_pauses_only_the_tenant_over_budget(app: App) -> None:
 
     assert app.budgets["llm"].lift("acme")
     assert work_off(app) == 1
+
+
+@pytest.mark.parametrize(("hourly", "monthly"), [("a", "b"), ("b", "a")])
+def test_why_names_the_budget_that_pauses_a_limit_for_longest(hourly: str, monthly: str) -> None:
+    app = App("sqlite:///:memory:")
+    app.budget(hourly, "1 USD/hour", limit="llm")
+    app.budget(monthly, "1 USD/month", limit="llm")
+
+    @app.task(name="ask", limits=[Limit("llm", concurrency=1)])
+    def ask(ctx: Context) -> None:
+        ctx.cost("1")
+
+    with relet_test(app) as t:
+        _, waiting = ask.enqueue(), ask.enqueue()
+        assert t.run_until_idle() == 1
+        sentence, *_ = app.why(waiting.id)
+    assert f"by budget {monthly}, which is used up. Lift it: relet budgets lift {monthly}" in sentence
 
 
 def test_declaring_an_invalid_budget_or_reading_an_unknown_one_raises_an_error(app: App) -> None:

@@ -114,6 +114,8 @@ order by u.key limit :limit;
 delete from relet.budget_use where until_at < (select relet.now_us()) - :older_us;
 
 -- name: budget_of_limit
--- Return the budgets that are exhausted for this key, to explain why a job waits.
+-- Return the budgets that are exhausted for this key, to explain why a job waits. The one whose period ends last comes
+-- first, because it decides when the pause ends.
 select b.name, b.rule from relet.budget b lookup join relet.budget_use u on u.budget = b.name and u.key = :key
-where u.exceeded_at is not null and u.lifted_at is null and u.until_at > relet.now_us();
+where u.exceeded_at is not null and u.lifted_at is null and u.until_at > relet.now_us()
+order by u.until_at desc, b.name;
