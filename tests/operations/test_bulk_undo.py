@@ -229,3 +229,27 @@ def test_job_backup_from_an_older_schema_can_be_restored(app: App):
         store.delete_job(job.id.bytes)
         assert store.restore({job.id.bytes: json.dumps(backup)})
     assert app.jobs.list() == [job]
+
+
+@pytest.mark.parametrize("verb", ["cancel", "snooze"])
+def test_undo_does_not_restore_the_delay_of_a_breaker_that_has_closed(app: App, verb: Any) -> None:
+    calls: list[str] = []
+
+    @app.task(name="call_bank")
+    def call_bank() -> None:
+        with app.breaker("bank"):
+            calls.append("made")
+
+    with app.breaker("bank"):  # The first use creates the breaker.
+        pass
+    app.breakers.flush()
+    app.breakers["bank"].open(until="1d")
+    job = call_bank.enqueue()
+    work_off(app)
+    assert (job.state, calls) == ("scheduled", [])
+
+    action = app.bulk.start(verb, task=call_bank, due="2d" if verb == "snooze" else None)
+    app.breakers["bank"].close()
+    app.bulk.undo(action.id)
+    work_off(app)
+    assert calls == ["made"]

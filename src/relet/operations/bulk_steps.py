@@ -283,7 +283,7 @@ def _pending_item(job: JobRow, copy_id: bytes, run_at: int | None) -> BulkItem:
     restore them.
 
     `run_at` is the due time to save. It must not include a delay caused by pausing or throttling the job's customer, or
-    the undo would restore that delay too.
+    by an open circuit breaker. The undo would restore that delay too, even if its cause is gone.
     """
     snapshot = JobSnapshot(job.epoch, job.priority, run_at, copy_id, provisional=True)
     return BulkItem(job.id, "pending", _json(snapshot))

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 
-from relet.job.customer import HOLD
 from relet.job.textsafe import storable
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx
@@ -104,9 +103,7 @@ class BulkReading(StoreMethods):
     def job_ties(self, job_ids: Sequence[bytes]) -> dict[bytes, JobTies]:
         with self._db.read() as tx:
             return {
-                job_id: JobTies(
-                    bool(has_parents), bool(is_flow), None if (postponed_by or "").startswith(HOLD) else run_at
-                )
+                job_id: JobTies(bool(has_parents), bool(is_flow), None if postponed_by else run_at)
                 for job_id, has_parents, is_flow, run_at, postponed_by in tx.each("bulk_job_ties", job_params(job_ids))
             }
 

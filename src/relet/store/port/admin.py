@@ -55,7 +55,8 @@ class JobTies(NamedTuple):
     scheduled_for: int | None
     """When the job is due, or None if it is not scheduled for later.
 
-    It is also None if the job is delayed only because an operator has paused or throttled its customer.
+    It is also None if the job is delayed only because an operator has paused or throttled its customer, or because a
+    circuit breaker is open.
     """
 
 
@@ -262,7 +263,7 @@ class AdminInsights(Protocol):
 
         - Whether it depends on other jobs.
         - Whether it is a flow.
-        - Whether it is postponed because its customer is paused or throttled.
+        - When it is due, unless a customer's pause or throttle, or a circuit breaker, has postponed it.
         """
         ...
 
