@@ -173,3 +173,59 @@ def test_unknown_field_is_rejected_inside_a_newtype_annotated_or_generic_type(hi
     assert codec.decode_args('{"value": {"item": {"a": 1}}}')[0][0].item == Data(1)
     with pytest.raises(PayloadError, match=r"item\.new"):
         codec.decode_args('{"value": {"item": {"a": 1, "new": 2}}}')
+
+
+def test_unknown_field_is_found_in_a_class_that_is_defined_after_the_pydantic_class_that_uses_it() -> None:
+    # Only this test may use these classes, because pydantic resolves their hints when it first validates a value.
+    assert taking(EarlyModel).unknown_argument('{"value": {"late": {"a": 1, "new": 2}}}') == "value.late.new"
+    assert taking(EarlyData).unknown_argument('{"value": {"late": {"a": 1, "new": 2}}}') == "value.late.new"
+    assert taking(EarlyList).unknown_argument('{"value": [{"a": 1, "new": 2}]}') == "value[0].new"
+
+
+class EarlyModel(pydantic.BaseModel):
+    late: Late
+
+
+@pydantic.dataclasses.dataclass
+class EarlyData:
+    late: Late
+
+
+class EarlyList(pydantic.RootModel[Any]):
+    root: list[Late]
+
+
+class Late(pydantic.BaseModel):
+    a: int
+
+
+@dataclass
+class ListBox(Box[list[T]], Generic[T]): ...
+
+
+@dataclass
+class DataBox(ListBox[Data], Generic[T]):
+    other: T | None = None
+
+
+class TypedBox(TypedDict, Generic[T]):
+    item: T
+
+
+class TypedDataBox(TypedBox[list[Data]]): ...
+
+
+@attrs.define
+class UnannotatedBox:
+    item = attrs.field(type=list[Data])
+
+
+class AliasedBox(pydantic.BaseModel):
+    data: list[Data] = pydantic.Field(validation_alias=pydantic.AliasChoices("data", "item"))
+
+
+@pytest.mark.parametrize("hint", [ListBox[Data], DataBox[int], TypedDataBox, UnannotatedBox, AliasedBox])
+def test_unknown_field_is_found_inside_an_inherited_unannotated_or_aliased_field(hint: Any) -> None:
+    codec = taking(hint)
+    assert codec.decode_args('{"value": {"item": [{"a": 1}]}}')
+    assert codec.unknown_argument('{"value": {"item": [{"a": 1, "new": 2}]}}') == "value.item[0].new"
