@@ -229,3 +229,39 @@ def test_unknown_field_is_found_inside_an_inherited_unannotated_or_aliased_field
     codec = taking(hint)
     assert codec.decode_args('{"value": {"item": [{"a": 1}]}}')
     assert codec.unknown_argument('{"value": {"item": [{"a": 1, "new": 2}]}}') == "value.item[0].new"
+
+
+class Card(pydantic.BaseModel):
+    amount: int
+
+
+class Transfer(pydantic.BaseModel):
+    amount: int
+    iban: str
+    dry_run: bool = False
+
+
+class Payment(pydantic.BaseModel):
+    method: Card | Transfer
+
+
+def test_field_is_unknown_if_only_a_model_that_refuses_the_value_declares_it() -> None:
+    codec = taking(Payment)
+    assert codec.unknown_argument('{"value": {"method": {"amount": 1, "dry_run": true}}}') == "value.method.dry_run"
+    assert codec.unknown_argument('{"value": {"method": {"amount": 1, "iban": "DE1", "dry_run": true}}}') == ""
+
+
+@attrs.define
+class Computing:
+    a: int
+
+    @property
+    def total(self) -> int:
+        return self.a
+
+    def send(self) -> None: ...
+
+
+@pytest.mark.parametrize("name", ["total", "send"])
+def test_field_is_unknown_if_an_attrs_class_has_only_a_property_or_method_of_that_name(name: str) -> None:
+    assert taking(Computing).unknown_argument(json.dumps({"value": {"a": 1, name: 2}})) == f"value.{name}"

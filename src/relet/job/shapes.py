@@ -67,8 +67,7 @@ def find_unknown_field(shape: Shape, value: Any, classes: Collection[str] | None
     If `classes` is given, only the classes with these names are checked.
     """
     if shape.alternatives:
-        found = [find_unknown_field(each, value, classes) for each in matching(shape, value)]
-        return max(filter(None, found), key=len) if found and all(found) else None
+        return _find_unknown_in_union(shape, value, classes)
     if shape.kind is not type(value):
         return None
     for place, member in members_of(value):
@@ -79,6 +78,24 @@ def find_unknown_field(shape: Shape, value: Any, classes: Collection[str] | None
         elif type(member) in (dict, list) and (path := find_unknown_field(inner, member, classes)):
             return [place, *path]
     return None
+
+
+def _find_unknown_in_union(union: Shape, value: Any, classes: Collection[str] | None) -> list[str | int] | None:
+    found = {each: find_unknown_field(each, value, classes) for each in matching(union, value)}
+    if any(found.values()) and not all(found.values()):
+        # Pydantic allows a union of models without a tag. A model that refuses the value cannot keep its fields.
+        found = {each: path for each, path in found.items() if not _is_refused_by_model(each.cls, value)}
+    paths = list(found.values())
+    return max(filter(None, paths), key=len) if paths and all(paths) else None
+
+
+def _is_refused_by_model(cls: Any, value: Any) -> bool:
+    try:
+        if is_model(cls):
+            decode_hook(cls, value)
+    except Exception:  # noqa: BLE001  the user's validators may raise anything
+        return True
+    return False
 
 
 def find_unknown_choice(shape: Shape, value: Any, classes: Collection[str] | None = None) -> list[str | int] | None:
@@ -189,6 +206,9 @@ def _class_handles(cls: Any, value: Any, key: str | int) -> bool:
     with suppress(Exception):  # If the user's validator raises, assume that the class does not accept the field.
         # For an attrs class, msgspec also encodes attributes that are not declared as fields.
         if hasattr(cls, "__attrs_attrs__"):
+            declared = getattr(cls, str(key), None)
+            if isinstance(declared, property) or callable(declared):  # These are never encoded.
+                return False
             return hasattr(cls, str(key)) or hasattr(msgspec.convert(value, cls, dec_hook=decode_hook), str(key))
         if is_model(cls):
             return _model_handles(cls, value, key)
