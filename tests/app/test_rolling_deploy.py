@@ -98,6 +98,16 @@ def test_job_can_expire_while_it_waits_for_a_worker_with_newer_code(harness: Har
     assert job.state == "cancelled"
 
 
+@pytest.mark.parametrize("limit", [{"deadline": "30s"}, {"expires": "30s"}])
+def test_job_is_not_postponed_past_its_deadline_or_expiry(harness: Harness, limit: dict[str, str]) -> None:
+    job = deploy(harness.app, new_send).options(**limit).enqueue(NewMail("hello", dry_run=True))
+    deploy(harness.app, old_send)
+    harness.play("16s")
+    deploy(harness.app, new_send)
+    harness.play("1m")
+    assert job.info().result == "dry_run=True account=0"
+
+
 def test_job_with_an_argument_of_the_wrong_type_is_dead_lettered_without_waiting_for_newer_code(
     harness: Harness,
 ) -> None:
@@ -144,6 +154,16 @@ def test_flow_waits_for_a_newer_worker_if_a_saved_step_result_has_an_unknown_fie
         deploy(app, planning_flow(NewMail, is_async=is_async))
     harness.play("1h")
     assert job.info().result is newer_worker_comes
+
+
+def test_flow_is_not_postponed_past_its_deadline(harness: Harness) -> None:
+    job = deploy(harness.app, planning_flow(NewMail, is_async=False)).options(deadline="90s").enqueue()
+    harness.run_until_idle()
+    deploy(harness.app, planning_flow(OldMail, is_async=False))
+    harness.play("76s")
+    deploy(harness.app, planning_flow(NewMail, is_async=False))
+    harness.play("1m")
+    assert job.info().result is True
 
 
 OLD_APP = App()

@@ -46,19 +46,22 @@ class LeftToNewerCode(Snooze):
         super().__init__((outcome.delay_us or 0) / SECOND, outcome.error)
 
 
-def leave_to_newer_code(claim: Claim, unknown: str, *, started: bool) -> Outcome | None:
+def leave_to_newer_code(claim: Claim, unknown: str, limit_us: int | None, *, started: bool) -> Outcome | None:
     """Return an outcome that requeues a job, so that a worker with newer code can run it.
 
     Return None if the job has been requeued too often. `unknown` describes what this worker does not recognize, such as
     "the argument mail.dry_run". Pass `started=True` for a flow that will continue where it stopped. For other code
     that has started, use `repeat_on_newer_code`.
+
+    `limit_us` is the age at which the job can no longer start, because of its deadline or expiry.
     """
     releases = claim.counters.releases
     if releases >= _MAX_RELEASES:
         return None
     # A flow that has started has been counted against its rate limits, and must not be counted again.
     resumes = started or bool(claim.flags & Flag.RESUMES)
-    return _requeue(_reason(unknown), min(SECOND << releases, _MAX_DELAY_US), started=started, resumes=resumes)
+    delay_us = _within_limit(claim, min(SECOND << releases, _MAX_DELAY_US), limit_us)
+    return _requeue(_reason(unknown), delay_us, started=started, resumes=resumes)
 
 
 def count_repeats(history: Iterable[tuple[str, str]]) -> int:
@@ -85,12 +88,16 @@ def repeat_on_newer_code(claim: Claim, unknown: str, repeats: int, deadline_us: 
     """
     if repeats >= _MAX_REPEATS:
         return None
-    delay_us = SECOND << repeats
-    if deadline_us is not None:
-        # A pause that lasted past the deadline would fail the job, even if a newer worker came in time.
-        left_us = claim.created_at + deadline_us - claim.claimed_at
-        delay_us = min(delay_us, max(SECOND, left_us // 2))
+    delay_us = _within_limit(claim, SECOND << repeats, deadline_us)
     return _requeue(_reason(unknown) + _STARTS_AGAIN, delay_us, started=True, resumes=False)
+
+
+def _within_limit(claim: Claim, delay_us: int, limit_us: int | None) -> int:
+    """Shorten a pause that would last past the job's deadline or expiry, because a newer worker may come in time."""
+    if limit_us is None:
+        return delay_us
+    left_us = claim.created_at + limit_us - claim.claimed_at
+    return min(delay_us, max(SECOND, left_us // 2))
 
 
 def _reason(unknown: str) -> str:

@@ -20,7 +20,7 @@ from relet.context.run_info import ParentResult
 from relet.errors import PayloadError, UsageError
 from relet.job.envelope import key_of
 from relet.job.job import Claim
-from relet.job.newer_code import leave_to_newer_code, unknown_in_result
+from relet.job.newer_code import unknown_in_result
 from relet.job.outcome import Ended, Outcome, RetryLater, Snooze, success
 from relet.job.payload import encode
 from relet.job.settlement import RunTiming
@@ -161,7 +161,7 @@ class RemoteRun(Run):
             if task is None or row.state != State.SUCCEEDED:
                 continue
             if unknown := unknown_in_result(task.codec, row.result or "null", f"the result of {row.task}"):
-                return leave_to_newer_code(self.claim, unknown, started=False)
+                return self._wait_for_newer_code(unknown)
         return None
 
     def parents(self) -> list[ParentResult]:
@@ -223,7 +223,7 @@ class RemoteRun(Run):
     def _outcome_of_unknown_argument(self, path: str) -> Outcome:
         """Requeue the job for a worker with newer code, or fail it permanently if it has waited too long for one."""
         unknown = "the argument " + (one_line(storable_text(path, REASON_CHARS)) or '""')
-        if waiting := leave_to_newer_code(self.claim, unknown, started=False):
+        if waiting := self._wait_for_newer_code(unknown):
             return waiting
         error = PayloadError(
             f"The remote worker does not know {unknown} of task {self.claim.task!r}, and no worker with newer code "

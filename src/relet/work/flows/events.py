@@ -213,7 +213,7 @@ class EventWaits:
         """
         flow = self._flow
         unknown = _unknown_in_event(row, expected)
-        if unknown and (outcome := leave_to_newer_code(flow.run.claim, unknown, started=True)):
+        if unknown and (outcome := leave_to_newer_code(flow.run.claim, unknown, flow.run.deadline_us, started=True)):
             await flow.waiter.halt(outcome)
         return _decode(row, expected, is_new=is_new)
 

@@ -59,6 +59,6 @@ async def wait_for_newer_code(flow: Recorder, unknown: str) -> None:
     If no newer worker takes the flow in time, the field was probably removed on purpose, and this function just
     returns. Raising an error would block the flow for good, because operators cannot edit saved results.
     """
-    if outcome := leave_to_newer_code(flow.run.claim, unknown, started=True):
+    if outcome := leave_to_newer_code(flow.run.claim, unknown, flow.run.deadline_us, started=True):
         with flow.waiter:
             await flow.waiter.halt(outcome)

@@ -305,7 +305,7 @@ class RunContextBackend(ABC):
         if not self.registered.spec.flow:
             return self._outcome_for_repeat(unknown)
         if RUNNING.get(None) is not None:
-            return leave_to_newer_code(self.claim, unknown, started=True)
+            return leave_to_newer_code(self.claim, unknown, self.deadline_us, started=True)
         # The caller is a thread that did not inherit its run, so it may be working for a step.
         self.requeues_steps = True
         return self.outcome_for_repeated_step(unknown)

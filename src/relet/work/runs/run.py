@@ -118,15 +118,21 @@ class Run(RunContextBackend):
             self.pace = Pace(idle_us)
 
     def _outcome_if_too_late(self) -> Outcome | None:
-        spec = self.registered.spec
         age = self.claim.claimed_at - self.claim.created_at
-        expires = self.options.bound(self.options.expires_us, spec.expires_us)
-        if expires is not None and age > expires and self.options.starts(self.claim.epoch - 1) == 0:
+        expires = self._expires_us
+        if expires is not None and age > expires:
             return Outcome(Ended.EXPIRE, error="it was not started before it expired", started=False)
         deadline = self.deadline_us
         if deadline is not None and age > deadline:
             return Outcome(Ended.DEADLINE, error="its deadline had passed before this attempt", started=False)
         return None
+
+    @property
+    def _expires_us(self) -> int | None:
+        """The age in microseconds at which the job expires, or None if it has no expiry or has already started once."""
+        if self.options.starts(self.claim.epoch - 1):
+            return None
+        return self.options.bound(self.options.expires_us, self.registered.spec.expires_us)
 
     @property
     def deadline_us(self) -> int | None:
@@ -206,15 +212,17 @@ class Run(RunContextBackend):
         try:
             self.args, self.kwargs = known.codec.decode_args(args)
         except BaseException as error:  # noqa: BLE001  constructors of the user's types may raise anything
-            waiting = self._wait_for_newer_code()
+            unknown = unknown_in_arguments(known.codec, args)
+            waiting = self._wait_for_newer_code(unknown) if unknown else None
             return waiting or failure(error, retryable=False, spares=self._breaker_names, defect=True)
         if known.takes_context:
             self.args = (self.context, *self.args)
         return None
 
-    def _wait_for_newer_code(self) -> Outcome | None:
-        unknown = unknown_in_arguments(self.registered.codec, self.stored_args)
-        return leave_to_newer_code(self.claim, unknown, started=False) if unknown else None
+    def _wait_for_newer_code(self, unknown: str) -> Outcome | None:
+        """Return an outcome that leaves the job to a newer worker without starting it, or None if that wait is over."""
+        limits = [limit for limit in (self._expires_us, self.deadline_us) if limit is not None]
+        return leave_to_newer_code(self.claim, unknown, min(limits, default=None), started=False)
 
     def returned(self, value: Any) -> Outcome:
         """Return the outcome of a run whose function returned `value`."""
