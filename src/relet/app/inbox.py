@@ -16,10 +16,16 @@ from relet.app.options import CallOptions
 from relet.app.task import AnyTask
 from relet.errors import PayloadError, UsageError
 from relet.job.by_name import encode_by_name
+from relet.job.codec import Codec
 from relet.job.job import NewJob
+from relet.job.newer_code import unknown_in_arguments
+from relet.job.numbers import with_quoted_decimals
+from relet.job.parameters import decoder_type
 from relet.job.payload import MAX_INT, NOTHING_WRITTEN, json_form, parse_json
+from relet.job.shapes import shape_of
 from relet.job.suggest import nearest
 from relet.job.textsafe import describe
+from relet.job.type_hints import decode_hook
 from relet.runtime.clock import Clock, Ids
 from relet.store.port.inbox import InboxRejection, InboxRow
 
@@ -37,8 +43,8 @@ _MAX_OPTIONS_SHOWN = 2000
 class InboxJobs:
     """Converts rows of the inbox table to jobs. Programs insert such rows to enqueue jobs with plain SQL.
 
-    Each row is validated in the same way as a call of `app.enqueue_by_name`. This class implements the protocol
-    `InboxJobBuilder`.
+    Each row is validated in the same way as a call of `app.enqueue_by_name`, except that an argument which may come
+    from newer code is kept. This class implements the protocol `InboxJobBuilder`.
     """
 
     def __init__(self, tasks: Mapping[str, AnyTask], ids: Ids, clock: Clock) -> None:
@@ -53,9 +59,27 @@ class InboxJobs:
     def build(self, row: InboxRow) -> NewJob:
         task = self._tasks[row.task]
         arguments = _parse_object(row.args, "args")
-        return build_job_by_name(
-            task, task.name, arguments, _parse_options(row, self._clock.now()), self._ids.job, task.app.hash_key
-        )
+        options = _parse_options(row, self._clock.now())
+        try:
+            return build_job_by_name(task, task.name, arguments, options, self._ids.job, task.app.hash_key)
+        except PayloadError:
+            if (job := self._build_for_newer_code(task.options(**options), arguments)) is None:
+                raise
+            return job
+
+    def _build_for_newer_code(self, task: AnyTask, arguments: Mapping[str, Any]) -> NewJob | None:
+        """Build a job that keeps an argument, field or enum value which this worker's code does not know.
+
+        The job then waits for a worker with newer code, like any other. Return None if the arguments are invalid in
+        another way, or lack a value for one of the job's keys.
+        """
+        encoded = encode_by_name(arguments, task=task.name, max_bytes=task.codec.max_bytes)
+        if not unknown_in_arguments(task.codec, encoded):
+            return None
+        try:
+            return task.job_of(self._ids.job(), encoded, lambda: _arguments_for_keys(task.codec, encoded))
+        except UsageError:
+            return None
 
     def reject(self, row: InboxRow, error: Exception) -> InboxRejection:
         problem = describe(error).replace(NOTHING_WRITTEN, "").replace("Nothing was enqueued. ", "").strip()
@@ -83,6 +107,22 @@ class InboxJobs:
         with suppress(Exception):
             return task.job_of(job_id, encoded, lambda: arguments)
         return NewJob(job_id, task.name, task.spec.queue, task.spec.priority, encoded, needs=task.spec.needs)
+
+
+def _arguments_for_keys(codec: Codec, encoded: str) -> dict[str, Any]:
+    """Decode each argument by its type hint if possible, and otherwise as plain JSON.
+
+    The type matters for keys such as `order="account:{id}"`. For example, a UUID must give the same key in upper case.
+    """
+    arguments: dict[str, Any] = msgspec.json.decode(encoded)
+    for name, raw in msgspec.json.decode(encoded, type=dict[str, msgspec.Raw]).items():
+        if parameter := codec.signature.parameters.get(name):
+            with suppress(ValueError, msgspec.DecodeError):
+                exact = with_quoted_decimals(shape_of(parameter.annotation), bytes(raw).decode())
+                arguments[name] = msgspec.json.decode(
+                    exact, type=decoder_type(parameter.annotation), dec_hook=decode_hook, strict=False
+                )
+    return arguments
 
 
 def _parse_object(text: str | bytes | None, column: str) -> dict[str, Any]:

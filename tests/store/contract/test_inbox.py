@@ -1,8 +1,11 @@
 """Test that the rows of the inbox become jobs or dead letters, once each."""
 
 import json
+from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
+from typing import Literal
+from uuid import UUID
 
 import pytest
 
@@ -34,6 +37,15 @@ def book(account: int, n: int) -> None: ...
 
 @app.task(name="pay")
 def pay(amount: Decimal) -> None: ...
+
+
+@dataclass
+class Refund:
+    account: UUID
+
+
+@app.task(name="refund", order="account:{refund.account}")
+def refund(refund: Refund, method: Literal["card"] = "card") -> None: ...
 
 
 def insert(bed, task, *rows):
@@ -134,11 +146,34 @@ def test_ordered_jobs_enqueued_by_plain_sql_run_in_insertion_order(store, bed):
         worker.end(worker.take())
 
 
+ACCOUNT = {"account": "0190ABCD-0000-7000-8000-000000000000"}
+
+
+@pytest.mark.parametrize(
+    "args",
+    [
+        {"refund": ACCOUNT, "dry_run": True},
+        {"refund": ACCOUNT | {"dry_run": True}},
+        {"refund": ACCOUNT, "method": "sepa"},
+    ],
+)
+def test_row_for_newer_code_becomes_a_job_with_all_its_arguments_and_its_order_key(store, bed, args):
+    insert(bed, "refund", (args, {"queue": "refunds"}), ({"refund": ACCOUNT}, None))
+
+    assert process(store).rejections == []
+
+    store.resolve_dependencies(10)
+    (job,) = jobs(store, State.READY)
+    assert (json.loads(job.args), job.queue) == (args, "refunds")
+    assert len(jobs(store, State.WAITING)) == 1
+
+
 INVALID = {
     "not JSON": ("{order: 2}", None, "the column args: it is not valid JSON"),
     "an array": ([2], None, "the column args must be a JSON object"),
     "a wrong type": ({"order": "two"}, None, "at order"),
     "a missing argument": ({}, None, "order"),
+    "a misspelled argument of a key": ({"ordre": 2}, None, "no parameter ordre"),
     "an unknown option": ({"order": 2}, {"dealy": "1m"}, "Did you mean 'delay'?"),
     "an invalid option": ({"order": 2}, {"delay": "soon"}, "soon"),
     "an option of a wrong type": ({"order": 2}, {"tags": 5}, "tags"),
