@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from relet import App, AsyncFlow, Context, Flow, Job
+from relet import App, AsyncFlow, Context, Flow, Job, chain
 from relet.testing import relet_test
 from relet.testing.harness import Harness
 from tests.support.waiting import until
@@ -115,6 +115,26 @@ def test_job_with_an_argument_of_the_wrong_type_is_dead_lettered_without_waiting
     deploy(harness.app, old_send)
     harness.run_until_idle()
     assert job.state == "dead"
+
+
+@pytest.mark.parametrize("newer_worker_comes", [True, False])
+def test_job_in_a_chain_waits_for_a_task_that_takes_the_previous_result(
+    harness: Harness, newer_worker_comes: bool
+) -> None:
+    def send_without_mail() -> str:
+        return "no mail"
+
+    app = harness.app
+    send = deploy(app, new_send)
+    _, job = chain(app.task(name="draft")(new_draft).call(), send.partial()).enqueue()
+    deploy(app, send_without_mail)
+    app.task(name="draft")(new_draft)
+    harness.play("5m")
+    assert "the parameter that takes the previous result" in explanation(app, job)
+    if newer_worker_comes:
+        deploy(app, new_send)
+    harness.play("1h")
+    assert job.info().result == ("dry_run=True account=0" if newer_worker_comes else "no mail")
 
 
 def planning_flow(cls: Any, *, is_async: bool) -> Callable[..., Any]:

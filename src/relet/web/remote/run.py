@@ -140,7 +140,7 @@ class RemoteRun(Run):
             return self.raised(error)
 
     def _check_arguments(self) -> Outcome | None:
-        if (outcome := self.load_input()) is not None:
+        if (outcome := self.load_input() or self._wait_for_input_parameter()) is not None:
             return outcome
         try:
             self._task.codec.check_args(self.stored_args)

@@ -193,6 +193,15 @@ class Run(RunContextBackend):
             return failure(missing, retryable=False, spares=self._breaker_names)
         return None
 
+    def _wait_for_input_parameter(self) -> Outcome | None:
+        """Leave the job to a newer worker if it takes a chain's previous result, but the task has no parameter for it.
+
+        If no newer worker comes, the parameter was probably removed on purpose, and the job runs without the result.
+        """
+        if self.options.input is None or self.registered.codec.input_parameter is not None:
+            return None
+        return self._wait_for_newer_code("the parameter that takes the previous result of the chain")
+
     def decode(self) -> Outcome | None:
         """Decode the job's arguments into `args` and `kwargs`. Return None on success.
 
@@ -202,7 +211,7 @@ class Run(RunContextBackend):
         known = self.registered
         args = self.claim.args
         if self.claim.options is not None:
-            if (outcome := self.load_input()) is not None:
+            if (outcome := self.load_input() or self._wait_for_input_parameter()) is not None:
                 return outcome
             args = self.stored_args
         if known.allows_no_args and args == "{}":
