@@ -64,6 +64,11 @@ def leave_to_newer_code(claim: Claim, unknown: str, limit_us: int | None, *, sta
     return _requeue(_reason(unknown), delay_us, started=started, resumes=resumes)
 
 
+def is_left_to_newer_code(ended: str | None, error: str) -> bool:
+    """Return whether a run with this stored outcome and error requeued its job for a worker with newer code."""
+    return ended == Ended.SNOOZE and error.startswith(WAITS_FOR_NEWER_CODE)
+
+
 def count_repeats(history: Iterable[tuple[str, str]]) -> int:
     """Count the outcomes of `repeat_on_newer_code` in a job's earlier runs, given as (outcome, error), oldest first.
 

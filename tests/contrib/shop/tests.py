@@ -5,6 +5,7 @@ import re
 from contextlib import suppress
 from datetime import timedelta
 from io import StringIO
+from unittest.mock import patch
 from uuid import uuid4
 from zoneinfo import ZoneInfo
 
@@ -43,6 +44,16 @@ class Backend(TestCase):
             made = tasks.charge.using(priority=-7, queue_name="other").enqueue(*args, **kwargs)
             read = tasks.charge.get_result(made.id)
             assert (read.args, read.kwargs, read.task) == (args, kwargs, made.task)
+
+    def test_wait_for_newer_code_is_not_counted_as_an_attempt(self):
+        name = tasks.count.module_path
+        with patch.dict(app.tasks):
+            del app.tasks[name]  # Without the task's code, the unknown argument is not refused.
+            job = app.enqueue_by_name(name, {"dry_run": True})
+        jobs_of_test().play("10s")
+        assert job.info().releases > 0
+        result = tasks.count.get_result(str(job.id))
+        assert (result.status, result.attempts, result.started_at) == ("READY", 0, None)
 
     def test_arguments_and_results_follow_django_json_rules(self):
         result = ended(tasks.echo.enqueue((1, b"a"), args={1: None}))

@@ -13,6 +13,7 @@ from django.utils import timezone
 
 from relet.contrib.django.framework import base, normalize_json
 from relet.contrib.django.project import app
+from relet.job.newer_code import is_left_to_newer_code
 from relet.job.outcome import Ended
 from relet.job.priority import NORMAL
 from relet.job.state import State
@@ -125,6 +126,8 @@ def ready_result(
     task: Any, job_id: object, enqueued_at: datetime, arguments: Arguments, attempts: Sequence[AttemptInfo] = ()
 ) -> Any:
     """Return the `TaskResult` of a job that is waiting to run, including its earlier `attempts`."""
+    # Leaving a job to a worker with newer code uses no attempt, so it must not raise Django's `context.attempt`.
+    attempts = [attempt for attempt in attempts if not is_left_to_newer_code(attempt.outcome, attempt.error)]
     result_class: Any = base.TaskResult
     return result_class(
         task=task,

@@ -18,7 +18,7 @@ from relet.job.duration import format_us
 from relet.job.envelope import NEED
 from relet.job.job import SOLO_SUSPICIONS, Fired
 from relet.job.limits import QueueLimit
-from relet.job.newer_code import WAITS_FOR_NEWER_CODE
+from relet.job.newer_code import is_left_to_newer_code
 from relet.job.outcome import Ended
 from relet.job.requirements import CURRENT_FLOWS
 from relet.job.run_conditions import ClaimLease, Closed, LiveWorker, Pause
@@ -277,7 +277,7 @@ def _delay_reason(job: JobSituation) -> str:
         known = job.max_attempts is not None and job.attempt < job.max_attempts
         of = f" of {job.max_attempts}" if known else ""
         return f"attempt {job.attempt + 1}{of}, after the last one failed{in_parentheses(job.error)}"
-    if job.last_ended == Ended.SNOOZE and job.error.startswith(WAITS_FOR_NEWER_CODE):
+    if is_left_to_newer_code(job.last_ended, job.error):
         return one_line(job.error)
     if job.last_ended == Ended.SNOOZE:
         return f"its task postponed it{in_parentheses(job.error)}"
