@@ -91,6 +91,17 @@ def test_job_with_an_unknown_argument_is_dead_lettered_after_an_hour(
     assert job.info().args == {"mail": {"text": "hello"}, "account": 7}
 
 
+def test_why_names_the_unknown_field_when_the_postponed_job_is_ready_again(harness: Harness) -> None:
+    app = harness.app
+    job = deploy(app, new_send).enqueue(NewMail("hello", dry_run=True))
+    deploy(app, old_send)
+    harness.run_until_idle()
+    app.queue("default").pause()
+    harness.play("5s")
+    assert job.state == "ready"
+    assert "did not know the argument mail.dry_run" in explanation(app, job)
+
+
 def test_job_can_expire_while_it_waits_for_a_worker_with_newer_code(harness: Harness) -> None:
     job = deploy(harness.app, new_send).options(expires="10s").enqueue(NewMail("hello"))
     deploy(harness.app, old_send)

@@ -160,7 +160,7 @@ def _explain_state(job: JobSituation) -> list[str]:
         *(_explain_no_capable_worker(job) or _explain_no_free_worker(job)),
         *_explain_backlog(job),
     ]
-    return [*(blockers or [_explain_next_to_run(job)]), *_remarks(job)]
+    return [*(blockers or [_explain_next_to_run(job)]), *_explain_wait_for_newer_code(job), *_remarks(job)]
 
 
 # ── finished jobs ──
@@ -282,6 +282,11 @@ def _delay_reason(job: JobSituation) -> str:
     if job.last_ended == Ended.SNOOZE:
         return f"its task postponed it{in_parentheses(job.error)}"
     return "it was enqueued with a delay"
+
+
+def _explain_wait_for_newer_code(job: JobSituation) -> Iterator[str]:
+    if is_left_to_newer_code(job.last_ended, job.error):
+        yield f"It was put back in the queue: {one_line(job.error)}. See it: relet jobs show {job.id}"
 
 
 def _explain_queue_pause(job: JobSituation) -> Iterator[str]:
