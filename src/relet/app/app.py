@@ -430,8 +430,8 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         exception is logged.
 
         Your function is never called twice for one dead letter, but it may not be called at all. The call is lost if
-        the worker is killed just after the job has failed, or if the job failed because its worker died. If you must
-        see every failed job, poll `app.dead.list()`.
+        the worker is killed just after the job has failed, or if the job failed because its worker died. It is also lost
+        if the dead letter is deleted or retried first. If you must see every failed job, poll `app.dead.list()`.
         """
         return lambda hook: self.hooks.add(task, hook)
 

@@ -6,6 +6,7 @@ from relet.clock import DAY, MS
 from relet.errors import Refused
 from relet.job.job import Options
 from relet.job.outcome import Ended
+from relet.job.redact import redact_json
 from relet.job.webhook import QUEUE, TASK
 from relet.store.port.store import Store
 from relet.store.port.webhooks import DeliveryResult
@@ -99,9 +100,49 @@ def test_webhook_delivery_records_which_run_of_the_job_triggered_it(store: Store
     assert [row.epoch for row in messages(store)] == [1, 2]
 
 
-def test_deleting_a_job_with_an_unsent_webhook_does_not_block_the_webhooks_of_other_jobs(store: Store):
+@pytest.mark.parametrize("way", ["delete", "delete many", "purge", "prune", "dead", "many dead", "prune dead"])
+def test_messages_are_created_for_a_job_that_was_deleted_first(store: Store, bed: Bed, way: str):
+    listen(store, "job.cancelled", "job.dead")
+    job_id = put_new(store, options=Options(notify=ADDRESS))
+    if "dead" in way:
+        worker = Worker(store)
+        worker.bury(worker.take())
+    elif way == "purge":
+        store.purge_queue("default", "ann", 10)
+    else:
+        store.cancel(job_id, "", "ann", 0)
+
+    match way:
+        case "delete" | "purge":
+            store.delete_job(job_id)
+        case "delete many":
+            store.delete_many_finished([job_id])
+        case "dead":
+            store.delete_dead(job_id)
+        case "many dead":
+            store.delete_many_dead([job_id])
+        case _:
+            store.resolve_dead(job_id, True, "ann", "")
+            bed.advance(5 * DAY)
+            store.prune(DAY, DAY, 10)
+    assert store.insights.job(job_id) is None
+
+    event = "job.dead" if "dead" in way else "job.cancelled"
+    found = sorted((row.webhook, row.url, row.event, row.job_id, row.details) for row in messages(store))
+    assert found == [("", ADDRESS, event, job_id, None), ("w", "", event, job_id, None)]
+
+
+def test_older_workers_redact_the_notify_url_in_the_details_of_an_event(store: Store, bed: Bed):
+    store.cancel(put_new(store, options=Options(notify=ADDRESS)), "", "ann", 0)
+    ((details,),) = bed.rows("select details from relet.outbox")
+    assert ADDRESS in details
+    assert ADDRESS not in redact_json(details)
+
+
+def test_event_from_an_older_version_gets_its_notify_url_from_the_job_if_that_still_exists(store: Store, bed: Bed):
     deleted, kept = put(store, *news(2, options=Options(notify=ADDRESS)))
     store.cancel_many([deleted, kept], "", "ann", 0)
+    bed.rows("update relet.outbox set details = null")
     assert store.delete_job(deleted)
 
     assert [row.job_id for row in messages(store)] == [kept]

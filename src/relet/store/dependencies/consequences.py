@@ -33,6 +33,7 @@ from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.dependencies import order_keys, undo_keys
 from relet.store.dependencies.next_runs import keep_behind_duplicates
+from relet.store.dependencies.notify_events import record_notify_events
 from relet.store.limits.keyed_limits import defer_admission, pass_gates
 from relet.store.limits.shares import free_shared, newly_shared
 from relet.store.port.values import LimitPause
@@ -154,9 +155,7 @@ def consequences(
         )
     yield from _update_schedules(fired)
     if to_notify:
-        yield SqlStep(
-            "outbox_notify", [{"job_id": job_id, "event": f"job.{to}"} for job_id, _, to in sorted(to_notify)]
-        )
+        yield from record_notify_events({job_id: to for job_id, _, to in to_notify})
     # Jobs with the same order key run one at a time, so unblock the next job when one ends.
     # If the caller passed `later=True`, a worker's periodic maintenance unblocks the next job instead.
     if ordered and not later:

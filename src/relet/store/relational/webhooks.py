@@ -21,6 +21,7 @@ from relet.job.webhook import ALL, GIVE_UP_US, LIMIT, QUEUE, TASK, Format, Secre
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.db.options import options_of
+from relet.store.dependencies.notify_events import recorded_notify_url
 from relet.store.jobs.enqueue import enqueue_in
 from relet.store.port.isolation import Selection
 from relet.store.port.page import ANY_TEXT, FIRST_ID, LAST_ID, next_id, page_size
@@ -305,11 +306,14 @@ def _webhook_row(row: Row) -> WebhookRow:
 def _delivery_params(tx: Tx, row: Row) -> dict[str, Any] | None:
     """Return the SQL parameters that create a webhook message from an event, which is a row of the table `outbox`.
 
-    The message goes either to a registered webhook or to the URL in a job's `notify` option. In the second case,
-    returns None if the job has been deleted.
+    The message goes either to a registered webhook or to the URL in a job's `notify` option. Returns None if that
+    URL is unknown, because an older version of Relet recorded the event and the job has been deleted.
     """
     _, webhook, event, job_id, epoch, at, details = row
-    url = "" if webhook else _notify_url(tx, job_id)
+    url = ""
+    if not webhook:
+        url = recorded_notify_url(details) or _notify_url(tx, job_id)
+        details = None  # The URL must not appear in the body of the message.
     event_params = {"job_id": job_id, "epoch": epoch, "at": at, "details": details}
     return {"webhook": webhook, "url": url, "event": event, **event_params} if webhook or url else None
 

@@ -63,10 +63,11 @@ returning active, failures, failing_since, relet.now_us();
 
 -- name: outbox_notify
 -- Add an event for the address that the job itself names in its options. The empty webhook name marks such events.
-insert into relet.outbox (webhook, event, job_id, epoch, at)
+-- `:details` holds the address, because the job may be deleted before the event becomes a message.
+insert into relet.outbox (webhook, event, job_id, epoch, at, details)
 select '', :event, j.id, coalesce(
     (select f.epoch from relet.finished f where f.job_id = j.id), (select d.epoch from relet.dead d where d.job_id = j.id), 0),
-    relet.now_us()
+    relet.now_us(), :details
 from relet.job j where j.id = :job_id;
 
 -- name: outbox_news
