@@ -29,6 +29,7 @@ class BreakerOpen(Snooze):
     """
 
     def __init__(self, breaker: str, until: int, delay_us: int, because: str) -> None:
+        # `awaited_breaker` in `steps.py` reads the breaker's name from this text.
         reason = f"breaker {breaker} is open{f': {because}' if because else ''}"
         super().__init__(delay_us / 1_000_000, reason)
         self.delay_us = delay_us

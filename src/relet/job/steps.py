@@ -13,6 +13,7 @@ from uuid import UUID
 import msgspec
 
 from relet.errors import UsageError
+from relet.job.outcome import BreakerOpen
 from relet.job.payload import find_violation
 from relet.job.textsafe import shown
 from relet.runtime.clock import DAY
@@ -175,6 +176,17 @@ def can_resume(rows: Sequence[StepRow]) -> bool:
     """
     finished = [row for row in rows if row.state is not StepState.OPEN]
     return len(finished) == len(rows) or any(row.kind is StepKind.WAIT for row in finished)
+
+
+def awaited_breaker(row: StepRow) -> str | None:
+    """Return the name of the open circuit breaker that has postponed the next try of this step, or None.
+
+    The name is read from the text of the step's `BreakerOpen` error, because it has no column of its own.
+    """
+    if row.error_kind != BreakerOpen.__name__ or row.state is not StepState.OPEN or row.due_at is None:
+        return None
+    match = re.match(r"breaker (.+?) is open(?::|$)", row.error)
+    return match[1] if match else None
 
 
 def checked_name(name: object, name_description: str) -> str:

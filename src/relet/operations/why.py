@@ -11,7 +11,7 @@ from relet.job.ids import id_text
 from relet.job.outcome import Ended
 from relet.job.settlement import DeadReason
 from relet.job.state import State
-from relet.job.steps import StepState
+from relet.job.steps import StepRow, StepState, awaited_breaker
 from relet.job.textsafe import one_line
 from relet.job.why.flows import explain_undo, explain_waits
 from relet.job.why.jobs import JobSituation, explain
@@ -19,6 +19,7 @@ from relet.operations.operation import Invocation, query
 from relet.operations.selection import OneJob, require_job
 from relet.records.jobs import WhyJob
 from relet.records.remote import RemoteTasks
+from relet.store.flows.breaker_waits import closed_breakers
 from relet.store.port.insights import Insights
 
 
@@ -51,4 +52,13 @@ def _explain_job(insights: Insights, job: JobSituation) -> list[str]:
     if job.state.ended and flow.undo_id and flow.undo_state:
         return [*explain(job), *explain_undo(job.id, flow.undo_id, flow.undo_state, rows)]
     is_waiting = job.last_ended == Ended.WAIT and (job.run_at or 0) > job.now
-    return explain(replace(job, flow_waits=tuple(explain_waits(job.id, rows))) if is_waiting else job)
+    if not is_waiting:
+        return explain(job)
+    closed = closed_breakers(insights, rows)
+    rows = [_after_breaker_closed(row, job) if awaited_breaker(row) in closed else row for row in rows]
+    return explain(replace(job, flow_waits=tuple(explain_waits(job.id, rows))))
+
+
+def _after_breaker_closed(row: StepRow, job: JobSituation) -> StepRow:
+    """Correct the due time and the error of a step whose circuit breaker has closed. It runs when its flow resumes."""
+    return replace(row, due_at=job.run_at, error=f"breaker {awaited_breaker(row)} has closed")

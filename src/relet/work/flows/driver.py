@@ -16,7 +16,7 @@ from relet.context.context import ContextBackend
 from relet.job.error_matching import causes
 from relet.job.ids import id_text
 from relet.job.outcome import Ended, FlowSuspended, Outcome
-from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState
+from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState, awaited_breaker
 from relet.job.why.flows import steps_to_undo
 from relet.runtime.clock import MS, Rng, jitter
 from relet.store.connections.current import RUNNING
@@ -225,6 +225,9 @@ def _suspended_outcome(flow: Recorder, rows: Sequence[StepRow]) -> Outcome:
 
     The flow resumes as soon as a sleep ends, an event wait times out, or a step's retry is due. If the flow's deadline
     comes before all of those, it resumes just after the deadline.
+
+    It also resumes when a circuit breaker that has postponed a step closes. A job can wait for only one breaker, so the
+    first one is chosen.
     """
     run = flow.run
     now = flow.journal.now()
@@ -235,6 +238,7 @@ def _suspended_outcome(flow: Recorder, rows: Sequence[StepRow]) -> Outcome:
         Ended.WAIT,
         error=f"waits for {_short_list([_describe_wait(row) for row in rows])}",
         delay_us=max(0, min(due_times) - now),
+        breaker=next(filter(None, map(awaited_breaker, rows)), None),
         resumes=not any(row.kind is StepKind.STEP and row.child_id is None for row in rows),
     )
 

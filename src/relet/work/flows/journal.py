@@ -9,9 +9,10 @@ from msgspec.structs import replace
 from relet.app import App
 from relet.errors import UsageError
 from relet.job.job import NewBatch, NewJob, Options, encode_options
-from relet.job.steps import StepKey, StepKind, StepRow, StepState
+from relet.job.steps import StepKey, StepKind, StepRow, StepState, awaited_breaker
 from relet.records.formatting import size
 from relet.runtime.clock import SECOND
+from relet.store.flows.breaker_waits import closed_breakers
 from relet.store.port.flows import FlowRow, Recorded, StepRecord, WriteMode
 from relet.store.port.values import JobProgress, JobUpdate
 from relet.work.runs.run import Run
@@ -96,7 +97,8 @@ class Journal:
     def load(self) -> None:
         """Load the steps that earlier runs of the flow have stored.
 
-        A flow that is retried after being undone starts from scratch, so its earlier steps are not loaded.
+        A flow that is retried after being undone starts from scratch, so its earlier steps are not loaded. A step that
+        was postponed by a circuit breaker is due at once if that breaker has closed.
         """
         with self._app.shared.use() as store:
             flow = self.flow = store.insights.flow(self._run.claim.job_id)
@@ -105,6 +107,8 @@ class Journal:
             rows = [row for row in store.insights.steps(flow.job_id) if row.round == flow.round]
             if flow.was_reset:
                 self.generations = store.insights.step_generations(flow.job_id, flow.round)
+            if closed := closed_breakers(store.insights, rows):
+                rows = [replace(row, due_at=self.now()) if awaited_breaker(row) in closed else row for row in rows]
         self.round = flow.round
         self._flow_stored = True
         self._has_undo = self._has_undo or flow.undo_id is not None

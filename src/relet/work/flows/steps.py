@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from relet.job.outcome import Ended, Outcome
+from relet.job.outcome import BreakerOpen, Ended, Outcome
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.store.port.flows import StepRecord
@@ -134,12 +134,14 @@ def _record_of_unsuccessful_try(flow: Recorder, step: StepTry, outcome: Outcome)
     will_retry = settle.to is State.SCHEDULED
     # The step may have had side effects if it timed out, or if it returned but could not be saved.
     doubt = outcome.ended is Ended.TIMEOUT or step.has_returned
+    # `BreakerOpen` may have been raised inside an exception group.
+    error_kind = BreakerOpen.__name__ if outcome.breaker else step.error_kind
     row = replace(
         step.row,
         state=StepState.OPEN if will_retry else StepState.FAILED,
         tries=settle.counters.attempt,
         doubt=int(doubt or step.row.doubt),
-        error_kind=_ERROR_KINDS.get(outcome.ended) or step.error_kind,
+        error_kind=_ERROR_KINDS.get(outcome.ended) or error_kind,
         error=settle.error,
         stack=settle.stack,
         defect=int(outcome.defect and not will_retry),
