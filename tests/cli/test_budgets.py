@@ -56,3 +56,28 @@ def test_unknown_or_invalid_budget_is_rejected(cli: Cli, shop: SampleStore) -> N
     assert (missing.status, "Did you mean 'claude'?" in missing.err) == (3, True)
     assert cli("budgets", "set", "other", "5 USD", "--queue", "q").status == 2
     assert cli("budgets", "set", "other", "5 USD/day").status == 2
+
+
+def test_resume_reports_that_a_budget_still_pauses_the_queue(cli: Cli, shop: SampleStore) -> None:
+    cli("budgets", "set", "claude", "20 USD/day", "--queue", "default")
+    spend(shop, "20")
+    cli("queues", "pause", "default", "--for", "1s")
+
+    message = cli("queues", "resume", "default").err
+    assert "queue default is still paused by budget claude" in message
+    assert "relet budgets lift claude" in message
+    assert "resumed" not in message
+    assert "resumed 1 queue" in cli("queues", "resume", "default").err
+
+
+def test_resume_reports_that_a_budget_still_pauses_the_limit(cli: Cli, shop: SampleStore) -> None:
+    cli("limits", "set", "llm", "--concurrency", "1")
+    cli("budgets", "set", "claude", "20 USD/day", "--limit", "llm")
+    spend(shop, "20")
+
+    for key in ((), ("--key", "")):
+        cli("limits", "pause", "llm", *key)
+        message = cli("limits", "resume", "llm", *key).err
+        assert "limit llm is still paused by budget claude" in message
+        assert "resumed" not in message
+    assert "resumed" in cli("limits", "resume", "llm", "--key", "").err

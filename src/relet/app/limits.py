@@ -72,6 +72,8 @@ class SharedLimit(Handle):
     def resume(self, key: str | None = None, *, by: str = "") -> bool:
         """Let the jobs that `limit.pause` has held back start again, for one `key` (such as a customer id) or for all.
 
+        A budget that is used up still pauses the key afterwards, unless only budgets had paused it.
+
         Returns False if there was no such pause. Raises NotFound if the limit does not exist.
         """
         return bool(run_and_count(self._app, limits.resume, by, name=self.name, key=key))

@@ -29,6 +29,8 @@ class Queue(Handle):
     def resume(self, *, by: str = "") -> bool:
         """Undo `pause` or `close`: the queue starts jobs and accepts new ones again.
 
+        A budget that is used up still stops the queue afterwards, unless only budgets had stopped it.
+
         Returns False if the queue was neither paused nor closed (drained).
         """
         return bool(run_and_count(self._app, queues.resume, by, name=self.name))

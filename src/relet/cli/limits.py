@@ -43,7 +43,7 @@ def configure(parser: Parser) -> None:
     )
     pause.add_argument("--for", dest="span", metavar="DURATION", help="resume automatically after this time")
     pause.add_argument("--reason", default="", help="a reason, which `relet why` shows")
-    resume = subcommands.add("resume", "end a pause", partial(run_action, "resumed", limits.resume))
+    resume = subcommands.add("resume", "end a pause", run_resume)
     for subparser in (pause, resume):
         subparser.add_argument("--key", metavar="KEY", help="only this key of the limits")
     forgets = partial(run_action, "removed", limits.forget)
@@ -130,18 +130,42 @@ def run_action(
     past_tense: str, operation: Operation[LimitInfo], host: CommandHost, args: Namespace, out: Output
 ) -> None:
     """Run a command, such as pause, on each named limit. If any name is unknown, nothing is changed."""
+    changed = _change_limits(operation, host, args)
+    _print_limits(args, out, host, _summary(past_tense, len(changed), getattr(args, "key", None)))
+
+
+def run_resume(host: CommandHost, args: Namespace, out: Output) -> None:
+    """Resume each named limit, and name the budgets that keep one paused."""
+    changed = _change_limits(limits.resume, host, args)
+    budgets = {name: host.store.insights.budgets_pausing(name, args.key or "") for name in args.names}
+    messages = [_still_paused(name, args.key, found[0]) for name, found in budgets.items() if found]
+    resumed = sum(not budgets[name] for name in changed)
+    if resumed or not messages:
+        messages.insert(0, _summary("resumed", resumed, args.key))
+    _print_limits(args, out, host, *messages)
+
+
+def _change_limits(operation: Operation[LimitInfo], host: CommandHost, args: Namespace) -> list[str]:
+    """Perform an operation on each named limit, and return the names of the limits that it changed."""
     for name in args.names:
         host.perform(limits.show, name=name, limit=1)
-    done = sum(host.perform_traced(operation, name=name)[1].done or 0 for name in args.names)
-    key = getattr(args, "key", None)
-    description = plural(done, "limit") if key is None else f"key {key} of {plural(done, 'limit')}"
-    _print_limits(
-        args, out, host, f"{past_tense} {description}" if done else f"nothing was changed: already {past_tense}"
-    )
+    return [name for name in args.names if host.perform_traced(operation, name=name)[1].done]
 
 
-def _print_limits(args: Namespace, out: Output, host: CommandHost, message: str) -> None:
-    """Print the current state of the named limits, followed by a message."""
+def _summary(past_tense: str, count: int, key: str | None) -> str:
+    description = plural(count, "limit") if key is None else f"key {key} of {plural(count, 'limit')}"
+    return f"{past_tense} {description}" if count else f"nothing was changed: already {past_tense}"
+
+
+def _still_paused(name: str, key: str | None, budget: str) -> str:
+    subject = f"key {key} of limit {name}" if key else f"limit {name}"
+    command = f"relet budgets lift {quote(budget)}{f' --key {quote(key)}' if key else ''}"
+    return f"{subject} is still paused by budget {budget}, which is used up; to lift the budget, run: {command}"
+
+
+def _print_limits(args: Namespace, out: Output, host: CommandHost, *messages: str) -> None:
+    """Print the current state of the named limits, followed by the messages."""
     by_name = {limit.name: limit for limit in host.perform(limits.ls).limits}
     out.records("limits", [by_name[name] for name in args.names], _columns(host.now))
-    out.info(message)
+    for message in messages:
+        out.info(message)

@@ -118,10 +118,21 @@ def run_resume(host: CommandHost, args: Namespace, out: Output) -> None:
     _require_known_queues(host, args.queues)
     unchanged = [queue for queue in args.queues if not host.perform_traced(queues.resume, name=queue)[1].done]
     _print_queues(host, out, args.queues)
-    resumed = len(args.queues) - len(unchanged)
-    out.info(f"resumed {plural(resumed, 'queue')}" if resumed else "nothing to resume")
+    stopped = [queue for queue in host.perform(queues.ls).queues if queue.name in args.queues and queue.state != "open"]
+    resumed = len(set(args.queues) - set(unchanged) - {queue.name for queue in stopped})
+    if resumed or not stopped:
+        out.info(f"resumed {plural(resumed, 'queue')}" if resumed else "nothing to resume")
+    for queue in stopped:
+        out.info(f"queue {queue.name} {_still_stopped(queue)}")
     for queue in unchanged:
         out.info(f"queue {queue} was neither paused nor draining")
+
+
+def _still_stopped(queue: QueueInfo) -> str:
+    """Describe the pause or closure that a resume has left in place, which is normally that of a budget."""
+    if queue.state == "paused":
+        return f"is still paused by {queue.paused_by}: {queue.pause_reason or 'no reason given'}"
+    return f"is still closed by {queue.closed_by}: {queue.close_reason or 'no reason given'}"
 
 
 def _apply_to_queues(

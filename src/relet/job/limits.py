@@ -33,6 +33,9 @@ MAX_LIMIT = 1_000_000_000
 
 MAX_RATES = 8
 
+BY_MAX_BACKLOG = "max_backlog"
+"""The name that is recorded as the author when Relet closes a queue because it is full."""
+
 _FORMAT_ADVICE = 'Use a rate such as "50/min", "10/s", "5/30s" or "500/min;20000/day".'
 _COUNT = re.compile(r"\d{1,20}")
 _RATE = re.compile(

@@ -11,6 +11,7 @@ from typing import Protocol
 
 import msgspec
 
+from relet.job.limits import BY_MAX_BACKLOG
 from relet.maintain.pending_check import BUSY_US, SOON_US
 from relet.runtime.clock import DAY, FAR_PAST, MS, SECOND, id_at
 from relet.runtime.events import Emitter
@@ -376,7 +377,7 @@ class EnforceMaxBacklog:
 
     name = "backlog"
     every_us = 5 * SECOND
-    BY = "max_backlog"
+    BY = BY_MAX_BACKLOG
 
     def __init__(self, max_backlog: int, emit: Emitter) -> None:
         self._max_backlog = max_backlog

@@ -138,7 +138,10 @@ class ResumeLimit(OneLimit):
 
 @act("limits.resume", "/limits/{name}/resume")
 def resume(call: Invocation, params: ResumeLimit) -> LimitInfo:
-    """Resume a paused limit, either entirely or for one key."""
+    """Resume a paused limit, either entirely or for one key.
+
+    A budget that is used up still pauses the key afterwards, unless only budgets had paused it.
+    """
     return call.change_existing(
         lambda: _read_limit(call.store, params.name), lambda: call.store.resume_limit(params.name, params.key, call.by)
     )

@@ -61,7 +61,10 @@ def pause(call: Invocation, params: PauseQueue) -> QueueInfo:
 
 @act("queues.resume", "/queues/{name}/resume")
 def resume(call: Invocation, params: OneQueue) -> QueueInfo:
-    """Resume a paused queue. A queue that was drained (closed to new jobs) also accepts new jobs again."""
+    """Resume a paused queue. A queue that was drained (closed to new jobs) also accepts new jobs again.
+
+    A budget that is used up still stops the queue afterwards, unless only budgets had stopped it.
+    """
     return _change_queue(call, params, lambda store, name: store.resume_queue(name))
 
 

@@ -44,8 +44,6 @@ ALLOWED_SCANS = {
     "budget_lock_all": {"b"},
     "budget_all": {"b"},
     "budget_of_limit": {"b"},
-    "queue_pause": {"b"},
-    "gate_pause": {"b"},
     # These statements scan a small index, or read a few rows at a time in id order.
     "uncounted_take": {"u"},
     "ran_take": {"r"},

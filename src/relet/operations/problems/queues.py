@@ -10,6 +10,7 @@ from relet.job.budget import by_budget
 from relet.job.duration import format_us
 from relet.job.envelope import NEED
 from relet.job.ids import id_text
+from relet.job.limits import BY_MAX_BACKLOG
 from relet.job.requirements import CURRENT_FLOWS
 from relet.job.run_conditions import LiveWorker
 from relet.job.severity import Severity
@@ -69,7 +70,7 @@ def _is_automatic(actor: str | None) -> bool:
 
     `actor` is the name recorded with the change. The result is False if an operator stopped the queue.
     """
-    return actor is not None and actor.startswith((by_budget(""), "max_backlog"))
+    return actor is not None and actor.startswith((by_budget(""), BY_MAX_BACKLOG))
 
 
 def _unserved(snapshot: Snapshot, queue: QueueInfo, ready_at: int) -> Problem:

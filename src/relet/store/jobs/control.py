@@ -1,6 +1,6 @@
-"""Operator actions: cancel and delete jobs, pause, close and purge queues, and stop workers.
+"""Operator actions: cancel and delete jobs, close and purge queues, and stop workers.
 
-Changing a job's priority or due time is in `reorder.py`.
+Changing a job's priority or due time is in `reorder.py`. Pausing and resuming is in `limits/pauses.py`.
 """
 
 from __future__ import annotations
@@ -64,20 +64,11 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
             erase(tx, deleted)
             return {job_id: states[job_id] for job_id in deleted}
 
-    def pause_queue(self, queue: str, by: str, reason: str, resume_at: int | None) -> None:
-        self._write_one("queue_pause", queue=queue, by=storable(by), reason=storable(reason), resume_at=resume_at)
-
-    def resume_queue(self, queue: str) -> bool:
-        return self._write_one("queue_resume", queue=queue) > 0
-
     def close_queue(self, queue: str, by: str, reason: str) -> None:
         self._write_one("queue_close", queue=queue, by=storable(by), reason=storable(reason))
 
     def close_open_queue(self, queue: str, by: str, reason: str) -> bool:
         return self._write_one("queue_close_open", queue=queue, by=storable(by), reason=storable(reason)) > 0
-
-    def reopen_queue(self, queue: str, by: str) -> bool:
-        return self._write_one("queue_reopen", queue=queue, by=storable(by)) > 0
 
     @retry_transient
     def purge_queue(self, queue: str, by: str, limit: int) -> int:

@@ -15,17 +15,19 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from relet.job.budget import BudgetRule, BudgetUsage, by_budget, decode_rule, encode_rule, spend
+from relet.job.budget import Action, BudgetRule, BudgetUsage, by_budget, decode_rule, encode_rule, spend
 from relet.job.costs import ONE, Spent, decimal_of, money_text
 from relet.job.textsafe import storable
 from relet.runtime.clock import DAY
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
-from relet.store.limits.keyed_limit_rules import KeyedLimitMethods
+from relet.store.limits.keyed_limit_rules import KeyedLimitMethods, gate_rows
 from relet.store.limits.queue_limits import CODE, PERSON
+from relet.store.limits.timed_pauses import key_target, queue_target, read_timed_pause
 from relet.store.port.costs import BudgetAlert, BudgetRow, BudgetUsageRow
 from relet.store.port.isolation import Selection
 from relet.store.port.page import ANY_TEXT, page_size
+from relet.store.port.rows import GateRow
 from relet.store.port.values import LimitPause
 
 USAGE_RETENTION_US = 35 * DAY
@@ -99,12 +101,41 @@ def _close_queues(tx: Tx, name: str, key: str, rule: BudgetRule, use: BudgetUsag
 
     A budget can also stop jobs by pausing a concurrency or rate limit. Return any such pause for the caller to apply.
     """
+    for queue in sorted(rule.closes):
+        _close_queue(tx, queue, name, rule, use)
+    return _limit_pauses(rule, key, use.until_at)
+
+
+def _close_queue(tx: Tx, queue: str, name: str, rule: BudgetRule, use: BudgetUsage) -> None:
     spent_text = money_text(decimal_of(use.total), rule.unit)
     reason = f"spent {spent_text} of {rule}; to lift the budget, run: relet budgets lift {name}"
     statement = "budget_pause_queue" if rule.on_exceeded == "pause" else "budget_close_queue"
-    for queue in sorted(rule.closes):
-        tx.run(statement, queue=queue, by=storable(by_budget(name)), reason=storable(reason), until_at=use.until_at)
-    return _limit_pauses(rule, key, use.until_at)
+    tx.run(statement, queue=queue, by=storable(by_budget(name)), reason=storable(reason), until_at=use.until_at)
+
+
+def lock_budgets_shared(tx: Tx) -> None:
+    """Keep all budgets from being changed or lifted until the commit. They can still be charged."""
+    if budgets := [{"budget": name} for name, _ in tx.all("budget_rules")]:
+        tx.each("budget_lock_shared", budgets)
+
+
+def apply_budgets_to_queue(tx: Tx, queue: str, *, only: Action | None = None, skip: str = "") -> None:
+    """Let each exhausted budget that covers a queue pause or close it. A pause or closure that ends later is kept.
+
+    `only` selects the budgets with this value of `on_exceeded`. `skip` names a budget to leave out.
+    """
+    for name, text in tx.all("budget_rules"):
+        rule = decode_rule(text)
+        if name != skip and queue in rule.closes and only in (None, rule.on_exceeded):
+            for key, _ in tx.all("budget_closed", budget=name):
+                use = _usage_from_row(tx.all("budget_usage_get", budget=name, key=key)[0])
+                _close_queue(tx, queue, name, rule, use)
+
+
+def apply_budgets_to_key(tx: Tx, limit: str, key: str) -> None:
+    """Let each exhausted budget that covers a key of a limit pause it. A pause that ends later is kept."""
+    for until_at in exhausted_budgets(tx, limit, key).values():
+        tx.run("run_pause_limit", **LimitPause(limit, key, 0, until_at)._asdict())
 
 
 def _limit_pauses(rule: BudgetRule, key: str, until_at: int) -> list[LimitPause]:
@@ -221,7 +252,7 @@ class BudgetMethods(KeyedLimitMethods):
         """Resume a concurrency or rate limit that was paused because a spending budget ran out.
 
         `pause` names the limit and the paused key, such as a customer id. The limit stays paused if something else has
-        paused it since, or if a second budget has also run out.
+        paused it since, if an operator's pause has not ended yet, or if a second budget has also run out.
         """
         with self._db.write() as tx:
             tx.all("limit_lock", rule=pause.limit_name)
@@ -229,9 +260,11 @@ class BudgetMethods(KeyedLimitMethods):
                 "gate_resume_for_budget", limit_name=pause.limit_name, key=pause.key, until_at=pause.resume_at
             ):
                 return
-            for other in exhausted_budgets(tx, pause.limit_name, pause.key):
-                for row in tx.all("budget_usage_get", budget=other, key=pause.key):
-                    tx.run("run_pause_limit", **pause._replace(resume_at=_usage_from_row(row).until_at)._asdict())
+            if own := read_timed_pause(tx, key_target(pause.limit_name, pause.key)):
+                tx.run(
+                    "gate_pause", limit_name=pause.limit_name, key=pause.key, until_at=own.until_at, reason=own.reason
+                )
+            apply_budgets_to_key(tx, pause.limit_name, pause.key)
 
 
 def _lock_all_and_get(tx: Tx, name: str) -> list[Row]:
@@ -259,18 +292,16 @@ def _reopen_all(tx: Tx, name: str, rule: BudgetRule) -> list[LimitPause]:
 def _reopen_queues(tx: Tx, name: str, queues: Collection[str]) -> None:
     """Reopen these queues if this budget has paused or closed them.
 
-    If another exhausted budget covers one of the queues, that budget pauses or closes it again at once.
+    An operator's pause that has not ended yet applies again, and so does any other exhausted budget.
     """
+    by = storable(by_budget(name))
     for queue in sorted(queues):
-        for statement in ("budget_resume_queue", "budget_reopen_queue"):
-            tx.run(statement, queue=queue, by=storable(by_budget(name)))
-    for other, text in tx.all("budget_rules"):
-        rule = decode_rule(text)
-        if other != name and not set(queues).isdisjoint(rule.closes):
-            for key, _ in tx.all("budget_closed", budget=other):
-                _close_queues(
-                    tx, other, key, rule, _usage_from_row(tx.all("budget_usage_get", budget=other, key=key)[0])
-                )
+        was_paused = tx.run("queue_expire_pause", queue=queue, by=by)
+        if was_paused and (own := read_timed_pause(tx, queue_target(queue))):
+            tx.run("queue_pause", queue=queue, by=own.by, reason=own.reason, resume_at=own.until_at)
+        tx.run("queue_reopen", queue=queue, by=by)
+        apply_budgets_to_queue(tx, queue, skip=name)
+        tx.run("queue_clear_expired_pause", queue=queue)
 
 
 def _needs_update(stored: Sequence[Row], rule: BudgetRule) -> bool:
@@ -281,16 +312,30 @@ def _needs_update(stored: Sequence[Row], rule: BudgetRule) -> bool:
     return not stored or (stored[0][1] == CODE and decode_rule(stored[0][0]) != rule)
 
 
-def exhausted_budgets(tx: Tx, limit: str, key: str) -> list[str]:
-    """Return the names of the spending budgets that have run out and are set to pause `limit`.
+def exhausted_budgets(tx: Tx, limit: str, key: str) -> dict[str, int]:
+    """Return the spending budgets that have run out and are set to pause `limit`, with the end of each one's period.
 
     `limit` names a concurrency or rate limit. `key` says whose spending to check, for example a customer id.
     """
-    return [name for name, rule in tx.all("budget_of_limit", key=key) if decode_rule(rule).limit == limit]
+    rows = tx.all("budget_of_limit", key=key)
+    return {name: until_at for name, rule, until_at in rows if decode_rule(rule).limit == limit}
+
+
+def budgets_pausing(tx: Tx, gate: GateRow) -> list[str]:
+    """Return the names of the exhausted budgets that decide until when this key of a limit is paused."""
+    if gate.pause_reason:
+        return []
+    return [
+        name for name, until_at in exhausted_budgets(tx, gate.name, gate.key).items() if until_at == gate.paused_until
+    ]
 
 
 class BudgetReading(StoreMethods):
     """The store methods that read budgets and their usage."""
+
+    def budgets_pausing(self, limit: str, key: str) -> list[str]:
+        with self._db.read() as tx:
+            return budgets_pausing(tx, gate_rows(tx, [(limit, key)])[0])
 
     def budgets(self) -> list[BudgetRow]:
         return [_budget_row(row) for row in self._read_rows("budget_all", budget=ANY_TEXT)]

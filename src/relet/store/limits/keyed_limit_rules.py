@@ -1,4 +1,4 @@
-"""Set, declare, remove, pause and read keyed limits while workers run.
+"""Set, declare, remove and read keyed limits while workers run.
 
 A keyed limit is a concurrency or rate limit that applies separately to each key, for example to each customer. After a
 change, waiting jobs that the limit now allows become ready at once.
@@ -12,9 +12,8 @@ from contextlib import suppress
 from functools import partial
 
 from relet.errors import UsageError
-from relet.job.keyed_limits import FOREVER, GateKey, KeyedLimit
+from relet.job.keyed_limits import GateKey, KeyedLimit
 from relet.job.limits import QueueRule, default_rule, queue_of
-from relet.job.textsafe import storable
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.db.script import run_script
@@ -67,34 +66,6 @@ class KeyedLimitMethods(QueueLimitMethods):
     def _forget_limit(self, name: str, by: str) -> bool:
         with self._db.write() as tx:
             return reset_rule(tx, name, by)
-
-    @retry_transient
-    def pause_limit(self, name: str, key: str | None, until: int | None, by: str, reason: str = "") -> bool:
-        end = FOREVER if until is None else until
-        with self._db.write() as tx:
-            if not tx.all("limit_lock", rule=name):
-                return False
-            if key is None:
-                tx.run("gate_pause_all", rule=name, until_at=end, by=storable(by), reason=storable(reason))
-                tx.run("gate_wake", rule=name)
-            else:
-                tx.run("gate_pause", limit_name=name, key=key, until_at=end, reason=storable(reason))
-            return True
-
-    def resume_limit(self, name: str, key: str | None, by: str) -> bool:
-        was_paused = self._resume_limit(name, key, by)
-        self._admit_waiting_jobs()
-        return was_paused
-
-    @retry_transient
-    def _resume_limit(self, name: str, key: str | None, by: str) -> bool:
-        with self._db.write() as tx:
-            if not tx.all("limit_lock", rule=name):
-                return False
-            if key is not None:
-                return tx.run("gate_resume", limit_name=name, key=key) > 0
-            tx.run("gate_wake", rule=name)
-            return tx.run("gate_resume_all", rule=name, by=storable(by)) > 0
 
     def verify_slots(self, after: bytes, limit: int) -> VerifyResult:
         with self._db.read() as tx:

@@ -98,6 +98,10 @@ class Insights(
         """Return the budget with this name, or None."""
         ...
 
+    def budgets_pausing(self, limit: str, key: str) -> list[str]:
+        """Return the names of the exhausted budgets that decide until when this key of a limit is paused."""
+        ...
+
     def budget_use(self, budget: str, key: str) -> BudgetUsage | None:
         """Return how much of a budget one key (for example one tenant) has used, in the latest time window with
         spending.

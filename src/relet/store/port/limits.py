@@ -68,8 +68,8 @@ class LimitPort(Protocol):
         """Pause the jobs that use a per-key limit, for one key (such as a customer) or for all if `key` is None.
 
         The pause lasts until the time `until`, or until `resume_limit` if that is None. Jobs that are already ready or
-        running continue. If a budget has paused the key until after `until`, that pause is kept. Returns False if there
-        is no such limit.
+        running continue. If an exhausted budget pauses the key until after `until`, the key shows the budget's pause.
+        Returns False if there is no such limit.
         """
         ...
 
@@ -77,7 +77,7 @@ class LimitPort(Protocol):
         """Undo `pause_limit`, so that the jobs which use this concurrency or rate limit can start again.
 
         `key` is one key of the limit, such as a customer, or None for the whole limit. Returns False if there was no
-        such pause.
+        such pause. An exhausted budget still pauses the key afterwards, unless only budgets had paused it.
         """
         ...
 

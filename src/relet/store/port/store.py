@@ -501,12 +501,16 @@ class Store(
     def pause_queue(self, queue: str, by: str, reason: str, resume_at: int | None) -> None:
         """Stop workers claiming a queue's jobs until it is resumed, or until `resume_at`. Running jobs continue.
 
-        If a budget has paused the queue until after `resume_at`, that pause is kept.
+        If an exhausted budget pauses the queue until after `resume_at`, the queue shows the budget's pause. This pause
+        then applies again if the budget is lifted.
         """
         ...
 
     def resume_queue(self, queue: str) -> bool:
-        """Resume a paused queue and reopen a closed one. Returns False if it was neither paused nor closed."""
+        """Resume a paused queue and reopen a closed one. Returns False if it was neither paused nor closed.
+
+        An exhausted budget still pauses or closes the queue afterwards, unless only budgets had stopped the queue.
+        """
         ...
 
     def close_queue(self, queue: str, by: str, reason: str) -> None:
@@ -518,7 +522,10 @@ class Store(
         ...
 
     def reopen_queue(self, queue: str, by: str) -> bool:
-        """Reopen a closed queue, but only if the user `by` was the last to close it. Returns False otherwise."""
+        """Reopen a closed queue, but only if the user `by` was the last to close it. Returns False otherwise.
+
+        An exhausted budget that rejects new jobs keeps the queue closed.
+        """
         ...
 
     def purge_queue(self, queue: str, by: str, limit: int) -> int:

@@ -29,7 +29,7 @@ from relet.store.jobs.recovery import SessionMethods
 from relet.store.jobs.turn import write_job_updates, write_settles
 from relet.store.jobs.unique import needs_resolving
 from relet.store.limits.breakers import BreakerMethods
-from relet.store.limits.budgets import BudgetMethods
+from relet.store.limits.pauses import PauseMethods
 from relet.store.limits.shares import ShareMethods
 from relet.store.metrics.costs import write_spend
 from relet.store.metrics.health import HealthMethods
@@ -68,7 +68,7 @@ class RelationalStore(
     ShareMethods,
     AdminMethods,
     BreakerMethods,
-    BudgetMethods,
+    PauseMethods,
     WebhookMethods,
     InboxMethods,
     AlertMethods,

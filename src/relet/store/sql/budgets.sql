@@ -79,16 +79,6 @@ set closed_at = excluded.closed_at, closed_by = excluded.closed_by,
     close_reason = excluded.close_reason, reopen_at = excluded.reopen_at
 where relet.queue.closed_at is null or relet.queue.reopen_at < excluded.reopen_at;
 
--- name: budget_resume_queue
--- Resume a queue if this budget (`:by`) has paused it.
-update relet.queue set paused_at = null, paused_by = null, pause_reason = null, resume_at = null
-where name = :queue and paused_at is not null and paused_by = :by;
-
--- name: budget_reopen_queue
--- Reopen a queue if this budget (`:by`) has closed it.
-update relet.queue set closed_at = null, closed_by = null, close_reason = null, reopen_at = null
-where name = :queue and closed_at is not null and closed_by = :by;
-
 -- name: budget_take_alerts
 -- Return the usage rows with a pending alert and clear the mark, so that each alert is sent once (index budget_untold).
 update relet.budget_use set untold = null where untold is not null
@@ -114,8 +104,8 @@ order by u.key limit :limit;
 delete from relet.budget_use where until_at < (select relet.now_us()) - :older_us;
 
 -- name: budget_of_limit
--- Return the budgets that are exhausted for this key, to explain why a job waits. The one whose period ends last comes
--- first, because it decides when the pause ends.
-select b.name, b.rule from relet.budget b lookup join relet.budget_use u on u.budget = b.name and u.key = :key
+-- Return the budgets that are exhausted for this key. The one whose period ends last comes first, because it decides
+-- when the pause ends.
+select b.name, b.rule, u.until_at from relet.budget b lookup join relet.budget_use u on u.budget = b.name and u.key = :key
 where u.exceeded_at is not null and u.lifted_at is null and u.until_at > relet.now_us()
 order by u.until_at desc, b.name;

@@ -92,15 +92,12 @@ from (select job_id, epoch, attempt from relet.waiting union all select job_id, 
 where p.job_id = :job_id;
 
 -- name: queue_pause
--- Pause a queue. The latest call overwrites who paused it, since when and until when. A budget's pause that ends later
--- is kept, because the budget pauses the queue only once in each period.
+-- Pause a queue. The latest call overwrites who paused it, since when and until when.
 insert into relet.queue (name, paused_at, paused_by, pause_reason, resume_at)
 values (:queue, relet.now_us(), :by, :reason, :resume_at)
 on conflict (name) do update
 set paused_at = excluded.paused_at, paused_by = excluded.paused_by,
-    pause_reason = excluded.pause_reason, resume_at = excluded.resume_at
-where not coalesce(relet.queue.resume_at > excluded.resume_at, false)
-   or not exists (select 1 from relet.budget b where 'budget ' || b.name = relet.queue.paused_by);
+    pause_reason = excluded.pause_reason, resume_at = excluded.resume_at;
 
 -- name: queue_close
 insert into relet.queue (name, closed_at, closed_by, close_reason)
@@ -120,6 +117,23 @@ where relet.queue.closed_at is null;
 -- Reopen a queue, but only if the same caller (`:by`) has closed it.
 update relet.queue set closed_at = null, closed_by = null, close_reason = null, reopen_at = null
 where name = :queue and closed_at is not null and closed_by = :by;
+
+-- name: queue_lock_stops
+-- Lock a queue, and return who has paused it and who has closed it. A pause or closure that has expired does not count.
+select case when q.resume_at <= relet.now_us() then null else q.paused_by end,
+       case when q.reopen_at <= relet.now_us() then null else q.closed_by end
+from relet.queue q where q.name = :queue
+for update;
+
+-- name: queue_expire_pause
+-- End a queue's pause if `:by` has set it, so that any other pause can replace it. The pause is not cleared yet, because
+-- that would send the event `queue.resumed` for a queue that may stay paused.
+update relet.queue set resume_at = 0 where name = :queue and paused_at is not null and paused_by = :by;
+
+-- name: queue_clear_expired_pause
+-- Clear the pause that `queue_expire_pause` has ended, unless another pause has replaced it.
+update relet.queue set paused_at = null, paused_by = null, pause_reason = null, resume_at = null
+where name = :queue and resume_at = 0;
 
 -- name: queue_resume
 -- End both the pause and the closure of a queue.

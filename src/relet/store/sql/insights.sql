@@ -378,7 +378,7 @@ union all
 select 'routines' where not exists (select 1 from relet.schedule)
 union all
 select 'limits' where not exists (select 1 from relet.breaker)
-    and not exists (select 1 from relet.gate)
+    and not exists (select 1 from relet.gate where limit_name <> 'pause:queue')
     and not exists (select 1 from relet.limit_rule where name not like 'queue:%')
 union all
 select 'webhooks' where not exists (select 1 from relet.webhook)

@@ -169,16 +169,28 @@ where limit_name = :rule and exists (
 update relet.limit_rule set paused_until = :until_at, pause_reason = :reason, changed_by = :by, changed_at = relet.now_us() where name = :rule;
 
 -- name: gate_pause
--- Pause a key for an operator. A budget's pause that ends later is kept, because the budget pauses the key only once in
--- each period. Such a pause has no reason, and ends with the period of an exhausted budget.
+-- Pause a key for an operator.
 insert into relet.gate (limit_name, key, paused_until, pause_reason, next_at)
 values (:limit_name, :key, :until_at, :reason, relet.now_us())
 on conflict (limit_name, key) do update
-set paused_until = excluded.paused_until, pause_reason = excluded.pause_reason, next_at = excluded.next_at
-where relet.gate.pause_reason is not null or relet.gate.paused_until <= excluded.paused_until
-   or not exists (
-       select 1 from relet.budget b lookup join relet.budget_use u on u.budget = b.name and u.key = :key
-       where u.exceeded_at is not null and u.lifted_at is null and u.until_at = relet.gate.paused_until);
+set paused_until = excluded.paused_until, pause_reason = excluded.pause_reason, next_at = excluded.next_at;
+
+-- name: gate_lock_pause
+-- Lock a key, and return the end and the reason of its pause.
+select g.paused_until, g.pause_reason from relet.gate g where g.limit_name = :limit_name and g.key = :key
+for update;
+
+-- name: timed_pause_put
+-- Store the copy of an operator's pause (see `limits/timed_pauses.py`).
+insert into relet.gate (limit_name, key, paused_until, pause_reason) values (:limit_name, :key, :until_at, :reason)
+on conflict (limit_name, key) do update set paused_until = excluded.paused_until, pause_reason = excluded.pause_reason;
+
+-- name: timed_pause_get
+select g.pause_reason, g.paused_until from relet.gate g
+where g.limit_name = :limit_name and g.key = :key and g.paused_until > relet.now_us();
+
+-- name: timed_pause_delete
+delete from relet.gate where limit_name = :limit_name and key = :key and paused_until > relet.now_us();
 
 -- name: gate_resume
 update relet.gate set paused_until = null, pause_reason = null, next_at = relet.now_us()
