@@ -8,6 +8,7 @@ from relet.job.budget import rule_of
 from relet.job.job import Options
 from relet.job.limits import BY_MAX_BACKLOG, QueueRule
 from relet.job.outcome import Ended
+from relet.job.why.jobs import explain
 from relet.store.port.store import Store
 from tests.store.beds import BEGINNING, Bed
 from tests.store.contract.test_budgets import LONG, TOMORROW, budget, cost_update
@@ -197,3 +198,21 @@ def test_queue_that_stays_paused_sends_no_event(store: Store, bed: Bed):
 def test_pause_of_a_queue_does_not_count_as_a_use_of_limits(store: Store):
     store.pause_queue("default", "ann", "", SOON)
     assert "limits" in store.insights.unused_features()
+
+
+@pytest.mark.parametrize("key", ["acme", None], ids=["key", "whole limit"])
+@pytest.mark.parametrize("until", [None, TOMORROW + DAY], ids=["open", "longer"])
+def test_why_names_the_budget_only_while_its_pause_decides(store: Store, key: str | None, until: int | None):
+    capped = Capped(store, "key")
+    capped.overspend()
+
+    def why() -> str:
+        situation = store.insights.why(capped.pending)
+        assert situation is not None
+        return " ".join(explain(situation))
+
+    store.pause_limit("llm", key, until, "ann", "deploy")
+    assert "(deploy)" in why()
+    assert "budget" not in why()
+    store.resume_limit("llm", key, "ann")
+    assert "by budget claude, which is used up" in why()

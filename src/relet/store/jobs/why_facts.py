@@ -22,7 +22,7 @@ from relet.store.db.options import options_of
 from relet.store.dependencies.reading import edges_of, parents_of
 from relet.store.jobs.listing import ORDER_KEY_COUNT_CAP, line_row, read_job
 from relet.store.limits.breakers import read_breaker
-from relet.store.limits.budgets import exhausted_budgets
+from relet.store.limits.budgets import budgets_pausing
 from relet.store.limits.keyed_limit_rules import gate_rows
 from relet.store.limits.queues import settings_of
 from relet.store.metrics.workers import live_workers
@@ -121,7 +121,7 @@ def limit_wait_of(tx: Tx, job_id: bytes) -> LimitWait | None:
     holders = tx.all("why_holders", limit_name=name, key=key, limit=MAX_LISTED)
     named = tuple((UUID(bytes=holder), task) for holder, task in holders)
     usage = gate.passed, gate.used, gate.paused_until, gate.pause_reason, gate.opens_at, gate.declared
-    budgets = tuple(exhausted_budgets(tx, name, key))
+    budgets = tuple(budgets_pausing(tx, gate))
     return LimitWait(name, key, gate.rule, int(ahead), ahead >= MAX_AHEAD_COUNTED, *usage, named, budgets)
 
 
