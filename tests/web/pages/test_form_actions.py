@@ -8,7 +8,10 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
+from relet.job.budget import rule_of
 from tests.app.work import work_off
+from tests.store.contract.test_budgets import cost_update
+from tests.store.helpers import Worker, put_new
 from tests.web.pages.test_pages import BASE, Token, press_undo, signed_in, submit_form
 
 
@@ -105,3 +108,19 @@ def test_undo_is_offered_only_to_a_user_who_may_perform_it(
     signed_in(app, closed_site, token, "operator", scopes=["jobs.*", scope])
     page = submit_form(closed_site, "queues.pause", f"{BASE}/jobs", name="email")
     assert (app.queues["email"].status().state, 'id="undo"' in page.text) == ("paused", has_undo)
+
+
+def use_up_budget(app: App, **covers: Any) -> None:
+    with app.shared.use() as store:
+        store.set_budget("claude", rule_of("claude", "1 USD/day", **covers), "ann")
+        put_new(store)
+        worker = Worker(store)
+        worker.turn(updates=cost_update(worker.take(), "1"))
+
+
+@pytest.mark.parametrize("on_exceeded", ["pause", "reject"])
+def test_resume_of_a_queue_that_a_budget_stopped_has_no_undo(app: App, open_site: TestClient, on_exceeded: str):
+    use_up_budget(app, queue="default", on_exceeded=on_exceeded)
+    page = submit_form(open_site, "queues.resume", name="default").text
+    assert "Queue default resumed" in page
+    assert 'name="undoing"' not in page

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from relet.job.budget import is_by_budget
 from relet.records.dead import DeadJob
 from relet.records.output import to_output
 from relet.records.queues import QueueInfo
@@ -45,11 +46,15 @@ def is_undo_operation(name: str) -> bool:
 
 
 def _undo_queue_resume(request: PageRequest, fields: Fields) -> UndoForm | None:
-    """Return the form that undoes "resume queue", by pausing or draining the queue again as it was before."""
+    """Return the form that undoes "resume queue", by pausing or draining the queue again as it was before.
+
+    A budget's pause or closure is left out. Undo would restore it as the user's own, which lifting the budget does not
+    end.
+    """
     previous: QueueInfo = request.read("queues.show", name=fields["name"])
-    if previous.state == "open":
-        return None
-    if previous.state == "closed":
+    if previous.paused_at is None or is_by_budget(previous.paused_by or ""):
+        if previous.closed_at is None or is_by_budget(previous.closed_by or ""):
+            return None
         return UndoForm("queues.drain", {"name": previous.name, "reason": previous.close_reason or ""})
     ends = {} if previous.paused_until is None else {"until": previous.paused_until.isoformat()}
     return UndoForm("queues.pause", {"name": previous.name, "reason": previous.pause_reason or "", **ends})
