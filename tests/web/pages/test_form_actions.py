@@ -124,3 +124,12 @@ def test_resume_of_a_queue_that_a_budget_stopped_has_no_undo(app: App, open_site
     page = submit_form(open_site, "queues.resume", name="default").text
     assert "Queue default resumed" in page
     assert 'name="undoing"' not in page
+
+
+@pytest.mark.parametrize("noun", ["queue", "limit"])
+def test_resume_says_that_a_budget_still_applies(app: App, open_site: TestClient, noun: str):
+    app.limits["default"].set(concurrency=1)
+    use_up_budget(app, **{noun: "default"})
+    submit_form(open_site, f"{noun}s.pause", name="default")
+    page = submit_form(open_site, f"{noun}s.resume", name="default").text
+    assert f"{noun.capitalize()} default is still paused by budget claude" in page

@@ -176,7 +176,16 @@ class FormHandler:
         params = form.to_input()
         undo = await self._undo_form(visitor, form)
         _, body = await perform(self._layout.pool, form.operation, visitor, params, reason=form.reason)
-        return self._result_response(request, visitor, form, msgspec.json.decode(body), undo)
+        answer = msgspec.json.decode(body)
+        if form.operation.name == "limits.resume":
+            answer["budgets"] = await self._budgets_pausing(visitor, answer["name"], str(form.fields.get("key", "")))
+        return self._result_response(request, visitor, form, answer, undo)
+
+    async def _budgets_pausing(self, visitor: Visitor, limit: str, key: str) -> list[str]:
+        """Return the budgets that keep a key of a limit paused. The answer of `limits.resume` does not show its keys."""
+        return await self._layout.read(
+            visitor, lambda page_request: page_request.call.store.insights.budgets_pausing(limit, key)
+        )
 
     async def _with_time(self, visitor: Visitor, form: Form, zone: tzinfo) -> Form:
         """Parse the time typed into the form, if any, and keep it for display. Raises UsageError if it is in the past."""

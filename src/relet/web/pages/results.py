@@ -74,6 +74,12 @@ def _change(operation: AnyOperation, verb: str, fields: Mapping[str, Any], answe
     match operation.name:
         case "queues.limit" | "queues.unlimit" | "limits.set":
             return f"{name}: now {answer.get('limit') or answer.get('rule') or 'without a limit'}"
+        case "queues.resume" if answer["state"] != "open":
+            by = answer["paused_by"] if answer["state"] == "paused" else answer["closed_by"]
+            return f"Queue {name} is still {answer['state']} by {by}"
+        case "limits.resume" if answer.get("budgets"):
+            subject = f"Key {fields['key']} of limit {name}" if fields.get("key") else f"Limit {name}"
+            return f"{subject} is still paused by budget {answer['budgets'][0]}"
         case "customers.hold":
             return f"{name}: now {answer['rate'] or 'paused'}{until}"
         case "queues.share":
