@@ -14,6 +14,8 @@ from relet.store.port.costs import CostFilter
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates, JobUsage
 from tests.store.beds import BEGINNING, PostgresBed
+from tests.store.contract.test_budget_operator_pauses import Capped
+from tests.store.contract.test_budgets import cost_update
 from tests.store.helpers import Worker, decide, new, put
 from tests.store.interleavings.stepping import Act, Interruption, Stepper, interleave
 
@@ -166,3 +168,36 @@ def test_queue_reopens_when_its_two_spending_limits_are_lifted_concurrently(bed:
                 break
             assert answers == [True, True]
             assert closers(bed) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("other", ["spend", "lift"])
+@pytest.mark.parametrize("target", ["queue", "key"])
+@pytest.mark.parametrize("resume_first", [True, False])
+def test_resume_that_races_with_a_budget_leaves_exactly_the_budgets_pause(
+    bed: PostgresBed, other: str, target: str, resume_first: bool
+):
+    capped = Capped(bed.open(), target)
+    capped.pause(None)
+    if other == "lift":
+        capped.overspend()
+    settles = [decide(capped.claim, Ended.SUCCESS)]
+    acts: dict[str, Act] = {
+        "queue": lambda store: store.resume_queue("default"),
+        "key": lambda store: store.resume_limit("llm", "acme", "ann"),
+        "spend": lambda store: store.turn(capped.worker.id, settles, cost_update(capped.claim, "1"), None),
+        "lift": lambda store: store.lift_budget("claude", capped.key, "ann"),
+    }
+    my_act, their_act = (acts[target], acts[other]) if resume_first else (acts[other], acts[target])
+    mine = bed.open()
+    theirs = bed.open()
+    bed.save()
+    stepper = Stepper(mine)
+    for place in count():
+        bed.restore()
+        answers = interleave(bed, stepper, mine, my_act, [Interruption(place, theirs, their_act)])
+        if answers is None:
+            assert place > 3
+            return
+        assert [answer for answer in answers if isinstance(answer, Exception)] == []
+        assert capped.starts_a_job() == (other == "lift"), place
