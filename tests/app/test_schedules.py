@@ -185,3 +185,10 @@ def test_failing_schedule_is_disabled_only_if_it_has_a_limit_on_consecutive_fail
         "patient": (True, 4),
         "strict": (False, 2),
     }
+
+
+def test_why_does_not_mention_a_unique_key_for_a_run_that_waits_for_another_run(t: Harness) -> None:
+    handle = t.app.schedules.upsert("s", report_of(t), cron="* * * * *")
+    first, second, third = handle.backfill(at(t, -180), at(t)).jobs
+    t.app.cancel(second)
+    assert f"report {first} (ready)" in " ".join(t.app.why(third))

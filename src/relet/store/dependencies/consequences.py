@@ -34,6 +34,7 @@ from relet.store.db.script import SqlScript, SqlStep
 from relet.store.dependencies import order_keys, undo_keys
 from relet.store.dependencies.next_runs import keep_behind_duplicates
 from relet.store.dependencies.notify_events import record_notify_events
+from relet.store.dependencies.schedule_runs import keep_behind_other_runs
 from relet.store.limits.keyed_limits import defer_admission, pass_gates
 from relet.store.limits.shares import free_shared, newly_shared
 from relet.store.port.values import LimitPause
@@ -88,6 +89,7 @@ Both are set at enqueue. They are part of `CONSEQUENCE_FLAGS`, whose other flags
 """
 
 _FAIR = int(Flag.FAIR)
+_FIRED = int(Flag.FIRED)
 _GATED = int(Flag.GATED)
 _ORDERED = int(Flag.ORDERED)
 _KEY_FLAGS = int(Flag.UNIQUE | Flag.ORDERED)
@@ -313,6 +315,9 @@ def release_jobs(children: Mapping[bytes, int]) -> SqlScript[list[Moved]]:
     if unique := sorted(child for child in children if children[child] & _UNIQUE):
         delayed = yield from keep_behind_duplicates(unique)
         children = {child: flags for child, flags in children.items() if child not in delayed}
+    if runs := sorted(child for child in children if is_unordered_run(children[child])):
+        delayed = yield from keep_behind_other_runs(runs)
+        children = {child: flags for child, flags in children.items() if child not in delayed}
     plain = [child for child in sorted(children) if not children[child] & (_FAIR | _GATED)]
     fair = yield from newly_shared(plain)
     if rows := [{"job_id": child} for child in plain if child not in fair]:
@@ -320,6 +325,11 @@ def release_jobs(children: Mapping[bytes, int]) -> SqlScript[list[Moved]]:
             yield SqlStep(name, rows)
     special = [child for child in children if children[child] & (_FAIR | _GATED)]
     return [Moved(child, children[child], State.WAITING) for child in (*special, *sorted(fair))]
+
+
+def is_unordered_run(flags: int) -> bool:
+    """Return whether a job is a run of a schedule and has no order key, which would already keep the runs apart."""
+    return flags & (_FIRED | _ORDERED) == _FIRED
 
 
 def stop_waiting(children: Iterable[bytes]) -> SqlScript[None]:

@@ -75,7 +75,7 @@ def _wait_for_duplicates(job_id: bytes, task: str, key: str) -> SqlScript[set[by
     some_wait = yield from waits_for(others, job_id)
     for other in others:
         if not (some_wait and (yield from waits_for([other], job_id))):
-            delayed |= yield from _wait_for_run([job_id], other)
+            delayed |= yield from wait_for_run([job_id], other)
     return delayed
 
 
@@ -107,12 +107,12 @@ def run_first(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
             "unique_rename", [{"job_id": other, "key": next_key(others[other])} for other in reversed(others)]
         )
         yield take_key
-    yield from _wait_for_run(others, job_id)
+    yield from wait_for_run(others, job_id)
     return None
 
 
-def _wait_for_run(job_ids: Iterable[bytes], earlier_run: bytes) -> SqlScript[set[bytes]]:
-    """Make these jobs wait for the job `earlier_run`, which has the same unique key.
+def wait_for_run(job_ids: Iterable[bytes], earlier_run: bytes) -> SqlScript[set[bytes]]:
+    """Make these jobs wait for the job `earlier_run`, which has the same unique key or belongs to the same schedule.
 
     The jobs must be locked and in the state `waiting`. Returns the ids of the jobs that were not already waiting for
     `earlier_run`.

@@ -260,7 +260,8 @@ def _resolve_jobs(tx: Tx, untold: Sequence[bytes]) -> tuple[set[bytes], set[byte
     busy.update(run_script(tx, order_keys.overtaken(parents - outcomes.keys())))
     blocked = {child for child, parent in edges if parent in busy}
     flags = run_script(tx, lock_children(set(untold) - blocked, "resolve_lock"))
-    changed = _with_new_edges(tx, [job_id for job_id in sorted(flags) if flags[job_id] & Flag.UNIQUE], edges)
+    may_gain_edges = [job_id for job_id in sorted(flags) if flags[job_id] & (Flag.UNIQUE | Flag.FIRED)]
+    changed = _with_new_edges(tx, may_gain_edges, edges)
     ended = [(child, parent, outcomes[parent]) for child, parent in edges if parent in outcomes]
     run_script(tx, _finish_resolving({job_id: flags[job_id] for job_id in flags if job_id not in changed}, ended))
     return busy, changed
@@ -270,7 +271,7 @@ def _open_edges(tx: Tx, job_ids: Sequence[bytes]) -> list[Row]:
     return tx.each("resolve_open_edges", [{"job_id": job_id} for job_id in job_ids])
 
 
-def _with_new_edges(tx: Tx, unique_jobs: Sequence[bytes], known_edges: Sequence[Row]) -> set[bytes]:
+def _with_new_edges(tx: Tx, job_ids: Sequence[bytes], known_edges: Sequence[Row]) -> set[bytes]:
     """Return the jobs that may have more dependencies than the caller has read into `known_edges`.
 
     A job with a unique key can gain a dependency in three ways:
@@ -279,12 +280,14 @@ def _with_new_edges(tx: Tx, unique_jobs: Sequence[bytes], known_edges: Sequence[
     - Another job has the same unique key. This function then makes the job wait for it.
     - Another job with that key is not committed yet. The job must wait for it too, but that can only be saved later.
 
+    A run of a schedule gains one if another transaction has just made it wait for another run.
+
     The caller must have locked the jobs, or a concurrent transaction could count a dependency twice.
     """
-    if not unique_jobs:
+    if not job_ids:
         return set()
-    merged = {child for child, _ in set(_open_edges(tx, unique_jobs)).difference(known_edges)}
-    keys = tx.each("unique_key_of", [{"job_id": job_id} for job_id in unique_jobs])
+    merged = {child for child, _ in set(_open_edges(tx, job_ids)).difference(known_edges)}
+    keys = tx.each("unique_key_of", [{"job_id": job_id} for job_id in job_ids])
     contested = {job_id for job_id, task, key in keys if _has_uncommitted_duplicate(tx, job_id, task, key)}
     return merged | contested | run_script(tx, serialize_next_runs(keys))
 

@@ -4,6 +4,7 @@ These are all the ways of waiting:
 
 - A job waits for its unfinished parents, which are jobs or batches.
 - A duplicate job can wait for earlier jobs with its unique key. These become its parents after its enqueue.
+- A run of a schedule can wait for another run of that schedule, which becomes its parent.
 - A job with an order key waits for the earlier jobs with that key.
 - A batch waits for its members.
 - A flow waits for its child jobs.

@@ -104,6 +104,9 @@ def _dependencies(tx: Tx, job_id: bytes) -> dict[str, Any]:
     total, left = edges_of(tx, job_id)
     open_edges = [edge for edge in parents_of(tx, job_id, MAX_LISTED) if edge.outcome is None]
     before = {run for (run,) in tx.all("edge_ahead", job_id=job_id)}
+    # Relet also adds dependencies between the runs of a schedule, which have no unique key.
+    if before and not tx.each("unique_key_of", [{"job_id": job_id}]):
+        before.clear()
     dependencies = tuple(
         Dependency(edge.parent_id, edge.name or "", edge.is_batch, edge.state or "gone", edge.parent_id in before)
         for edge in open_edges

@@ -239,8 +239,9 @@ select w.job_id, w.flags from relet.waiting w where w.told = 0 order by w.job_id
 select k.job_id, k.scope, k.key from relet.unique_key k where k.job_id = :job_id;
 
 -- name: next_run_edge
--- Make a locked waiting job wait for an earlier run with its unique key, unless it already does. Return a row if it now
--- has one more open edge. An edge that was closed by the run's failure is opened again, because the run has been retried.
+-- Make a locked waiting job wait for an earlier run with its unique key or of its schedule, unless it already does.
+-- Return a row if it now has one more open edge.
+-- An edge that was closed by the run's failure is opened again, because the run has been retried.
 -- If the job needed that failure, it has had it, and any outcome of the retry will do.
 insert into relet.edge (child_id, parent_id, place, need, hold, outcome) values (:child_id, :parent_id, -1, 'end', 0, null)
 on conflict (child_id, parent_id) do update

@@ -48,6 +48,11 @@ from relet.schedule s;
 select s.name from relet.schedule s where s.name = :schedule
 for update;
 
+-- name: schedule_try_lock
+-- Lock and return a schedule, unless another transaction has locked it.
+select s.name from relet.schedule s where s.name = :schedule
+for update skip locked;
+
 -- name: schedule_due
 -- Lock and return the schedules that are due, must be checked for a trial run, or wait for other schedules (indexes
 -- schedule_due, schedule_trial, schedule_pending).
@@ -163,6 +168,21 @@ select c.job_id from relet.control c where c.job_id = :job_id and c.verb = 'canc
 select f.schedule, f.job_id, f.cause, exists (select 1 from relet.running r where r.job_id = f.job_id) from relet.firing f
 where f.schedule = :schedule and f.job_id is not null and f.ended_at is null
 order by f.job_id;
+
+-- name: firing_schedule
+-- Return the schedule that created this job, with its definition, unless it is continuous (index firing_job).
+select f.schedule, f.job_id, s.definition from relet.firing f lookup join relet.schedule s on s.name = f.schedule
+where f.job_id = :job_id and s.mode <> 'continuous';
+
+-- name: firing_unblocked
+-- Return the unfinished runs of a schedule that wait for no other job (index firing_open). The state rows decide,
+-- because a run that ends in this transaction is not yet recorded as ended.
+select f.job_id from relet.firing f
+where f.schedule = :schedule and f.job_id is not null and f.ended_at is null
+  and coalesce((select w.edges from relet.waiting w where w.job_id = f.job_id),
+               (select 0 from relet.running r where r.job_id = f.job_id),
+               (select 0 from relet.scheduled s where s.job_id = f.job_id),
+               (select 0 from relet.ready r where r.job_id = f.job_id)) = 0;
 
 -- name: firing_taken
 -- Return the due times that already have a firing although a check would treat them as new, now or when the clock
