@@ -3,10 +3,11 @@
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from uuid import UUID
 
 import pytest
 
-from relet import App, Retry
+from relet import App, Flow, Reject, Retry
 from relet.app.routines import ScheduleHandle
 from relet.errors import DefinitionError, NotFound, PayloadError, Refused, UsageError
 from relet.testing import Harness, relet_test
@@ -192,3 +193,27 @@ def test_why_does_not_mention_a_unique_key_for_a_run_that_waits_for_another_run(
     first, second, third = handle.backfill(at(t, -180), at(t)).jobs
     t.app.cancel(second)
     assert f"report {first} (ready)" in " ".join(t.app.why(third))
+
+
+def test_retried_run_does_not_wait_for_a_flow_that_is_waiting_for_it(app: App) -> None:
+    dead: list[UUID] = []
+
+    @app.task
+    def child() -> None: ...
+
+    @app.task
+    def sync(flow: Flow) -> None:
+        if not dead:
+            raise Reject("broken")
+        if flow.job_id != dead[0]:
+            flow.run(child.options(after=dead[0], on_dep_failure="hold").call())
+
+    with relet_test(app) as t:
+        app.schedules.upsert("s", sync.call(), every="1h")
+        t.play("1m")
+        dead += [job.id for job in app.jobs.list(state="dead")]
+        t.play("1h")
+        assert app.jobs.list(state="waiting")
+        app.dead.retry_all()
+        t.play("1m")
+        assert [job.state for job in app.jobs.list()] == ["succeeded"] * 3

@@ -3,12 +3,14 @@
 import pytest
 
 from relet.clock import HOUR
+from relet.job.job import Options
+from relet.job.outcome import Ended
 from relet.job.state import State
 from relet.store.port.store import Store
 from tests.store.beds import BEGINNING, Bed
 from tests.store.contract.test_backfill import backfill
-from tests.store.contract.test_schedules import declare, manual_worker, schedule, state
-from tests.store.helpers import Worker
+from tests.store.contract.test_schedules import declare, fire, manual_worker, run, schedule, state
+from tests.store.helpers import IDS, Worker
 
 
 def backfilled_runs(store: Store, bed: Bed, count: int, overlap: str = "skip") -> list[bytes]:
@@ -52,3 +54,68 @@ def test_cancelling_the_first_run_unblocks_the_second_at_once(store: Store, bed:
     runs = backfilled_runs(store, bed, 3)
     store.cancel(runs[0], "not needed", "ann", 0)
     assert [state(store, job_id) for job_id in runs[1:]] == [State.READY, State.WAITING]
+
+
+def dead_runs(store: Store, bed: Bed, worker: Worker, count: int) -> list[bytes]:
+    """Let the next runs of the hourly schedule fail permanently, and return their ids."""
+    dead: list[bytes] = []
+    for _ in range(count):
+        fire(store)
+        dead.append(run(store, worker, Ended.FAILURE))
+        bed.advance(HOUR)
+    return dead
+
+
+@pytest.mark.parametrize("overlap", ["skip", "queue"])
+@pytest.mark.parametrize("options", [Options(), Options(fair="acme")], ids=["plain", "fair"])
+def test_retried_run_waits_for_the_run_in_progress(store: Store, bed: Bed, overlap: str, options: Options):
+    declare(store, schedule(every=3600, overlap=overlap, options=options))
+    worker = manual_worker(store)
+    (dead,) = dead_runs(store, bed, worker, 1)
+    fire(store)
+    live = worker.take()
+    assert store.retry_dead(dead, None, "ann")
+    store.resolve_dependencies(100)
+    assert not worker.claim()
+    bed.advance(HOUR)
+    assert not fire(store).fired
+    worker.bury(live)
+    assert run_one_at_a_time(store, worker) == [dead]
+
+
+@pytest.mark.parametrize("together", [True, False])
+def test_several_retried_runs_run_one_at_a_time(store: Store, bed: Bed, together: bool):
+    declare(store, schedule(every=3600))
+    worker = manual_worker(store)
+    dead = dead_runs(store, bed, worker, 4)
+    for job_ids in [dead] if together else [[job_id] for job_id in dead]:
+        assert store.retry_many_dead(job_ids, "ann") == job_ids
+    assert state(store, dead[0]) is State.READY
+    assert run_one_at_a_time(store, worker) == dead
+
+
+def test_run_that_is_retried_during_a_backfill_runs_next(store: Store, bed: Bed):
+    runs = backfilled_runs(store, bed, 4)
+    worker = manual_worker(store)
+    run(store, worker, Ended.FAILURE)
+    assert store.retry_dead(runs[0], None, "ann")
+    assert run_one_at_a_time(store, worker) == [runs[1], runs[0], *runs[2:]]
+
+
+def test_new_run_waits_for_a_retried_run(store: Store, bed: Bed):
+    declare(store, schedule(every=3600))
+    worker = manual_worker(store)
+    (dead,) = dead_runs(store, bed, worker, 1)
+    (live,) = fire(store).fired
+    store.retry_dead(dead, None, "ann")
+    triggered = IDS.jobs(1)[0]
+    store.trigger_schedule("report", "ann", triggered, force=True)
+    assert run_one_at_a_time(store, worker) == [live.job_id, dead, triggered]
+
+
+def test_retried_run_starts_at_once_if_the_schedule_allows_overlap(store: Store, bed: Bed):
+    declare(store, schedule(every=3600, overlap="allow"))
+    (dead,) = dead_runs(store, bed, manual_worker(store), 1)
+    fire(store)
+    store.retry_dead(dead, None, "ann")
+    assert state(store, dead) is State.READY

@@ -1,8 +1,9 @@
 """Keep the runs of a schedule from overlapping, unless the schedule has `overlap="allow"`.
 
 A new run depends on the run before it, so the runs form a chain: C waits for B, and B waits for A. If B is cancelled,
-C has nothing left to wait for, although A may still be running. A run is therefore compared with the other runs of its
-schedule just before it is unblocked, as `next_runs.py` does for the jobs with one unique key.
+C has nothing left to wait for, although A may still be running. A dead run that is retried is not in the chain at all.
+A run is therefore compared with the other runs of its schedule just before it is unblocked, as `next_runs.py` does for
+the jobs with one unique key.
 
 The functions here are generators that yield SQL statements and do no I/O.
 """

@@ -25,7 +25,15 @@ from relet.store.db.db_connection import Params, Tx
 from relet.store.db.options import options_of, without_time_limits
 from relet.store.db.script import run_script
 from relet.store.dependencies import order_keys
-from relet.store.dependencies.consequences import DELETED, FAILED, Moved, consequences, notify_children, release_jobs
+from relet.store.dependencies.consequences import (
+    DELETED,
+    FAILED,
+    Moved,
+    consequences,
+    is_unordered_run,
+    notify_children,
+    release_jobs,
+)
 from relet.store.dependencies.next_runs import run_first
 from relet.store.dependencies.resolve import notify_remaining_children
 from relet.store.dependencies.waits import find_cycle, is_awaited
@@ -207,8 +215,8 @@ def _retry_all(tx: Tx, job_ids: Sequence[bytes], by: str, *, with_flow: bool = F
 def _requeue(tx: Tx, letters: Sequence[_LockedLetter], unique_flags: Mapping[bytes, int], by: str) -> None:
     """Put these dead jobs back into their queues. The caller must have locked them.
 
-    Some jobs go to the state `waiting` first: jobs with a per-key concurrency or rate limit, and jobs in a queue that
-    is shared fairly between tenants.
+    Some jobs go to the state `waiting` first: jobs with a per-key concurrency or rate limit, jobs in a queue that is
+    shared fairly between tenants, and runs of a schedule, which may have to wait for another run.
 
     Raises Refused if this creates a dependency cycle. The caller must then roll the transaction back.
     """
@@ -231,17 +239,20 @@ def _requeue(tx: Tx, letters: Sequence[_LockedLetter], unique_flags: Mapping[byt
         Moved(letter.job_id, flags[letter.job_id] | unique_flags[letter.job_id], State.WAITING) for letter in letters
     ]
     moves, heads, moved_to_front = _rejoin_order_keys(tx, letters, moves)
+    runs = [moved for moved in moves if is_unordered_run(moved.flags)]
+    moves = [moved for moved in moves if not is_unordered_run(moved.flags)]
     waiting = [moved for moved in moves if moved.flags & _NEEDS_ADMISSION]
     for name, group in (
         ("retry_ready", [moved for moved in moves if not moved.flags & _NEEDS_ADMISSION]),
-        ("retry_waiting", waiting),
+        ("retry_waiting", [*waiting, *runs]),
     ):
         if group:
             tx.many(name, [{"job_id": moved.job_id, "flags": moved.flags} for moved in group])
     tx.many("erase_control", rows)
     tx.many("erase_dead", rows)
-    if waiting or heads:
-        run_script(tx, consequences([*waiting, *run_script(tx, release_jobs(heads))]))
+    to_release = heads | {moved.job_id: moved.flags for moved in runs}
+    if waiting or to_release:
+        run_script(tx, consequences([*waiting, *run_script(tx, release_jobs(to_release))]))
     if flow_by_child:
         _retry_children(tx, flow_by_child, by)
     for letter in letters:
