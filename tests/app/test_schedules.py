@@ -217,3 +217,25 @@ def test_retried_run_does_not_wait_for_a_flow_that_is_waiting_for_it(app: App) -
         app.dead.retry_all()
         t.play("1m")
         assert [job.state for job in app.jobs.list()] == ["succeeded"] * 3
+
+
+@pytest.mark.parametrize("limit", ["expires", "deadline"])
+@pytest.mark.parametrize("set_on", ["task", "call"])
+@pytest.mark.parametrize("late_s", [50, 70])
+def test_time_limits_of_a_run_count_from_the_end_of_its_jitter(app: App, limit: str, set_on: str, late_s: int) -> None:
+    options: dict[str, Any] = {limit: "1m"}
+
+    def sync() -> None: ...
+
+    task = app.task(**(options if set_on == "task" else {}))(sync)
+    call = task.options(**(options if set_on == "call" else {})).call()
+    with relet_test(app) as t:
+        app.schedules.upsert("s", call, every="1d", jitter="12h")
+        t.fire()
+        (job,) = app.jobs.list(state="scheduled")
+        assert job.run_at is not None
+        assert job.run_at > at(t, 60)
+        t.advance(job.run_at - at(t) + timedelta(seconds=late_s))
+        t.run_until_idle()
+        too_late = "cancelled" if limit == "expires" else "dead"
+        assert [job.state for job in app.jobs.list()] == ["succeeded" if late_s < 60 else too_late]

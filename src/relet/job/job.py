@@ -191,6 +191,8 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
 
     Such a copy is enqueued when an operator undoes a cancellation. For example, if the cancelled job was enqueued ten
     minutes before its copy, this is ten minutes.
+
+    The value is negative for a run of a schedule with jitter, whose expiry and deadline count from the end of the delay.
     """
     flow: str | None = None
     """The id, in hexadecimal, of the flow (a durable workflow) that waits for this job's result."""

@@ -559,3 +559,24 @@ def test_schedules_are_counted_by_state(store: Store, bed: Bed):
     fire(store)
     run(store, manual_worker(store), Ended.FAILURE)
     assert store.insights.schedule_counts() == (4, 2, 1, 1)
+
+
+def test_only_the_remaining_jitter_extends_the_expiry_of_a_run(store: Store, bed: Bed):
+    rule = Recurrence.of(cron="0 0 * * *", jitter="12h")
+    options = Options(expires_us=MINUTE)
+    declare(
+        store,
+        Schedule(name="report", kind=ScheduleKind.ROUTINE, mode=Mode.SCHEDULED, task="t", rule=rule, options=options),
+    )
+    for late_us in (0, 13 * HOUR):
+        due_at = store.next_firing()
+        assert due_at is not None
+        bed.advance(due_at + late_us - store.now())
+        (firing,) = fire(store).fired
+        job = store.insights.job(firing.job_id)
+        assert job is not None
+        expires_us = options_of(job.options).bound(MINUTE, None)
+        assert expires_us is not None
+        may_start_at = max(job.created_at, rule.start_at("report", due_at))
+        assert 0 <= job.created_at + expires_us - (may_start_at + MINUTE) < 5 * SECOND
+        store.cancel(firing.job_id, "not needed", "ann", 0)

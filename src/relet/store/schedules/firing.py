@@ -245,17 +245,18 @@ def fire(tx: Tx, runs: Sequence[PlannedRun], ids: MakeIds, statement: str = "fir
     ]
     jobs: list[NewJob] = []
     before: dict[str, NewJob] = {}
+    now = now_in(tx)
     for (run, job_id), written in zip(runs_with_ids, tx.many(statement, rows), strict=True):
         if written:
             name = run.row.definition.name
-            before[name] = _build_job(run, job_id, before.get(name))
+            before[name] = _build_job(run, job_id, before.get(name), now)
             jobs.append(before[name])
     if jobs:
         enqueue_in(tx, jobs)
     return jobs
 
 
-def _build_job(run: PlannedRun, job_id: bytes, before: NewJob | None) -> NewJob:
+def _build_job(run: PlannedRun, job_id: bytes, before: NewJob | None, now: int) -> NewJob:
     """Build the job for one run of a schedule.
 
     `before` is the previous job that this transaction has built for the same schedule, if there is one.
@@ -268,13 +269,16 @@ def _build_job(run: PlannedRun, job_id: bytes, before: NewJob | None) -> NewJob:
     is_sequential = schedule.overlap != "allow" and schedule.mode is not Mode.CONTINUOUS
     predecessor = before.id if before is not None else live[-1] if live else None
     start_at = schedule.rule.start_at(schedule.name, run.due_at) if schedule.rule is not None and run.planned else None
+    # Expiry and deadline count from the moment when the run may start, so that the jitter does not use them up.
+    delay_us = 0 if start_at is None else max(0, start_at - now)
+    fired = Fired(schedule.name, run.due_at, previous, run.missed, run.cause)
     return NewJob(
         job_id,
         schedule.task,
         schedule.queue,
         schedule.priority,
         schedule.args,
-        replace(schedule.options, fire=Fired(schedule.name, run.due_at, previous, run.missed, run.cause)),
+        replace(schedule.options, fire=fired, backdated_us=-delay_us),
         # If the arguments are encrypted, the job requires a worker that has their encryption key.
         needs_for(schedule.args, schedule.needs),
         run_at=start_at,
