@@ -1,5 +1,7 @@
 """The runs of a schedule that forbids overlap run one at a time, whatever an operator does to them."""
 
+from random import Random
+
 import pytest
 
 from relet.clock import HOUR
@@ -92,6 +94,45 @@ def test_several_retried_runs_run_one_at_a_time(store: Store, bed: Bed, together
         assert store.retry_many_dead(job_ids, "ann") == job_ids
     assert state(store, dead[0]) is State.READY
     assert run_one_at_a_time(store, worker) == dead
+
+
+def test_cancelling_a_retried_run_keeps_the_next_one_behind_the_run_in_progress(store: Store, bed: Bed):
+    declare(store, schedule(every=3600))
+    worker = manual_worker(store)
+    dead = dead_runs(store, bed, worker, 3)
+    fire(store)
+    live = worker.take()
+    store.retry_many_dead(dead, "ann")
+    store.cancel(dead[0], "not needed", "ann", 0)
+    store.resolve_dependencies(100)
+    assert not worker.claim()
+    worker.end(live)
+    assert run_one_at_a_time(store, worker) == dead[1:]
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_random_cancels_and_retries_never_unblock_two_runs(store: Store, bed: Bed, seed: int):
+    rng = Random(seed)
+    runs = backfilled_runs(store, bed, 12)
+    worker = manual_worker(store)
+    running = []
+    for _ in range(40):
+        action = rng.choice(["claim", "claim", "fail", "fail", "retry", "cancel", "resolve"])
+        if action == "claim":
+            running += worker.claim()
+        elif action == "fail" and running:
+            worker.bury(running.pop())
+        elif action == "retry":
+            store.retry_many_dead(rng.sample(runs, 4), "ann")
+        elif action == "cancel" and state(store, job_id := rng.choice(runs)) is not State.RUNNING:
+            store.cancel(job_id, "not needed", "ann", 0)
+        elif action == "resolve":
+            store.resolve_dependencies(rng.choice([1, 100]))
+        assert sum(state(store, job_id) in (State.READY, State.RUNNING) for job_id in runs) <= 1
+    for claim in running:
+        worker.end(claim)
+    run_one_at_a_time(store, worker)
+    assert all(state(store, job_id).ended for job_id in runs)
 
 
 def test_run_that_is_retried_during_a_backfill_runs_next(store: Store, bed: Bed):

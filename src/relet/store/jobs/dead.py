@@ -36,6 +36,7 @@ from relet.store.dependencies.consequences import (
 )
 from relet.store.dependencies.next_runs import run_first
 from relet.store.dependencies.resolve import notify_remaining_children
+from relet.store.dependencies.schedule_runs import keep_behind_run_in_progress
 from relet.store.dependencies.waits import find_cycle, is_awaited
 from relet.store.flows.reading import flows_among
 from relet.store.flows.reset import records_to_reset, reset_records
@@ -250,7 +251,8 @@ def _requeue(tx: Tx, letters: Sequence[_LockedLetter], unique_flags: Mapping[byt
             tx.many(name, [{"job_id": moved.job_id, "flags": moved.flags} for moved in group])
     tx.many("erase_control", rows)
     tx.many("erase_dead", rows)
-    to_release = heads | {moved.job_id: moved.flags for moved in runs}
+    delayed = run_script(tx, keep_behind_run_in_progress(moved.job_id for moved in runs))
+    to_release = heads | {moved.job_id: moved.flags for moved in runs if moved.job_id not in delayed}
     if waiting or to_release:
         run_script(tx, consequences([*waiting, *run_script(tx, release_jobs(to_release))]))
     if flow_by_child:
@@ -326,6 +328,8 @@ def _rejoin_order_keys(
 def _reopen_related(tx: Tx, letters: Sequence[_LockedLetter]) -> dict[bytes, int]:
     """Update the batches and schedules of these retried dead jobs, so that they count the jobs as unfinished.
 
+    The schedules stay locked, so that none of their runs is unblocked before the retried runs wait for it.
+
     Returns a map from job id to the job's `Flag` bits. Each bit marks a feature that the job uses, such as dependent
     jobs or a rate limit.
     """
@@ -334,10 +338,13 @@ def _reopen_related(tx: Tx, letters: Sequence[_LockedLetter]) -> dict[bytes, int
     shared = {job_id for (job_id,) in tx.each("share_queue", rows)}
     flags = dict[bytes, int]()
     fired = list[Params]()
+    schedules = set[str]()
     batches = list[str]()
     for letter in letters:
         options = options_of(letter.options)
-        fired += [] if options.fire is None else [{"job_id": letter.job_id}]
+        if options.fire is not None:
+            fired.append({"job_id": letter.job_id})
+            schedules.add(options.fire.schedule)
         batches += [] if options.batch is None else [options.batch]
         applies = {
             Flag.PARENT: letter.job_id in awaited,
@@ -353,6 +360,7 @@ def _reopen_related(tx: Tx, letters: Sequence[_LockedLetter]) -> dict[bytes, int
         tx.many("batch_reopen", [{"batch_id": bytes.fromhex(batch)} for batch in sorted(batches)])
     if fired:
         tx.many("firing_again", fired)
+        tx.each("schedule_lock", [{"schedule": name} for name in sorted(schedules)])
     return flags
 
 

@@ -174,9 +174,19 @@ order by f.job_id;
 select f.schedule, f.job_id, s.definition from relet.firing f lookup join relet.schedule s on s.name = f.schedule
 where f.job_id = :job_id and s.mode <> 'continuous';
 
+-- name: firing_oldest
+-- Return the oldest unfinished run of a schedule, if it is older than the run `:job_id` (index firing_open). The state
+-- rows decide, because a run that ends in this transaction is not yet recorded as ended.
+select f.job_id from relet.firing f
+where f.schedule = :schedule and f.job_id is not null and f.ended_at is null and f.job_id < :job_id
+  and coalesce((select 1 from relet.waiting w where w.job_id = f.job_id),
+               (select 1 from relet.running r where r.job_id = f.job_id),
+               (select 1 from relet.scheduled s where s.job_id = f.job_id),
+               (select 1 from relet.ready r where r.job_id = f.job_id)) = 1
+order by f.job_id limit 1;
+
 -- name: firing_unblocked
--- Return the unfinished runs of a schedule that wait for no other job (index firing_open). The state rows decide,
--- because a run that ends in this transaction is not yet recorded as ended.
+-- Return the unfinished runs of a schedule that wait for no other job (index firing_open).
 select f.job_id from relet.firing f
 where f.schedule = :schedule and f.job_id is not null and f.ended_at is null
   and coalesce((select w.edges from relet.waiting w where w.job_id = f.job_id),
