@@ -8,10 +8,8 @@ older code would then run a job with part of its arguments missing. `find_unknow
 from __future__ import annotations
 
 import enum
-import inspect
-import sys
 import typing
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from decimal import Decimal
 from pathlib import PurePath
@@ -19,6 +17,7 @@ from typing import Any, cast, get_args, get_origin
 
 import msgspec
 
+from relet.job.class_fields import is_record, json_fields, resolve_forward_references
 from relet.job.payload import DUMP_MODES
 from relet.job.roundtrip import equal
 from relet.job.type_hints import decode_hook, is_model, is_union
@@ -254,7 +253,7 @@ class _Builder:
             union = Shape()
             union.alternatives = inner
             return union
-        if _is_record(origin) or type(origin).__name__ == "TypeAliasType":
+        if is_record(origin) or type(origin).__name__ == "TypeAliasType":
             return self._named_shape(origin, inner)
         if origin is tuple and arguments and Ellipsis not in arguments:
             fixed = Shape(list, _OTHER)
@@ -271,7 +270,7 @@ class _Builder:
             return _OTHER
         shape = self._named[key] = Shape()
         variables = dict(zip(getattr(cls, "__parameters__", ()), arguments, strict=False))
-        _resolve_forward_references(cls)
+        resolve_forward_references(cls)
         if not isinstance(cls, type):
             shape.alternatives = [self.shape(cls.__value__, variables)]
         elif getattr(cls, "__pydantic_root_model__", False):
@@ -282,7 +281,7 @@ class _Builder:
 
     def _fill_record(self, shape: Shape, cls: Any, variables: Mapping[Any, Shape]) -> None:
         config = getattr(cls, "__struct_config__", None)
-        fields = list(_json_fields(cls))
+        fields = list(json_fields(cls))
         if config is not None and config.tag_field is not None:
             fields.insert(0, (config.tag_field, cast("Any", typing.Literal)[config.tag]))
         is_array = issubclass(cls, tuple) or (config is not None and config.array_like)
@@ -333,73 +332,3 @@ _SCALARS = (
     ((bool,), Shape(bool)),
     ((type(None), msgspec.UnsetType), Shape(type(None))),
 )
-
-
-def _is_record(cls: Any) -> bool:
-    marks = ("__struct_fields__", "__dataclass_fields__", "__attrs_attrs__", "__required_keys__", "_field_defaults")
-    return isinstance(cls, type) and (is_model(cls) or any(hasattr(cls, mark) for mark in marks))
-
-
-def _resolve_forward_references(cls: Any) -> None:
-    """Complete a pydantic class whose type hints name a class that was defined later.
-
-    Pydantic does this only when it first validates a value. In a worker, that is after the shape has been built.
-    """
-    if getattr(cls, "__pydantic_complete__", True):
-        return
-    if is_model(cls):
-        cls.model_rebuild(raise_errors=False)
-    else:
-        sys.modules["pydantic.dataclasses"].rebuild_dataclass(cls, raise_errors=False)
-
-
-def _json_fields(cls: Any) -> Iterator[tuple[str, Any]]:
-    """Yield each JSON key that a dataclass, struct or model accepts, with the type hint of its value."""
-    pydantic_fields = cls.model_fields if is_model(cls) else getattr(cls, "__pydantic_fields__", None)
-    if pydantic_fields is not None:
-        for name, field in pydantic_fields.items():
-            choices = getattr(field.validation_alias, "choices", ())
-            aliases = (name, field.alias, field.validation_alias, field.serialization_alias, *choices)
-            yield from ((alias, field.annotation) for alias in aliases if isinstance(alias, str))
-        return
-    hints = _field_hints(cls)
-    if issubclass(cls, msgspec.Struct):
-        names = zip(cls.__struct_fields__, cls.__struct_encode_fields__, strict=True)
-        yield from ((key, hints.get(name, Any)) for name, key in names)
-        return
-    attrs_names = [field.name for field in getattr(cls, "__attrs_attrs__", ())]
-    for name in getattr(cls, "__dataclass_fields__", None) or attrs_names or getattr(cls, "_fields", None) or hints:
-        yield name, hints.get(name, Any)
-
-
-def _field_hints(cls: Any) -> dict[str, Any]:
-    """Return the type hints of a class's fields. In a subclass of `Page[User]`, `list[T]` becomes `list[User]`."""
-    try:
-        hints = typing.get_type_hints(cls)
-    # Fall back to `Any` for hints that only pydantic can resolve, as in a class nested in a pydantic model.
-    except (NameError, TypeError):
-        return dict.fromkeys(cls.__annotations__, Any)
-    # A TypedDict copies the annotations of its bases, so they do not show which fields it declares itself.
-    own: Collection[str] = () if hasattr(cls, "__required_keys__") else inspect.get_annotations(cls)
-    generic = {name for name, hint in hints.items() if name not in own and _type_variables(hint)}
-    bases: tuple[Any, ...] = cls.__dict__.get("__orig_bases__", cls.__bases__)
-    for base in reversed(bases):
-        if generic and _is_record(origin := get_origin(base) or base):
-            arguments = dict(zip(getattr(origin, "__parameters__", ()), get_args(base), strict=False))
-            inherited = _field_hints(origin)
-            hints |= {name: _substitute(inherited[name], arguments) for name in generic & inherited.keys()}
-    return {field.name: field.type for field in getattr(cls, "__attrs_attrs__", ()) if field.type} | hints
-
-
-def _type_variables(hint: Any) -> tuple[Any, ...]:
-    if isinstance(hint, typing.TypeVar):
-        return (hint,)
-    return getattr(hint, "__parameters__", ()) if get_origin(hint) else ()
-
-
-def _substitute(hint: Any, arguments: Mapping[Any, Any]) -> Any:
-    """Replace the type variables in `hint` with their `arguments`."""
-    values = tuple(arguments.get(variable, variable) for variable in _type_variables(hint))
-    if isinstance(hint, typing.TypeVar):
-        return values[0]
-    return hint[values] if values else hint

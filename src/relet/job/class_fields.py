@@ -1,0 +1,84 @@
+"""Read the fields and type hints of a dataclass, struct, attrs class, TypedDict, named tuple or pydantic model."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import typing
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any, get_args, get_origin
+
+import msgspec
+
+from relet.job.type_hints import is_model
+
+
+def is_record(cls: Any) -> bool:
+    """Return whether `cls` is a class with declared fields."""
+    marks = ("__struct_fields__", "__dataclass_fields__", "__attrs_attrs__", "__required_keys__", "_field_defaults")
+    return isinstance(cls, type) and (is_model(cls) or any(hasattr(cls, mark) for mark in marks))
+
+
+def resolve_forward_references(cls: Any) -> None:
+    """Complete a pydantic class whose type hints name a class that was defined later.
+
+    Pydantic does this only when it first validates a value. In a worker, that is after the shape has been built.
+    """
+    if getattr(cls, "__pydantic_complete__", True):
+        return
+    if is_model(cls):
+        cls.model_rebuild(raise_errors=False)
+    else:
+        sys.modules["pydantic.dataclasses"].rebuild_dataclass(cls, raise_errors=False)
+
+
+def json_fields(cls: Any) -> Iterator[tuple[str, Any]]:
+    """Yield each JSON key that a dataclass, struct or model accepts, with the type hint of its value."""
+    pydantic_fields = cls.model_fields if is_model(cls) else getattr(cls, "__pydantic_fields__", None)
+    if pydantic_fields is not None:
+        for name, field in pydantic_fields.items():
+            choices = getattr(field.validation_alias, "choices", ())
+            aliases = (name, field.alias, field.validation_alias, field.serialization_alias, *choices)
+            yield from ((alias, field.annotation) for alias in aliases if isinstance(alias, str))
+        return
+    hints = _field_hints(cls)
+    if issubclass(cls, msgspec.Struct):
+        names = zip(cls.__struct_fields__, cls.__struct_encode_fields__, strict=True)
+        yield from ((key, hints.get(name, Any)) for name, key in names)
+        return
+    attrs_names = [field.name for field in getattr(cls, "__attrs_attrs__", ())]
+    for name in getattr(cls, "__dataclass_fields__", None) or attrs_names or getattr(cls, "_fields", None) or hints:
+        yield name, hints.get(name, Any)
+
+
+def _field_hints(cls: Any) -> dict[str, Any]:
+    """Return the type hints of a class's fields. In a subclass of `Page[User]`, `list[T]` becomes `list[User]`."""
+    try:
+        hints = typing.get_type_hints(cls)
+    # Fall back to `Any` for hints that only pydantic can resolve, as in a class nested in a pydantic model.
+    except (NameError, TypeError):
+        return dict.fromkeys(cls.__annotations__, Any)
+    # A TypedDict copies the annotations of its bases, so they do not show which fields it declares itself.
+    own: Collection[str] = () if hasattr(cls, "__required_keys__") else inspect.get_annotations(cls)
+    generic = {name for name, hint in hints.items() if name not in own and _type_variables(hint)}
+    bases: tuple[Any, ...] = cls.__dict__.get("__orig_bases__", cls.__bases__)
+    for base in reversed(bases):
+        if generic and is_record(origin := get_origin(base) or base):
+            arguments = dict(zip(getattr(origin, "__parameters__", ()), get_args(base), strict=False))
+            inherited = _field_hints(origin)
+            hints |= {name: _substitute(inherited[name], arguments) for name in generic & inherited.keys()}
+    return {field.name: field.type for field in getattr(cls, "__attrs_attrs__", ()) if field.type} | hints
+
+
+def _type_variables(hint: Any) -> tuple[Any, ...]:
+    if isinstance(hint, typing.TypeVar):
+        return (hint,)
+    return getattr(hint, "__parameters__", ()) if get_origin(hint) else ()
+
+
+def _substitute(hint: Any, arguments: Mapping[Any, Any]) -> Any:
+    """Replace the type variables in `hint` with their `arguments`."""
+    values = tuple(arguments.get(variable, variable) for variable in _type_variables(hint))
+    if isinstance(hint, typing.TypeVar):
+        return values[0]
+    return hint[values] if values else hint
