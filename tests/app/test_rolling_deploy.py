@@ -128,6 +128,25 @@ def test_job_with_an_argument_of_the_wrong_type_is_dead_lettered_without_waiting
     assert job.state == "dead"
 
 
+@pytest.mark.parametrize("arguments", [{"account": 0}, {}])
+def test_job_in_a_chain_waits_if_the_parameter_for_the_previous_result_was_inserted_before_others(
+    harness: Harness, arguments: dict[str, int]
+) -> None:
+    def send_to_account(account: int = 0) -> str:
+        return "no mail"
+
+    app = harness.app
+    send = deploy(app, new_send)
+    _, job = chain(app.task(name="draft")(new_draft).call(), send.partial(**arguments)).enqueue()
+    deploy(app, send_to_account)
+    app.task(name="draft")(new_draft)
+    harness.play("5m")
+    assert "the parameter that takes the previous result" in explanation(app, job)
+    deploy(app, new_send)
+    harness.play("1m")
+    assert job.info().result == "dry_run=True account=0"
+
+
 @pytest.mark.parametrize("newer_worker_comes", [True, False])
 def test_job_in_a_chain_waits_for_a_task_that_takes_the_previous_result(
     harness: Harness, newer_worker_comes: bool

@@ -359,9 +359,10 @@ class Task(TaskAdvice, Generic[P, R]):
         codec = self.codec.without_input
         codec.max_bytes = self.codec.max_bytes
         encoded = codec.encode_args(args, kwargs)
-        return self.job_of(
+        job = self.job_of(
             job_id, encoded, lambda: _ArgumentsWithoutInput(self.name, first.name, codec.arguments(encoded))
         )
+        return replace(job, options=replace(job.options, input_name=first.name))
 
     def job_of(self, job_id: bytes, encoded: str, arguments: Callable[[], Mapping[str, Any]]) -> NewJob:
         """Build a job from arguments that are already encoded.

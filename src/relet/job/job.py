@@ -223,6 +223,8 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
 
     Each number is an index into the job's list of parent jobs. See `relet.job.chain_input`.
     """
+    input_name: str | None = None
+    """The name of the parameter that takes `input`, in the code that enqueued the job."""
 
     def starts(self, claims: int) -> int:
         """Return how many times the job's function was called, including calls that are still running or whose worker

@@ -194,11 +194,14 @@ class Run(RunContextBackend):
         return None
 
     def _wait_for_input_parameter(self) -> Outcome | None:
-        """Leave the job to a newer worker if it takes a chain's previous result, but the task has no parameter for it.
+        """Leave the job to a newer worker if the task does not begin with the parameter for a chain's previous result.
 
-        If no newer worker comes, the parameter was probably removed on purpose, and the job runs without the result.
+        If no newer worker comes, the parameter was probably removed or renamed on purpose, and the job runs anyway.
         """
-        if self.options.input is None or self.registered.codec.input_parameter is not None:
+        if self.options.input is None:
+            return None
+        first = self.registered.codec.input_parameter
+        if first is not None and self.options.input_name in (None, first.name):
             return None
         return self._wait_for_newer_code("the parameter that takes the previous result of the chain")
 
