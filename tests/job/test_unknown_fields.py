@@ -265,3 +265,12 @@ class Computing:
 @pytest.mark.parametrize("name", ["total", "send"])
 def test_field_is_unknown_if_an_attrs_class_has_only_a_property_or_method_of_that_name(name: str) -> None:
     assert taking(Computing).unknown_argument(json.dumps({"value": {"a": 1, name: 2}})) == f"value.{name}"
+
+
+class Unbuildable(pydantic.BaseModel, defer_build=True):
+    decoder: json.JSONDecoder
+
+
+def test_deferred_model_that_cannot_be_built_does_not_affect_jobs_without_it() -> None:
+    codec = taking(Unbuildable | None)
+    assert codec.decode_args(codec.encode_args((None,), {})) == ((None,), {})

@@ -6,6 +6,7 @@ import inspect
 import sys
 import typing
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
 from typing import Any, get_args, get_origin
 
 import msgspec
@@ -26,10 +27,12 @@ def resolve_forward_references(cls: Any) -> None:
     """
     if getattr(cls, "__pydantic_complete__", True):
         return
-    if is_model(cls):
-        cls.model_rebuild(raise_errors=False)
-    else:
-        sys.modules["pydantic.dataclasses"].rebuild_dataclass(cls, raise_errors=False)
+    # A class that cannot be built must fail only the jobs that use it. Pydantic raises the error again for those.
+    with suppress(Exception):
+        if is_model(cls):
+            cls.model_rebuild(raise_errors=False)
+        else:
+            sys.modules["pydantic.dataclasses"].rebuild_dataclass(cls, raise_errors=False)
 
 
 def json_fields(cls: Any) -> Iterator[tuple[str, Any]]:
