@@ -274,3 +274,17 @@ class Unbuildable(pydantic.BaseModel, defer_build=True):
 def test_deferred_model_that_cannot_be_built_does_not_affect_jobs_without_it() -> None:
     codec = taking(Unbuildable | None)
     assert codec.decode_args(codec.encode_args((None,), {})) == ((None,), {})
+
+
+class EarlierThanEnqueue(pydantic.BaseModel):
+    late: LaterThanEnqueue  # noqa: F821  # pyright: ignore[reportUndefinedVariable]  the test defines this name
+
+
+def test_unknown_field_is_found_in_a_class_that_is_defined_after_the_first_enqueue(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    codec = taking(EarlierThanEnqueue | None)
+    codec.encode_args((None,), {})
+    monkeypatch.setitem(globals(), "LaterThanEnqueue", Late)
+    assert codec.unknown_argument('{"value": {"late": {"a": 1}}}') == ""
+    assert codec.unknown_argument('{"value": {"late": {"a": 1, "new": 2}}}') == "value.late.new"

@@ -20,19 +20,20 @@ def is_record(cls: Any) -> bool:
     return isinstance(cls, type) and (is_model(cls) or any(hasattr(cls, mark) for mark in marks))
 
 
-def resolve_forward_references(cls: Any) -> None:
-    """Complete a pydantic class whose type hints name a class that was defined later.
+def resolve_forward_references(cls: Any) -> bool:
+    """Complete a pydantic class whose type hints name a class that was defined later. Return whether it is complete.
 
     Pydantic does this only when it first validates a value. In a worker, that is after the shape has been built.
     """
     if getattr(cls, "__pydantic_complete__", True):
-        return
+        return True
     # A class that cannot be built must fail only the jobs that use it. Pydantic raises the error again for those.
     with suppress(Exception):
         if is_model(cls):
             cls.model_rebuild(raise_errors=False)
         else:
             sys.modules["pydantic.dataclasses"].rebuild_dataclass(cls, raise_errors=False)
+    return cls.__pydantic_complete__
 
 
 def json_fields(cls: Any) -> Iterator[tuple[str, Any]]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import enum
 import typing
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from decimal import Decimal
 from pathlib import PurePath
@@ -53,6 +53,8 @@ class Shape:
         """If the type hint is an enum or a `Literal`, the values that it allows."""
         self.alternatives: list[Shape] = []
         """If the type hint is a union, the expected structure of each of its types."""
+        self.rebuild: Callable[[], Shape] | None = None
+        """Builds this shape again. It is set if the class's type hints named a class that was not defined yet."""
 
 
 def shape_of(hint: Any) -> Shape:
@@ -65,6 +67,9 @@ def find_unknown_field(shape: Shape, value: Any, classes: Collection[str] | None
 
     If `classes` is given, only the classes with these names are checked.
     """
+    if (rebuild := shape.rebuild) is not None and value is not None:
+        # Decoding this value needs the missing class, so it should exist by now.
+        vars(shape).update(vars(rebuild()), rebuild=None)
     if shape.alternatives:
         return _find_unknown_in_union(shape, value, classes)
     if shape.kind is not type(value):
@@ -270,7 +275,8 @@ class _Builder:
             return _OTHER
         shape = self._named[key] = Shape()
         variables = dict(zip(getattr(cls, "__parameters__", ()), arguments, strict=False))
-        resolve_forward_references(cls)
+        if not resolve_forward_references(cls):
+            shape.rebuild = lambda: _Builder()._named_shape(cls, arguments)
         if not isinstance(cls, type):
             shape.alternatives = [self.shape(cls.__value__, variables)]
         elif getattr(cls, "__pydantic_root_model__", False):
