@@ -288,3 +288,22 @@ def test_unknown_field_is_found_in_a_class_that_is_defined_after_the_first_enque
     monkeypatch.setitem(globals(), "LaterThanEnqueue", Late)
     assert codec.unknown_argument('{"value": {"late": {"a": 1}}}') == ""
     assert codec.unknown_argument('{"value": {"late": {"a": 1, "new": 2}}}') == "value.late.new"
+
+
+def test_hint_that_only_pydantic_can_resolve_does_not_hide_the_other_fields() -> None:
+    Count = int  # noqa: N806  a type alias that is not visible in the module
+
+    @dataclass
+    class Inner(Box[Data]):
+        count: Count
+        data: Data
+
+    class Outer(pydantic.BaseModel):
+        inner: Inner
+
+    codec = taking(Outer)
+    inner = {"item": {"a": 1}, "count": 1, "data": {"a": 1}}
+    assert codec.decode_args(json.dumps({"value": {"inner": inner}}))
+    for name in ("item", "data"):
+        text = json.dumps({"value": {"inner": inner | {name: {"a": 1, "new": 2}}}})
+        assert codec.unknown_argument(text) == f"value.inner.{name}.new"

@@ -59,9 +59,8 @@ def _field_hints(cls: Any) -> dict[str, Any]:
     """Return the type hints of a class's fields. In a subclass of `Page[User]`, `list[T]` becomes `list[User]`."""
     try:
         hints = typing.get_type_hints(cls)
-    # Fall back to `Any` for hints that only pydantic can resolve, as in a class nested in a pydantic model.
     except (NameError, TypeError):
-        return dict.fromkeys(cls.__annotations__, Any)
+        hints = _resolve_each_hint(cls)
     # A TypedDict copies the annotations of its bases, so they do not show which fields it declares itself.
     own: Collection[str] = () if hasattr(cls, "__required_keys__") else inspect.get_annotations(cls)
     generic = {name for name, hint in hints.items() if name not in own and _type_variables(hint)}
@@ -72,6 +71,24 @@ def _field_hints(cls: Any) -> dict[str, Any]:
             inherited = _field_hints(origin)
             hints |= {name: _substitute(inherited[name], arguments) for name in generic & inherited.keys()}
     return {field.name: field.type for field in getattr(cls, "__attrs_attrs__", ()) if field.type} | hints
+
+
+def _resolve_each_hint(cls: Any) -> dict[str, Any]:
+    """Resolve each field's type hint separately, so that one missing name does not hide the other hints.
+
+    A hint becomes `Any` if only pydantic can resolve it, as in a class that is nested in a pydantic model.
+    """
+    hints: dict[str, Any] = {}
+    for base in reversed(cls.__mro__):
+        names = {**vars(base), base.__name__: base, **getattr(sys.modules.get(base.__module__), "__dict__", {})}
+        names |= {variable.__name__: variable for variable in getattr(base, "__type_params__", ())}
+        for name, annotation in inspect.get_annotations(base).items():
+            holder = type("Holder", (), {"__annotations__": {name: annotation}})
+            try:
+                hints |= typing.get_type_hints(holder, {}, names)
+            except (NameError, TypeError):
+                hints[name] = Any
+    return hints
 
 
 def _type_variables(hint: Any) -> tuple[Any, ...]:
