@@ -307,3 +307,28 @@ def test_hint_that_only_pydantic_can_resolve_does_not_hide_the_other_fields() ->
     for name in ("item", "data"):
         text = json.dumps({"value": {"inner": inner | {name: {"a": 1, "new": 2}}}})
         assert codec.unknown_argument(text) == f"value.inner.{name}.new"
+
+
+class Flattened(pydantic.BaseModel, populate_by_name=True):
+    first: Data = pydantic.Field(validation_alias=pydantic.AliasPath("order", "lines", 0))
+    note: str = pydantic.Field("", validation_alias=pydantic.AliasChoices(pydantic.AliasPath("order", "note"), "text"))
+
+
+class FlattenedIgnoring(Flattened, extra="ignore"): ...
+
+
+class FlattenedMigrating(Flattened, Migrating): ...
+
+
+@pytest.mark.parametrize(
+    ("hint", "order", "path"),
+    [
+        (Flattened, {"lines": [{"a": 1}, "unused"], "note": "x"}, ""),
+        (Flattened, {"lines": [{"a": 1, "new": 2}]}, "value.order.lines[0].new"),
+        (Flattened, {"lines": [{"a": 1}], "new": 2}, "value.order.new"),
+        (FlattenedIgnoring, {"lines": [{"a": 1}], "new": 2}, ""),
+        (FlattenedMigrating, {"lines": [{"a": 1}], "new": 2}, ""),
+    ],
+)
+def test_unknown_field_is_found_under_an_alias_path(hint: Any, order: Any, path: str) -> None:
+    assert taking(hint).unknown_argument(json.dumps({"value": {"order": order}})) == path

@@ -7,11 +7,21 @@ import sys
 import typing
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from typing import Any, get_args, get_origin
+from typing import Any, NamedTuple, get_args, get_origin
 
 import msgspec
 
 from relet.job.type_hints import is_model
+
+JsonPath = tuple[str | int, ...]
+
+
+class JsonField(NamedTuple):
+    """A field of a class, as it appears in JSON."""
+
+    paths: list[JsonPath]
+    """The places where the value may be. Each is a single key, unless the field has a pydantic `AliasPath`."""
+    hint: Any
 
 
 def is_record(cls: Any) -> bool:
@@ -36,23 +46,40 @@ def resolve_forward_references(cls: Any) -> bool:
     return cls.__pydantic_complete__
 
 
-def json_fields(cls: Any) -> Iterator[tuple[str, Any]]:
-    """Yield each JSON key that a dataclass, struct or model accepts, with the type hint of its value."""
+def json_fields(cls: Any) -> Iterator[JsonField]:
+    """Yield the fields of a dataclass, struct or model in their order."""
     pydantic_fields = cls.model_fields if is_model(cls) else getattr(cls, "__pydantic_fields__", None)
     if pydantic_fields is not None:
         for name, field in pydantic_fields.items():
-            choices = getattr(field.validation_alias, "choices", ())
-            aliases = (name, field.alias, field.validation_alias, field.serialization_alias, *choices)
-            yield from ((alias, field.annotation) for alias in aliases if isinstance(alias, str))
+            yield JsonField(_paths([name, *_aliases(field)]), field.annotation)
         return
     hints = _field_hints(cls)
     if issubclass(cls, msgspec.Struct):
         names = zip(cls.__struct_fields__, cls.__struct_encode_fields__, strict=True)
-        yield from ((key, hints.get(name, Any)) for name, key in names)
+        yield from (JsonField([(key,)], hints.get(name, Any)) for name, key in names)
         return
     attrs_names = [field.name for field in getattr(cls, "__attrs_attrs__", ())]
     for name in getattr(cls, "__dataclass_fields__", None) or attrs_names or getattr(cls, "_fields", None) or hints:
-        yield name, hints.get(name, Any)
+        yield JsonField([(name,)], hints.get(name, Any))
+
+
+def has_custom_json(cls: Any) -> bool:
+    """Return whether a pydantic class has a validator or serializer that may use keys which it does not declare."""
+    decorators = getattr(cls, "__pydantic_decorators__", None)
+    if decorators is None:
+        return False
+    validators = [*decorators.model_validators.values(), *decorators.root_validators.values()]
+    return bool(decorators.model_serializers) or any(each.info.mode != "after" for each in validators)
+
+
+def _aliases(field: Any) -> list[Any]:
+    return [field.alias, field.validation_alias, field.serialization_alias]
+
+
+def _paths(aliases: list[Any]) -> list[JsonPath]:
+    """Convert pydantic's aliases, each a string, an `AliasPath`, an `AliasChoices` or None, to distinct paths."""
+    choices = [choice for alias in aliases if alias is not None for choice in getattr(alias, "choices", [alias])]
+    return list(dict.fromkeys(tuple(getattr(choice, "path", [choice])) for choice in choices))
 
 
 def _field_hints(cls: Any) -> dict[str, Any]:

@@ -17,7 +17,14 @@ from typing import Any, cast, get_args, get_origin
 
 import msgspec
 
-from relet.job.class_fields import is_record, json_fields, resolve_forward_references
+from relet.job.class_fields import (
+    JsonField,
+    JsonPath,
+    has_custom_json,
+    is_record,
+    json_fields,
+    resolve_forward_references,
+)
 from relet.job.payload import DUMP_MODES
 from relet.job.roundtrip import equal
 from relet.job.type_hints import decode_hook, is_model, is_union
@@ -289,20 +296,41 @@ class _Builder:
         config = getattr(cls, "__struct_config__", None)
         fields = list(json_fields(cls))
         if config is not None and config.tag_field is not None:
-            fields.insert(0, (config.tag_field, cast("Any", typing.Literal)[config.tag]))
+            fields.insert(0, JsonField([(config.tag_field,)], cast("Any", typing.Literal)[config.tag]))
         is_array = issubclass(cls, tuple) or (config is not None and config.array_like)
         shape.cls = cls
         shape.kind = list if is_array else dict
-        for index, (name, hint) in enumerate(fields):
-            place = index if is_array else name
-            shape.members[place] = self.shape(hint, variables)
-            if get_origin(hint) is typing.Literal:
-                shape.tags[place] = shape.members[place].choices
+        nested: list[tuple[JsonPath, Shape]] = []
+        for index, field in enumerate(fields):
+            member = self.shape(field.hint, variables)
+            for path in [(index,)] if is_array else field.paths:
+                if len(path) > 1:
+                    nested.append((path, member))
+                    continue
+                shape.members[path[0]] = member
+                if get_origin(field.hint) is typing.Literal:
+                    shape.tags[path[0]] = member.choices
         # If a pydantic model configures `extra`, leave the handling of unknown fields to the model.
         model = cast("object", cls)
         settings = getattr(model, "model_config", None) or getattr(model, "__pydantic_config__", None)
         if isinstance(settings, dict) and cast("dict[str, Any]", settings).get("extra") in ("allow", "ignore"):
             shape.rest = _OTHER
+        _add_alias_paths(shape, nested, _OTHER if has_custom_json(cls) else shape.rest)
+
+
+def _add_alias_paths(shape: Shape, fields: list[tuple[JsonPath, Shape]], rest: Shape | None) -> None:
+    """Add the objects and arrays that lead to fields with a pydantic `AliasPath`.
+
+    `rest` applies to the other keys of those objects. The other items of an array are always allowed.
+    """
+    for path, member in fields:
+        if len(path) == 1:
+            shape.members[path[0]] = member
+    for place in {path[0] for path, _ in fields} - shape.members.keys():
+        inner = [(path[1:], member) for path, member in fields if path[0] == place]
+        is_array = isinstance(inner[0][0][0], int)
+        shape.members[place] = Shape(list, _OTHER) if is_array else Shape(dict, rest)
+        _add_alias_paths(shape.members[place], inner, rest)
 
 
 def _choice_shape(choices: typing.Iterable[Any], cls: type | None = None) -> Shape:
