@@ -332,3 +332,23 @@ class FlattenedMigrating(Flattened, Migrating): ...
 )
 def test_unknown_field_is_found_under_an_alias_path(hint: Any, order: Any, path: str) -> None:
     assert taking(hint).unknown_argument(json.dumps({"value": {"order": order}})) == path
+
+
+@dataclass
+class Renamed:
+    annotated: Annotated[Data, pydantic.Field(alias="first")]
+    generated: Data
+    defaulted: Data = pydantic.Field(alias="last")  # noqa: RUF009  pydantic reads the alias from this default
+
+
+class Shouting(pydantic.BaseModel, alias_generator=str.upper):
+    inner: Renamed
+
+
+@pytest.mark.parametrize("key", ["first", "GENERATED", "last"])
+def test_aliases_of_a_plain_dataclass_inside_a_model_are_known_fields(key: str) -> None:
+    codec = taking(Shouting)
+    inner = {"first": {"A": 1}, "GENERATED": {"A": 1}, "last": {"A": 1}}
+    assert codec.decode_args(codec.encode_named({"value": {"INNER": inner}}))
+    text = json.dumps({"value": {"INNER": inner | {key: {"A": 1, "NEW": 2}}}})
+    assert codec.unknown_argument(text) == f"value.INNER.{key}.NEW"

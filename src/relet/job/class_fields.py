@@ -7,11 +7,13 @@ import sys
 import typing
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from typing import Any, NamedTuple, get_args, get_origin
+from typing import Any, NamedTuple, cast, get_args, get_origin
 
 import msgspec
 
 from relet.job.type_hints import is_model
+
+_WRAPPERS = ("Annotated", "Final", "Required", "NotRequired", "ReadOnly")
 
 JsonPath = tuple[str | int, ...]
 
@@ -30,6 +32,12 @@ def is_record(cls: Any) -> bool:
     return isinstance(cls, type) and (is_model(cls) or any(hasattr(cls, mark) for mark in marks))
 
 
+def is_wrapper(hint: Any) -> bool:
+    """Return whether a type hint only qualifies its first argument, as `Annotated[int, …]` and `Final[int]` do."""
+    origin = get_origin(hint)
+    return origin is typing.Annotated or getattr(origin, "_name", "") in _WRAPPERS
+
+
 def resolve_forward_references(cls: Any) -> bool:
     """Complete a pydantic class whose type hints name a class that was defined later. Return whether it is complete.
 
@@ -46,8 +54,18 @@ def resolve_forward_references(cls: Any) -> bool:
     return cls.__pydantic_complete__
 
 
-def json_fields(cls: Any) -> Iterator[JsonField]:
-    """Yield the fields of a dataclass, struct or model in their order."""
+def pydantic_config(cls: Any) -> dict[str, Any] | None:
+    """Return the pydantic settings of a class, or None if it has none of its own."""
+    config = cls.model_config if is_model(cls) else getattr(cls, "__pydantic_config__", None)
+    return cast("dict[str, Any]", config) if isinstance(config, dict) else None
+
+
+def json_fields(cls: Any, alias_generator: Any) -> Iterator[JsonField]:
+    """Yield the fields of a dataclass, struct or model in their order.
+
+    Inside a pydantic model, a plain dataclass or TypedDict has aliases too. They come from `pydantic.Field`, or from
+    the model's `alias_generator`.
+    """
     pydantic_fields = cls.model_fields if is_model(cls) else getattr(cls, "__pydantic_fields__", None)
     if pydantic_fields is not None:
         for name, field in pydantic_fields.items():
@@ -56,11 +74,30 @@ def json_fields(cls: Any) -> Iterator[JsonField]:
     hints = _field_hints(cls)
     if issubclass(cls, msgspec.Struct):
         names = zip(cls.__struct_fields__, cls.__struct_encode_fields__, strict=True)
-        yield from (JsonField([(key,)], hints.get(name, Any)) for name, key in names)
+        yield from (JsonField([(key,)], _unwrap(hints.get(name, Any))[0]) for name, key in names)
         return
     attrs_names = [field.name for field in getattr(cls, "__attrs_attrs__", ())]
     for name in getattr(cls, "__dataclass_fields__", None) or attrs_names or getattr(cls, "_fields", None) or hints:
-        yield JsonField([(name,)], hints.get(name, Any))
+        hint, metadata = _unwrap(hints.get(name, Any))
+        declared = getattr(cls, "__dataclass_fields__", {}).get(name)
+        settings = [each for each in (*metadata, declared and declared.default) if hasattr(each, "validation_alias")]
+        aliases = [alias for each in settings for alias in _aliases(each)]
+        yield JsonField(_paths([name, *aliases, *_generated_aliases(alias_generator, name)]), hint)
+
+
+def _unwrap(hint: Any) -> tuple[Any, list[Any]]:
+    """Return a type hint without wrappers such as `Annotated` and `NotRequired`, and the metadata that they held."""
+    metadata: list[Any] = []
+    while is_wrapper(hint):
+        hint, *more = get_args(hint)
+        metadata += more
+    return hint, metadata
+
+
+def _generated_aliases(generator: Any, name: str) -> list[Any]:
+    if hasattr(generator, "generate_aliases"):
+        return list(generator.generate_aliases(name))
+    return [] if generator is None else [generator(name)]
 
 
 def has_custom_json(cls: Any) -> bool:
@@ -85,7 +122,7 @@ def _paths(aliases: list[Any]) -> list[JsonPath]:
 def _field_hints(cls: Any) -> dict[str, Any]:
     """Return the type hints of a class's fields. In a subclass of `Page[User]`, `list[T]` becomes `list[User]`."""
     try:
-        hints = typing.get_type_hints(cls)
+        hints = typing.get_type_hints(cls, include_extras=True)
     except (NameError, TypeError):
         hints = _resolve_each_hint(cls)
     # A TypedDict copies the annotations of its bases, so they do not show which fields it declares itself.
@@ -112,7 +149,7 @@ def _resolve_each_hint(cls: Any) -> dict[str, Any]:
         for name, annotation in inspect.get_annotations(base).items():
             holder = type("Holder", (), {"__annotations__": {name: annotation}})
             try:
-                hints |= typing.get_type_hints(holder, {}, names)
+                hints |= typing.get_type_hints(holder, {}, names, include_extras=True)
             except (NameError, TypeError):
                 hints[name] = Any
     return hints

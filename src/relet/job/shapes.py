@@ -22,7 +22,9 @@ from relet.job.class_fields import (
     JsonPath,
     has_custom_json,
     is_record,
+    is_wrapper,
     json_fields,
+    pydantic_config,
     resolve_forward_references,
 )
 from relet.job.payload import DUMP_MODES
@@ -32,7 +34,6 @@ from relet.job.written_number import WrittenNumber
 
 _MAX_EXACT_FLOAT = 2**53
 _MAX_GENERIC_FORMS = 20
-_WRAPPERS = ("Annotated", "Final", "Required", "NotRequired", "ReadOnly")
 
 
 class Shape:
@@ -247,6 +248,8 @@ class _Builder:
     def __init__(self) -> None:
         self._named: dict[tuple[Any, ...], Shape] = {}
         """A cache of the classes and aliases already visited, which prevents endless recursion on recursive types."""
+        self._alias_generator: Any = None
+        """The `alias_generator` of the nearest enclosing class that has pydantic settings."""
 
     def shape(self, hint: Any, variables: Mapping[Any, Shape]) -> Shape:
         """Return the expected JSON structure of `hint`. `variables` resolves the enclosing class's type variables."""
@@ -254,7 +257,7 @@ class _Builder:
         arguments = get_args(hint)
         if isinstance(hint, typing.TypeVar):
             return variables.get(hint) or self.shape(hint.__bound__, {})
-        if arguments and (origin is typing.Annotated or getattr(origin, "_name", "") in _WRAPPERS):
+        if is_wrapper(hint):
             return self.shape(arguments[0], variables)
         if isinstance(hint, typing.NewType):
             return self.shape(hint.__supertype__, variables)
@@ -274,7 +277,10 @@ class _Builder:
         return _plain_shape(origin, inner)
 
     def _named_shape(self, cls: Any, arguments: list[Shape]) -> Shape:
-        key = (cls, *arguments)
+        outer = self._alias_generator
+        config = pydantic_config(cls)
+        generator = outer if config is None else config.get("alias_generator")
+        key = (cls, id(generator), *arguments)
         if key in self._named:
             return self._named[key]
         # Limit the recursion, because a generic `Tree[T]` with a field `Tree[list[T]]` expands forever.
@@ -284,17 +290,19 @@ class _Builder:
         variables = dict(zip(getattr(cls, "__parameters__", ()), arguments, strict=False))
         if not resolve_forward_references(cls):
             shape.rebuild = lambda: _Builder()._named_shape(cls, arguments)
+        self._alias_generator = generator
         if not isinstance(cls, type):
             shape.alternatives = [self.shape(cls.__value__, variables)]
         elif getattr(cls, "__pydantic_root_model__", False):
             shape.alternatives = [self.shape(cast("Any", cls).model_fields["root"].annotation, variables)]
         else:
             self._fill_record(shape, cls, variables)
+        self._alias_generator = outer
         return shape
 
     def _fill_record(self, shape: Shape, cls: Any, variables: Mapping[Any, Shape]) -> None:
         config = getattr(cls, "__struct_config__", None)
-        fields = list(json_fields(cls))
+        fields = list(json_fields(cls, self._alias_generator))
         if config is not None and config.tag_field is not None:
             fields.insert(0, JsonField([(config.tag_field,)], cast("Any", typing.Literal)[config.tag]))
         is_array = issubclass(cls, tuple) or (config is not None and config.array_like)
@@ -311,9 +319,7 @@ class _Builder:
                 if get_origin(field.hint) is typing.Literal:
                     shape.tags[path[0]] = member.choices
         # If a pydantic model configures `extra`, leave the handling of unknown fields to the model.
-        model = cast("object", cls)
-        settings = getattr(model, "model_config", None) or getattr(model, "__pydantic_config__", None)
-        if isinstance(settings, dict) and cast("dict[str, Any]", settings).get("extra") in ("allow", "ignore"):
+        if (pydantic_config(cls) or {}).get("extra") in ("allow", "ignore"):
             shape.rest = _OTHER
         _add_alias_paths(shape, nested, _OTHER if has_custom_json(cls) else shape.rest)
 
