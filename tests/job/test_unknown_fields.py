@@ -352,3 +352,31 @@ def test_aliases_of_a_plain_dataclass_inside_a_model_are_known_fields(key: str) 
     assert codec.decode_args(codec.encode_named({"value": {"INNER": inner}}))
     text = json.dumps({"value": {"INNER": inner | {key: {"A": 1, "NEW": 2}}}})
     assert codec.unknown_argument(text) == f"value.INNER.{key}.NEW"
+
+
+@dataclass
+class PlainTransfer:
+    a: int
+    iban: str
+    new: int = 0
+
+
+class ClosedCard(pydantic.BaseModel, extra="forbid"):
+    amount: int
+
+
+class Untagged(pydantic.BaseModel):
+    method: Data | PlainTransfer | ClosedCard | Transfer
+
+
+@pytest.mark.parametrize(
+    ("method", "path"),
+    [
+        ({"a": 1, "new": 2}, "value.method.new"),
+        ({"amount": 1, "dry_run": True}, "value.method.dry_run"),
+        ({"a": 1, "iban": "DE1", "new": 2}, ""),
+        ({"a": 1}, ""),
+    ],
+)
+def test_field_is_unknown_if_the_class_that_declares_it_lacks_a_required_field(method: Any, path: str) -> None:
+    assert taking(Untagged).unknown_argument(json.dumps({"value": {"method": method}})) == path

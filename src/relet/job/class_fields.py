@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 import sys
 import typing
@@ -24,6 +25,8 @@ class JsonField(NamedTuple):
     paths: list[JsonPath]
     """The places where the value may be. Each is a single key, unless the field has a pydantic `AliasPath`."""
     hint: Any
+    is_required: bool = False
+    """Whether the class is known to refuse a JSON object without this field."""
 
 
 def is_record(cls: Any) -> bool:
@@ -69,7 +72,7 @@ def json_fields(cls: Any, alias_generator: Any) -> Iterator[JsonField]:
     pydantic_fields = cls.model_fields if is_model(cls) else getattr(cls, "__pydantic_fields__", None)
     if pydantic_fields is not None:
         for name, field in pydantic_fields.items():
-            yield JsonField(_paths([name, *_aliases(field)]), field.annotation)
+            yield JsonField(_paths([name, *_aliases(field)]), field.annotation, field.is_required())
         return
     hints = _field_hints(cls)
     if issubclass(cls, msgspec.Struct):
@@ -82,7 +85,16 @@ def json_fields(cls: Any, alias_generator: Any) -> Iterator[JsonField]:
         declared = getattr(cls, "__dataclass_fields__", {}).get(name)
         settings = [each for each in (*metadata, declared and declared.default) if hasattr(each, "validation_alias")]
         aliases = [alias for each in settings for alias in _aliases(each)]
-        yield JsonField(_paths([name, *aliases, *_generated_aliases(alias_generator, name)]), hint)
+        paths = _paths([name, *aliases, *_generated_aliases(alias_generator, name)])
+        yield JsonField(paths, hint, not settings and _is_required(cls, name, hints.get(name)))
+
+
+def _is_required(cls: Any, name: str, hint: Any) -> bool:
+    if declared := getattr(cls, "__dataclass_fields__", {}).get(name):
+        has_default = not (declared.default is declared.default_factory is dataclasses.MISSING)
+        return declared in dataclasses.fields(cls) and declared.init and not has_default
+    # `__required_keys__` overlooks a `NotRequired` in a hint that is written as a string.
+    return name in getattr(cls, "__required_keys__", ()) and not is_wrapper(hint)
 
 
 def _unwrap(hint: Any) -> tuple[Any, list[Any]]:

@@ -55,6 +55,8 @@ class Shape:
         """
         self.tags: dict[str | int, Collection[Any]] = {}
         """The allowed values of each discriminator field, which identifies this class within a union."""
+        self.required: list[set[str | int]] = []
+        """For each field that a JSON object must have, the keys that can supply it."""
         self.cls: Any = None
         """The dataclass, struct, model or enum that the value is decoded into, if any."""
         self.choices: list[Any] = []
@@ -94,8 +96,12 @@ def find_unknown_field(shape: Shape, value: Any, classes: Collection[str] | None
 
 def _find_unknown_in_union(union: Shape, value: Any, classes: Collection[str] | None) -> list[str | int] | None:
     found = {each: find_unknown_field(each, value, classes) for each in matching(union, value)}
+    # Pydantic allows a union of classes without a tag. A class that refuses the value cannot keep its fields.
     if any(found.values()) and not all(found.values()):
-        # Pydantic allows a union of models without a tag. A model that refuses the value cannot keep its fields.
+        found = {
+            each: path for each, path in found.items() if not any(keys.isdisjoint(value) for keys in each.required)
+        }
+    if any(found.values()) and not all(found.values()):
         found = {each: path for each, path in found.items() if not _is_refused_by_model(each.cls, value)}
     paths = list(found.values())
     return max(filter(None, paths), key=len) if paths and all(paths) else None
@@ -308,6 +314,8 @@ class _Builder:
         is_array = issubclass(cls, tuple) or (config is not None and config.array_like)
         shape.cls = cls
         shape.kind = list if is_array else dict
+        if not has_custom_json(cls):
+            shape.required = [{path[0] for path in field.paths} for field in fields if field.is_required]
         nested: list[tuple[JsonPath, Shape]] = []
         for index, field in enumerate(fields):
             member = self.shape(field.hint, variables)
