@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ import pydantic
 import pytest
 
 from relet.errors import PayloadError
+from relet.job.newer_code import unknown_in_arguments, unknown_in_result
 from tests.job.test_exact_values import taking
 
 T = TypeVar("T")
@@ -380,3 +382,31 @@ class Untagged(pydantic.BaseModel):
 )
 def test_field_is_unknown_if_the_class_that_declares_it_lacks_a_required_field(method: Any, path: str) -> None:
     assert taking(Untagged).unknown_argument(json.dumps({"value": {"method": method}})) == path
+
+
+class Access(enum.Flag):
+    READ = 1
+    WRITE = 2
+
+
+class Grant(pydantic.BaseModel):
+    item: Access | None
+
+
+@pytest.mark.parametrize("bits", [4, 5])
+@pytest.mark.parametrize("hint", [Access, Box[Access], Grant])
+def test_unknown_bit_of_a_flag_is_reported_instead_of_dropped(hint: Any, bits: int) -> None:
+    codec = taking(hint)
+    stored = bits if hint is Access else {"item": bits}
+    arguments = json.dumps({"value": stored})
+    with pytest.raises(PayloadError):
+        codec.decode_args(arguments)
+    assert unknown_in_arguments(codec, arguments).startswith("the value of the argument value")
+    assert unknown_in_result(codec, json.dumps(stored), "the result")
+
+
+@pytest.mark.parametrize("bits", [0, 3])
+def test_combination_of_known_bits_is_not_taken_for_a_new_value(bits: int) -> None:
+    codec = taking(tuple[Access, int])
+    assert codec.decode_args(json.dumps({"value": [bits, 1]}))[0] == ((Access(bits), 1),)
+    assert unknown_in_arguments(codec, json.dumps({"value": [bits, "invalid"]})) == ""

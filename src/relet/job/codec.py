@@ -52,7 +52,7 @@ from relet.job.payload import (
     validate_payload,
 )
 from relet.job.roundtrip import Difference, equal, find_difference
-from relet.job.shapes import Shape, has_kind, shape_of, with_whole_numbers
+from relet.job.shapes import Shape, has_kind, parts_of, shape_of, strips_bits, with_whole_numbers
 from relet.job.type_hints import (
     CheckLevel,
     HintError,
@@ -63,7 +63,7 @@ from relet.job.type_hints import (
     required_checks,
     with_int64_bounds,
 )
-from relet.job.unknown_paths import EXTRA_KEYS, unknown_choice_path, unknown_path
+from relet.job.unknown_paths import EXTRA_KEYS, stripped_bits_path, unknown_choice_path, unknown_path
 from relet.job.written_number import decode_exactly
 from relet.runtime.forksafe import cached_property
 
@@ -282,6 +282,14 @@ class Codec:
     def _returns_decimals(self) -> bool:
         return has_kind(self.result_shape, Decimal)
 
+    @cached_property
+    def _argument_strips_bits(self) -> bool:
+        return any(map(strips_bits, parts_of(self._shape)))
+
+    @cached_property
+    def _result_strips_bits(self) -> bool:
+        return any(map(strips_bits, parts_of(self.result_shape)))
+
     def encode_result(self, value: Any) -> str:
         """Encode the task's return value as JSON. If the task has no return type hint, readers get plain JSON values.
 
@@ -360,6 +368,8 @@ class Codec:
 
     def _decode_result(self, text: str, consequence: str, *, is_new: bool) -> Any:
         needs = self._result
+        if needs.records and self._result_strips_bits:
+            _refuse_stripped_bits(self.result_shape, text, self._result_label, consequence)
         exact = with_quoted_decimals(self.result_shape, text) if needs.models and self._returns_decimals else text
         value = self._decode(self._result_decoder, exact, self._result_label, None, trailer.read(text), consequence)
         if is_new and needs.floats and (difference := find_rounded_integer(self.result_shape, text)):
@@ -418,6 +428,8 @@ class Codec:
         """
         if self._has_records:
             self._refuse_unknown_field(text, consequence)
+            if self._argument_strips_bits:
+                _refuse_stripped_bits(self._shape, text, self._arguments_label, consequence)
         if self._has_floats:
             self._refuse_rounded_argument(text, consequence)
         exact = self._exact_arguments(text) if self._has_models else text
@@ -466,6 +478,11 @@ class Codec:
         if trailer.has_bytes(details) and (difference := _find_bytes_for_str(value, decoder.type, 0)):
             refuse(subject, *difference, consequence=consequence)
         return value
+
+
+def _refuse_stripped_bits(shape: Shape, text: str, subject: str, consequence: str) -> None:
+    if (path := stripped_bits_path(shape, text)) is not None:
+        refuse(subject, path, "the value has a bit that its flag does not define", consequence=consequence)
 
 
 def _find_bytes_for_str(value: Any, hint: Any, dump_mode: int) -> Difference | None:

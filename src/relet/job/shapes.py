@@ -12,6 +12,8 @@ import typing
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from decimal import Decimal
+from functools import reduce
+from operator import or_
 from pathlib import PurePath
 from typing import Any, cast, get_args, get_origin
 
@@ -61,6 +63,8 @@ class Shape:
         """The dataclass, struct, model or enum that the value is decoded into, if any."""
         self.choices: list[Any] = []
         """If the type hint is an enum or a `Literal`, the values that it allows."""
+        self.bits: int | None = None
+        """If the type hint is an `enum.Flag`, the bits that it allows in any combination."""
         self.alternatives: list[Shape] = []
         """If the type hint is a union, the expected structure of each of its types."""
         self.rebuild: Callable[[], Shape] | None = None
@@ -127,7 +131,7 @@ def find_unknown_choice(shape: Shape, value: Any, classes: Collection[str] | Non
     options = alternatives_of(shape)
     if type(value) not in (dict, list):
         listing = [each for each in options if type(value) in map(type, each.choices)]
-        is_unknown = all(value not in each.choices for each in listing)
+        is_unknown = not any(_allows(each, value) for each in listing)
         return [] if is_unknown and any(_is_checked(each, classes) for each in listing) else None
     # If no class in a union matches, the unknown value may be the tag that selects the class.
     for each in matching(shape, value) or [each for each in options if each.kind is type(value)]:
@@ -137,6 +141,36 @@ def find_unknown_choice(shape: Shape, value: Any, classes: Collection[str] | Non
             if (path := find_unknown_choice(inner, member, inner_classes)) is not None:
                 return [place, *path]
     return None
+
+
+def _allows(shape: Shape, value: Any) -> bool:
+    if shape.bits is None or type(value) is not int:
+        return value in shape.choices
+    return value < 0 or not value & ~shape.bits  # A negative number stands for all bits except some.
+
+
+def strips_bits(shape: Shape) -> bool:
+    """Return whether the type is an `enum.Flag` that drops unknown bits, although its author did not ask for that.
+
+    That is the default in the first releases of Python 3.11. In later releases, such a flag raises an error.
+    """
+    return shape.bits is not None and shape.cls._boundary_ is cast("Any", enum.Flag)._boundary_ is enum.CONFORM
+
+
+def find_stripped_bits(shape: Shape, value: Any) -> list[str | int] | None:
+    """Return the path to the first flag that would lose a bit when it is decoded, or None."""
+    found: list[list[str | int] | None] = []
+    for each in matching(shape, value):
+        if strips_bits(each):
+            found.append(None if _allows(each, value) else [])
+            continue
+        paths = (
+            [place, *path]
+            for place, member in members_of(value)
+            if (path := find_stripped_bits(each.members.get(place) or each.rest or _OTHER, member)) is not None
+        )
+        found.append(next(paths, None))
+    return found[0] if found and None not in found else None
 
 
 def with_whole_numbers(shape: Shape, value: Any) -> Any:
@@ -196,13 +230,18 @@ def alternatives_of(shape: Shape) -> list[Shape]:
 
 def has_kind(root: Shape, kind: type) -> bool:
     """Return whether any part of a type hint is of this kind."""
+    return any(shape.kind is kind for shape in parts_of(root))
+
+
+def parts_of(root: Shape) -> set[Shape]:
+    """Return a shape and all shapes inside it."""
     seen: set[Shape] = set()
     pending = [root]
     while pending:
         if (shape := pending.pop()) not in seen:
             seen.add(shape)
             pending += filter(None, (shape.rest, *shape.members.values(), *shape.alternatives))
-    return any(shape.kind is kind for shape in seen)
+    return seen
 
 
 def matching(union: Shape, value: Any) -> list[Shape]:
@@ -352,6 +391,8 @@ def _choice_shape(choices: typing.Iterable[Any], cls: type | None = None) -> Sha
     shape = Shape(int if int in map(type, values) else None)
     if cls is not None and issubclass(cls, str):
         shape.kind = str
+    if cls is not None and issubclass(cls, enum.Flag):
+        shape.bits = reduce(or_, values, 0)
     shape.choices = values
     shape.cls = cls
     return shape

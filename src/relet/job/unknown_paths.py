@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from relet.job import trailer
-from relet.job.shapes import Shape, find_unknown_choice, find_unknown_field, members_of, path_text
+from relet.job.shapes import Shape, find_stripped_bits, find_unknown_choice, find_unknown_field, members_of, path_text
 from relet.job.textsafe import one_line
 
 EXTRA_KEYS = "extra_keys"
@@ -62,6 +62,15 @@ def unknown_choice_path(shape: Shape, text: str, classes: Collection[str] | None
     """Return the path of the first value in the JSON that its enum or `Literal` does not list, or None."""
     try:
         path = find_unknown_choice(shape, msgspec.json.decode(text), classes)
+    except _DECODE_ERRORS:
+        return None
+    return None if path is None else one_line(path_text(path))
+
+
+def stripped_bits_path(shape: Shape, text: str) -> str | None:
+    """Return the path of the first `enum.Flag` in the JSON that would lose a bit when it is decoded, or None."""
+    try:
+        path = find_stripped_bits(shape, msgspec.json.decode(text))
     except _DECODE_ERRORS:
         return None
     return None if path is None else one_line(path_text(path))
