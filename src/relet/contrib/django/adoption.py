@@ -196,5 +196,8 @@ class Attempt:
             self._finish(status=Status.FAILED)
 
     def _finish(self, **fields: Any) -> None:
+        # A job that is left to a worker with newer code runs again, even if its task caught the exception.
+        if getattr(RUNNING.get(), "requeue", None) is not None:
+            return
         set_fields(self._result, finished_at=timezone.now(), **fields)
         signals.task_finished.send_robust(self._sender, task_result=self._result)
