@@ -7,7 +7,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+from typing import Annotated, Any, ClassVar, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 
 import attrs
 import msgspec
@@ -410,3 +410,12 @@ def test_combination_of_known_bits_is_not_taken_for_a_new_value(bits: int) -> No
     codec = taking(tuple[Access, int])
     assert codec.decode_args(json.dumps({"value": [bits, 1]}))[0] == ((Access(bits), 1),)
     assert unknown_in_arguments(codec, json.dumps({"value": [bits, "invalid"]})) == ""
+
+
+@dataclass
+class WithConstant:
+    currency: ClassVar[str] = "EUR"
+
+
+def test_field_is_unknown_if_a_dataclass_has_only_a_class_variable_of_that_name() -> None:
+    assert taking(WithConstant).unknown_argument('{"value": {"currency": "CHF"}}') == "value.currency"

@@ -82,6 +82,9 @@ def json_fields(cls: Any, alias_generator: Any) -> Iterator[JsonField]:
     attrs_names = [field.name for field in getattr(cls, "__attrs_attrs__", ())]
     for name in getattr(cls, "__dataclass_fields__", None) or attrs_names or getattr(cls, "_fields", None) or hints:
         hint, metadata = _unwrap(hints.get(name, Any))
+        # A dataclass lists its class variables among its fields, but does not read them from JSON.
+        if (get_origin(hint) or hint) is typing.ClassVar:
+            continue
         declared = getattr(cls, "__dataclass_fields__", {}).get(name)
         settings = [each for each in (*metadata, declared and declared.default) if hasattr(each, "validation_alias")]
         aliases = [alias for each in settings for alias in _aliases(each)]
