@@ -297,7 +297,7 @@ def test_hint_that_only_pydantic_can_resolve_does_not_hide_the_other_fields() ->
 
     @dataclass
     class Inner(Box[Data]):
-        count: Count
+        count: Count  # pyright: ignore[reportInvalidTypeForm]  the local alias is the subject of the test
         data: Data
 
     class Outer(pydantic.BaseModel):
@@ -305,7 +305,7 @@ def test_hint_that_only_pydantic_can_resolve_does_not_hide_the_other_fields() ->
 
     codec = taking(Outer)
     inner = {"item": {"a": 1}, "count": 1, "data": {"a": 1}}
-    assert codec.decode_args(json.dumps({"value": {"inner": inner}}))
+    codec.check_args(json.dumps({"value": {"inner": inner}}))
     for name in ("item", "data"):
         text = json.dumps({"value": {"inner": inner | {name: {"a": 1, "new": 2}}}})
         assert codec.unknown_argument(text) == f"value.inner.{name}.new"
@@ -351,7 +351,7 @@ class Shouting(pydantic.BaseModel, alias_generator=str.upper):
 def test_aliases_of_a_plain_dataclass_inside_a_model_are_known_fields(key: str) -> None:
     codec = taking(Shouting)
     inner = {"first": {"A": 1}, "GENERATED": {"A": 1}, "last": {"A": 1}}
-    assert codec.decode_args(codec.encode_named({"value": {"INNER": inner}}))
+    codec.check_args(codec.encode_named({"value": {"INNER": inner}}))
     text = json.dumps({"value": {"INNER": inner | {key: {"A": 1, "NEW": 2}}}})
     assert codec.unknown_argument(text) == f"value.INNER.{key}.NEW"
 

@@ -159,7 +159,8 @@ def _resolve_each_hint(cls: Any) -> dict[str, Any]:
     """
     hints: dict[str, Any] = {}
     for base in reversed(cls.__mro__):
-        names = {**vars(base), base.__name__: base, **getattr(sys.modules.get(base.__module__), "__dict__", {})}
+        module_names: dict[str, Any] = getattr(sys.modules.get(base.__module__), "__dict__", {})
+        names: dict[str, Any] = {**vars(base), base.__name__: base, **module_names}
         names |= {variable.__name__: variable for variable in getattr(base, "__type_params__", ())}
         for name, annotation in inspect.get_annotations(base).items():
             holder = type("Holder", (), {"__annotations__": {name: annotation}})

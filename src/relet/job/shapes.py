@@ -12,8 +12,6 @@ import typing
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from decimal import Decimal
-from functools import reduce
-from operator import or_
 from pathlib import PurePath
 from typing import Any, cast, get_args, get_origin
 
@@ -359,12 +357,13 @@ class _Builder:
         for index, field in enumerate(fields):
             member = self.shape(field.hint, variables)
             for path in [(index,)] if is_array else field.paths:
-                if len(path) > 1:
+                place, *below = path
+                if below:
                     nested.append((path, member))
                     continue
-                shape.members[path[0]] = member
+                shape.members[place] = member
                 if get_origin(field.hint) is typing.Literal:
-                    shape.tags[path[0]] = member.choices
+                    shape.tags[place] = member.choices
         # If a pydantic model configures `extra`, leave the handling of unknown fields to the model.
         if (pydantic_config(cls) or {}).get("extra") in ("allow", "ignore"):
             shape.rest = _OTHER
@@ -392,7 +391,9 @@ def _choice_shape(choices: typing.Iterable[Any], cls: type | None = None) -> Sha
     if cls is not None and issubclass(cls, str):
         shape.kind = str
     if cls is not None and issubclass(cls, enum.Flag):
-        shape.bits = reduce(or_, values, 0)
+        shape.bits = 0
+        for value in values:
+            shape.bits |= value
     shape.choices = values
     shape.cls = cls
     return shape
