@@ -353,3 +353,11 @@ def test_command_line_argument_stays_a_string_if_the_parameter_accepts_only_stri
     hint: Any, word: str, expected: Any
 ) -> None:
     assert parse_argument_text(word, "value", taking(hint).signature) == expected
+
+
+def test_union_of_an_integer_and_a_fixed_tuple_is_supported() -> None:
+    codec = taking(int | tuple[int, str])
+    for value in (7, (7, "a")):
+        assert codec.decode_args(codec.encode_args((value,), {})) == ((value,), {})
+    with pytest.raises(PayloadError):
+        codec.encode_args((2**63,), {})

@@ -147,9 +147,18 @@ def with_int64_bounds(hint: Any) -> Any:
     """Constrain plain `int` in the hint to 64 bits, so that the fast msgspec decoder checks the range."""
     if hint is int:
         return _INT64
-    if is_union(hint):
+    # msgspec crashes the process on a union of a constrained `int` and a tuple of fixed length.
+    if is_union(hint) and not (int in typing.get_args(hint) and any(map(_is_fixed_tuple, typing.get_args(hint)))):
         return typing.Union[tuple(with_int64_bounds(part) for part in typing.get_args(hint))]  # noqa: UP007  the union is built at run time
     return hint
+
+
+def _is_fixed_tuple(hint: Any) -> bool:
+    try:
+        node = tree.type_info(hint)
+    except (TypeError, NameError, AttributeError, RuntimeError):
+        return False  # `required_checks` reports the unsupported hint.
+    return isinstance(node.type if isinstance(node, tree.Metadata) else node, tree.TupleType)
 
 
 def is_union(hint: Any) -> bool:
