@@ -91,6 +91,21 @@ def test_job_with_an_unknown_argument_is_dead_lettered_after_an_hour(
     assert job.info().args == {"mail": {"text": "hello"}, "account": 7}
 
 
+def test_old_worker_postpones_a_job_whose_tuple_has_a_new_item(harness: Harness) -> None:
+    def old(point: tuple[int, int]) -> None: ...
+
+    def new(point: tuple[int, int, int]) -> int:
+        return sum(point)
+
+    job = deploy(harness.app, new).enqueue((1, 2, 3))
+    deploy(harness.app, old)
+    harness.play("5m")
+    assert "the argument point[2]" in explanation(harness.app, job)
+    deploy(harness.app, new)
+    harness.play("30s")
+    assert job.info().result == 6
+
+
 def test_why_names_the_unknown_field_when_the_postponed_job_is_ready_again(harness: Harness) -> None:
     app = harness.app
     job = deploy(app, new_send).enqueue(NewMail("hello", dry_run=True))

@@ -53,6 +53,8 @@ class Shape:
 
         It applies to every element that has no entry in `members`. None forbids such elements.
         """
+        self.length: int | None = None
+        """If the type hint is a plain tuple of fixed length, that length."""
         self.tags: dict[str | int, Collection[Any]] = {}
         """The allowed values of each discriminator field, which identifies this class within a union."""
         self.required: list[set[str | int]] = []
@@ -121,6 +123,8 @@ def _is_refused_by_model(cls: Any, value: Any) -> bool:
 def find_unknown_choice(shape: Shape, value: Any, classes: Collection[str] | None = None) -> list[str | int] | None:
     """Return the path to the first value that its enum or `Literal` does not list, or None.
 
+    An extra item in a tuple of fixed length counts as such a value too.
+
     A value of the wrong JSON type, such as a number among strings, is invalid and not merely unknown. If `classes` is
     given, only the enums with these names, and the members of the classes with these names, are checked.
 
@@ -134,6 +138,8 @@ def find_unknown_choice(shape: Shape, value: Any, classes: Collection[str] | Non
     # If no class in a union matches, the unknown value may be the tag that selects the class.
     for each in matching(shape, value) or [each for each in options if each.kind is type(value)]:
         inner_classes = None if _is_checked(each, classes) else classes
+        if each.length is not None and len(value) > each.length and inner_classes is None:
+            return [each.length]
         for place, member in members_of(value):
             inner = each.members.get(place) or each.rest or _OTHER
             if (path := find_unknown_choice(inner, member, inner_classes)) is not None:
@@ -316,6 +322,7 @@ class _Builder:
         if origin is tuple and arguments and Ellipsis not in arguments:
             fixed = Shape(list, _OTHER)
             fixed.members = dict(enumerate(inner))
+            fixed.length = len(inner)
             return fixed
         return _plain_shape(origin, inner)
 
