@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from relet.clock import HOUR
+from relet.clock import DAY, HOUR
 from relet.job.job import Options
 from relet.job.outcome import Ended
 from relet.job.state import State
@@ -160,3 +160,23 @@ def test_retried_run_starts_at_once_if_the_schedule_allows_overlap(store: Store,
     fire(store)
     store.retry_dead(dead, None, "ann")
     assert state(store, dead) is State.READY
+
+
+def test_retried_run_waits_even_if_it_failed_longer_ago_than_finished_jobs_are_kept(store: Store, bed: Bed):
+    declare(store, schedule(every=3600))
+    worker = manual_worker(store)
+    (dead,) = dead_runs(store, bed, worker, 1)
+    bed.advance(10 * DAY)
+    store.prune(7 * DAY, 30 * DAY, 100)
+    (live,) = fire(store).fired
+    assert store.retry_dead(dead, None, "ann")
+    assert run_one_at_a_time(store, worker) == [live.job_id, dead]
+
+
+def test_dead_run_is_pruned_from_the_history_once_its_dead_letter_is_gone(store: Store, bed: Bed):
+    declare(store, schedule(every=3600))
+    (dead,) = dead_runs(store, bed, manual_worker(store), 1)
+    bed.advance(10 * DAY)
+    store.delete_dead(dead)
+    store.prune(7 * DAY, 30 * DAY, 100)
+    assert not store.insights.firings("report")
