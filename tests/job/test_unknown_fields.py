@@ -322,10 +322,24 @@ class FlattenedIgnoring(Flattened, extra="ignore"): ...
 class FlattenedMigrating(Flattened, Migrating): ...
 
 
+class SecondLine(pydantic.BaseModel, populate_by_name=True):
+    line: Data = pydantic.Field(validation_alias=pydantic.AliasPath("order", "lines", 1))
+
+
+class LastLine(pydantic.BaseModel, populate_by_name=True):
+    line: Data = pydantic.Field(validation_alias=pydantic.AliasPath("order", "lines", -1))
+
+
 @pytest.mark.parametrize(
     ("hint", "order", "path"),
     [
-        (Flattened, {"lines": [{"a": 1}, "unused"], "note": "x"}, ""),
+        (Flattened, {"lines": [{"a": 1}], "note": "x"}, ""),
+        (Flattened, {"lines": [{"a": 1}, "new"]}, "value.order.lines[1]"),
+        (FlattenedIgnoring, {"lines": [{"a": 1}, "new"]}, ""),
+        (SecondLine, {"lines": ["unused", {"a": 1}]}, ""),
+        (SecondLine, {"lines": ["unused", {"a": 1}, "new"]}, "value.order.lines[2]"),
+        (LastLine, {"lines": ["unused", "unused", {"a": 1}]}, ""),
+        (LastLine, {"lines": ["unused", {"a": 1, "new": 2}]}, "value.order.lines[1].new"),
         (Flattened, {"lines": [{"a": 1, "new": 2}]}, "value.order.lines[0].new"),
         (Flattened, {"lines": [{"a": 1}], "new": 2}, "value.order.new"),
         (FlattenedIgnoring, {"lines": [{"a": 1}], "new": 2}, ""),
@@ -410,6 +424,40 @@ def test_combination_of_known_bits_is_not_taken_for_a_new_value(bits: int) -> No
     codec = taking(tuple[Access, int])
     assert codec.decode_args(json.dumps({"value": [bits, 1]}))[0] == ((Access(bits), 1),)
     assert unknown_in_arguments(codec, json.dumps({"value": [bits, "invalid"]})) == ""
+
+
+class Method(enum.Enum):
+    CARD = "card"
+
+
+class Level(enum.IntEnum):
+    LOW = 1
+
+
+@pytest.mark.parametrize(
+    ("hint", "known", "new"),
+    [
+        (dict[Method, int], "card", "sepa"),
+        (dict[Level, int], "1", "2"),
+        (dict[Literal["1"], int], "1", "2"),
+        (dict[Access, int], "3", "5"),
+        (pydantic.RootModel[dict[Method, int]], "card", "sepa"),
+        (pydantic.RootModel[dict[Level, int]], "1", "2"),
+    ],
+)
+def test_new_value_is_found_in_the_key_of_a_dictionary(hint: Any, known: str, new: str) -> None:
+    codec = taking(hint)
+    codec.check_args(json.dumps({"value": {known: 1}}))
+    arguments = json.dumps({"value": {known: 1, new: 2}})
+    with pytest.raises(PayloadError):
+        codec.decode_args(arguments)
+    assert unknown_in_arguments(codec, arguments) == f"the value of the argument value.{new}"
+    assert unknown_in_result(codec, json.dumps({new: 2}), "the result")
+    assert unknown_in_arguments(codec, json.dumps({"value": {known: "invalid"}})) == ""
+
+
+def test_text_is_not_taken_for_a_new_value_of_an_integer_key() -> None:
+    assert unknown_in_arguments(taking(dict[Level, int]), '{"value": {"high": 1}}') == ""
 
 
 @dataclass

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum
+from itertools import chain
 from typing import Any, cast
 
 import msgspec
@@ -81,7 +82,7 @@ def _instances(value: Any, *, is_checked: bool, parents: tuple[int, ...] = ()) -
             is_checked = True
             members = (getattr(value, name, None) for name in names)
     elif isinstance(value, dict):
-        members = cast("dict[Any, Any]", value).values()
+        members = chain.from_iterable(cast("dict[Any, Any]", value).items())
     elif isinstance(value, list | tuple | set | frozenset):
         members = cast("list[Any]", value)
     for member in members:

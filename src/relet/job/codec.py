@@ -52,7 +52,7 @@ from relet.job.payload import (
     validate_payload,
 )
 from relet.job.roundtrip import Difference, equal, find_difference
-from relet.job.shapes import Shape, has_kind, parts_of, shape_of, strips_bits, with_whole_numbers
+from relet.job.shapes import Shape, has_kind, parts_of, shape_of, with_whole_numbers
 from relet.job.type_hints import (
     CheckLevel,
     HintError,
@@ -63,6 +63,7 @@ from relet.job.type_hints import (
     required_checks,
     with_int64_bounds,
 )
+from relet.job.unknown_choices import strips_bits
 from relet.job.unknown_paths import EXTRA_KEYS, stripped_bits_path, unknown_choice_path, unknown_path
 from relet.job.written_number import decode_exactly
 from relet.runtime.forksafe import cached_property

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from relet.job.shapes import members_of, path_text
+from relet.job.shapes import members_of, path_text, readings_of_key
 from relet.job.textsafe import one_line
 
 
@@ -54,10 +54,22 @@ def _unknown(
     stored = _selected_by_tags(stored, value)
     own = _selected_by_tags(own, value)
     for place, member in members_of(value):
-        if own_member := _member(own, place):
+        if isinstance(place, str) and _is_new_key(place, stored, own):
+            yield "the value of", [*path, place]
+        elif own_member := _member(own, place):
             yield from _unknown(member, _member(stored, place), own_member, [*path, place])
         elif any(place in _fields(each.schema) for each in stored) and any(_is_record(each.schema) for each in own):
             yield "the field", [*path, place]
+
+
+def _is_new_key(key: str, stored: list[_Alternative], own: list[_Alternative]) -> bool:
+    """Return whether a dictionary's key is a value of an enum or `Literal` that only `stored` lists."""
+    return any(_lists(_keys(stored), value) and _excludes(_keys(own), value) for value in readings_of_key(key))
+
+
+def _keys(alternatives: list[_Alternative]) -> list[_Alternative]:
+    """Return the types that a dictionary allows for its keys."""
+    return [key for each in alternatives for key in _alternatives(each.schema.get("propertyNames"), each.definitions)]
 
 
 def _alternatives(schema: Any, definitions: dict[str, Any]) -> list[_Alternative]:

@@ -1,16 +1,14 @@
-"""Compare plain JSON with the structure that a type hint describes.
+"""Describe the JSON structure that a type hint expects, so that plain JSON can be compared with it.
 
-When msgspec and pydantic decode JSON, they silently drop fields that the target class does not declare. A worker with
-older code would then run a job with part of its arguments missing. `find_unknown_field` detects such fields.
-`find_unknown_choice` detects a value that newer code may have added to an enum or a `Literal`.
+`unknown_fields.py` and `unknown_choices.py` use these shapes to find what newer code has added to a value.
 """
 
 from __future__ import annotations
 
 import enum
+import re
 import typing
 from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
 from decimal import Decimal
 from pathlib import PurePath
 from typing import Any, cast, get_args, get_origin
@@ -27,13 +25,12 @@ from relet.job.class_fields import (
     pydantic_config,
     resolve_forward_references,
 )
-from relet.job.payload import DUMP_MODES
-from relet.job.roundtrip import equal
-from relet.job.type_hints import decode_hook, is_model, is_union
+from relet.job.type_hints import is_model, is_union
 from relet.job.written_number import WrittenNumber
 
 _MAX_EXACT_FLOAT = 2**53
 _MAX_GENERIC_FORMS = 20
+_INTEGER_KEY = re.compile(r"-?[0-9]{1,20}")
 
 
 class Shape:
@@ -48,11 +45,15 @@ class Shape:
         """
         self.members: dict[str | int, Shape] = {}
         """The expected JSON structure of each declared member, keyed by field name or, for a tuple, by index."""
+        self.has_negative_index = False
+        """Whether an index in `members` counts from the end of the array, which a pydantic `AliasPath` allows."""
         self.rest = rest
         """The expected structure of a container's elements, such as the `T` in `list[T]`.
 
         It applies to every element that has no entry in `members`. None forbids such elements.
         """
+        self.key: Shape | None = None
+        """If the type hint is a mapping, the expected structure of its keys."""
         self.length: int | None = None
         """If the type hint is a plain tuple of fixed length, that length."""
         self.tags: dict[str | int, Collection[Any]] = {}
@@ -61,6 +62,8 @@ class Shape:
         """For each field that a JSON object must have, the keys that can supply it."""
         self.cls: Any = None
         """The dataclass, struct, model or enum that the value is decoded into, if any."""
+        self.model: Any = None
+        """The pydantic model that decodes the value, if any. Unlike `cls`, it is set for a `RootModel` too."""
         self.choices: list[Any] = []
         """If the type hint is an enum or a `Literal`, the values that it allows."""
         self.bits: int | None = None
@@ -74,107 +77,6 @@ class Shape:
 def shape_of(hint: Any) -> Shape:
     """Return the JSON structure of a type hint, which may be recursive."""
     return _Builder().shape(hint, {})
-
-
-def find_unknown_field(shape: Shape, value: Any, classes: Collection[str] | None = None) -> list[str | int] | None:
-    """Return the path to the first field in `value` that the expected type does not declare, or None.
-
-    If `classes` is given, only the classes with these names are checked.
-    """
-    if (rebuild := shape.rebuild) is not None and value is not None:
-        # Decoding this value needs the missing class, so it should exist by now.
-        vars(shape).update(vars(rebuild()), rebuild=None)
-    if shape.alternatives:
-        return _find_unknown_in_union(shape, value, classes)
-    if shape.kind is not type(value):
-        return None
-    for place, member in members_of(value):
-        inner = shape.members.get(place, shape.rest)
-        if inner is None:
-            if _is_checked(shape, classes) and not _class_handles(shape.cls, value, place):
-                return [place]
-        elif type(member) in (dict, list) and (path := find_unknown_field(inner, member, classes)):
-            return [place, *path]
-    return None
-
-
-def _find_unknown_in_union(union: Shape, value: Any, classes: Collection[str] | None) -> list[str | int] | None:
-    found = {each: find_unknown_field(each, value, classes) for each in matching(union, value)}
-    # Pydantic allows a union of classes without a tag. A class that refuses the value cannot keep its fields.
-    if any(found.values()) and not all(found.values()):
-        found = {
-            each: path for each, path in found.items() if not any(keys.isdisjoint(value) for keys in each.required)
-        }
-    if any(found.values()) and not all(found.values()):
-        found = {each: path for each, path in found.items() if not _is_refused_by_model(each.cls, value)}
-    paths = list(found.values())
-    return max(filter(None, paths), key=len) if paths and all(paths) else None
-
-
-def _is_refused_by_model(cls: Any, value: Any) -> bool:
-    try:
-        if is_model(cls):
-            decode_hook(cls, value)
-    except Exception:  # noqa: BLE001  the user's validators may raise anything
-        return True
-    return False
-
-
-def find_unknown_choice(shape: Shape, value: Any, classes: Collection[str] | None = None) -> list[str | int] | None:
-    """Return the path to the first value that its enum or `Literal` does not list, or None.
-
-    An extra item in a tuple of fixed length counts as such a value too.
-
-    A value of the wrong JSON type, such as a number among strings, is invalid and not merely unknown. If `classes` is
-    given, only the enums with these names, and the members of the classes with these names, are checked.
-
-    Call this only after decoding has failed, because a type may accept more values than it lists.
-    """
-    options = alternatives_of(shape)
-    if type(value) not in (dict, list):
-        listing = [each for each in options if type(value) in map(type, each.choices)]
-        is_unknown = not any(_allows(each, value) for each in listing)
-        return [] if is_unknown and any(_is_checked(each, classes) for each in listing) else None
-    # If no class in a union matches, the unknown value may be the tag that selects the class.
-    for each in matching(shape, value) or [each for each in options if each.kind is type(value)]:
-        inner_classes = None if _is_checked(each, classes) else classes
-        if each.length is not None and len(value) > each.length and inner_classes is None:
-            return [each.length]
-        for place, member in members_of(value):
-            inner = each.members.get(place) or each.rest or _OTHER
-            if (path := find_unknown_choice(inner, member, inner_classes)) is not None:
-                return [place, *path]
-    return None
-
-
-def _allows(shape: Shape, value: Any) -> bool:
-    if shape.bits is None or type(value) is not int:
-        return value in shape.choices
-    return value < 0 or not value & ~shape.bits  # A negative number stands for all bits except some.
-
-
-def strips_bits(shape: Shape) -> bool:
-    """Return whether the type is an `enum.Flag` that drops unknown bits, although its author did not ask for that.
-
-    That is the default in the first releases of Python 3.11. In later releases, such a flag raises an error.
-    """
-    return shape.bits is not None and shape.cls._boundary_ is cast("Any", enum.Flag)._boundary_ is enum.CONFORM
-
-
-def find_stripped_bits(shape: Shape, value: Any) -> list[str | int] | None:
-    """Return the path to the first flag that would lose a bit when it is decoded, or None."""
-    found: list[list[str | int] | None] = []
-    for each in matching(shape, value):
-        if strips_bits(each):
-            found.append(None if _allows(each, value) else [])
-            continue
-        paths = (
-            [place, *path]
-            for place, member in members_of(value)
-            if (path := find_stripped_bits(each.members.get(place) or each.rest or _OTHER, member)) is not None
-        )
-        found.append(next(paths, None))
-    return found[0] if found and None not in found else None
 
 
 def with_whole_numbers(shape: Shape, value: Any) -> Any:
@@ -223,8 +125,24 @@ def members_of(value: Any) -> typing.Iterable[tuple[str | int, Any]]:
     return enumerate(cast("list[Any]", value)) if isinstance(value, list) else ()
 
 
-def _is_checked(shape: Shape, classes: Collection[str] | None) -> bool:
+def readings_of_key(key: str) -> list[str | int]:
+    """Return the values that the key of a JSON object may stand for. JSON writes an integer key as a string."""
+    return [key, int(key)] if _INTEGER_KEY.fullmatch(key) else [key]
+
+
+def is_checked(shape: Shape, classes: Collection[str] | None) -> bool:
+    """Return whether the shape's class has one of these names. None stands for all types."""
     return classes is None or (shape.cls is not None and class_name(shape.cls) in classes)
+
+
+def declared_members(shape: Shape, value: Any) -> Mapping[str | int, Shape]:
+    """Return `shape.members`, with each negative index replaced by the position in `value` that it stands for."""
+    if not shape.has_negative_index:
+        return shape.members
+    return {
+        place + len(value) if isinstance(place, int) and place < 0 else place: member
+        for place, member in shape.members.items()
+    }
 
 
 def alternatives_of(shape: Shape) -> list[Shape]:
@@ -244,51 +162,20 @@ def parts_of(root: Shape) -> set[Shape]:
     while pending:
         if (shape := pending.pop()) not in seen:
             seen.add(shape)
-            pending += filter(None, (shape.rest, *shape.members.values(), *shape.alternatives))
+            pending += filter(None, (shape.key, shape.rest, *shape.members.values(), *shape.alternatives))
     return seen
 
 
 def matching(union: Shape, value: Any) -> list[Shape]:
     """Return the members of a union that `value` could be decoded into."""
-    members = dict(members_of(value))
-    return [
-        shape
-        for shape in alternatives_of(union)
-        if shape.kind is type(value)
-        and all(members[place] in allowed for place, allowed in shape.tags.items() if place in members)
-    ]
+    return [shape for shape in alternatives_of(union) if shape.kind is type(value) and _tags_allow(shape, value)]
 
 
-def _class_handles(cls: Any, value: Any, key: str | int) -> bool:
-    """Return whether the user's class accepts the JSON field `key` even though it does not declare that field.
-
-    For example, a custom validator may read the field, or a custom serializer may write it.
-    """
-    with suppress(Exception):  # If the user's validator raises, assume that the class does not accept the field.
-        # For an attrs class, msgspec also encodes attributes that are not declared as fields.
-        if hasattr(cls, "__attrs_attrs__"):
-            declared = getattr(cls, str(key), None)
-            if isinstance(declared, property) or callable(declared):  # These are never encoded.
-                return False
-            return hasattr(cls, str(key)) or hasattr(msgspec.convert(value, cls, dec_hook=decode_hook), str(key))
-        if is_model(cls):
-            return _model_handles(cls, value, key)
-    return False
-
-
-def _model_handles(cls: Any, value: dict[str, Any], key: str | int) -> bool:
-    """Return whether a pydantic model uses the JSON field `key`, although it does not declare that field.
-
-    A custom serializer may write the field, or a validator may read it.
-    """
-    model = decode_hook(cls, value)
-    if any(key in model.model_dump(mode="json", **options) for options in DUMP_MODES):
+def _tags_allow(shape: Shape, value: Any) -> bool:
+    if not shape.tags:
         return True
-    try:
-        without = decode_hook(cls, {name: member for name, member in value.items() if name != key})
-    except ValueError:
-        return True
-    return not equal(model.model_dump(exclude_unset=True), without.model_dump(exclude_unset=True))
+    members = value if shape.kind is dict else dict(members_of(value))
+    return all(members[place] in allowed for place, allowed in shape.tags.items() if place in members)
 
 
 class _Builder:
@@ -337,6 +224,7 @@ class _Builder:
         if sum(known[0] is cls for known in self._named) >= _MAX_GENERIC_FORMS:
             return _OTHER
         shape = self._named[key] = Shape()
+        shape.model = cls if is_model(cls) else None
         variables = dict(zip(getattr(cls, "__parameters__", ()), arguments, strict=False))
         if not resolve_forward_references(cls):
             shape.rebuild = lambda: _Builder()._named_shape(cls, arguments)
@@ -380,16 +268,23 @@ class _Builder:
 def _add_alias_paths(shape: Shape, fields: list[tuple[JsonPath, Shape]], rest: Shape | None) -> None:
     """Add the objects and arrays that lead to fields with a pydantic `AliasPath`.
 
-    `rest` applies to the other keys of those objects. The other items of an array are always allowed.
+    `rest` applies to the other keys of those objects, and to the items of an array after the last one that is read.
     """
     for path, member in fields:
         if len(path) == 1:
             shape.members[path[0]] = member
     for place in {path[0] for path, _ in fields} - shape.members.keys():
         inner = [(path[1:], member) for path, member in fields if path[0] == place]
-        is_array = isinstance(inner[0][0][0], int)
-        shape.members[place] = Shape(list, _OTHER) if is_array else Shape(dict, rest)
-        _add_alias_paths(shape.members[place], inner, rest)
+        indexes = [path[0] for path, _ in inner if isinstance(path[0], int)]
+        container = shape.members[place] = Shape(list if indexes else dict, rest)
+        _add_alias_paths(container, inner, rest)
+        if min(indexes, default=0) < 0:
+            container.has_negative_index = True
+            container.rest = _OTHER  # The array may have any length.
+            continue
+        # The items before one that is read must exist, so they cannot be new.
+        for index in range(max(indexes, default=0)):
+            container.members.setdefault(index, _OTHER)
 
 
 def _choice_shape(choices: typing.Iterable[Any], cls: type | None = None) -> Shape:
@@ -414,7 +309,9 @@ def _plain_shape(cls: Any, arguments: list[Shape]) -> Shape:
     if scalar := next((shape for classes, shape in _SCALARS if issubclass(cls, classes)), None):
         return scalar
     if issubclass(cls, Mapping):
-        return Shape(dict, arguments[1] if len(arguments) > 1 else _OTHER)
+        mapping = Shape(dict, arguments[1] if len(arguments) > 1 else _OTHER)
+        mapping.key = arguments[0] if arguments else None
+        return mapping
     if issubclass(cls, int | float):
         return _INTEGER if issubclass(cls, int) else _FLOAT
     return Shape(list, arguments[0] if arguments else _OTHER) if issubclass(cls, Collection) else _OTHER

@@ -8,8 +8,10 @@ from typing import Any
 import msgspec
 
 from relet.job import trailer
-from relet.job.shapes import Shape, find_stripped_bits, find_unknown_choice, find_unknown_field, members_of, path_text
+from relet.job.shapes import Shape, members_of, path_text
 from relet.job.textsafe import one_line
+from relet.job.unknown_choices import find_stripped_bits, find_unknown_choice
+from relet.job.unknown_fields import find_unknown_field
 
 EXTRA_KEYS = "extra_keys"
 """A marker on a stored result, set if the task's dictionary or JSON had more keys than its return type declares.

@@ -34,6 +34,7 @@ NEW_VALUES = pytest.mark.parametrize(
         pytest.param(list[OldRefund], list[NewRefund], [NewRefund(5, True)], id="nested"),
         pytest.param(OldKind, NewKind, NewKind.sepa, id="enum"),
         pytest.param(OldPayment | None, NewPayment | None, NewPayment("sepa"), id="literal"),
+        pytest.param(dict[OldKind, int], dict[NewKind, int], {NewKind.sepa: 1}, id="key"),
     ],
 )
 

@@ -50,6 +50,12 @@ NEWER: dict[str, tuple[Any, Any, Any, str]] = {
         {"pay": "sepa", "refund": "card"},
         "the value of pay",
     ),
+    "key of a dictionary": (
+        record(fees=dict[Literal["card"], int]),
+        record(fees=dict[Literal["card", "sepa"], int]),
+        {"fees": {"sepa": 1}},
+        "the value of fees.sepa",
+    ),
     "field named properties": (
         record(properties=dict[str, int]),
         record(properties=dict[str, int], type=str),
