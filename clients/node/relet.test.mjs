@@ -257,6 +257,12 @@ test("a task is not started with an argument or field that its params lack", asy
     [{ lines: [{ sku: "a" }, { sku: "b", gift: true }] }, "lines[1].gift"],
     [{ prices: { eur: { amount: 1, tax: 0 } } }, "prices.eur.tax"],
     [{ parts: [{ extra: 1 }, { extra: 1 }] }, "parts[1].extra"],
+    [{ id: 1, ID: 2 }, "ID"],
+    [{ lines: [[{ sku: "a" }], [[{ gift: true }]]] }, "lines[1][0][0].gift"],
+    [{ "card.number": "1" }, "card.number"],
+    [{ card: { ["__proto__"]: {} } }, "card.__proto__"],
+    [{ card: { "": 1 } }, "card."],
+    [{ prices: { "a.b": { amount: 1 }, "*": { amount: 1 }, ["__proto__"]: { tax: 0 } } }, "prices.__proto__.tax"],
   ];
   const args = cases.map(([each]) => `${JSON.stringify(each)},"unchecked":["width","parts[0]"]`);
   const started = [];
@@ -267,6 +273,20 @@ test("a task is not started with an argument or field that its params lack", asy
     cases.map(([, path]) => path),
   );
   assert.deepEqual(started, ["0", "1"]);
+});
+
+test("arguments and the results of parents arrive unchanged", async (t) => {
+  // A large integer makes the client parse the answer in another way.
+  for (const id of [1, 1234567890123456789n]) {
+    const json = `{"id":${id},"ID":[1,2,[3]],"a.b":null,"":0,"__proto__":{"new":true}}`;
+    const value = { id, ID: [1, 2, [3]], "a.b": null, "": 0, ["__proto__"]: { new: true } };
+    const args = [`{"value":${json}},"parents":[{"result":${json}}]`];
+    const received = [];
+    const run = (given, { parents }) => received.push(given.value, parents[0].result);
+    await runJobs(t, run, { args });
+    await runJobs(t, { params: ["value"], run }, { args });
+    assert.deepEqual(received, [value, value, value, value]);
+  }
 });
 
 test("a job with an unknown argument is snoozed for a limited time if the server is too old", async (t) => {
