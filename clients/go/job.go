@@ -44,8 +44,10 @@ type TaskFunc func(ctx context.Context, job Job) (any, error)
 // Typed adapts a function that takes its arguments as a struct. An argument of the wrong type fails the attempt.
 //
 // If the struct has no field for an argument, or for a field at any depth, the function is not called. The job then
-// waits up to an hour for a worker with newer code, and uses no attempt. A parameter that the caller did not pass never
-// makes a job wait. To ignore an argument on purpose, give it a field of type json.RawMessage.
+// waits up to an hour for a worker with newer code, and uses no attempt. A parameter that the caller did not pass needs
+// no field. To ignore an argument on purpose, give it a field of type json.RawMessage.
+//
+// A job also waits if a list is too long for its array, or if two keys such as "id" and "ID" would fill the same field.
 func Typed[Args, Result any](task func(ctx context.Context, args Args, job Job) (Result, error)) TaskFunc {
 	return func(ctx context.Context, job Job) (any, error) {
 		args, err := decodeJobArguments[Args](job)

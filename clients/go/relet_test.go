@@ -357,6 +357,125 @@ func TestTypedFindsAnUnknownFieldAtAnyDepth(t *testing.T) {
 	}
 }
 
+// expectUnknown runs a task with each JSON text, and checks the reported path. For "", the task must succeed.
+func expectUnknown[Args any](t *testing.T, unchecked []string, cases map[string]string) {
+	t.Helper()
+	task := Typed(func(context.Context, Args, Job) (any, error) { return nil, nil })
+	for args, want := range cases {
+		executeJob(context.Background(), task, Job{Args: []byte(args), Unchecked: unchecked}, func(report runReport) {
+			if report.Unknown != want || report.Error != nil {
+				t.Errorf("%s: got %q (failed: %t), want %q", args, report.Unknown, report.Error != nil, want)
+			}
+		})
+	}
+}
+
+func TestTypedFindsAnUnknownFieldBehindPointersAndEmbeddedStructs(t *testing.T) {
+	type Line struct{ SKU string }
+	type Common struct{ Owner Line }
+	type arguments struct {
+		*Common
+		Lines   []*Line
+		Pair    [2]Line
+		Groups  map[int][]map[string]*Line
+		private int
+	}
+	expectUnknown[*arguments](t, nil, map[string]string{
+		`{"owner":{"sku":"a"},"lines":[null],"groups":{"1":[{"a.b":{}}]}}`: "",
+		`{"owner":{"new":1}}`:                  "owner.new",
+		`{"common":{}}`:                        "common",
+		`{"private":1}`:                        "private",
+		`{"lines":[null,{"new":1}]}`:           "lines[1].new",
+		`{"pair":[{},{"new":1}]}`:              "pair[1].new",
+		`{"groups":{"1":[{"a.b":{"new":1}}]}}`: "groups.1[0].a.b.new",
+	})
+}
+
+// firstOfList is an array that decodes itself from a list of any length.
+type firstOfList [1]int
+
+func (*firstOfList) UnmarshalJSON([]byte) error { return nil }
+
+func TestTypedFindsAnExtraItemOfAnArray(t *testing.T) {
+	type Box struct{ Size [2]int }
+	type common struct{ Origin, Shadowed [2]int }
+	type Untagged struct{ Edge [2]int }
+	type Tagged struct {
+		Other []int `json:"Edge"`
+	}
+	type arguments struct {
+		*arguments
+		common
+		Untagged
+		Tagged
+		Box      `json:"box"`
+		Point    *[2]int `json:"at,omitempty"`
+		Boxes    []*Box
+		Places   map[string][2]int
+		Grid     [1][2]any
+		Shadowed []int
+		Own      firstOfList
+		Meta     any
+		Raw      json.RawMessage
+	}
+	expectUnknown[arguments](t, []string{"boxes[0]"}, map[string]string{
+		`{"at":[1,2],"origin":[1],"grid":[[1,[1,2,3]]],"boxes":[{"size":[1,2,3]}]}`:        "",
+		`{"shadowed":[1,2,3],"edge":[1,2,3],"own":[1,2,3],"meta":[1,2,3],"raw":[1,2,3,4]}`: "",
+		`{"at":[1,2,3]}`:                    "at[2]",
+		`{"at":[1,2,null]}`:                 "at[2]",
+		`{"origin":[1,2,"px"]}`:             "origin[2]",
+		`{"box":{"size":[1,2,3]}}`:          "box.size[2]",
+		`{"boxes":[null,{"size":[1,2,3]}]}`: "boxes[1].size[2]",
+		`{"places":{"home":[1,2,3]}}`:       "places.home[2]",
+		`{"grid":[[1,2,3]]}`:                "grid[0][2]",
+	})
+}
+
+func TestTypedFindsTwoKeysThatWouldFillTheSameField(t *testing.T) {
+	type arguments struct {
+		ID    int `json:"id"`
+		URL   int `json:"URL"`
+		Lines []struct{ SKU string }
+		Both  struct {
+			Lower int `json:"n"`
+			Upper int `json:"N"`
+		}
+		Counts map[string]int
+	}
+	expectUnknown[arguments](t, []string{"Id"}, map[string]string{
+		`{"id":1,"both":{"n":1,"N":2},"counts":{"a":1,"A":2}}`: "",
+		`{"id":1,"ID":2}`:                   "ID",
+		`{"id":1,"ID":"text"}`:              "ID",
+		`{"URL":1,"url":2}`:                 "url",
+		`{"lines":[{"sku":"a","SKU":"b"}]}`: "lines[0].SKU",
+		`{"id":1,"Id":0}`:                   "Id", // Even a default would overwrite the value of id.
+	})
+}
+
+func TestTypedFailsForAValueOfAnotherTypeButNotForNull(t *testing.T) {
+	task := Typed(func(_ context.Context, args struct{ Size []int }, _ Job) (any, error) { return args.Size, nil })
+	for args, want := range map[string]string{`{"SIZE":[1,null,3]}`: "[1,0,3]", `{"size":[1,2,"px"]}`: ""} {
+		executeJob(context.Background(), task, Job{Args: []byte(args)}, func(report runReport) {
+			if string(report.Result) != want || (report.Error != nil) != (want == "") {
+				t.Errorf("%s: got %+v, want %q", args, report, want)
+			}
+		})
+	}
+}
+
+func TestArgumentsAndResultsOfParentsArriveUnchanged(t *testing.T) {
+	const value = `{"id":1234567890123456789012,"ID":[1,2,{"a.b":null}],"":0.10}`
+	plain := func(_ context.Context, job Job) (any, error) { return job.Args, nil }
+	typed := Typed(func(_ context.Context, _ map[string]any, job Job) (any, error) { return job.Parents[0].Result, nil })
+	script{tasks: []TaskFunc{plain, typed}, intercept: func(_ workRequest, _ int, answer *workAnswer) *reply {
+		for index := range answer.Jobs {
+			answer.Jobs[index].Args = []byte(value)
+			answer.Jobs[index].Parents = []JobParent{{Result: []byte(value)}}
+		}
+		return nil
+	}}.expect(context.Background(), t, value, value)
+}
+
 // pointFromPair is decoded from [x, y]. It panics on a shorter list, which the task's declaration rules out.
 type pointFromPair struct{ X, Y int }
 

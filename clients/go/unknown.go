@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 )
@@ -23,13 +24,18 @@ func (e unknownArgumentError) Error() string {
 
 // decodeJobArguments returns the arguments of a job, or an unknownArgumentError if decoding would drop one of them.
 func decodeJobArguments[Args any](job Job) (Args, error) {
+	unchecked := map[string]bool{}
+	for _, path := range job.Unchecked {
+		unchecked[path] = true
+	}
+	arguments, _ := decodeArgumentsAs[any](job.Args, false)
+	losses := silentLossSearch{unchecked, map[reflect.Type][]argumentStructField{}}
+	if path := losses.within(arguments, reflect.TypeFor[Args](), ""); path != "" {
+		return *new(Args), unknownArgumentError{fmt.Sprintf("%.500s", path)}
+	}
 	args, err := decodeArgumentsAs[Args](job.Args, true)
 	if err != nil { // Only the first error is returned, so any error may hide an unknown field.
-		arguments, _ := decodeArgumentsAs[any](job.Args, false)
-		search := unknownFieldSearch[Args]{unchecked: map[string]bool{}}
-		for _, path := range job.Unchecked {
-			search.unchecked[path] = true
-		}
+		search := unknownFieldSearch[Args]{unchecked}
 		if path := search.within(arguments, "", func(value any) any { return value }); path != "" {
 			return args, unknownArgumentError{fmt.Sprintf("%.500s", path)}
 		}
@@ -70,14 +76,9 @@ func (s unknownFieldSearch[Args]) within(value any, path string, enclose func(an
 			}
 		}
 	case map[string]any:
-		var keys []string
-		for key := range members {
-			keys = append(keys, key)
-		}
-		slices.Sort(keys)
-		for _, key := range keys {
+		for _, key := range sortedArgumentKeys(members) {
 			encloseMember := func(inner any) any { return enclose(map[string]any{key: inner}) }
-			if found := s.at(members[key], strings.TrimPrefix(path+"."+key, "."), encloseMember); found != "" {
+			if found := s.at(members[key], argumentMemberPath(path, key), encloseMember); found != "" {
 				return found
 			}
 		}
@@ -107,6 +108,20 @@ func (unknownFieldSearch[Args]) decodeError(arguments any) (err error) {
 	text, _ := json.Marshal(arguments) // The value was decoded from JSON, so it can be encoded.
 	_, err = decodeArgumentsAs[Args](text, true)
 	return err
+}
+
+// sortedArgumentKeys sorts the keys of an object, so that every try of a job reports the same path.
+func sortedArgumentKeys(members map[string]any) []string {
+	var keys []string
+	for key := range members {
+		keys = append(keys, key)
+	}
+	slices.Sort(keys)
+	return keys
+}
+
+func argumentMemberPath(path, key string) string {
+	return strings.TrimPrefix(path+"."+key, ".")
 }
 
 // forOldServer replaces a report with the field "unknown", for a server that does not accept that field.

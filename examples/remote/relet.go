@@ -360,8 +360,10 @@ type TaskFunc func(ctx context.Context, job Job) (any, error)
 // Typed adapts a function that takes its arguments as a struct. An argument of the wrong type fails the attempt.
 //
 // If the struct has no field for an argument, or for a field at any depth, the function is not called. The job then
-// waits up to an hour for a worker with newer code, and uses no attempt. A parameter that the caller did not pass never
-// makes a job wait. To ignore an argument on purpose, give it a field of type json.RawMessage.
+// waits up to an hour for a worker with newer code, and uses no attempt. A parameter that the caller did not pass needs
+// no field. To ignore an argument on purpose, give it a field of type json.RawMessage.
+//
+// A job also waits if a list is too long for its array, or if two keys such as "id" and "ID" would fill the same field.
 func Typed[Args, Result any](task func(ctx context.Context, args Args, job Job) (Result, error)) TaskFunc {
 	return func(ctx context.Context, job Job) (any, error) {
 		args, err := decodeJobArguments[Args](job)
@@ -561,6 +563,137 @@ func (o *reportOutbox) isolateInvalid(batch []runReport, detail string) bool {
 	return true
 }
 
+// silentLossSearch finds the values that encoding/json drops without an error, even with DisallowUnknownFields:
+//
+//   - The items of a list that do not fit into an array of fixed length.
+//   - One of two keys, such as "id" and "ID", that fill the same field because their case is ignored.
+type silentLossSearch struct {
+	unchecked    map[string]bool
+	fieldsByType map[reflect.Type][]argumentStructField
+}
+
+// argumentStructField is a field of a struct, or of a struct that is embedded in it, under its name in JSON.
+type argumentStructField struct {
+	name   string
+	tagged bool
+	// depth is the number of embedded structs on the way to the field.
+	depth  int
+	target reflect.Type
+}
+
+// within returns the path of the first part of value that would be lost in the type target, or "".
+func (s silentLossSearch) within(value any, target reflect.Type, path string) string {
+	for target.Kind() == reflect.Pointer {
+		target = target.Elem()
+	}
+	switch members := value.(type) {
+	case []any:
+		if s.checks(target, path, reflect.Array, reflect.Slice) {
+			return s.withinList(members, target, path)
+		}
+	case map[string]any:
+		if s.checks(target, path, reflect.Struct, reflect.Map) {
+			return s.withinObject(members, target, path)
+		}
+	}
+	return ""
+}
+
+// checks reports whether the value at path must be checked, and is decoded by encoding/json as one of these kinds.
+func (s silentLossSearch) checks(target reflect.Type, path string, kinds ...reflect.Kind) bool {
+	return !s.unchecked[path] && slices.Contains(kinds, target.Kind()) &&
+		!reflect.PointerTo(target).Implements(reflect.TypeFor[json.Unmarshaler]())
+}
+
+func (s silentLossSearch) withinList(items []any, target reflect.Type, path string) string {
+	for index, item := range items {
+		itemPath := fmt.Sprintf("%s[%d]", path, index)
+		if target.Kind() == reflect.Array && index >= target.Len() {
+			return itemPath
+		}
+		if found := s.within(item, target.Elem(), itemPath); found != "" {
+			return found
+		}
+	}
+	return ""
+}
+
+func (s silentLossSearch) withinObject(members map[string]any, target reflect.Type, path string) string {
+	keyByField := map[string]string{}
+	for _, key := range sortedArgumentKeys(members) {
+		var memberType reflect.Type
+		if target.Kind() == reflect.Map {
+			memberType = target.Elem()
+		} else if field, known := s.fieldFor(key, target); !known {
+			continue // DisallowUnknownFields reports this key.
+		} else if earlier, filled := keyByField[field.name]; filled {
+			// Without a tag, the key in lower case is more likely the known one, and it is sorted last.
+			if field.tagged && earlier == field.name {
+				return argumentMemberPath(path, key)
+			}
+			return argumentMemberPath(path, earlier)
+		} else {
+			keyByField[field.name] = key
+			memberType = field.target
+		}
+		if found := s.within(members[key], memberType, argumentMemberPath(path, key)); found != "" {
+			return found
+		}
+	}
+	return ""
+}
+
+// fieldFor returns the field that encoding/json fills for a key. It prefers a name with the same case.
+func (s silentLossSearch) fieldFor(key string, target reflect.Type) (argumentStructField, bool) {
+	fields, cached := s.fieldsByType[target]
+	if !cached {
+		fields = s.withoutHiddenFields(s.listFields(target, nil))
+		s.fieldsByType[target] = fields
+	}
+	index := slices.IndexFunc(fields, func(field argumentStructField) bool { return field.name == key })
+	if index < 0 {
+		index = slices.IndexFunc(fields, func(field argumentStructField) bool { return strings.EqualFold(field.name, key) })
+	}
+	if index < 0 {
+		return argumentStructField{}, false
+	}
+	return fields[index], true
+}
+
+// listFields returns the fields of a struct in their order. The struct is embedded in the structs outer.
+func (s silentLossSearch) listFields(target reflect.Type, outer []reflect.Type) []argumentStructField {
+	if slices.Contains(outer, target) {
+		return nil
+	}
+	var fields []argumentStructField
+	for index := range target.NumField() {
+		field := target.Field(index)
+		tag := field.Tag.Get("json")
+		name, _, _ := strings.Cut(tag, ",")
+		inner := field.Type
+		if inner.Kind() == reflect.Pointer {
+			inner = inner.Elem()
+		}
+		embedsStruct := field.Anonymous && inner.Kind() == reflect.Struct
+		if embedsStruct && tag != "-" && name == "" {
+			fields = append(fields, s.listFields(inner, append(outer, target))...)
+		} else if tag != "-" && (field.IsExported() || embedsStruct) {
+			fields = append(fields, argumentStructField{cmp.Or(name, field.Name), name != "", len(outer), field.Type})
+		}
+	}
+	return fields
+}
+
+// withoutHiddenFields resolves equal names as encoding/json does: the outermost field wins, and then a tagged one.
+func (silentLossSearch) withoutHiddenFields(fields []argumentStructField) []argumentStructField {
+	return slices.DeleteFunc(slices.Clone(fields), func(field argumentStructField) bool {
+		return slices.ContainsFunc(fields, func(other argumentStructField) bool {
+			wins := other.depth < field.depth || (other.depth == field.depth && other.tagged && !field.tagged)
+			return other.name == field.name && wins
+		})
+	})
+}
+
 // Work is the interface of the first Go client. It calls task for each job, as Client.Work does.
 // The map turn has the fields "worker" and "tasks", and optionally "slots", "queues", "offers" and "lease".
 func Work(ctx context.Context, server, token string, turn map[string]any, task func(context.Context, Job) (any, error)) error {
@@ -600,13 +733,18 @@ func (e unknownArgumentError) Error() string {
 
 // decodeJobArguments returns the arguments of a job, or an unknownArgumentError if decoding would drop one of them.
 func decodeJobArguments[Args any](job Job) (Args, error) {
+	unchecked := map[string]bool{}
+	for _, path := range job.Unchecked {
+		unchecked[path] = true
+	}
+	arguments, _ := decodeArgumentsAs[any](job.Args, false)
+	losses := silentLossSearch{unchecked, map[reflect.Type][]argumentStructField{}}
+	if path := losses.within(arguments, reflect.TypeFor[Args](), ""); path != "" {
+		return *new(Args), unknownArgumentError{fmt.Sprintf("%.500s", path)}
+	}
 	args, err := decodeArgumentsAs[Args](job.Args, true)
 	if err != nil { // Only the first error is returned, so any error may hide an unknown field.
-		arguments, _ := decodeArgumentsAs[any](job.Args, false)
-		search := unknownFieldSearch[Args]{unchecked: map[string]bool{}}
-		for _, path := range job.Unchecked {
-			search.unchecked[path] = true
-		}
+		search := unknownFieldSearch[Args]{unchecked}
 		if path := search.within(arguments, "", func(value any) any { return value }); path != "" {
 			return args, unknownArgumentError{fmt.Sprintf("%.500s", path)}
 		}
@@ -647,14 +785,9 @@ func (s unknownFieldSearch[Args]) within(value any, path string, enclose func(an
 			}
 		}
 	case map[string]any:
-		var keys []string
-		for key := range members {
-			keys = append(keys, key)
-		}
-		slices.Sort(keys)
-		for _, key := range keys {
+		for _, key := range sortedArgumentKeys(members) {
 			encloseMember := func(inner any) any { return enclose(map[string]any{key: inner}) }
-			if found := s.at(members[key], strings.TrimPrefix(path+"."+key, "."), encloseMember); found != "" {
+			if found := s.at(members[key], argumentMemberPath(path, key), encloseMember); found != "" {
 				return found
 			}
 		}
@@ -684,6 +817,20 @@ func (unknownFieldSearch[Args]) decodeError(arguments any) (err error) {
 	text, _ := json.Marshal(arguments) // The value was decoded from JSON, so it can be encoded.
 	_, err = decodeArgumentsAs[Args](text, true)
 	return err
+}
+
+// sortedArgumentKeys sorts the keys of an object, so that every try of a job reports the same path.
+func sortedArgumentKeys(members map[string]any) []string {
+	var keys []string
+	for key := range members {
+		keys = append(keys, key)
+	}
+	slices.Sort(keys)
+	return keys
+}
+
+func argumentMemberPath(path, key string) string {
+	return strings.TrimPrefix(path+"."+key, ".")
 }
 
 // forOldServer replaces a report with the field "unknown", for a server that does not accept that field.

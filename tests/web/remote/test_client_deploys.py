@@ -28,7 +28,7 @@ class Line(TypedDict):
     gift: NotRequired[bool]
 
 @app.task(name="pay", executor="remote", queue="text")
-def pay(lines: list[Line], dry_run: bool = False) -> str: ...
+def pay(lines: list[Line], dry_run: bool = False, size: tuple[int, int, int] = (0, 0, 0)) -> str: ...
 """
 
 # Each program takes its role from the variable ROLE. The role "plain" uses only the interface of the first clients.
@@ -51,11 +51,15 @@ import (
 	"os"
 )
 
-type oldArgs struct{ Lines []struct{ SKU string } }
+type oldArgs struct {
+	Lines []struct{ SKU string }
+	Size  [2]int
+}
 
 type newArgs struct {
 	Lines  []map[string]any
 	DryRun bool `json:"dry_run"`
+	Size   [3]int
 }
 
 func run[Args any](context.Context, Args, Job) (string, error) { return os.Getenv("ROLE"), nil }
@@ -131,6 +135,21 @@ def test_old_worker_leaves_jobs_with_unknown_arguments_to_a_new_worker(
     app.workers.drain(app.workers.list()[0].id)
     deployment.program(programs[language], ROLE="new")
     assert [job.result(TIMEOUT_S) for job in jobs.values()] == ["new", "new"]
+
+
+def test_old_go_worker_leaves_a_job_with_a_longer_tuple_to_a_new_worker(
+    deployment: Deployment, programs: dict[str, list[str]]
+):
+    app = deployment.app
+    job = pay(deployment, size=[1, 2, 3])
+
+    deployment.program(programs["go"], ROLE="old")
+
+    until(lambda: job.state == "succeeded" or "the argument size[2]" in app.why(job.id)[0], TIMEOUT_S, 0.05)
+    assert job.state != "succeeded"
+    app.workers.drain(app.workers.list()[0].id)
+    deployment.program(programs["go"], ROLE="new")
+    assert job.result(TIMEOUT_S) == "new"
 
 
 @each_language
