@@ -24,10 +24,10 @@ from relet.job.parameters import decoder_type
 from relet.job.payload import MAX_INT, NOTHING_WRITTEN, json_form, parse_json
 from relet.job.shapes import shape_of
 from relet.job.suggest import nearest
-from relet.job.textsafe import describe
+from relet.job.textsafe import describe, storable_text
 from relet.job.type_hints import decode_hook
 from relet.runtime.clock import Clock, Ids
-from relet.store.port.inbox import InboxRejection, InboxRow
+from relet.store.port.inbox import InboxRejection, InboxRow, NeedsNewerCode
 
 UNREADABLE_ARGS = "unreadable_args"
 """The argument name under which a job's malformed arguments are kept, as `{"unreadable_args": raw_text}`.
@@ -38,6 +38,7 @@ task with default arguments.
 """
 _NOT_OPTIONS = ("task", "args", "by_name")
 _MAX_OPTIONS_SHOWN = 2000
+_MAX_UNKNOWN_SHOWN = 200
 
 
 class InboxJobs:
@@ -62,24 +63,27 @@ class InboxJobs:
         options = _parse_options(row, self._clock.now())
         try:
             return build_job_by_name(task, task.name, arguments, options, self._ids.job, task.app.hash_key)
-        except PayloadError:
-            if (job := self._build_for_newer_code(task.options(**options), arguments)) is None:
+        except PayloadError as error:
+            if (job := self._build_for_newer_code(task.options(**options), arguments, error)) is None:
                 raise
             return job
 
-    def _build_for_newer_code(self, task: AnyTask, arguments: Mapping[str, Any]) -> NewJob | None:
+    def _build_for_newer_code(self, task: AnyTask, arguments: Mapping[str, Any], error: PayloadError) -> NewJob | None:
         """Build a job that keeps an argument, field or enum value which this worker's code does not know.
 
         The job then waits for a worker with newer code, like any other. Return None if the arguments are invalid in
-        another way, or lack a value for one of the job's keys.
+        another way.
+
+        Raises NeedsNewerCode if they lack a value for one of the job's keys. The row must then wait in the inbox,
+        because a job that was stored without its keys would also run without them.
         """
         encoded = encode_by_name(arguments, task=task.name, max_bytes=task.codec.max_bytes)
-        if not unknown_in_arguments(task.codec, encoded):
+        if not (unknown := unknown_in_arguments(task.codec, encoded)):
             return None
         try:
             return task.job_of(self._ids.job(), encoded, lambda: _arguments_for_keys(task.codec, encoded))
         except UsageError:
-            return None
+            raise NeedsNewerCode(storable_text(unknown, _MAX_UNKNOWN_SHOWN), error) from None
 
     def reject(self, row: InboxRow, error: Exception) -> InboxRejection:
         problem = describe(error).replace(NOTHING_WRITTEN, "").replace("Nothing was enqueued. ", "").strip()

@@ -279,8 +279,9 @@ class Harness:
         if self._declared != self.app.limits_of_code:  # A task with new limits was declared during the test.
             self._declare()
         inbox_jobs = InboxJobs(self.app.tasks, self._ids, self.app.clock)
-        while self._store.process_inbox(inbox_jobs, MAINTENANCE_BATCH_SIZE).rows:
-            pass
+        batch = self._store.process_inbox(inbox_jobs, MAINTENANCE_BATCH_SIZE)
+        while batch.rows:
+            batch = self._store.process_inbox(inbox_jobs, MAINTENANCE_BATCH_SIZE, batch.tried)
         self._store.sweep_lines("", MAINTENANCE_BATCH_SIZE)
         for _ in range(MAX_RUNS):
             if not self._end_and_release_jobs():

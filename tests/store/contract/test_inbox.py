@@ -13,7 +13,9 @@ from relet import App
 from relet.app.inbox import InboxJobs
 from relet.job.ids import id_text
 from relet.job.state import State
+from relet.maintain.inbox import ProcessInbox
 from relet.runtime.clock import DAY, MINUTE, SECOND
+from relet.store.port.inbox import NEWER_CODE
 from relet.store.port.pending_work import PendingWork
 from relet.store.port.rows import DeadFilter, JobFilter
 from tests.store.beds import PostgresBed
@@ -168,12 +170,99 @@ def test_row_for_newer_code_becomes_a_job_with_all_its_arguments_and_its_order_k
     assert len(jobs(store, State.WAITING)) == 1
 
 
+newer = App("sqlite:///:memory:")
+
+
+@newer.task(name="book", order="account:{account_id}")
+def newer_book(account_id: int, n: int) -> None: ...
+
+
+def inbox_worker(store, code=app, events=None):
+    """Return a function that processes the inbox once, as a worker with the tasks of the app `code` does."""
+
+    def emit(name, **fields):
+        if events is not None:
+            events.append((name, fields))
+
+    task = ProcessInbox(InboxJobs(code.tasks, IDS, code.clock), lambda again: None, emit)
+    return lambda: task.run(store)
+
+
+@pytest.fixture
+def small_batches(monkeypatch):
+    monkeypatch.setattr("relet.maintain.inbox.BATCH", 2)
+
+
+def test_row_without_a_key_value_is_dead_an_hour_after_it_was_first_tried(store, other, bed):
+    events = []
+    old = inbox_worker(store, events=events)
+    insert(bed, "ship", ({"ordre": 2}, None))
+    bed.advance(DAY)
+    old()
+    bed.advance(59 * MINUTE)
+    old()
+    inbox_worker(other, events=events)()
+    assert jobs(store) == []
+    assert [group[:3] for group in store.insights.inbox(10)] == [("ship", NEWER_CODE, 1)]
+    assert events == [("inbox.postponed", {"task": "ship", "unknown": "the argument ordre"})]
+
+    bed.advance(MINUTE)
+    old()
+
+    (dead,) = store.insights.dead(DeadFilter())
+    assert "no parameter ordre" in dead.error
+    assert store.insights.inbox(10) == []
+
+
+@pytest.mark.usefixtures("small_batches")
+def test_rows_that_wait_for_newer_code_are_read_once_and_do_not_block_others(store, bed):
+    insert(bed, "book", *[({"account_id": 1, "n": n}, None) for n in range(4)], ({"account": 2, "n": 9}, None))
+
+    # The second worker finds the rows already marked.
+    for old in (inbox_worker(store), inbox_worker(store)):
+        assert [old() is None for _ in range(4)] == [False, False, True, True]
+        assert [json.loads(job.args)["n"] for job in jobs(store)] == [9]
+
+
+@pytest.mark.usefixtures("small_batches")
+def test_newer_worker_enqueues_waiting_rows_before_later_rows_with_its_own_keys(store, other, bed):
+    insert(bed, "book", *[({"account_id": 1, "n": n}, None) for n in range(2)])
+    inbox_worker(store)()
+    assert is_pending(other)
+    insert(bed, "book", ({"account_id": 1, "n": 2}, None))
+
+    new = inbox_worker(other, newer)
+    while new():
+        store.resolve_dependencies(10)
+
+    store.resolve_dependencies(10)
+    assert [line.key for line in store.insights.lines(limit=5)] == ["account:1"]
+    worker = Worker(store, tasks=("book",))
+    for n in range(3):
+        (job,) = jobs(store, State.READY)
+        assert json.loads(job.args)["n"] == n
+        worker.end(worker.take())
+
+
+def test_newer_worker_does_not_skip_a_waiting_row_with_a_lower_id_than_one_it_has_tried(store, other, bed):
+    insert(bed, "note", (None, None))
+    insert(bed, "book", ({"misspelled": 1, "n": 0}, None))
+    new = inbox_worker(other, newer)
+    new()
+    bed.advance(SECOND)
+    bed.rows("""update relet.inbox set task = 'book', args = '{"account_id": 1, "n": 1}' where task = 'note'""")
+    inbox_worker(store)()
+
+    new()
+
+    assert [json.loads(job.args)["n"] for job in jobs(store)] == [1]
+
+
 INVALID = {
     "not JSON": ("{order: 2}", None, "the column args: it is not valid JSON"),
     "an array": ([2], None, "the column args must be a JSON object"),
     "a wrong type": ({"order": "two"}, None, "at order"),
     "a missing argument": ({}, None, "order"),
-    "a misspelled argument of a key": ({"ordre": 2}, None, "no parameter ordre"),
     "an unknown option": ({"order": 2}, {"dealy": "1m"}, "Did you mean 'delay'?"),
     "an invalid option": ({"order": 2}, {"delay": "soon"}, "soon"),
     "an option of a wrong type": ({"order": 2}, {"tags": 5}, "tags"),

@@ -17,7 +17,17 @@ from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import record_uncounted
 from relet.store.jobs.enqueue import enqueue_in
 from relet.store.jobs.insert_params import job_params
-from relet.store.port.inbox import InboxBatch, InboxGroup, InboxJobBuilder, InboxRejection, InboxRow
+from relet.store.port.inbox import (
+    NEWER_CODE,
+    NEWER_CODE_WAIT_US,
+    InboxBatch,
+    InboxGroup,
+    InboxJobBuilder,
+    InboxRejection,
+    InboxRow,
+    NeedsNewerCode,
+    TriedRows,
+)
 from relet.store.port.isolation import Selection
 
 _NO_SESSION = bytes(16)
@@ -27,10 +37,16 @@ _REFUSALS = (Refused, NotFound, UsageError)
 class InboxMethods(StoreMethods):
     """The store method that creates jobs from the rows that SQL clients insert into the table `inbox`."""
 
-    def process_inbox(self, builder: InboxJobBuilder, limit: int) -> InboxBatch:
-        batches = self._write_batch("inbox rows", partial(_process_rows, builder), limit)
-        rejections = [rejection for batch in batches for rejection in batch.rejections]
-        return InboxBatch(sum(batch.rows for batch in batches), rejections, any(batch.is_busy for batch in batches))
+    def process_inbox(self, builder: InboxJobBuilder, limit: int, tried: TriedRows | None = None) -> InboxBatch:
+        tried = tried or TriedRows()
+        batches = self._write_batch("inbox rows", partial(_process_rows, builder, tried), limit)
+        return InboxBatch(
+            sum(batch.rows for batch in batches),
+            [rejection for batch in batches for rejection in batch.rejections],
+            any(batch.is_busy for batch in batches),
+            max((batch.tried for batch in batches if batch.tried != tried), default=tried),
+            [row for batch in batches for row in batch.postponed],
+        )
 
 
 class InboxReading(StoreMethods):
@@ -43,16 +59,32 @@ class InboxReading(StoreMethods):
         ]
 
 
-def _process_rows(builder: InboxJobBuilder, tx: Tx, selection: Selection) -> InboxBatch:
-    if not tx.all("inbox_lock")[0][0]:
-        return InboxBatch(0, is_busy=True)
-    found = tx.all("inbox_rows", tasks=msgspec.json.encode(builder.task_names).decode(), limit=selection.read_limit)
+def _process_rows(builder: InboxJobBuilder, tried: TriedRows, tx: Tx, selection: Selection) -> InboxBatch:
+    ((is_locked, now),) = tx.all("inbox_lock")
+    if not is_locked:
+        return InboxBatch(0, is_busy=True, tried=tried)
+    overdue_at = now - NEWER_CODE_WAIT_US
+    found = tx.all(
+        "inbox_rows",
+        tasks=msgspec.json.encode(builder.task_names).decode(),
+        limit=selection.read_limit,
+        marker=NEWER_CODE,
+        id_after=tried.up_to_id,
+        tried_at=tried.up_to_at,
+        overdue_at=overdue_at,
+    )
     rows = [InboxRow(*row) for row in selection.take(found, "inbox row")]
     jobs: dict[InboxRow, NewJob] = {}
     errors: dict[InboxRow, Exception] = {}
+    unknown: dict[InboxRow, str] = {}
     for row in rows:
         try:
             jobs[row] = builder.build(row)
+        except NeedsNewerCode as need:
+            if row.waiting_since is None or row.waiting_since > overdue_at:
+                unknown[row] = need.unknown
+            else:
+                errors[row] = need.error
         except Exception as error:  # noqa: BLE001  a user's own types may raise anything while they are constructed
             errors[row] = error
     waiting = _wait_for_closed_queues(tx, jobs)
@@ -60,9 +92,21 @@ def _process_rows(builder: InboxJobBuilder, tx: Tx, selection: Selection) -> Inb
     rejections = [builder.reject(row, error) for row, error in errors.items()]
     if rejections:
         _write_dead_letters(tx, rejections)
-    if done := [{"n": row.id} for row in rows if row not in waiting]:
+    if done := [{"n": row.id} for row in rows if row not in waiting and row not in unknown]:
         tx.many("inbox_delete", done)
-    return InboxBatch(len(rows), rejections)
+    postponed = [(row.task, what) for row, what in unknown.items() if row.waiting_since is None]
+    tried = _wait_for_newer_code(tx, list(unknown), tried, now)
+    return InboxBatch(len(rows), rejections, tried=tried, postponed=postponed)
+
+
+def _wait_for_newer_code(tx: Tx, rows: Sequence[InboxRow], tried: TriedRows, now: int) -> TriedRows:
+    """Mark these rows, which are sorted by id, to wait for newer code. Return the rows that the worker has now tried."""
+    if not rows:
+        return tried
+    if new := [{"n": row.id, "marker": NEWER_CODE, "since_at": now} for row in rows if row.waiting_since is None]:
+        tx.many("inbox_wait_for_newer_code", new)
+    latest = max(now if row.waiting_since is None else row.waiting_since for row in rows)
+    return TriedRows(rows[-1].id, max(latest, tried.up_to_at))
 
 
 def _wait_for_closed_queues(tx: Tx, jobs: dict[InboxRow, NewJob]) -> set[InboxRow]:

@@ -1,7 +1,7 @@
 -- The inbox on PostgreSQL.
 
 -- name: inbox_has_rows
--- A shared block: whether `inbox_rows` would return a row.
+-- A shared block: whether `inbox_rows` would return a row to a worker that has tried none yet.
 exists (select 1 from relet.inbox_open_values() o cross join lateral (
             select 1 from json_array_elements_text(:tasks::json) t(name) cross join lateral (
                 select 1 from relet.inbox i where i.closed_queue = o.name and i.task >= t.name and i.task <= t.name
@@ -10,17 +10,21 @@ exists (select 1 from relet.inbox_open_values() o cross join lateral (
 
 -- name: inbox_lock
 -- Return whether this transaction may process the inbox. Only one may at a time, so that jobs keep the order of their rows.
-select pg_try_advisory_xact_lock(hashtext('relet inbox'), 'relet.inbox'::regclass::integer);
+-- The second column is the current time.
+select pg_try_advisory_xact_lock(hashtext('relet inbox'), 'relet.inbox'::regclass::integer), relet.now_us();
 
 -- name: inbox_rows
 -- Lock and return the oldest rows of these tasks that do not wait for a closed queue. Each task's rows are read from the
 -- index separately, so that rows that have to wait cost nothing. The range on `task` rules out a scan of the primary key.
-select i.id, i.task, i.args, i.options
+-- A row that waits for newer code is left out if this worker has tried it, unless its wait is over.
+select i.id, i.task, i.args, i.options, case when i.closed_queue = :marker then i.created_at end
 from relet.inbox i
 where i.id = any(array(
     select r.id from relet.inbox_open_values() o cross join json_array_elements_text(:tasks::json) t(name) cross join lateral (
         select f.id from relet.inbox f
-        where f.closed_queue = o.name and f.task >= t.name and f.task <= t.name order by f.task, f.id limit :limit) r
+        where f.closed_queue = o.name and f.task >= t.name and f.task <= t.name
+          and (o.name <> :marker or f.id > :id_after or f.created_at > :tried_at or f.created_at <= :overdue_at)
+        order by f.task, f.id limit :limit) r
     order by r.id limit :limit))
 order by i.id for update of i skip locked;
 
