@@ -352,7 +352,8 @@ class Counters(NamedTuple):
     releases: int = 0
     """The number of times that the job was requeued unfinished, because its worker shut down or lost its lease.
 
-    There is no limit on this number.
+    Each wait for a worker with newer code counts too. There is no limit on this number. It is reset when the job is
+    retried from the dead letters, or when a duplicate enqueue replaces its arguments.
     """
 
 

@@ -4,12 +4,13 @@ During a rolling deploy, old workers take jobs that new code has enqueued. Runni
 failing it would lose the work. The old worker therefore requeues the job for a worker with newer code.
 
 This uses no attempt, but increases the job's count of requeues (`Counters.releases`). The wait is limited, because
-the newer worker may never come.
+the newer worker may never come. That counter has other causes too, such as worker shutdowns, so the job's history
+decides whether the wait is over.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from relet.job.codec import Codec
 from relet.job.job import Claim, Flag
@@ -24,11 +25,14 @@ Do not reword it, because `relet why` recognizes such jobs by this text.
 """
 
 _MAX_DELAY_US = 30 * SECOND
-_MAX_RELEASES = 124
-"""How often a job may be requeued to wait for a worker with newer code.
+_MAX_DOUBLINGS = 5
+_MAX_WAITS = 124
+"""How often in a row a job may be requeued to wait for a worker with newer code.
 
 The delays double from one second to `_MAX_DELAY_US`, and add up to an hour.
 """
+_ENDS_OF_WORK = (Ended.WAIT, Ended.FAILURE, Ended.TIMEOUT, Ended.RETRY_LATER)
+"""The outcomes which show that a worker has run the job, so that an earlier wait for newer code has ended."""
 _MAX_REPEATS = 12
 """How often in a row a task or step that has started may be stopped and requeued for a worker with newer code.
 
@@ -46,22 +50,46 @@ class LeftToNewerCode(Snooze):
         super().__init__((outcome.delay_us or 0) / SECOND, outcome.error)
 
 
-def leave_to_newer_code(claim: Claim, unknown: str, limit_us: int | None, *, started: bool) -> Outcome | None:
+History = Iterable[tuple[str, str]]
+"""The outcome and the error of each of a job's earlier runs, oldest first."""
+
+
+def leave_to_newer_code(
+    claim: Claim, unknown: str, limit_us: int | None, read_history: Callable[[], History], *, started: bool
+) -> Outcome | None:
     """Return an outcome that requeues a job, so that a worker with newer code can run it.
 
     Return None if the job has been requeued too often. `unknown` describes what this worker does not recognize, such as
     "the argument mail.dry_run". Pass `started=True` for a flow that will continue where it stopped. For other code
     that has started, use `repeat_on_newer_code`.
 
-    `limit_us` is the age at which the job can no longer start, because of its deadline or expiry.
+    `limit_us` is the age at which the job can no longer start, because of its deadline or expiry. `read_history` is
+    called only if the wait may be over.
     """
     releases = claim.counters.releases
-    if releases >= _MAX_RELEASES:
+    if releases >= _MAX_WAITS and _has_waited_in_vain(read_history()):
         return None
     # A flow that has started has been counted against its rate limits, and must not be counted again.
     resumes = started or bool(claim.flags & Flag.RESUMES)
-    delay_us = _within_limit(claim, min(SECOND << releases, _MAX_DELAY_US), limit_us)
+    delay_us = _within_limit(claim, min(SECOND << min(releases, _MAX_DOUBLINGS), _MAX_DELAY_US), limit_us)
     return _requeue(_reason(unknown), delay_us, started=started, resumes=resumes)
+
+
+def _has_waited_in_vain(history: History) -> bool:
+    """Return whether the job has ever used up a whole wait for newer code.
+
+    A shorter wait that a newer worker ended does not count. A whole wait counts for good, because a flow that goes on
+    without a removed field would otherwise wait another hour each time it resumes.
+    """
+    waits = 0
+    for ended, error in history:
+        if ended in _ENDS_OF_WORK:
+            waits = 0
+        elif is_left_to_newer_code(ended, error):
+            waits += 1
+            if waits >= _MAX_WAITS:
+                return True
+    return False
 
 
 def is_left_to_newer_code(ended: str | None, error: str) -> bool:
@@ -69,8 +97,8 @@ def is_left_to_newer_code(ended: str | None, error: str) -> bool:
     return ended == Ended.SNOOZE and error.startswith(WAITS_FOR_NEWER_CODE)
 
 
-def count_repeats(history: Iterable[tuple[str, str]]) -> int:
-    """Count the outcomes of `repeat_on_newer_code` in a job's earlier runs, given as (outcome, error), oldest first.
+def count_repeats(history: History) -> int:
+    """Count the outcomes of `repeat_on_newer_code` in a job's earlier runs.
 
     The count starts again after a run that went on until its worker stopped or its flow had to wait. A job that lives
     through many deploys thus gets the full number of repeats in each.

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from relet import App, Context, Flow, Job
+from relet import App, Context, Flow, Job, Reject
 from relet.testing import Harness
 from relet.work.flows.check import check
 from tests.work.flows.conftest import one_engine, postgres_in_ci
@@ -314,3 +314,24 @@ def test_earlier_wait_for_an_unknown_argument_does_not_shorten_the_wait_for_a_re
     deploy(app, "read", read)
     t.play("10m")
     assert waits_for_newer_code(app, job)
+
+
+@postgres_in_ci
+def test_task_that_reads_a_newer_result_waits_again_after_a_retry_from_the_dead_letters(app: App, t: Harness):
+    parent = finish_on_newer_code(app, t, OldRefund, NewRefund, NewRefund(5, True))
+
+    @app.task(name="reject")
+    def reject() -> None:
+        app.job(parent.id, app.tasks["plan"]).result()
+        raise Reject("the field is missing")
+
+    job = reject.enqueue()
+    t.play("70m")
+    assert job.state == "dead"
+
+    app.dead.retry(job.id)
+
+    t.play("59m")
+    assert waits_for_newer_code(app, job)
+    t.play("11m")
+    assert job.state == "dead"

@@ -129,6 +129,15 @@ set run_at = :run_at, flags = :flags, attempt = :attempt, edges = edges + :edges
     limit_name = null, limit_key = null, line_place = null
 where job_id = :job_id;
 
+-- name: reset_releases_waiting
+update relet.waiting set releases = 0 where job_id = :job_id and releases > 0;
+
+-- name: reset_releases_scheduled
+update relet.scheduled set releases = 0 where job_id = :job_id and releases > 0;
+
+-- name: reset_releases_ready
+update relet.ready set releases = 0 where job_id = :job_id and releases > 0;
+
 -- name: merge_ready
 -- Ensure that any later claim sees the job's updated arguments. SQLite has a single writer, so nothing needs to be
 -- done.

@@ -17,7 +17,7 @@ from relet.job.duration import Duration
 from relet.job.envelope import require_decrypted
 from relet.job.event_schemas import unknown_in_plain_event
 from relet.job.moment import end_of_wait
-from relet.job.newer_code import leave_to_newer_code, unknown_in_result
+from relet.job.newer_code import unknown_in_result
 from relet.job.steps import FIRST_WINNER, MAILBOX_PREFIX, StepKind, StepRow, StepState, checked_name
 from relet.job.textsafe import shown, storable
 from relet.store.port.flows import Recorded, StepRecord, WriteMode
@@ -213,7 +213,7 @@ class EventWaits:
         """
         flow = self._flow
         unknown = _unknown_in_event(row, expected)
-        if unknown and (outcome := leave_to_newer_code(flow.run.claim, unknown, flow.run.deadline_us, started=True)):
+        if unknown and (outcome := flow.run.outcome_for_wait(unknown, flow.run.deadline_us, started=True)):
             await flow.waiter.halt(outcome)
         return _decode(row, expected, is_new=is_new)
 

@@ -11,7 +11,7 @@ from typing import Any
 from relet.app import App
 from relet.errors import PayloadError
 from relet.job.codec import STORED_UNCHANGED, Codec
-from relet.job.newer_code import leave_to_newer_code, unknown_in_result
+from relet.job.newer_code import unknown_in_result
 from relet.job.steps import StepRow
 from relet.work.flows.recorder import Recorder
 
@@ -59,6 +59,6 @@ async def wait_for_newer_code(flow: Recorder, unknown: str) -> None:
     If no newer worker takes the flow in time, the field was probably removed on purpose, and this function just
     returns. Raising an error would block the flow for good, because operators cannot edit saved results.
     """
-    if outcome := leave_to_newer_code(flow.run.claim, unknown, flow.run.deadline_us, started=True):
+    if outcome := flow.run.outcome_for_wait(unknown, flow.run.deadline_us, started=True):
         with flow.waiter:
             await flow.waiter.halt(outcome)

@@ -18,7 +18,7 @@ from relet.context.run_info import ParentResult, RunInfo
 from relet.errors import StoreError, UsageError
 from relet.job.error_matching import leaf_errors
 from relet.job.job import Claim, ClaimKey, Counters, Options
-from relet.job.newer_code import LeftToNewerCode, count_repeats, leave_to_newer_code, repeat_on_newer_code
+from relet.job.newer_code import History, LeftToNewerCode, count_repeats, leave_to_newer_code, repeat_on_newer_code
 from relet.job.outcome import Ended, Outcome
 from relet.job.steps import StepKey, StepRow
 from relet.store.connections.current import RUNNING, ReplayedCode
@@ -98,8 +98,8 @@ class RunContextBackend(ABC):
 
     The run ends with this outcome even if the task catches `LeftToNewerCode`.
     """
-    _repeats: int | None = None
-    """How often in a row this job's work has been repeated to wait for newer code, once that has been looked up."""
+    _history: History | None = None
+    """The job's earlier runs, once they have been read."""
     requeues_steps = False
     """True if this flow's running steps must end with `requeue` too, because any of them may have read the result."""
     _entered_again = False
@@ -305,7 +305,7 @@ class RunContextBackend(ABC):
         if not self.registered.spec.flow:
             return self._outcome_for_repeat(unknown)
         if RUNNING.get(None) is not None:
-            return leave_to_newer_code(self.claim, unknown, self.deadline_us, started=True)
+            return self.outcome_for_wait(unknown, self.deadline_us, started=True)
         # The caller is a thread that did not inherit its run, so it may be working for a step.
         self.requeues_steps = True
         return self.outcome_for_repeated_step(unknown)
@@ -317,11 +317,28 @@ class RunContextBackend(ABC):
 
     def _outcome_for_repeat(self, unknown: str) -> Outcome | None:
         # Each repeat has counted as a release, so a job without releases needs no read of its history.
-        if self._repeats is None and self.claim.counters.releases:
+        # A retry from the dead letters or a change of arguments resets the releases, but keeps the history.
+        releases = self.claim.counters.releases
+        repeats = min(releases, count_repeats(self._read_history())) if releases else 0
+        return repeat_on_newer_code(self.claim, unknown, repeats, self.deadline_us)
+
+    def outcome_for_wait(self, unknown: str, limit_us: int | None, *, started: bool) -> Outcome | None:
+        """Return an outcome that requeues the job for a worker with newer code, or None if that wait is over."""
+
+        def history_if_available() -> History:
+            try:
+                return self._read_history()
+            except (StoreError, EventLoopDeadlock):  # The job waits once more, and its next run decides.
+                return ()
+
+        return leave_to_newer_code(self.claim, unknown, limit_us, history_if_available, started=started)
+
+    def _read_history(self) -> History:
+        if self._history is None:
             with cast("App", self.task.app).shared.use() as store:
-                history = store.insights.attempts(self.claim.job_id)
-            self._repeats = count_repeats((attempt.outcome, attempt.error) for attempt in history)
-        return repeat_on_newer_code(self.claim, unknown, self._repeats or 0, self.deadline_us)
+                attempts = store.insights.attempts(self.claim.job_id)
+            self._history = [(attempt.outcome, attempt.error) for attempt in attempts]
+        return self._history
 
     def drop_effects(self, error: BaseException) -> None:
         if self._lost_with(error):

@@ -19,7 +19,7 @@ from relet.job.envelope import key_of
 from relet.job.error_matching import chain_contains, is_defect, is_final_flow_error, leaf_errors, verdict_in
 from relet.job.firing import KEPT_UP
 from relet.job.job import Claim, Counters, decode_options, options_of
-from relet.job.newer_code import leave_to_newer_code, unknown_in_arguments
+from relet.job.newer_code import unknown_in_arguments
 from relet.job.outcome import Ended, Outcome
 from relet.job.retry import Retry
 from relet.job.settlement import Policy, RunTiming, Settle, SettleAnswer, is_dead, settle, success
@@ -234,7 +234,7 @@ class Run(RunContextBackend):
     def _wait_for_newer_code(self, unknown: str) -> Outcome | None:
         """Return an outcome that leaves the job to a newer worker without starting it, or None if that wait is over."""
         limits = [limit for limit in (self._expires_us, self.deadline_us) if limit is not None]
-        return leave_to_newer_code(self.claim, unknown, min(limits, default=None), started=False)
+        return self.outcome_for_wait(unknown, min(limits, default=None), started=False)
 
     def returned(self, value: Any) -> Outcome:
         """Return the outcome of a run whose function returned `value`."""
