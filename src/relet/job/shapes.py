@@ -203,10 +203,12 @@ class _Builder:
         if is_union(hint):
             union = Shape()
             union.alternatives = inner
+            if Any in arguments:  # It keeps the objects and arrays that the other members refuse.
+                union.alternatives += [Shape(dict, _OTHER), Shape(list, _OTHER)]
             return union
         if is_record(origin) or type(origin).__name__ == "TypeAliasType":
             return self._named_shape(origin, inner)
-        if origin is tuple and arguments and Ellipsis not in arguments:
+        if origin is tuple and (arguments or hint == tuple[()]) and Ellipsis not in arguments:
             fixed = Shape(list, _OTHER)
             fixed.members = dict(enumerate(inner))
             fixed.length = len(inner)

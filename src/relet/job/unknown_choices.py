@@ -24,8 +24,11 @@ def find_unknown_choice(shape: Shape, value: Any, classes: Collection[str] | Non
         listing = [each for each in options if type(value) in map(type, each.choices)]
         is_unknown = not any(_allows(each, value) for each in listing)
         return [] if is_unknown and any(is_checked(each, classes) for each in listing) else None
-    # If no class in a union matches, the unknown value may be the tag that selects the class.
-    for each in matching(shape, value) or [each for each in options if each.kind is type(value)]:
+    # Unless a tag selects one class of a union, the unknown value may be the `Literal` that rules out another class.
+    selected = matching(shape, value)
+    if not any(each.tags for each in selected):
+        selected += [each for each in options if each.kind is type(value) and each not in selected]
+    for each in selected:
         inner_classes = None if is_checked(each, classes) else classes
         if each.length is not None and len(value) > each.length and inner_classes is None:
             return [each.length]

@@ -2,26 +2,46 @@
 
 When msgspec and pydantic decode JSON, they silently drop such fields. A worker with older code would then run a job
 with part of its arguments missing.
+
+Comparing the JSON with a `Shape` is usually enough. Pydantic also allows unions of classes without a tag, in which only
+decoding shows which class takes a value. The outermost model around such a union is therefore decoded as a test.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from copy import copy
-from typing import Any
+from functools import reduce
+from operator import getitem, itemgetter
+from typing import Any, NamedTuple
 
 import msgspec
 
 from relet.job.payload import DUMP_MODES
 from relet.job.roundtrip import equal
-from relet.job.shapes import Shape, declared_members, is_checked, matching, members_of
+from relet.job.shapes import Shape, alternatives_of, declared_members, is_checked, matching, members_of
 from relet.job.type_hints import decode_hook, is_model
 
 _Path = list[str | int]
 
 _PROBE = [[{"probe": None}]]
 """A value that practically no field accepts, unless the field accepts every value."""
+_MAX_PROBES = 30
+"""How many fields of one model are tested with `_PROBE`. Each test decodes the whole model again."""
+
+
+class _Suspect(NamedTuple):
+    """A field in JSON that is not declared by one of the types that may take the object or array around it."""
+
+    path: _Path
+    parent: Any
+    """The JSON object or array that contains the field."""
+    options: list[Shape]
+    """The types that may take `parent`."""
+    lacking: list[Shape]
+    """The options that do not declare the field."""
 
 
 def find_unknown_field(shape: Shape, value: Any, classes: Collection[str] | None = None) -> _Path | None:
@@ -30,6 +50,23 @@ def find_unknown_field(shape: Shape, value: Any, classes: Collection[str] | None
     If `classes` is given, only the classes with these names are checked.
     """
     return _find(shape, value, classes, None)
+
+
+def find_refused_field(shape: Shape, value: Any, classes: Collection[str] | None = None) -> _Path | None:
+    """Return the path to a field that may be new, in a value that every class of a pydantic union refuses, or None.
+
+    For example, one class forbids the field, and another declares it but refuses the rest of the value. Such a value
+    may also be simply invalid, so call this only after decoding has failed and `find_unknown_field` has found nothing.
+    """
+    if shape.model is not None:
+        return _find_refused_in_model(shape, value, classes)
+    if shape.alternatives:
+        return next(filter(None, (find_refused_field(each, value, classes) for each in shape.alternatives)), None)
+    for place, member in members_of(value) if matching(shape, value) else ():
+        inner = shape.members.get(place, shape.rest)
+        if inner is not None and (path := find_refused_field(inner, member, classes)):
+            return [place, *path]
+    return None
 
 
 def _find(shape: Shape, value: Any, classes: Collection[str] | None, undecided: list[Shape] | None) -> _Path | None:
@@ -66,18 +103,29 @@ def _find_in_union(
         # Outside of a model, at most one member can take the value. `matching` would skip a `RootModel` for its content.
         members = (each for each in union.alternatives if each.model is not None or matching(each, value))
         return next(filter(None, (_find(each, value, classes, None) for each in members)), None)
-    found = {each: _find(each, value, classes, undecided) for each in matching(union, value)}
+    found = {each: _find(each, value, classes, undecided) for each in _options(union, value)}
     # Pydantic allows a union of classes without a tag. A class that refuses the value cannot keep its fields.
     if _disagree(found.values()):
-        found = {
-            each: path for each, path in found.items() if not any(keys.isdisjoint(value) for keys in each.required)
-        }
+        found = {each: path for each, path in found.items() if _has_required_fields(each, value)}
     if _disagree(found.values()):
         found = {each: path for each, path in found.items() if not _is_refused_by_model(each.cls, value)}
     if _disagree(found.values()):
         undecided.append(union)
         return None
     return max(filter(None, found.values()), key=len, default=None)
+
+
+def _options(shape: Shape, value: Any) -> list[Shape]:
+    """Return the members of a union that may take `value`.
+
+    A tag only chooses between classes. A single class is kept whatever its tag, because a validator may convert the tag.
+    """
+    same_kind = [each for each in alternatives_of(shape) if each.kind is type(value)]
+    return same_kind if len(same_kind) == 1 else matching(shape, value)
+
+
+def _has_required_fields(shape: Shape, value: Any) -> bool:
+    return shape.kind is not dict or all(any(key in value for key in keys) for keys in shape.required)
 
 
 def _disagree(paths: Collection[_Path | None]) -> bool:
@@ -100,36 +148,98 @@ def _find_dropped_field(shape: Shape, value: Any, classes: Collection[str] | Non
     """
     try:
         model = decode_hook(shape.model, value)
-        paths = list(_undeclared_by_any({shape}, value, classes))
-        # Testing a field decodes the whole model again, so first rule out the fields that the model writes back.
-        for options in DUMP_MODES:
-            if paths:
-                written = model.model_dump(mode="json", warnings=False, **options)
-                paths = [path for path in paths if not _contains(written, path)]
+        dumps = [model.model_dump(mode="json", warnings=False, **options) for options in DUMP_MODES]
     except Exception:  # noqa: BLE001  an invalid value is reported later, when it is decoded
         return None
-    return next((path for path in paths if _has_no_effect(model, value, path)), None)
+    for suspect in _worth_probing(_suspects([shape], value, classes, []), value, dumps):
+        if not _is_handled(suspect) and _has_no_effect(model, value, suspect.path):
+            return suspect.path
+    return None
 
 
-def _undeclared_by_any(shapes: Iterable[Shape], value: Any, classes: Collection[str] | None) -> Iterator[_Path]:
-    """Yield the path to each field that at least one of the types that may take `value` does not declare."""
-    options = {each for shape in shapes for each in matching(shape, value)}
-    for place, member in members_of(value):
-        inner = {each: declared_members(each, value).get(place, each.rest) for each in options}
-        is_ignored_on_purpose = any(each.cls and each.rest and place not in each.members for each in options)
-        if not is_ignored_on_purpose and any(is_checked(each, classes) for each in options if inner[each] is None):
-            yield [place]
-        if type(member) in (dict, list):
-            yield from ([place, *path] for path in _undeclared_by_any(filter(None, inner.values()), member, classes))
+def _find_refused_in_model(shape: Shape, value: Any, classes: Collection[str] | None) -> _Path | None:
+    # Ignore a class that lacks the field if it would refuse the value anyway, unless all classes lack the field.
+    suspects = [
+        each
+        for each in _suspects([shape], value, classes, [])
+        if each.lacking == each.options or any(_has_required_fields(option, each.parent) for option in each.lacking)
+    ]
+    refused = _refused_parts(shape.model, value) if suspects else ()
+    return next((each.path for each in suspects if id(each.parent) in refused and not _is_handled(each)), None)
 
 
-def _contains(value: Any, path: _Path) -> bool:
+def _refused_parts(cls: Any, value: Any) -> set[int]:
+    """Return the `id` of each part of `value` that is or contains the place of a validation error of the model."""
     try:
-        for place in path:
-            value = value[place]
-    except (LookupError, TypeError):
-        return False
-    return True
+        cls.model_validate_json(msgspec.json.encode(value))
+    except Exception as failure:  # noqa: BLE001  the user's validators may raise anything
+        errors: list[dict[str, Any]] = getattr(failure, "errors", list)()
+    else:
+        errors = []
+    refused: set[int] = set()
+    for error in errors:
+        part = value
+        refused.add(id(part))
+        for step in error["loc"]:
+            with suppress(LookupError, TypeError):  # Some steps name a member of a union, and are not in the JSON.
+                part = part[step]
+                refused.add(id(part))
+    return refused
+
+
+def _suspects(shapes: Iterable[Shape], value: Any, classes: Collection[str] | None, path: _Path) -> Iterator[_Suspect]:
+    """Yield each field, at any depth, that at least one of the types that may take its parent does not declare."""
+    options = list(dict.fromkeys(each for shape in shapes for each in _options(shape, value)))
+    options = [each for each in options if _has_required_fields(each, value)] or options
+    declared = {each: declared_members(each, value) for each in options}
+    for place, member in members_of(value):
+        inner = {each: declared[each].get(place, each.rest) for each in options}
+        lacking = [each for each in options if inner[each] is None]
+        is_ignored_on_purpose = any(each.cls and each.rest and place not in each.members for each in options)
+        if not is_ignored_on_purpose and any(is_checked(each, classes) for each in lacking):
+            yield _Suspect([*path, place], value, options, lacking)
+        if type(member) in (dict, list):
+            yield from _suspects(filter(None, inner.values()), member, classes, [*path, place])
+
+
+def _is_handled(suspect: _Suspect) -> bool:
+    return any(_class_handles(each.cls, suspect.parent, suspect.path[-1]) for each in suspect.lacking)
+
+
+def _worth_probing(suspects: Iterable[_Suspect], value: Any, dumps: list[Any]) -> list[_Suspect]:
+    """Return up to `_MAX_PROBES` of the fields that are missing from the dumps of the decoded model.
+
+    Items of a list that have the same keys and JSON types usually get the same class, so dissimilar ones come first.
+    """
+    by_parent: dict[int, list[_Suspect]] = {}
+    for each in suspects:
+        by_parent.setdefault(id(each.parent), []).append(each)
+    seen: Counter[Any] = Counter()
+    ranked: list[tuple[int, _Suspect]] = []
+    for siblings in by_parent.values():
+        first = siblings[0]
+        written = _written_back(value, dumps, first.path[:-1])
+        if missing := [each for each in siblings if each.path[-1] not in written]:
+            form = (frozenset((place, member.__class__) for place, member in members_of(first.parent)), *first.options)
+            seen[form] += 1
+            ranked += [(seen[form], each) for each in missing]
+    return [each for _, each in sorted(ranked, key=itemgetter(0))[:_MAX_PROBES]]
+
+
+def _written_back(value: Any, dumps: list[Any], path: _Path) -> set[str | int]:
+    """Return the keys or indexes that the part of `value` at `path` has in the dumps of the decoded model.
+
+    A dump counts only if the part's scalars are unchanged, because a set or a validator may have reordered the items.
+    """
+    given = members_of(reduce(getitem, path, value))
+    scalars = [(place, member) for place, member in given if type(member) not in (dict, list)]
+    places: set[str | int] = set()
+    for dump in dumps:
+        with suppress(LookupError, TypeError):
+            written = dict(members_of(reduce(getitem, path, dump)))
+            if all(written.get(place, member) == member for place, member in scalars):
+                places.update(written)
+    return places
 
 
 def _has_no_effect(model: Any, value: Any, path: _Path) -> bool:

@@ -11,7 +11,7 @@ from relet.job import trailer
 from relet.job.shapes import Shape, members_of, path_text
 from relet.job.textsafe import one_line
 from relet.job.unknown_choices import find_stripped_bits, find_unknown_choice
-from relet.job.unknown_fields import find_unknown_field
+from relet.job.unknown_fields import find_refused_field, find_unknown_field
 
 EXTRA_KEYS = "extra_keys"
 """A marker on a stored result, set if the task's dictionary or JSON had more keys than its return type declares.
@@ -61,9 +61,14 @@ def _marked_paths(details: trailer.Details, path: list[str | int]) -> Iterator[l
 
 
 def unknown_choice_path(shape: Shape, text: str, classes: Collection[str] | None = None) -> str | None:
-    """Return the path of the first value in the JSON that its enum or `Literal` does not list, or None."""
+    """Return the path of the first value in the JSON that its enum or `Literal` does not list, or None.
+
+    A field that may be the reason why every class of a union refuses a value counts as such a value too.
+    """
     try:
-        path = find_unknown_choice(shape, msgspec.json.decode(text), classes)
+        value = msgspec.json.decode(text)
+        if (path := find_unknown_choice(shape, value, classes)) is None:
+            path = find_refused_field(shape, value, classes)
     except _DECODE_ERRORS:
         return None
     return None if path is None else one_line(path_text(path))
