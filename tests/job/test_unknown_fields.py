@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import InitVar, dataclass
 from functools import cached_property
 from typing import Annotated, Any, ClassVar, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 
@@ -467,3 +467,44 @@ class WithConstant:
 
 def test_field_is_unknown_if_a_dataclass_has_only_a_class_variable_of_that_name() -> None:
     assert taking(WithConstant).unknown_argument('{"value": {"currency": "CHF"}}') == "value.currency"
+
+
+class Embedding(pydantic.BaseModel):
+    data: pydantic.Json[Data] | None = None
+    methods: pydantic.Json[list[Method]] | None = None
+    text: Data | str = ""
+
+
+@pytest.mark.parametrize(
+    ("value", "unknown"),
+    [
+        ({"data": '{"a": 1, "new": 2}'}, "the argument value.data.new"),
+        ({"methods": '["card", "sepa"]'}, "the value of the argument value.methods[1]"),
+        ({"data": '{"a": 1}', "methods": '["card"]'}, ""),
+        ({"data": "{invalid"}, ""),
+        ({"text": '{"a": 1, "new": 2}'}, ""),
+    ],
+)
+def test_addition_is_found_in_a_string_that_the_model_parses_as_json(value: Any, unknown: str) -> None:
+    assert unknown_in_arguments(taking(Embedding), json.dumps({"value": value})) == unknown
+
+
+@dataclass
+class Initialized:
+    data: InitVar[Data]
+
+
+def test_unknown_field_is_found_in_an_init_var() -> None:
+    codec = taking(pydantic.RootModel[Initialized])
+    assert codec.unknown_argument('{"value": {"data": {"a": 1}}}') == ""
+    assert codec.unknown_argument('{"value": {"data": {"a": 1, "new": 2}}}') == "value.data.new"
+
+
+class Renaming(pydantic.BaseModel):
+    data: Annotated[Data, pydantic.BeforeValidator(lambda given: {"a": given["legacy"]})]
+
+
+def test_key_that_only_the_validator_of_a_field_reads_is_known() -> None:
+    codec = taking(Renaming)
+    assert codec.decode_args('{"value": {"data": {"legacy": 1}}}')[0][0].data == Data(1)
+    assert codec.unknown_argument('{"value": {"data": {"legacy": 1, "new": 2}}}') == "value.data.new"

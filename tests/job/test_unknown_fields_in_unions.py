@@ -87,6 +87,12 @@ def test_unknown_field_is_found_in_the_union_of_a_root_model(hint: Any) -> None:
     assert taking(hint).unknown_argument(arguments(KNOWN)) == ""
 
 
+def test_unknown_field_is_found_in_a_union_that_is_sent_as_a_json_string() -> None:
+    codec = taking(holding(Annotated[ById | ByName, pydantic.Json()]))
+    assert codec.unknown_argument(arguments({"to": json.dumps(NEW)})) == "value.to.dry_run"
+    assert codec.unknown_argument(arguments({"to": json.dumps(KNOWN)})) == ""
+
+
 def test_field_is_unknown_if_the_order_of_the_union_selects_a_class_without_it() -> None:
     codec = taking(holding(Annotated[ById | ByName, pydantic.Field(union_mode="left_to_right")]))
     assert codec.unknown_argument(arguments({"to": {"account": "1", "dry_run": True}})) == "value.to.dry_run"

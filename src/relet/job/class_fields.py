@@ -103,6 +103,8 @@ def _is_required(cls: Any, name: str, hint: Any) -> bool:
 def _unwrap(hint: Any) -> tuple[Any, list[Any]]:
     """Return a type hint without wrappers such as `Annotated` and `NotRequired`, and the metadata that they held."""
     metadata: list[Any] = []
+    if isinstance(hint, dataclasses.InitVar):
+        hint = cast("Any", hint).type
     while is_wrapper(hint):
         hint, *more = get_args(hint)
         metadata += more

@@ -9,6 +9,7 @@ import enum
 import re
 import typing
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from decimal import Decimal
 from pathlib import PurePath
 from typing import Any, cast, get_args, get_origin
@@ -123,6 +124,19 @@ def members_of(value: Any) -> typing.Iterable[tuple[str | int, Any]]:
     if isinstance(value, dict):
         return cast("dict[str, Any]", value).items()
     return enumerate(cast("list[Any]", value)) if isinstance(value, list) else ()
+
+
+def parsed_if_embedded(shape: Shape, value: Any) -> Any:
+    """Parse a string that holds JSON, if the type expects an object or array. Return any other value unchanged.
+
+    A pydantic model accepts such a string for a field of the type `pydantic.Json`.
+    """
+    if type(value) is str and value.lstrip().startswith(("{", "[")):
+        kinds = {each.kind for each in alternatives_of(shape)}
+        if str not in kinds and (dict in kinds or list in kinds):
+            with suppress(msgspec.DecodeError):
+                return msgspec.json.decode(value)
+    return value
 
 
 def readings_of_key(key: str) -> list[str | int]:

@@ -6,7 +6,16 @@ import enum
 from collections.abc import Collection, Iterator
 from typing import Any, cast
 
-from relet.job.shapes import Shape, alternatives_of, declared_members, is_checked, matching, members_of, readings_of_key
+from relet.job.shapes import (
+    Shape,
+    alternatives_of,
+    declared_members,
+    is_checked,
+    matching,
+    members_of,
+    parsed_if_embedded,
+    readings_of_key,
+)
 
 
 def find_unknown_choice(shape: Shape, value: Any, classes: Collection[str] | None = None) -> list[str | int] | None:
@@ -69,7 +78,7 @@ def _keys_and_members(shape: Shape, value: Any) -> Iterator[tuple[str | int, Sha
         if shape.key is not None and isinstance(place, str):
             yield from ((place, shape.key, key) for key in readings_of_key(place))
         if (inner := declared.get(place, shape.rest)) is not None:
-            yield place, inner, member
+            yield place, inner, parsed_if_embedded(inner, member)
 
 
 def _allows(shape: Shape, value: Any) -> bool:

@@ -21,7 +21,15 @@ import msgspec
 
 from relet.job.payload import DUMP_MODES
 from relet.job.roundtrip import equal
-from relet.job.shapes import Shape, alternatives_of, declared_members, is_checked, matching, members_of
+from relet.job.shapes import (
+    Shape,
+    alternatives_of,
+    declared_members,
+    is_checked,
+    matching,
+    members_of,
+    parsed_if_embedded,
+)
 from relet.job.type_hints import decode_hook, is_model
 
 _Path = list[str | int]
@@ -80,7 +88,9 @@ def _find(shape: Shape, value: Any, classes: Collection[str] | None, undecided: 
         vars(shape).update(vars(rebuild()), rebuild=None)
     if shape.model is not None and undecided is None:
         unions: list[Shape] = []
-        return _find(shape, value, classes, unions) or (_find_dropped_field(shape, value, classes) if unions else None)
+        path = _find(shape, value, classes, unions)
+        needs_test = _is_read_by_validator(shape.model, value, path) if path else bool(unions)
+        return _find_dropped_field(shape, value, classes) if needs_test else path
     if shape.alternatives:
         return _find_in_union(shape, value, classes, undecided)
     if shape.kind is not type(value):
@@ -91,7 +101,10 @@ def _find(shape: Shape, value: Any, classes: Collection[str] | None, undecided: 
         if inner is None:
             if is_checked(shape, classes) and not _class_handles(shape.cls, value, place):
                 return [place]
-        elif type(member) in (dict, list) and (path := _find(inner, member, classes, undecided)):
+            continue
+        may_hold_json = undecided is not None and type(member) is str and inner.kind is not str
+        content = parsed_if_embedded(inner, member) if may_hold_json else member
+        if type(content) in (dict, list) and (path := _find(inner, content, classes, undecided)):
             return [place, *path]
     return None
 
@@ -141,6 +154,19 @@ def _is_refused_by_model(cls: Any, value: Any) -> bool:
     return False
 
 
+def _is_read_by_validator(cls: Any, value: Any, path: _Path) -> bool:
+    """Return whether the undeclared field at `path` changes the decoded model, but is not just copied into it."""
+    with suppress(Exception):  # If the model refuses the value, nothing shows that it reads the field.
+        model = decode_hook(cls, value)
+        is_copied = path[-1] in _written_back({}, _dumps(model), path[:-1])
+        return not is_copied and equal(model, decode_hook(cls, value)) and not _has_no_effect(model, value, path)
+    return False
+
+
+def _dumps(model: Any) -> list[Any]:
+    return [model.model_dump(mode="json", warnings=False, **options) for options in DUMP_MODES]
+
+
 def _find_dropped_field(shape: Shape, value: Any, classes: Collection[str] | None) -> _Path | None:
     """Return the path to a field that a pydantic model drops, because it picks a class without it from a union.
 
@@ -148,10 +174,10 @@ def _find_dropped_field(shape: Shape, value: Any, classes: Collection[str] | Non
     """
     try:
         model = decode_hook(shape.model, value)
-        dumps = [model.model_dump(mode="json", warnings=False, **options) for options in DUMP_MODES]
+        dumps = _dumps(model)
     except Exception:  # noqa: BLE001  an invalid value is reported later, when it is decoded
         return None
-    for suspect in _worth_probing(_suspects([shape], value, classes, []), value, dumps):
+    for suspect in _worth_probing(_suspects([shape], value, classes, []), dumps):
         if not _is_handled(suspect) and _has_no_effect(model, value, suspect.path):
             return suspect.path
     return None
@@ -198,15 +224,17 @@ def _suspects(shapes: Iterable[Shape], value: Any, classes: Collection[str] | No
         is_ignored_on_purpose = any(each.cls and each.rest and place not in each.members for each in options)
         if not is_ignored_on_purpose and any(is_checked(each, classes) for each in lacking):
             yield _Suspect([*path, place], value, options, lacking)
-        if type(member) in (dict, list):
-            yield from _suspects(filter(None, inner.values()), member, classes, [*path, place])
+        declaring = [each for each in inner.values() if each is not None]
+        content = parsed_if_embedded(declaring[0], member) if declaring else None
+        if type(content) in (dict, list):
+            yield from _suspects(declaring, content, classes, [*path, place])
 
 
 def _is_handled(suspect: _Suspect) -> bool:
     return any(_class_handles(each.cls, suspect.parent, suspect.path[-1]) for each in suspect.lacking)
 
 
-def _worth_probing(suspects: Iterable[_Suspect], value: Any, dumps: list[Any]) -> list[_Suspect]:
+def _worth_probing(suspects: Iterable[_Suspect], dumps: list[Any]) -> list[_Suspect]:
     """Return up to `_MAX_PROBES` of the fields that are missing from the dumps of the decoded model.
 
     Items of a list that have the same keys and JSON types usually get the same class, so dissimilar ones come first.
@@ -218,7 +246,7 @@ def _worth_probing(suspects: Iterable[_Suspect], value: Any, dumps: list[Any]) -
     ranked: list[tuple[int, _Suspect]] = []
     for siblings in by_parent.values():
         first = siblings[0]
-        written = _written_back(value, dumps, first.path[:-1])
+        written = _written_back(first.parent, dumps, first.path[:-1])
         if missing := [each for each in siblings if each.path[-1] not in written]:
             form = (frozenset((place, member.__class__) for place, member in members_of(first.parent)), *first.options)
             seen[form] += 1
@@ -226,13 +254,12 @@ def _worth_probing(suspects: Iterable[_Suspect], value: Any, dumps: list[Any]) -
     return [each for _, each in sorted(ranked, key=itemgetter(0))[:_MAX_PROBES]]
 
 
-def _written_back(value: Any, dumps: list[Any], path: _Path) -> set[str | int]:
-    """Return the keys or indexes that the part of `value` at `path` has in the dumps of the decoded model.
+def _written_back(part: Any, dumps: list[Any], path: _Path) -> set[str | int]:
+    """Return the keys or indexes that `part`, the JSON object or array at `path`, has in the dumps of the decoded model.
 
     A dump counts only if the part's scalars are unchanged, because a set or a validator may have reordered the items.
     """
-    given = members_of(reduce(getitem, path, value))
-    scalars = [(place, member) for place, member in given if type(member) not in (dict, list)]
+    scalars = [(place, member) for place, member in members_of(part) if type(member) not in (dict, list)]
     places: set[str | int] = set()
     for dump in dumps:
         with suppress(LookupError, TypeError):
@@ -257,6 +284,8 @@ def _has_no_effect(model: Any, value: Any, path: _Path) -> bool:
 def _with_probe(value: Any, path: _Path) -> Any:
     if not path:
         return _PROBE
+    if isinstance(value, str):  # The path leads into a string that holds JSON.
+        return msgspec.json.encode(_with_probe(msgspec.json.decode(value), path)).decode()
     changed = copy(value)
     changed[path[0]] = _with_probe(value[path[0]], path[1:])
     return changed
