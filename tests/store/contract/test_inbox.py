@@ -258,6 +258,34 @@ def test_newer_worker_does_not_skip_a_waiting_row_with_a_lower_id_than_one_it_ha
     assert [json.loads(job.args)["n"] for job in jobs(store)] == [1]
 
 
+def test_newer_worker_does_not_skip_a_waiting_row_after_the_clock_was_set_back(store, other, bed):
+    insert(bed, "book", ({"misspelled": 1, "n": 0}, None))
+    new = inbox_worker(other, newer)
+    new()
+    bed.rows("delete from relet.inbox")
+    bed.advance(-5 * MINUTE)
+    insert(bed, "book", ({"account_id": 1, "n": 1}, None))  # SQLite reuses the id of the deleted row.
+    inbox_worker(store)()
+
+    new()
+    new()
+
+    assert [json.loads(job.args)["n"] for job in jobs(store)] == [1]
+
+
+@pytest.mark.usefixtures("small_batches")
+def test_waiting_rows_do_not_block_others_after_the_clock_was_set_back(store, bed):
+    insert(bed, "book", *[({"account_id": 1, "n": n}, None) for n in range(4)])
+    old = inbox_worker(store)
+    assert [old() is None for _ in range(3)] == [False, False, True]
+    bed.advance(-5 * MINUTE)
+    old()
+    insert(bed, "book", ({"account": 2, "n": 9}, None))
+
+    assert [old() is None for _ in range(3)] == [False, False, True]
+    assert [json.loads(job.args)["n"] for job in jobs(store)] == [9]
+
+
 INVALID = {
     "not JSON": ("{order: 2}", None, "the column args: it is not valid JSON"),
     "an array": ([2], None, "the column args must be a JSON object"),
