@@ -280,7 +280,7 @@ class Harness:
             self._declare()
         inbox_jobs = InboxJobs(self.app.tasks, self._ids, self.app.clock)
         batch = self._store.process_inbox(inbox_jobs, MAINTENANCE_BATCH_SIZE)
-        while batch.rows:
+        while batch.rows >= MAINTENANCE_BATCH_SIZE:
             batch = self._store.process_inbox(inbox_jobs, MAINTENANCE_BATCH_SIZE, batch.tried)
         self._store.sweep_lines("", MAINTENANCE_BATCH_SIZE)
         for _ in range(MAX_RUNS):

@@ -96,6 +96,10 @@ def _process_rows(builder: InboxJobBuilder, tried: TriedRows, tx: Tx, selection:
         tx.many("inbox_delete", done)
     postponed = [(row.task, what) for row, what in unknown.items() if row.waiting_since is None]
     tried = _wait_for_newer_code(tx, list(unknown), tried, now)
+    if tried.up_to_at > now and len(found) < selection.read_limit:
+        # The clock was set back, so a row that begins to wait now could look as if it had been tried.
+        # Start again only after the last batch, or the waiting rows would block the rows behind them.
+        tried = TriedRows()
     return InboxBatch(len(rows), rejections, tried=tried, postponed=postponed)
 
 
