@@ -154,6 +154,18 @@ def test_pending_jobs_that_no_longer_match_task_signature_are_reported(
     assert "missing the argument currency" in told.err
 
 
+@pytest.mark.usefixtures("fresh_modules")
+def test_advice_for_an_unknown_argument_mentions_the_deploy(cli: Cli, shop: SampleStore, tmp_path: Path) -> None:
+    (tmp_path / "relet.toml").write_text(f'app = "tasks"\nurl = "{shop.url}"')
+    (tmp_path / "tasks.py").write_text(
+        "from relet import App\napp = App()\n@app.task\ndef a(order: int) -> None: ...\n"
+    )
+    shop.add(task="tasks.a", args='{"order": 1, "dry_run": true}')
+    printed = " ".join(cli("doctor").out.split())
+    assert "wait up to an hour for a worker with newer code" in printed
+    assert "give a new parameter a default" not in printed
+
+
 def test_doctor_rates_each_postgres_health_reading_with_the_right_severity(shop: SampleStore) -> None:
     def judged(check: Any, **health: Any) -> dict[str, str]:
         return levels(check(doctor_input(shop, health=health)))

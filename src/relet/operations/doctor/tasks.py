@@ -13,6 +13,7 @@ from relet.errors import PayloadError
 from relet.job.codec import STORED_UNCHANGED
 from relet.job.envelope import key_of
 from relet.job.job import options_of
+from relet.job.newer_code import unknown_in_arguments
 from relet.job.state import State
 from relet.job.textsafe import describe
 from relet.operations.doctor.findings import Findings, note, ok, warning
@@ -25,22 +26,29 @@ MAX_JOBS_CHECKED = 5_000
 """The number of pending jobs per state, newest first, whose arguments are checked against the code."""
 PAGE_SIZE = 500
 _PENDING_STATES = (State.READY, State.SCHEDULED, State.WAITING)
+_ADVICE_FOR_INVALID = (
+    "give a new parameter a default; or, when they are dead: relet dead retry --cause … --set NAME=VALUE"
+)
+_ADVICE_FOR_UNKNOWN = (
+    "such jobs wait up to an hour for a worker with newer code. If a deploy is under way, run this check with the new "
+    "code. If you removed a parameter, field or value, restore it until these jobs have finished"
+)
 
 
 def check_waiting(tasks: Mapping[str, Any], insights: Insights) -> Findings:
     """Report pending jobs that would fail because their task's signature has changed since they were enqueued."""
-    errors = Counter[str]()
+    errors = Counter[tuple[str, bool]]()
     for state in _PENDING_STATES:
         for job in islice(_iterate_jobs(insights, JobFilter(state=state, limit=PAGE_SIZE)), MAX_JOBS_CHECKED):
             task = tasks.get(job.task)
             is_complete = not key_of(job.args) and options_of(job.options).input is None
             if task is not None and is_complete and (error := _argument_error(task, job.args)):
-                errors[error] += 1
-    for error, count in errors.most_common(MAX_LISTED):
+                errors[error, bool(unknown_in_arguments(task.codec, job.args))] += 1
+    for (error, may_be_newer), count in errors.most_common(MAX_LISTED):
         yield warning(
             "waiting jobs",
             f"{plural(count, 'job')} would fail, because the code has changed: {error}",
-            "give a new parameter a default; or, when they are dead: relet dead retry --cause … --set NAME=VALUE",
+            _ADVICE_FOR_UNKNOWN if may_be_newer else _ADVICE_FOR_INVALID,
         )
     if not errors:
         yield ok("waiting jobs", "all checked jobs fit the current code")
