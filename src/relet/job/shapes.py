@@ -185,6 +185,20 @@ def matching(union: Shape, value: Any) -> list[Shape]:
     return [shape for shape in alternatives_of(union) if shape.kind is type(value) and _tags_allow(shape, value)]
 
 
+def possible_types(shape: Shape, value: Any) -> list[Shape]:
+    """Return the members of a union that may take `value`.
+
+    Unlike `matching`, this ignores the tag if the union has only one class, because a validator may convert the tag.
+    """
+    same_kind = [each for each in alternatives_of(shape) if each.kind is type(value)]
+    return same_kind if len(same_kind) == 1 else matching(shape, value)
+
+
+def has_required_fields(shape: Shape, value: Any) -> bool:
+    """Return whether a JSON value has every field that the shape's class is known to require."""
+    return shape.kind is not dict or all(any(key in value for key in keys) for keys in shape.required)
+
+
 def _tags_allow(shape: Shape, value: Any) -> bool:
     if not shape.tags:
         return True

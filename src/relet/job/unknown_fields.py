@@ -4,52 +4,33 @@ When msgspec and pydantic decode JSON, they silently drop such fields. A worker 
 with part of its arguments missing.
 
 Comparing the JSON with a `Shape` is usually enough. Pydantic also allows unions of classes without a tag, in which only
-decoding shows which class takes a value. The outermost model around such a union is therefore decoded as a test.
+decoding shows which class takes a value. In that case, `model_probes.py` decodes the outermost model as a test.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
-from contextlib import suppress
-from copy import copy
-from functools import reduce
-from operator import getitem, itemgetter
-from typing import Any, NamedTuple
+from collections.abc import Collection
+from typing import Any
 
-import msgspec
-
-from relet.job.payload import DUMP_MODES
-from relet.job.roundtrip import equal
+from relet.job.model_probes import (
+    class_handles,
+    find_dropped_field,
+    find_refused_in_model,
+    is_read_by_validator,
+    is_refused_by_model,
+)
 from relet.job.shapes import (
     Shape,
-    alternatives_of,
     declared_members,
+    has_required_fields,
     is_checked,
     matching,
     members_of,
     parsed_if_embedded,
+    possible_types,
 )
-from relet.job.type_hints import decode_hook, is_model
 
 _Path = list[str | int]
-
-_PROBE = [[{"probe": None}]]
-"""A value that practically no field accepts, unless the field accepts every value."""
-_MAX_PROBES = 30
-"""How many fields of one model are tested with `_PROBE`. Each test decodes the whole model again."""
-
-
-class _Suspect(NamedTuple):
-    """A field in JSON that is not declared by one of the types that may take the object or array around it."""
-
-    path: _Path
-    parent: Any
-    """The JSON object or array that contains the field."""
-    options: list[Shape]
-    """The types that may take `parent`."""
-    lacking: list[Shape]
-    """The options that do not declare the field."""
 
 
 def find_unknown_field(shape: Shape, value: Any, classes: Collection[str] | None = None) -> _Path | None:
@@ -67,7 +48,7 @@ def find_refused_field(shape: Shape, value: Any, classes: Collection[str] | None
     may also be simply invalid, so call this only after decoding has failed and `find_unknown_field` has found nothing.
     """
     if shape.model is not None:
-        return _find_refused_in_model(shape, value, classes)
+        return find_refused_in_model(shape, value, classes)
     if shape.alternatives:
         return next(filter(None, (find_refused_field(each, value, classes) for each in shape.alternatives)), None)
     for place, member in members_of(value) if matching(shape, value) else ():
@@ -89,8 +70,8 @@ def _find(shape: Shape, value: Any, classes: Collection[str] | None, undecided: 
     if shape.model is not None and undecided is None:
         unions: list[Shape] = []
         path = _find(shape, value, classes, unions)
-        needs_test = _is_read_by_validator(shape.model, value, path) if path else bool(unions)
-        return _find_dropped_field(shape, value, classes) if needs_test else path
+        needs_test = is_read_by_validator(shape.model, value, path) if path else bool(unions)
+        return find_dropped_field(shape, value, classes) if needs_test else path
     if shape.alternatives:
         return _find_in_union(shape, value, classes, undecided)
     if shape.kind is not type(value):
@@ -99,7 +80,7 @@ def _find(shape: Shape, value: Any, classes: Collection[str] | None, undecided: 
     for place, member in members_of(value):
         inner = declared.get(place, shape.rest)
         if inner is None:
-            if is_checked(shape, classes) and not _class_handles(shape.cls, value, place):
+            if is_checked(shape, classes) and not class_handles(shape.cls, value, place):
                 return [place]
             continue
         may_hold_json = undecided is not None and type(member) is str and inner.kind is not str
@@ -116,208 +97,17 @@ def _find_in_union(
         # Outside of a model, at most one member can take the value. `matching` would skip a `RootModel` for its content.
         members = (each for each in union.alternatives if each.model is not None or matching(each, value))
         return next(filter(None, (_find(each, value, classes, None) for each in members)), None)
-    found = {each: _find(each, value, classes, undecided) for each in _options(union, value)}
+    found = {each: _find(each, value, classes, undecided) for each in possible_types(union, value)}
     # Pydantic allows a union of classes without a tag. A class that refuses the value cannot keep its fields.
     if _disagree(found.values()):
-        found = {each: path for each, path in found.items() if _has_required_fields(each, value)}
+        found = {each: path for each, path in found.items() if has_required_fields(each, value)}
     if _disagree(found.values()):
-        found = {each: path for each, path in found.items() if not _is_refused_by_model(each.cls, value)}
+        found = {each: path for each, path in found.items() if not is_refused_by_model(each.cls, value)}
     if _disagree(found.values()):
         undecided.append(union)
         return None
     return max(filter(None, found.values()), key=len, default=None)
 
 
-def _options(shape: Shape, value: Any) -> list[Shape]:
-    """Return the members of a union that may take `value`.
-
-    A tag only chooses between classes. A single class is kept whatever its tag, because a validator may convert the tag.
-    """
-    same_kind = [each for each in alternatives_of(shape) if each.kind is type(value)]
-    return same_kind if len(same_kind) == 1 else matching(shape, value)
-
-
-def _has_required_fields(shape: Shape, value: Any) -> bool:
-    return shape.kind is not dict or all(any(key in value for key in keys) for keys in shape.required)
-
-
 def _disagree(paths: Collection[_Path | None]) -> bool:
     return any(paths) and not all(paths)
-
-
-def _is_refused_by_model(cls: Any, value: Any) -> bool:
-    try:
-        if is_model(cls):
-            decode_hook(cls, value)
-    except Exception:  # noqa: BLE001  the user's validators may raise anything
-        return True
-    return False
-
-
-def _is_read_by_validator(cls: Any, value: Any, path: _Path) -> bool:
-    """Return whether the undeclared field at `path` changes the decoded model, but is not just copied into it."""
-    with suppress(Exception):  # If the model refuses the value, nothing shows that it reads the field.
-        model = decode_hook(cls, value)
-        is_copied = path[-1] in _written_back({}, _dumps(model), path[:-1])
-        return not is_copied and equal(model, decode_hook(cls, value)) and not _has_no_effect(model, value, path)
-    return False
-
-
-def _dumps(model: Any) -> list[Any]:
-    return [model.model_dump(mode="json", warnings=False, **options) for options in DUMP_MODES]
-
-
-def _find_dropped_field(shape: Shape, value: Any, classes: Collection[str] | None) -> _Path | None:
-    """Return the path to a field that a pydantic model drops, because it picks a class without it from a union.
-
-    The choice depends on the types of the values, on validators and on `union_mode`, so only decoding can show it.
-    """
-    try:
-        model = decode_hook(shape.model, value)
-        dumps = _dumps(model)
-    except Exception:  # noqa: BLE001  an invalid value is reported later, when it is decoded
-        return None
-    for suspect in _worth_probing(_suspects([shape], value, classes, []), dumps):
-        if not _is_handled(suspect) and _has_no_effect(model, value, suspect.path):
-            return suspect.path
-    return None
-
-
-def _find_refused_in_model(shape: Shape, value: Any, classes: Collection[str] | None) -> _Path | None:
-    # Ignore a class that lacks the field if it would refuse the value anyway, unless all classes lack the field.
-    suspects = [
-        each
-        for each in _suspects([shape], value, classes, [])
-        if each.lacking == each.options or any(_has_required_fields(option, each.parent) for option in each.lacking)
-    ]
-    refused = _refused_parts(shape.model, value) if suspects else ()
-    return next((each.path for each in suspects if id(each.parent) in refused and not _is_handled(each)), None)
-
-
-def _refused_parts(cls: Any, value: Any) -> set[int]:
-    """Return the `id` of each part of `value` that is or contains the place of a validation error of the model."""
-    try:
-        cls.model_validate_json(msgspec.json.encode(value))
-    except Exception as failure:  # noqa: BLE001  the user's validators may raise anything
-        errors: list[dict[str, Any]] = getattr(failure, "errors", list)()
-    else:
-        errors = []
-    refused: set[int] = set()
-    for error in errors:
-        part = value
-        refused.add(id(part))
-        for step in error["loc"]:
-            with suppress(LookupError, TypeError):  # Some steps name a member of a union, and are not in the JSON.
-                part = part[step]
-                refused.add(id(part))
-    return refused
-
-
-def _suspects(shapes: Iterable[Shape], value: Any, classes: Collection[str] | None, path: _Path) -> Iterator[_Suspect]:
-    """Yield each field, at any depth, that at least one of the types that may take its parent does not declare."""
-    options = list(dict.fromkeys(each for shape in shapes for each in _options(shape, value)))
-    options = [each for each in options if _has_required_fields(each, value)] or options
-    declared = {each: declared_members(each, value) for each in options}
-    for place, member in members_of(value):
-        inner = {each: declared[each].get(place, each.rest) for each in options}
-        lacking = [each for each in options if inner[each] is None]
-        is_ignored_on_purpose = any(each.cls and each.rest and place not in each.members for each in options)
-        if not is_ignored_on_purpose and any(is_checked(each, classes) for each in lacking):
-            yield _Suspect([*path, place], value, options, lacking)
-        declaring = [each for each in inner.values() if each is not None]
-        content = parsed_if_embedded(declaring[0], member) if declaring else None
-        if type(content) in (dict, list):
-            yield from _suspects(declaring, content, classes, [*path, place])
-
-
-def _is_handled(suspect: _Suspect) -> bool:
-    return any(_class_handles(each.cls, suspect.parent, suspect.path[-1]) for each in suspect.lacking)
-
-
-def _worth_probing(suspects: Iterable[_Suspect], dumps: list[Any]) -> list[_Suspect]:
-    """Return up to `_MAX_PROBES` of the fields that are missing from the dumps of the decoded model.
-
-    Items of a list that have the same keys and JSON types usually get the same class, so dissimilar ones come first.
-    """
-    by_parent: dict[int, list[_Suspect]] = {}
-    for each in suspects:
-        by_parent.setdefault(id(each.parent), []).append(each)
-    seen: Counter[Any] = Counter()
-    ranked: list[tuple[int, _Suspect]] = []
-    for siblings in by_parent.values():
-        first = siblings[0]
-        written = _written_back(first.parent, dumps, first.path[:-1])
-        if missing := [each for each in siblings if each.path[-1] not in written]:
-            form = (frozenset((place, member.__class__) for place, member in members_of(first.parent)), *first.options)
-            seen[form] += 1
-            ranked += [(seen[form], each) for each in missing]
-    return [each for _, each in sorted(ranked, key=itemgetter(0))[:_MAX_PROBES]]
-
-
-def _written_back(part: Any, dumps: list[Any], path: _Path) -> set[str | int]:
-    """Return the keys or indexes that `part`, the JSON object or array at `path`, has in the dumps of the decoded model.
-
-    A dump counts only if the part's scalars are unchanged, because a set or a validator may have reordered the items.
-    """
-    scalars = [(place, member) for place, member in members_of(part) if type(member) not in (dict, list)]
-    places: set[str | int] = set()
-    for dump in dumps:
-        with suppress(LookupError, TypeError):
-            written = dict(members_of(reduce(getitem, path, dump)))
-            if all(written.get(place, member) == member for place, member in scalars):
-                places.update(written)
-    return places
-
-
-def _has_no_effect(model: Any, value: Any, path: _Path) -> bool:
-    """Return whether `value` is still decoded to `model` if the field at `path` is changed."""
-    cls: Any = model.__class__
-    with suppress(Exception):  # If the model refuses the changed field, it reads that field.
-        probed = decode_hook(cls, _with_probe(value, path))
-        if equal(model, decode_hook(cls, value)):
-            return equal(model, probed)
-        # A default such as `uuid4` makes every instance different, so compare only the fields that were given.
-        return equal(model.model_dump(exclude_unset=True), probed.model_dump(exclude_unset=True))
-    return False
-
-
-def _with_probe(value: Any, path: _Path) -> Any:
-    if not path:
-        return _PROBE
-    if isinstance(value, str):  # The path leads into a string that holds JSON.
-        return msgspec.json.encode(_with_probe(msgspec.json.decode(value), path)).decode()
-    changed = copy(value)
-    changed[path[0]] = _with_probe(value[path[0]], path[1:])
-    return changed
-
-
-def _class_handles(cls: Any, value: Any, key: str | int) -> bool:
-    """Return whether the user's class accepts the JSON field `key` even though it does not declare that field.
-
-    For example, a custom validator may read the field, or a custom serializer may write it.
-    """
-    with suppress(Exception):  # If the user's validator raises, assume that the class does not accept the field.
-        # For an attrs class, msgspec also encodes attributes that are not declared as fields.
-        if hasattr(cls, "__attrs_attrs__"):
-            declared = getattr(cls, str(key), None)
-            if isinstance(declared, property) or callable(declared):  # These are never encoded.
-                return False
-            return hasattr(cls, str(key)) or hasattr(msgspec.convert(value, cls, dec_hook=decode_hook), str(key))
-        if is_model(cls):
-            return _model_handles(cls, value, key)
-    return False
-
-
-def _model_handles(cls: Any, value: dict[str, Any], key: str | int) -> bool:
-    """Return whether a pydantic model uses the JSON field `key`, although it does not declare that field.
-
-    A custom serializer may write the field, or a validator may read it.
-    """
-    model = decode_hook(cls, value)
-    if any(key in model.model_dump(mode="json", **options) for options in DUMP_MODES):
-        return True
-    try:
-        without = decode_hook(cls, {name: member for name, member in value.items() if name != key})
-    except ValueError:
-        return True
-    return not equal(model.model_dump(exclude_unset=True), without.model_dump(exclude_unset=True))

@@ -74,19 +74,7 @@ def _process_rows(builder: InboxJobBuilder, tried: TriedRows, tx: Tx, selection:
         overdue_at=overdue_at,
     )
     rows = [InboxRow(*row) for row in selection.take(found, "inbox row")]
-    jobs: dict[InboxRow, NewJob] = {}
-    errors: dict[InboxRow, Exception] = {}
-    unknown: dict[InboxRow, str] = {}
-    for row in rows:
-        try:
-            jobs[row] = builder.build(row)
-        except NeedsNewerCode as need:
-            if row.waiting_since is None or row.waiting_since > overdue_at:
-                unknown[row] = need.unknown
-            else:
-                errors[row] = need.error
-        except Exception as error:  # noqa: BLE001  a user's own types may raise anything while they are constructed
-            errors[row] = error
+    jobs, errors, unknown = _build_jobs(builder, rows, overdue_at)
     waiting = _wait_for_closed_queues(tx, jobs)
     errors |= _enqueue_each(tx, [(row, job) for row, job in jobs.items() if row not in waiting], waiting)
     rejections = [builder.reject(row, error) for row, error in errors.items()]
@@ -101,6 +89,29 @@ def _process_rows(builder: InboxJobBuilder, tried: TriedRows, tx: Tx, selection:
         # Start again only after the last batch, or the waiting rows would block the rows behind them.
         tried = TriedRows()
     return InboxBatch(len(rows), rejections, tried=tried, postponed=postponed)
+
+
+def _build_jobs(
+    builder: InboxJobBuilder, rows: Sequence[InboxRow], overdue_at: int
+) -> tuple[dict[InboxRow, NewJob], dict[InboxRow, Exception], dict[InboxRow, str]]:
+    """Return the jobs of the valid rows, the errors of the invalid ones, and the unknown argument of each that must wait.
+
+    A row that has waited for newer code since `overdue_at` or longer counts as invalid.
+    """
+    jobs: dict[InboxRow, NewJob] = {}
+    errors: dict[InboxRow, Exception] = {}
+    unknown: dict[InboxRow, str] = {}
+    for row in rows:
+        try:
+            jobs[row] = builder.build(row)
+        except NeedsNewerCode as need:
+            if row.waiting_since is None or row.waiting_since > overdue_at:
+                unknown[row] = need.unknown
+            else:
+                errors[row] = need.error
+        except Exception as error:  # noqa: BLE001  a user's own types may raise anything while they are constructed
+            errors[row] = error
+    return jobs, errors, unknown
 
 
 def _wait_for_newer_code(tx: Tx, rows: Sequence[InboxRow], tried: TriedRows, now: int) -> TriedRows:
