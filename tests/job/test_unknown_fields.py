@@ -434,6 +434,10 @@ class Level(enum.IntEnum):
     LOW = 1
 
 
+class Rate(float, enum.Enum):
+    REDUCED = 0.07
+
+
 @pytest.mark.parametrize(
     ("hint", "known", "new"),
     [
@@ -443,6 +447,8 @@ class Level(enum.IntEnum):
         (dict[Access, int], "3", "5"),
         (pydantic.RootModel[dict[Method, int]], "card", "sepa"),
         (pydantic.RootModel[dict[Level, int]], "1", "2"),
+        (pydantic.RootModel[dict[Rate, int]], "0.07", "0.19"),
+        (pydantic.RootModel[dict[Rate, int]], "0.07", "1e-05"),
     ],
 )
 def test_new_value_is_found_in_the_key_of_a_dictionary(hint: Any, known: str, new: str) -> None:
@@ -508,3 +514,28 @@ def test_key_that_only_the_validator_of_a_field_reads_is_known() -> None:
     codec = taking(Renaming)
     assert codec.decode_args('{"value": {"data": {"legacy": 1}}}')[0][0].data == Data(1)
     assert codec.unknown_argument('{"value": {"data": {"legacy": 1, "new": 2}}}') == "value.data.new"
+
+
+class Point(NamedTuple):
+    x: int
+    data: Data | None = None
+
+
+@pytest.mark.parametrize(
+    ("point", "path"),
+    [
+        ({"x": 1, "new": 2}, "value.new"),
+        ({"x": 1, "data": {"a": 1, "new": 2}}, "value.data.new"),
+        ([1, None, 2], "value[2]"),
+        ({"x": 1}, ""),
+        ([1], ""),
+    ],
+)
+def test_unknown_field_is_found_in_both_forms_of_a_named_tuple_inside_a_model(point: Any, path: str) -> None:
+    assert taking(pydantic.RootModel[Point]).unknown_argument(json.dumps({"value": point})) == path
+
+
+@pytest.mark.parametrize("tag", [3, True, None])
+def test_tag_of_another_json_type_is_left_to_newer_code(tag: Any) -> None:
+    arguments = json.dumps({"value": {"pet": {"kind": tag}}})
+    assert unknown_in_arguments(taking(Model), arguments) == "the value of the argument value.pet.kind"

@@ -27,6 +27,24 @@ class JsonField(NamedTuple):
     hint: Any
     is_required: bool = False
     """Whether the class is known to refuse a JSON object without this field."""
+    unread_name: str | None = None
+    """The field's Python name, if pydantic reads the field only under an alias."""
+
+
+class AliasSettings(NamedTuple):
+    """The pydantic settings that decide under which keys the fields of a class are read."""
+
+    generator: Any
+    reads_names: bool
+    """Whether a field that has an alias is also read under its Python name."""
+
+
+class _Aliases(NamedTuple):
+    """The `alias`, `validation_alias` and `serialization_alias` of a pydantic field."""
+
+    both: Any = None
+    read: Any = None
+    written: Any = None
 
 
 def is_record(cls: Any) -> bool:
@@ -63,7 +81,20 @@ def pydantic_config(cls: Any) -> dict[str, Any] | None:
     return cast("dict[str, Any]", config) if isinstance(config, dict) else None
 
 
-def json_fields(cls: Any, alias_generator: Any) -> Iterator[JsonField]:
+def alias_settings(cls: Any, outer: AliasSettings | None) -> AliasSettings | None:
+    """Return the settings with which pydantic decodes a class, or None if msgspec decodes it.
+
+    `outer` is the result for the enclosing class. Pydantic decodes its models and everything inside them, and a class
+    without settings of its own inherits them. Outside of a model, msgspec decodes even a pydantic dataclass.
+    """
+    config = pydantic_config(cls)
+    if config is None or (outer is None and not is_model(cls)):
+        return outer
+    reads_names = config.get("populate_by_name") or config.get("validate_by_name")
+    return AliasSettings(config.get("alias_generator"), bool(reads_names) or config.get("validate_by_alias") is False)
+
+
+def json_fields(cls: Any, settings: AliasSettings | None) -> Iterator[JsonField]:
     """Yield the fields of a dataclass, struct or model in their order.
 
     Inside a pydantic model, a plain dataclass or TypedDict has aliases too. They come from `pydantic.Field`, or from
@@ -72,7 +103,8 @@ def json_fields(cls: Any, alias_generator: Any) -> Iterator[JsonField]:
     pydantic_fields = cls.model_fields if is_model(cls) else getattr(cls, "__pydantic_fields__", None)
     if pydantic_fields is not None:
         for name, field in pydantic_fields.items():
-            yield JsonField(_paths([name, *_aliases(field)]), field.annotation, field.is_required())
+            paths, unread_name = _paths_of_field(name, [_aliases(field)], settings)
+            yield JsonField(paths, field.annotation, field.is_required(), unread_name)
         return
     hints = _field_hints(cls)
     if issubclass(cls, msgspec.Struct):
@@ -86,10 +118,25 @@ def json_fields(cls: Any, alias_generator: Any) -> Iterator[JsonField]:
         if (get_origin(hint) or hint) is typing.ClassVar:
             continue
         declared = getattr(cls, "__dataclass_fields__", {}).get(name)
-        settings = [each for each in (*metadata, declared and declared.default) if hasattr(each, "validation_alias")]
-        aliases = [alias for each in settings for alias in _aliases(each)]
-        paths = _paths([name, *aliases, *_generated_aliases(alias_generator, name)])
-        yield JsonField(paths, hint, not settings and _is_required(cls, name, hints.get(name)))
+        infos = [each for each in (*metadata, declared and declared.default) if hasattr(each, "validation_alias")]
+        aliases = [*map(_aliases, infos), _generated_aliases(settings, name)]
+        paths, unread_name = _paths_of_field(name, aliases, settings)
+        yield JsonField(paths, hint, not infos and _is_required(cls, name, hints.get(name)), unread_name)
+
+
+def _paths_of_field(
+    name: str, aliases: list[_Aliases], settings: AliasSettings | None
+) -> tuple[list[JsonPath], str | None]:
+    """Return the `paths` and the `unread_name` of a `JsonField`."""
+    if settings is None:
+        return [(name,)], None
+    all_aliases = [alias for each in aliases for alias in each]
+    has_read_alias = any(each.both or each.read for each in aliases)
+    # A key that the class writes must stay known even if the class does not read it, because stored jobs contain it.
+    has_written_alias = any(each.both or each.written for each in aliases)
+    if settings.reads_names or not (has_read_alias and has_written_alias) or (name,) in _paths(all_aliases):
+        return _paths([name, *all_aliases]), None
+    return _paths(all_aliases), name
 
 
 def _is_required(cls: Any, name: str, hint: Any) -> bool:
@@ -111,10 +158,12 @@ def _unwrap(hint: Any) -> tuple[Any, list[Any]]:
     return hint, metadata
 
 
-def _generated_aliases(generator: Any, name: str) -> list[Any]:
-    if hasattr(generator, "generate_aliases"):
-        return list(generator.generate_aliases(name))
-    return [] if generator is None else [generator(name)]
+def _generated_aliases(settings: AliasSettings | None, name: str) -> _Aliases:
+    if settings is None or settings.generator is None:
+        return _Aliases()
+    if hasattr(settings.generator, "generate_aliases"):
+        return _Aliases(*settings.generator.generate_aliases(name))
+    return _Aliases(settings.generator(name))
 
 
 def has_custom_json(cls: Any) -> bool:
@@ -126,8 +175,8 @@ def has_custom_json(cls: Any) -> bool:
     return bool(decorators.model_serializers) or any(each.info.mode != "after" for each in validators)
 
 
-def _aliases(field: Any) -> list[Any]:
-    return [field.alias, field.validation_alias, field.serialization_alias]
+def _aliases(field: Any) -> _Aliases:
+    return _Aliases(field.alias, field.validation_alias, field.serialization_alias)
 
 
 def _paths(aliases: list[Any]) -> list[JsonPath]:

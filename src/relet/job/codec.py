@@ -456,6 +456,8 @@ class Codec:
         if path := self.unknown_argument(text):
             is_nested = "." in path or "[" in path
             problem = "the type hint has no such field" if is_nested else f"the task has no parameter {path}"
+            if is_nested and any(path.rpartition(".")[2] in shape.unread_names for shape in parts_of(self._shape)):
+                problem = "the pydantic model reads this field only under its alias"
             refuse(self._arguments_label, path if is_nested else "", problem, consequence=consequence)
 
     def _decode(

@@ -48,6 +48,11 @@ class _Suspect(NamedTuple):
     lacking: list[Shape]
     """The options that do not declare the field."""
 
+    @property
+    def is_unread_name(self) -> bool:
+        """Whether the key is the Python name of a field that is read only under an alias."""
+        return any(self.path[-1] in each.unread_names for each in self.lacking)
+
 
 def is_refused_by_model(cls: Any, value: Any) -> bool:
     """Return whether `cls` is a pydantic model that fails to validate `value`."""
@@ -73,19 +78,50 @@ def _dumps(model: Any) -> list[Any]:
 
 
 def find_dropped_field(shape: Shape, value: Any, classes: Collection[str] | None) -> _Path | None:
-    """Return the path to a field that a pydantic model drops, because it picks a class without it from a union.
+    """Return the path to a field that a pydantic model drops, or None.
 
-    The choice depends on the types of the values, on validators and on `union_mode`, so only decoding can show it.
+    The model may pick a class without the field from a union. That choice depends on the types of the values, on
+    validators and on `union_mode`, so only decoding can show it. The model may also read the field only by an alias.
     """
     try:
         model = decode_hook(shape.model, value)
         dumps = _dumps(model)
     except Exception:  # noqa: BLE001  an invalid value is reported later, when it is decoded
         return None
-    for suspect in _worth_probing(_suspects([shape], value, classes, []), dumps):
+    suspects = list(_suspects([shape], value, classes, []))
+    for suspect in _worth_probing((each for each in suspects if not each.is_unread_name), dumps):
         if not _is_handled(suspect) and _has_no_effect(model, value, suspect.path):
             return suspect.path
-    return None
+    changed = _changed_in_dumps([each for each in suspects if each.is_unread_name], dumps)
+    return next((each.path for each in changed if _has_no_effect(model, value, each.path)), None)
+
+
+def _changed_in_dumps(suspects: list[_Suspect], dumps: list[Any]) -> Iterator[_Suspect]:
+    """Yield the fields whose value the decoded model does not write back, but only the first one of each list.
+
+    Relet itself stores a field under a name that is not read, but only if the value is the field's default.
+    """
+    written = {entry for dump in (dumps if suspects else ()) for entry in _entries(dump, ())}
+    seen: set[tuple[str, ...]] = set()
+    for each in suspects:
+        keys = tuple(step for step in each.path if isinstance(step, str))
+        if keys not in seen and (keys, _unordered(each.parent[each.path[-1]])) not in written:
+            seen.add(keys)
+            yield each
+
+
+def _entries(value: Any, keys: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], Any]]:
+    """Yield each part of a JSON value with the keys that lead to it. Indexes are left out, because a set has no order."""
+    yield keys, _unordered(value)
+    for place, member in members_of(value):
+        yield from _entries(member, (*keys, place) if isinstance(place, str) else keys)
+
+
+def _unordered(value: Any) -> Any:
+    """Return a hashable form of a JSON value, in which the order of items does not matter."""
+    if type(value) not in (dict, list):
+        return value
+    return frozenset((isinstance(place, str) and place, _unordered(member)) for place, member in members_of(value))
 
 
 def find_refused_in_model(shape: Shape, value: Any, classes: Collection[str] | None) -> _Path | None:

@@ -17,8 +17,10 @@ from typing import Any, cast, get_args, get_origin
 import msgspec
 
 from relet.job.class_fields import (
+    AliasSettings,
     JsonField,
     JsonPath,
+    alias_settings,
     has_custom_json,
     is_record,
     is_wrapper,
@@ -32,6 +34,7 @@ from relet.job.written_number import WrittenNumber
 _MAX_EXACT_FLOAT = 2**53
 _MAX_GENERIC_FORMS = 20
 _INTEGER_KEY = re.compile(r"-?[0-9]{1,20}")
+_FLOAT_KEY = re.compile(r"-?[0-9]+(\.[0-9]+)?(e[-+]?[0-9]+)?")
 
 
 class Shape:
@@ -46,6 +49,8 @@ class Shape:
         """
         self.members: dict[str | int, Shape] = {}
         """The expected JSON structure of each declared member, keyed by field name or, for a tuple, by index."""
+        self.unread_names: set[str] = set()
+        """The Python names of the fields that pydantic reads only under an alias. They are not in `members`."""
         self.has_negative_index = False
         """Whether an index in `members` counts from the end of the array, which a pydantic `AliasPath` allows."""
         self.rest = rest
@@ -139,9 +144,11 @@ def parsed_if_embedded(shape: Shape, value: Any) -> Any:
     return value
 
 
-def readings_of_key(key: str) -> list[str | int]:
-    """Return the values that the key of a JSON object may stand for. JSON writes an integer key as a string."""
-    return [key, int(key)] if _INTEGER_KEY.fullmatch(key) else [key]
+def readings_of_key(key: str) -> list[str | int | float]:
+    """Return the values that the key of a JSON object may stand for. JSON writes a numeric key as a string."""
+    if _INTEGER_KEY.fullmatch(key):
+        return [key, int(key)]
+    return [key, float(key)] if _FLOAT_KEY.fullmatch(key) else [key]
 
 
 def is_checked(shape: Shape, classes: Collection[str] | None) -> bool:
@@ -209,11 +216,11 @@ def _tags_allow(shape: Shape, value: Any) -> bool:
 class _Builder:
     """Derives the expected JSON structure (`Shape`) of a type hint, including its nested types."""
 
-    def __init__(self) -> None:
+    def __init__(self, settings: AliasSettings | None = None) -> None:
         self._named: dict[tuple[Any, ...], Shape] = {}
         """A cache of the classes and aliases already visited, which prevents endless recursion on recursive types."""
-        self._alias_generator: Any = None
-        """The `alias_generator` of the nearest enclosing class that has pydantic settings."""
+        self._settings = settings
+        """The pydantic settings that apply to the class being visited. It is None outside of a pydantic model."""
 
     def shape(self, hint: Any, variables: Mapping[Any, Shape]) -> Shape:
         """Return the expected JSON structure of `hint`. `variables` resolves the enclosing class's type variables."""
@@ -244,10 +251,9 @@ class _Builder:
         return _plain_shape(origin, inner)
 
     def _named_shape(self, cls: Any, arguments: list[Shape]) -> Shape:
-        outer = self._alias_generator
-        config = pydantic_config(cls)
-        generator = outer if config is None else config.get("alias_generator")
-        key = (cls, id(generator), *arguments)
+        outer = self._settings
+        settings = alias_settings(cls, outer)
+        key = (cls, settings and (id(settings.generator), settings.reads_names), *arguments)
         if key in self._named:
             return self._named[key]
         # Limit the recursion, because a generic `Tree[T]` with a field `Tree[list[T]]` expands forever.
@@ -257,31 +263,35 @@ class _Builder:
         shape.model = cls if is_model(cls) else None
         variables = dict(zip(getattr(cls, "__parameters__", ()), arguments, strict=False))
         if not resolve_forward_references(cls):
-            shape.rebuild = lambda: _Builder()._named_shape(cls, arguments)
-        self._alias_generator = generator
+            shape.rebuild = lambda: _Builder(outer)._named_shape(cls, arguments)
+        self._settings = settings
         if not isinstance(cls, type):
             shape.alternatives = [self.shape(cls.__value__, variables)]
         elif getattr(cls, "__pydantic_root_model__", False):
             shape.alternatives = [self.shape(cast("Any", cls).model_fields["root"].annotation, variables)]
+        elif issubclass(cls, tuple) and settings is not None:
+            # Pydantic reads a named tuple from an object as well as from an array.
+            shape.alternatives = [self._fill_record(Shape(kind), cls, variables) for kind in (list, dict)]
         else:
+            shape.kind = list if _is_written_as_array(cls) else dict
             self._fill_record(shape, cls, variables)
-        self._alias_generator = outer
+        self._settings = outer
         return shape
 
-    def _fill_record(self, shape: Shape, cls: Any, variables: Mapping[Any, Shape]) -> None:
+    def _fill_record(self, shape: Shape, cls: Any, variables: Mapping[Any, Shape]) -> Shape:
+        """Add the fields of a class to a shape whose `kind` is already set, and return the shape."""
         config = getattr(cls, "__struct_config__", None)
-        fields = list(json_fields(cls, self._alias_generator))
+        fields = list(json_fields(cls, self._settings))
         if config is not None and config.tag_field is not None:
             fields.insert(0, JsonField([(config.tag_field,)], cast("Any", typing.Literal)[config.tag]))
-        is_array = issubclass(cls, tuple) or (config is not None and config.array_like)
         shape.cls = cls
-        shape.kind = list if is_array else dict
+        shape.unread_names = {field.unread_name for field in fields if field.unread_name}
         if not has_custom_json(cls):
             shape.required = [{path[0] for path in field.paths} for field in fields if field.is_required]
         nested: list[tuple[JsonPath, Shape]] = []
         for index, field in enumerate(fields):
             member = self.shape(field.hint, variables)
-            for path in [(index,)] if is_array else field.paths:
+            for path in [(index,)] if shape.kind is list else field.paths:
                 place, *below = path
                 if below:
                     nested.append((path, member))
@@ -293,6 +303,11 @@ class _Builder:
         if (pydantic_config(cls) or {}).get("extra") in ("allow", "ignore"):
             shape.rest = _OTHER
         _add_alias_paths(shape, nested, _OTHER if has_custom_json(cls) else shape.rest)
+        return shape
+
+
+def _is_written_as_array(cls: Any) -> bool:
+    return issubclass(cls, tuple) or (issubclass(cls, msgspec.Struct) and cls.__struct_config__.array_like)
 
 
 def _add_alias_paths(shape: Shape, fields: list[tuple[JsonPath, Shape]], rest: Shape | None) -> None:

@@ -23,8 +23,9 @@ def find_unknown_choice(shape: Shape, value: Any, classes: Collection[str] | Non
 
     An extra item in a tuple of fixed length counts as such a value too.
 
-    A value of the wrong JSON type, such as a number among strings, is invalid and not merely unknown. If `classes` is
-    given, only the enums with these names, and the members of the classes with these names, are checked.
+    A value of the wrong JSON type, such as a number among strings, is invalid and not merely unknown, unless it is the
+    tag of a union. If `classes` is given, only the enums with these names, and the members of the classes with these
+    names, are checked.
 
     Call this only after decoding has failed, because a type may accept more values than it lists.
     """
@@ -33,8 +34,10 @@ def find_unknown_choice(shape: Shape, value: Any, classes: Collection[str] | Non
         listing = [each for each in options if type(value) in map(type, each.choices)]
         is_unknown = not any(_allows(each, value) for each in listing)
         return [] if is_unknown and any(is_checked(each, classes) for each in listing) else None
-    # Unless a tag selects one class of a union, the unknown value may be the `Literal` that rules out another class.
     selected = matching(shape, value)
+    if not selected and (tag_place := _find_unknown_tag(options, value, classes)) is not None:
+        return [tag_place]
+    # Unless a tag selects one class of a union, the unknown value may be the `Literal` that rules out another class.
     if not any(each.tags for each in selected):
         selected += [each for each in options if each.kind is type(value) and each not in selected]
     for each in selected:
@@ -44,6 +47,17 @@ def find_unknown_choice(shape: Shape, value: Any, classes: Collection[str] | Non
         for place, inner, member in _keys_and_members(each, value):
             if (path := find_unknown_choice(inner, member, inner_classes)) is not None:
                 return [place, *path]
+    return None
+
+
+def _find_unknown_tag(options: list[Shape], value: Any, classes: Collection[str] | None) -> str | int | None:
+    """Return the place of a tag that tells several classes of a union apart, if none of them has the value's tag."""
+    for place, member in members_of(value):
+        tagged = [each for each in options if each.kind is type(value) and place in each.tags]
+        if len(tagged) < 2 or type(member) in (dict, list) or any(member in each.tags[place] for each in tagged):
+            continue
+        if any(is_checked(each, classes) for each in tagged):
+            return place
     return None
 
 

@@ -4,7 +4,8 @@ When msgspec and pydantic decode JSON, they silently drop such fields. A worker 
 with part of its arguments missing.
 
 Comparing the JSON with a `Shape` is usually enough. Pydantic also allows unions of classes without a tag, in which only
-decoding shows which class takes a value. In that case, `model_probes.py` decodes the outermost model as a test.
+decoding shows which class takes a value. In that case, `model_probes.py` decodes the outermost model as a test. It does
+the same if a field is given under its Python name, although pydantic reads only its alias.
 """
 
 from __future__ import annotations
@@ -61,16 +62,17 @@ def find_refused_field(shape: Shape, value: Any, classes: Collection[str] | None
 def _find(shape: Shape, value: Any, classes: Collection[str] | None, undecided: list[Shape] | None) -> _Path | None:
     """Implement `find_unknown_field`.
 
-    Inside a pydantic model, `undecided` collects the unions in which only some of the classes declare all of the
-    value's fields. It is None outside of a model.
+    Inside a pydantic model, `undecided` collects the shapes that need a test: the unions in which only some of the
+    classes declare all of the value's fields, and the classes that are given one of their `unread_names`. It is None
+    outside of a model.
     """
     if (rebuild := shape.rebuild) is not None and value is not None:
         # Decoding this value needs the missing class, so it should exist by now.
         vars(shape).update(vars(rebuild()), rebuild=None)
     if shape.model is not None and undecided is None:
-        unions: list[Shape] = []
-        path = _find(shape, value, classes, unions)
-        needs_test = is_read_by_validator(shape.model, value, path) if path else bool(unions)
+        undecided = []
+        path = _find(shape, value, classes, undecided)
+        needs_test = is_read_by_validator(shape.model, value, path) if path else bool(undecided)
         return find_dropped_field(shape, value, classes) if needs_test else path
     if shape.alternatives:
         return _find_in_union(shape, value, classes, undecided)
@@ -80,7 +82,9 @@ def _find(shape: Shape, value: Any, classes: Collection[str] | None, undecided: 
     for place, member in members_of(value):
         inner = declared.get(place, shape.rest)
         if inner is None:
-            if is_checked(shape, classes) and not class_handles(shape.cls, value, place):
+            if undecided is not None and place in shape.unread_names:
+                undecided.append(shape)
+            elif is_checked(shape, classes) and not class_handles(shape.cls, value, place):
                 return [place]
             continue
         may_hold_json = undecided is not None and type(member) is str and inner.kind is not str

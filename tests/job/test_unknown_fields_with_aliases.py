@@ -1,0 +1,120 @@
+"""A deploy that adds or removes an alias renames a field, so the other version must not run without the field."""
+
+import json
+from dataclasses import dataclass
+from datetime import date
+from typing import Annotated, Any
+
+import pydantic
+import pytest
+from pydantic.alias_generators import to_camel
+from typing_extensions import TypedDict
+
+from relet.errors import PayloadError
+from relet.job.newer_code import unknown_in_arguments, unknown_in_result
+from tests.job.test_exact_values import taking
+
+
+class Aliased(pydantic.BaseModel, frozen=True):
+    dry_run: bool = pydantic.Field(default=False, alias="dryRun")
+
+
+class Generated(pydantic.BaseModel, alias_generator=to_camel):
+    dry_run: bool = False
+
+
+@dataclass
+class Plain:
+    dry_run: bool = False
+
+
+class Options(TypedDict, total=False):
+    dry_run: bool
+
+
+@dataclass
+class Annotating:
+    dry_run: Annotated[bool, pydantic.Field(alias="dryRun")] = False
+
+
+@pydantic.dataclasses.dataclass
+class Validated:
+    dry_run: bool = pydantic.Field(default=False, alias="dryRun")
+
+
+def holding(hint: Any, **config: Any) -> Any:
+    settings = pydantic.ConfigDict(alias_generator=to_camel, **config)
+    return pydantic.create_model("Holder", __config__=settings, options=(hint, ...))
+
+
+def arguments(value: Any) -> str:
+    return json.dumps({"value": value})
+
+
+CLASSES = [Aliased, Generated, Plain, Options, Annotating, Validated]
+
+
+@pytest.mark.parametrize("cls", CLASSES)
+def test_python_name_is_unknown_if_only_the_alias_is_read(cls: Any) -> None:
+    codec = taking(holding(list[cls]))
+    stored = {"options": [{"dryRun": False}, {"dry_run": True}]}
+    with pytest.raises(PayloadError, match="only under its alias"):
+        codec.decode_args(arguments(stored))
+    assert unknown_in_arguments(codec, arguments(stored)) == "the argument value.options[1].dry_run"
+    assert unknown_in_result(codec, json.dumps(stored), "the result") == "the field options[1].dry_run in the result"
+    codec.check_args(arguments({"options": [{"dryRun": True}]}))
+
+
+def test_python_name_of_a_required_field_is_left_to_newer_code() -> None:
+    codec = taking(pydantic.create_model("Order", order_id=(int, pydantic.Field(alias="orderId"))))
+    with pytest.raises(PayloadError, match="orderId: Field required"):
+        codec.decode_args(arguments({"order_id": 7}))
+    assert unknown_in_arguments(codec, arguments({"order_id": 7})) == "the value of the argument value.order_id"
+
+
+@pytest.mark.parametrize("cls", [Plain, Options, Annotating])
+def test_python_name_is_known_if_the_enclosing_model_populates_by_name(cls: Any) -> None:
+    codec = taking(holding(cls, populate_by_name=True))
+    [holder], _ = codec.decode_args(arguments({"options": {"dry_run": True}}))
+    assert holder.model_dump() == {"options": {"dry_run": True}}
+
+
+def test_python_name_is_known_if_a_validator_reads_it() -> None:
+    rename = pydantic.BeforeValidator(lambda given: {"dryRun": given["dry_run"] == "yes"})
+    [holder], _ = taking(holding(Annotated[Aliased, rename])).decode_args(arguments({"options": {"dry_run": "yes"}}))
+    assert holder.options.dry_run
+
+
+class Member(pydantic.BaseModel, frozen=True):
+    number: int
+    roles: frozenset[str] = pydantic.Field(default=frozenset("abcdef"), alias="Roles")
+
+
+class Team(pydantic.BaseModel):
+    name: str = pydantic.Field(serialization_alias="Name")
+    members: frozenset[Member]
+
+
+def test_stored_default_is_known_under_a_name_that_is_not_read() -> None:
+    codec = taking(Team)
+    team = Team(name="red", members=frozenset(Member(number=number) for number in range(5)))
+    stored = json.loads(codec.encode_args((team,), {}))["value"]
+    assert "roles" in stored["members"][0]
+
+    # Another process may write the items of a set in another order.
+    stored["members"].reverse()
+    stored["members"][0]["roles"].reverse()
+    assert codec.decode_args(arguments(stored)) == ((team,), {})
+
+
+@pytest.mark.parametrize(("alias", "key"), [("serialization_alias", "Day"), ("validation_alias", "day")])
+def test_key_that_the_model_writes_is_known_after_its_default_has_changed(alias: str, key: str) -> None:
+    settings: dict[str, Any] = {alias: "Day"}
+    codec = taking(pydantic.create_model("Report", day=(date, pydantic.Field(date(2030, 1, 2), **settings))))
+    codec.check_args(arguments({key: "2030-01-01"}))
+
+
+def test_alias_is_unknown_outside_of_a_model_because_msgspec_reads_only_names() -> None:
+    codec = taking(Validated)
+    assert codec.unknown_argument(arguments({"dryRun": True})) == "value.dryRun"
+    assert codec.decode_args(arguments({"dry_run": True}))[0][0].dry_run
