@@ -522,17 +522,36 @@ class Point(NamedTuple):
 
 
 @pytest.mark.parametrize(
-    ("point", "path"),
+    ("point", "unknown"),
     [
-        ({"x": 1, "new": 2}, "value.new"),
-        ({"x": 1, "data": {"a": 1, "new": 2}}, "value.data.new"),
-        ([1, None, 2], "value[2]"),
+        ({"x": 1, "new": 2}, "the value of the argument value.new"),
+        ({"x": 1, "data": {"a": 1, "new": 2}}, "the argument value.data.new"),
+        ([1, None, 2], "the argument value[2]"),
         ({"x": 1}, ""),
         ([1], ""),
     ],
 )
-def test_unknown_field_is_found_in_both_forms_of_a_named_tuple_inside_a_model(point: Any, path: str) -> None:
-    assert taking(pydantic.RootModel[Point]).unknown_argument(json.dumps({"value": point})) == path
+def test_unknown_field_is_found_in_both_forms_of_a_named_tuple_inside_a_model(point: Any, unknown: str) -> None:
+    assert unknown_in_arguments(taking(pydantic.RootModel[Point]), json.dumps({"value": point})) == unknown
+
+
+class Place(pydantic.BaseModel):
+    point: Point
+
+    @pydantic.field_validator("point", mode="before")
+    @classmethod
+    def read_geojson(cls, given: Any) -> Any:
+        return given["coordinates"]
+
+    @pydantic.field_serializer("point")
+    def write_geojson(self, point: Point) -> Any:
+        return {"type": "Point", "coordinates": [point.x]}
+
+
+def test_named_tuple_may_have_a_custom_json_object() -> None:
+    codec = taking(Place)
+    place = Place.model_validate({"point": {"coordinates": [1]}})
+    assert codec.decode_args(codec.encode_args((place,), {})) == ((place,), {})
 
 
 @pytest.mark.parametrize("tag", [3, True, None])

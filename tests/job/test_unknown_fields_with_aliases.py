@@ -4,6 +4,7 @@ import json
 from dataclasses import dataclass
 from datetime import date
 from typing import Annotated, Any
+from uuid import UUID, uuid4
 
 import pydantic
 import pytest
@@ -112,6 +113,59 @@ def test_key_that_the_model_writes_is_known_after_its_default_has_changed(alias:
     settings: dict[str, Any] = {alias: "Day"}
     codec = taking(pydantic.create_model("Report", day=(date, pydantic.Field(date(2030, 1, 2), **settings))))
     codec.check_args(arguments({key: "2030-01-01"}))
+
+
+def test_stored_default_is_known_on_the_next_day() -> None:
+    today = date(2030, 1, 1)
+
+    class Report(pydantic.BaseModel):
+        name: str = pydantic.Field(serialization_alias="Name")
+        day: date = pydantic.Field(default_factory=lambda: today, alias="Day")
+
+    codec = taking(Report)
+    stored = codec.encode_args((Report(name="sales"),), {})
+    assert '"day"' in stored
+    today = date(2030, 1, 2)
+    codec.check_args(stored)
+
+
+@pytest.mark.parametrize(("hint", "factory", "value"), [(UUID, uuid4, str(uuid4())), (list[int], list, [1])])
+def test_python_name_is_unknown_if_its_value_was_never_the_default(hint: Any, factory: Any, value: Any) -> None:
+    codec = taking(pydantic.create_model("Order", key=(hint, pydantic.Field(default_factory=factory, alias="Key"))))
+    assert codec.unknown_argument(arguments({"key": value})) == "value.key"
+
+
+def test_stored_default_is_known_inside_a_string_that_holds_json() -> None:
+    class Message(pydantic.BaseModel):
+        name: str = pydantic.Field(serialization_alias="Name")
+        body: pydantic.Json[Aliased]
+
+    codec = taking(Message)
+    message = Message.model_validate({"name": "hello", "body": "{}"})
+    assert codec.decode_args(codec.encode_args((message,), {})) == ((message,), {})
+    assert codec.unknown_argument(arguments({"name": "hello", "body": '{"dry_run": true}'})) == "value.body.dry_run"
+
+
+@dataclass
+class Renamed:
+    dry_run: Annotated[bool, pydantic.Field(alias="simulate")] = False
+
+
+class RenamedModel(pydantic.BaseModel, alias_generator=to_camel):
+    dry_run: bool = pydantic.Field(default=False, validation_alias="simulate", serialization_alias="simulate")
+
+
+@pytest.mark.parametrize("cls", [Renamed, RenamedModel])
+def test_generated_alias_is_unknown_if_the_field_overrides_it(cls: Any) -> None:
+    assert taking(holding(cls)).unknown_argument(arguments({"options": {"dryRun": True}})) == "value.options.dryRun"
+
+
+def test_generated_alias_of_a_pydantic_dataclass_is_known() -> None:
+    @pydantic.dataclasses.dataclass(config=pydantic.ConfigDict(alias_generator=to_camel))
+    class Settings:
+        dry_run: bool = False
+
+    taking(holding(Settings)).check_args(arguments({"options": {"dryRun": True}}))
 
 
 def test_alias_is_unknown_outside_of_a_model_because_msgspec_reads_only_names() -> None:

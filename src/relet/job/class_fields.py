@@ -40,11 +40,10 @@ class AliasSettings(NamedTuple):
 
 
 class _Aliases(NamedTuple):
-    """The `alias`, `validation_alias` and `serialization_alias` of a pydantic field."""
+    """The aliases under which pydantic reads and writes a field. None stands for the field's Python name."""
 
-    both: Any = None
-    read: Any = None
-    written: Any = None
+    read: Any
+    written: Any
 
 
 def is_record(cls: Any) -> bool:
@@ -103,7 +102,9 @@ def json_fields(cls: Any, settings: AliasSettings | None) -> Iterator[JsonField]
     pydantic_fields = cls.model_fields if is_model(cls) else getattr(cls, "__pydantic_fields__", None)
     if pydantic_fields is not None:
         for name, field in pydantic_fields.items():
-            paths, unread_name = _paths_of_field(name, [_aliases(field)], settings)
+            # Pydantic 2.10 records the generated aliases in the fields of a model, but not in those of a dataclass.
+            aliases = [_declared_aliases(field)] if is_model(cls) else _possible_aliases(name, [field], settings)
+            paths, unread_name = _paths_of_field(name, aliases, settings)
             yield JsonField(paths, field.annotation, field.is_required(), unread_name)
         return
     hints = _field_hints(cls)
@@ -119,21 +120,20 @@ def json_fields(cls: Any, settings: AliasSettings | None) -> Iterator[JsonField]
             continue
         declared = getattr(cls, "__dataclass_fields__", {}).get(name)
         infos = [each for each in (*metadata, declared and declared.default) if hasattr(each, "validation_alias")]
-        aliases = [*map(_aliases, infos), _generated_aliases(settings, name)]
-        paths, unread_name = _paths_of_field(name, aliases, settings)
+        paths, unread_name = _paths_of_field(name, _possible_aliases(name, infos, settings), settings)
         yield JsonField(paths, hint, not infos and _is_required(cls, name, hints.get(name)), unread_name)
 
 
 def _paths_of_field(
     name: str, aliases: list[_Aliases], settings: AliasSettings | None
 ) -> tuple[list[JsonPath], str | None]:
-    """Return the `paths` and the `unread_name` of a `JsonField`."""
+    """Return the places in JSON that belong to a field, and its Python name if that is not one of them."""
     if settings is None:
         return [(name,)], None
     all_aliases = [alias for each in aliases for alias in each]
-    has_read_alias = any(each.both or each.read for each in aliases)
+    has_read_alias = any(each.read for each in aliases)
     # A key that the class writes must stay known even if the class does not read it, because stored jobs contain it.
-    has_written_alias = any(each.both or each.written for each in aliases)
+    has_written_alias = any(each.written for each in aliases)
     if settings.reads_names or not (has_read_alias and has_written_alias) or (name,) in _paths(all_aliases):
         return _paths([name, *all_aliases]), None
     return _paths(all_aliases), name
@@ -158,12 +158,28 @@ def _unwrap(hint: Any) -> tuple[Any, list[Any]]:
     return hint, metadata
 
 
-def _generated_aliases(settings: AliasSettings | None, name: str) -> _Aliases:
+def _possible_aliases(name: str, infos: list[Any], settings: AliasSettings | None) -> list[_Aliases]:
+    """Return the aliases from a field's `pydantic.Field` objects, and the generated ones unless they are overridden."""
     if settings is None or settings.generator is None:
-        return _Aliases()
+        return [_declared_aliases(each) for each in infos]
+    # With `alias_priority=1`, the generator overrides the field's own aliases.
+    declared = [_declared_aliases(each) for each in infos if each.alias_priority != 1]
+    if any(each.read and each.written for each in declared):
+        return declared
     if hasattr(settings.generator, "generate_aliases"):
-        return _Aliases(*settings.generator.generate_aliases(name))
-    return _Aliases(settings.generator(name))
+        alias, read, written = settings.generator.generate_aliases(name)
+        return [*declared, _Aliases(read or alias, written or alias)]
+    alias = settings.generator(name)
+    return [*declared, _Aliases(alias, alias)]
+
+
+def has_computed_default(cls: Any, name: str) -> bool:
+    """Return whether a field's default comes from a function such as `date.today`, and not a class such as `list`."""
+    fields = cls.model_fields if is_model(cls) else getattr(cls, "__dataclass_fields__", {})
+    field = fields.get(name)
+    # In a dataclass, the default may be a `pydantic.Field` that holds the factory.
+    factories = [getattr(each, "default_factory", None) for each in (field, getattr(field, "default", None))]
+    return any(callable(each) and not isinstance(each, type) for each in factories)
 
 
 def has_custom_json(cls: Any) -> bool:
@@ -175,8 +191,8 @@ def has_custom_json(cls: Any) -> bool:
     return bool(decorators.model_serializers) or any(each.info.mode != "after" for each in validators)
 
 
-def _aliases(field: Any) -> _Aliases:
-    return _Aliases(field.alias, field.validation_alias, field.serialization_alias)
+def _declared_aliases(field: Any) -> _Aliases:
+    return _Aliases(field.validation_alias or field.alias, field.serialization_alias or field.alias)
 
 
 def _paths(aliases: list[Any]) -> list[JsonPath]:

@@ -63,7 +63,7 @@ def _find(shape: Shape, value: Any, classes: Collection[str] | None, undecided: 
     """Implement `find_unknown_field`.
 
     Inside a pydantic model, `undecided` collects the shapes that need a test: the unions in which only some of the
-    classes declare all of the value's fields, and the classes that are given one of their `unread_names`. It is None
+    classes declare all of the value's fields, and the classes with a key for which `_needs_test` is true. It is None
     outside of a model.
     """
     if (rebuild := shape.rebuild) is not None and value is not None:
@@ -82,7 +82,7 @@ def _find(shape: Shape, value: Any, classes: Collection[str] | None, undecided: 
     for place, member in members_of(value):
         inner = declared.get(place, shape.rest)
         if inner is None:
-            if undecided is not None and place in shape.unread_names:
+            if undecided is not None and _needs_test(shape, place):
                 undecided.append(shape)
             elif is_checked(shape, classes) and not class_handles(shape.cls, value, place):
                 return [place]
@@ -92,6 +92,14 @@ def _find(shape: Shape, value: Any, classes: Collection[str] | None, undecided: 
         if type(content) in (dict, list) and (path := _find(inner, content, classes, undecided)):
             return [place, *path]
     return None
+
+
+def _needs_test(shape: Shape, key: str | int) -> bool:
+    """Return whether only decoding can show that a class inside a pydantic model drops this undeclared key."""
+    # Pydantic writes a named tuple as an array, so an object may be the format of a custom serializer. If the key is
+    # new instead, pydantic refuses it, and `find_refused_field` finds it.
+    is_tuple_as_object = shape.kind is dict and shape.cls is not None and issubclass(shape.cls, tuple)
+    return is_tuple_as_object or key in shape.unread_names
 
 
 def _find_in_union(
