@@ -129,10 +129,25 @@ def test_stored_default_is_known_on_the_next_day() -> None:
     codec.check_args(stored)
 
 
-@pytest.mark.parametrize(("hint", "factory", "value"), [(UUID, uuid4, str(uuid4())), (list[int], list, [1])])
-def test_python_name_is_unknown_if_its_value_was_never_the_default(hint: Any, factory: Any, value: Any) -> None:
+@pytest.mark.parametrize(
+    ("hint", "factory", "value"),
+    [(UUID, uuid4, str(uuid4())), (list[int], list, [1]), (date, date.today, "2020-01-31")],
+)
+def test_python_name_of_a_field_with_a_default_factory_is_unknown(hint: Any, factory: Any, value: Any) -> None:
     codec = taking(pydantic.create_model("Order", key=(hint, pydantic.Field(default_factory=factory, alias="Key"))))
     assert codec.unknown_argument(arguments({"key": value})) == "value.key"
+
+
+def test_stored_default_is_known_on_a_host_with_another_default() -> None:
+    def codec_and_value(region: str) -> Any:
+        place = pydantic.create_model("Place", region=(str, pydantic.Field(region, alias="Region")))
+        user = pydantic.create_model("User", name=(str, pydantic.Field(serialization_alias="Name")))
+        return taking(tuple[user, place]), (user(name="ann"), place())
+
+    sender, value = codec_and_value("eu")
+    stored = sender.encode_args((value,), {})
+    assert '"region"' in stored
+    codec_and_value("us")[0].check_args(stored)
 
 
 def test_stored_default_is_known_inside_a_string_that_holds_json() -> None:
@@ -143,7 +158,11 @@ def test_stored_default_is_known_inside_a_string_that_holds_json() -> None:
     codec = taking(Message)
     message = Message.model_validate({"name": "hello", "body": "{}"})
     assert codec.decode_args(codec.encode_args((message,), {})) == ((message,), {})
-    assert codec.unknown_argument(arguments({"name": "hello", "body": '{"dry_run": true}'})) == "value.body.dry_run"
+
+
+def test_python_name_is_unknown_inside_a_string_that_holds_json() -> None:
+    codec = taking(holding(Annotated[Aliased, pydantic.Json()]))
+    assert codec.unknown_argument(arguments({"options": '{"dry_run": true}'})) == "value.options.dry_run"
 
 
 @dataclass

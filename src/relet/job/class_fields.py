@@ -28,7 +28,9 @@ class JsonField(NamedTuple):
     is_required: bool = False
     """Whether the class is known to refuse a JSON object without this field."""
     unread_name: str | None = None
-    """The field's Python name, if pydantic reads the field only under an alias."""
+    """The field's Python name, if pydantic reads and writes the field only under an alias."""
+    has_unread_alias: bool = False
+    """Whether pydantic writes the field under an alias that it does not read."""
 
 
 class AliasSettings(NamedTuple):
@@ -104,8 +106,7 @@ def json_fields(cls: Any, settings: AliasSettings | None) -> Iterator[JsonField]
         for name, field in pydantic_fields.items():
             # Pydantic 2.10 records the generated aliases in the fields of a model, but not in those of a dataclass.
             aliases = [_declared_aliases(field)] if is_model(cls) else _possible_aliases(name, [field], settings)
-            paths, unread_name = _paths_of_field(name, aliases, settings)
-            yield JsonField(paths, field.annotation, field.is_required(), unread_name)
+            yield _json_field(name, field.annotation, aliases, settings, is_required=field.is_required())
         return
     hints = _field_hints(cls)
     if issubclass(cls, msgspec.Struct):
@@ -120,23 +121,28 @@ def json_fields(cls: Any, settings: AliasSettings | None) -> Iterator[JsonField]
             continue
         declared = getattr(cls, "__dataclass_fields__", {}).get(name)
         infos = [each for each in (*metadata, declared and declared.default) if hasattr(each, "validation_alias")]
-        paths, unread_name = _paths_of_field(name, _possible_aliases(name, infos, settings), settings)
-        yield JsonField(paths, hint, not infos and _is_required(cls, name, hints.get(name)), unread_name)
+        is_required = not infos and _is_required(cls, name, hints.get(name))
+        yield _json_field(name, hint, _possible_aliases(name, infos, settings), settings, is_required=is_required)
 
 
-def _paths_of_field(
-    name: str, aliases: list[_Aliases], settings: AliasSettings | None
-) -> tuple[list[JsonPath], str | None]:
-    """Return the places in JSON that belong to a field, and its Python name if that is not one of them."""
+def _json_field(
+    name: str, hint: Any, aliases: list[_Aliases], settings: AliasSettings | None, *, is_required: bool
+) -> JsonField:
+    """Describe a field that may have aliases.
+
+    Its paths include the keys that the class writes but does not read, because the class's own JSON contains them.
+    """
+    own_name: JsonPath = (name,)
     if settings is None:
-        return [(name,)], None
-    all_aliases = [alias for each in aliases for alias in each]
-    has_read_alias = any(each.read for each in aliases)
-    # A key that the class writes must stay known even if the class does not read it, because stored jobs contain it.
-    has_written_alias = any(each.written for each in aliases)
-    if settings.reads_names or not (has_read_alias and has_written_alias) or (name,) in _paths(all_aliases):
-        return _paths([name, *all_aliases]), None
-    return _paths(all_aliases), name
+        return JsonField([own_name], hint, is_required)
+    read = _paths([each.read for each in aliases])
+    if settings.reads_names or not read:
+        read.append(own_name)
+    written = _paths([each.written for each in aliases]) or [own_name]
+    paths = list(dict.fromkeys(read + written))
+    unread_name = None if own_name in paths else name
+    has_unread_alias = not {*read, own_name}.issuperset(written)
+    return JsonField(paths, hint, is_required, unread_name, has_unread_alias)
 
 
 def _is_required(cls: Any, name: str, hint: Any) -> bool:
@@ -173,13 +179,10 @@ def _possible_aliases(name: str, infos: list[Any], settings: AliasSettings | Non
     return [*declared, _Aliases(alias, alias)]
 
 
-def has_computed_default(cls: Any, name: str) -> bool:
-    """Return whether a field's default comes from a function such as `date.today`, and not a class such as `list`."""
-    fields = cls.model_fields if is_model(cls) else getattr(cls, "__dataclass_fields__", {})
-    field = fields.get(name)
-    # In a dataclass, the default may be a `pydantic.Field` that holds the factory.
-    factories = [getattr(each, "default_factory", None) for each in (field, getattr(field, "default", None))]
-    return any(callable(each) and not isinstance(each, type) for each in factories)
+def has_custom_serializer(cls: Any) -> bool:
+    """Return whether a pydantic class has a `model_serializer`, which may write any keys."""
+    decorators = getattr(cls, "__pydantic_decorators__", None)
+    return decorators is not None and bool(decorators.model_serializers)
 
 
 def has_custom_json(cls: Any) -> bool:
@@ -188,7 +191,7 @@ def has_custom_json(cls: Any) -> bool:
     if decorators is None:
         return False
     validators = [*decorators.model_validators.values(), *decorators.root_validators.values()]
-    return bool(decorators.model_serializers) or any(each.info.mode != "after" for each in validators)
+    return has_custom_serializer(cls) or any(each.info.mode != "after" for each in validators)
 
 
 def _declared_aliases(field: Any) -> _Aliases:

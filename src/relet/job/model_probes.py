@@ -16,7 +16,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from relet.job.class_fields import has_computed_default
 from relet.job.payload import DUMP_MODES
 from relet.job.roundtrip import equal
 from relet.job.shapes import (
@@ -53,11 +52,6 @@ class _Suspect(NamedTuple):
     def is_unread_name(self) -> bool:
         """Whether the key is the Python name of a field that is read only under an alias."""
         return any(self.path[-1] in each.unread_names for each in self.lacking)
-
-    @property
-    def has_computed_default(self) -> bool:
-        """Whether the key is the Python name of a field whose default may change over time."""
-        return any(has_computed_default(each.cls, str(self.path[-1])) for each in self.lacking)
 
 
 def is_refused_by_model(cls: Any, value: Any) -> bool:
@@ -98,53 +92,9 @@ def find_dropped_field(shape: Shape, value: Any, classes: Collection[str] | None
     for suspect in _worth_probing((each for each in suspects if not each.is_unread_name), dumps):
         if not _is_handled(suspect) and _has_no_effect(model, value, suspect.path):
             return suspect.path
-    unread = [each for each in suspects if each.is_unread_name]
-    return _find_dropped_name(model, value, unread, dumps) if unread else None
-
-
-def _find_dropped_name(model: Any, value: Any, suspects: list[_Suspect], dumps: list[Any]) -> _Path | None:
-    """Return the path to a value that is lost because it is given under a Python name instead of an alias, or None.
-
-    Relet's own jobs can contain such names, because the last of `DUMP_MODES` writes no aliases. The enqueue allows that
-    only if the ignored value equals the field's default, so a value that may have been the default is not reported.
-    """
-    # A default such as `date.today` may have changed since the enqueue. One such as `uuid4` differs each time that the
-    # model is decoded, so the enqueue would have refused it.
-    if any(each.has_computed_default for each in suspects) and equal(model, decode_hook(model.__class__, value)):
-        suspects = [each for each in suspects if not each.has_computed_default]
-    changed = _changed_in_dumps(suspects, dumps)
-    return next((each.path for each in changed if _has_no_effect(model, value, each.path)), None)
-
-
-def _changed_in_dumps(suspects: list[_Suspect], dumps: list[Any]) -> Iterator[_Suspect]:
-    """Yield the fields whose value is in no dump of the decoded model.
-
-    If the items of a list have the same such field, yield only the first, because each test decodes the model again.
-    """
-    written = {entry for dump in dumps for entry in _entries(dump, ())}
-    seen: set[tuple[str, ...]] = set()
-    for each in suspects:
-        keys = tuple(step for step in each.path if isinstance(step, str))
-        if keys not in seen and (keys, _unordered(each.parent[each.path[-1]])) not in written:
-            seen.add(keys)
-            yield each
-
-
-def _entries(value: Any, keys: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], Any]]:
-    """Yield each part of a JSON value with the keys that lead to it. Indexes are left out, because a set has no order."""
-    yield keys, _unordered(value)
-    if type(value) is str and value.startswith(("{", "[")):  # A field of the type `pydantic.Json` is dumped as text.
-        with suppress(msgspec.DecodeError):
-            value = msgspec.json.decode(value)
-    for place, member in members_of(value):
-        yield from _entries(member, (*keys, place) if isinstance(place, str) else keys)
-
-
-def _unordered(value: Any) -> Any:
-    """Return a hashable form of a JSON value, in which the order of items does not matter."""
-    if type(value) not in (dict, list):
-        return value
-    return frozenset((isinstance(place, str) and place, _unordered(member)) for place, member in members_of(value))
+    # A dump contains a field's Python name whether or not it was read, so the dumps cannot clear these suspects.
+    unread = _worth_probing((each for each in suspects if each.is_unread_name), dumps=[])
+    return next((each.path for each in unread if _has_no_effect(model, value, each.path)), None)
 
 
 def find_refused_in_model(shape: Shape, value: Any, classes: Collection[str] | None) -> _Path | None:

@@ -22,6 +22,7 @@ from relet.job.class_fields import (
     JsonPath,
     alias_settings,
     has_custom_json,
+    has_custom_serializer,
     is_record,
     is_wrapper,
     json_fields,
@@ -82,7 +83,11 @@ class Shape:
 
 def shape_of(hint: Any) -> Shape:
     """Return the JSON structure of a type hint, which may be recursive."""
-    return _Builder().shape(hint, {})
+    builder = _Builder(allows_names=False)
+    shape = builder.shape(hint, {})
+    # If a class cannot read its own aliases, Relet stores all models of a call by their Python names (`DUMP_MODES`).
+    # The stored JSON may then have names that another class ignores, and these must not count as new fields.
+    return _Builder(allows_names=True).shape(hint, {}) if builder.may_be_stored_by_name else shape
 
 
 def with_whole_numbers(shape: Shape, value: Any) -> Any:
@@ -216,7 +221,11 @@ def _tags_allow(shape: Shape, value: Any) -> bool:
 class _Builder:
     """Derives the expected JSON structure (`Shape`) of a type hint, including its nested types."""
 
-    def __init__(self, settings: AliasSettings | None = None) -> None:
+    def __init__(self, settings: AliasSettings | None = None, *, allows_names: bool) -> None:
+        self.may_be_stored_by_name = False
+        """Whether one of the classes visited so far may be unable to read the JSON that it writes with aliases."""
+        self._allows_names = allows_names
+        """Whether to treat the Python name of every field as known, even if pydantic reads only its alias."""
         self._named: dict[tuple[Any, ...], Shape] = {}
         """A cache of the classes and aliases already visited, which prevents endless recursion on recursive types."""
         self._settings = settings
@@ -253,6 +262,8 @@ class _Builder:
     def _named_shape(self, cls: Any, arguments: list[Shape]) -> Shape:
         outer = self._settings
         settings = alias_settings(cls, outer)
+        if settings is not None and self._allows_names:
+            settings = settings._replace(reads_names=True)
         key = (cls, settings and (id(settings.generator), settings.reads_names), *arguments)
         if key in self._named:
             return self._named[key]
@@ -263,7 +274,8 @@ class _Builder:
         shape.model = cls if is_model(cls) else None
         variables = dict(zip(getattr(cls, "__parameters__", ()), arguments, strict=False))
         if not resolve_forward_references(cls):
-            shape.rebuild = lambda: _Builder(outer)._named_shape(cls, arguments)
+            self.may_be_stored_by_name = True  # The missing class cannot be examined.
+            shape.rebuild = lambda: _Builder(outer, allows_names=True)._named_shape(cls, arguments)
         self._settings = settings
         if not isinstance(cls, type):
             shape.alternatives = [self.shape(cls.__value__, variables)]
@@ -286,6 +298,7 @@ class _Builder:
             fields.insert(0, JsonField([(config.tag_field,)], cast("Any", typing.Literal)[config.tag]))
         shape.cls = cls
         shape.unread_names = {field.unread_name for field in fields if field.unread_name}
+        self.may_be_stored_by_name |= has_custom_serializer(cls) or any(field.has_unread_alias for field in fields)
         if not has_custom_json(cls):
             shape.required = [{path[0] for path in field.paths} for field in fields if field.is_required]
         nested: list[tuple[JsonPath, Shape]] = []
