@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 import msgspec
 
@@ -42,10 +42,30 @@ def changes_arguments(changes: NewArguments) -> bool:
 def encode_arguments(call: Invocation, task: str, arguments: Mapping[str, Any]) -> str:
     """Encode named arguments, validating them against the task's type hints if its code is loaded.
 
+    An argument stays as it was given if validation drops one of its fields, as a pydantic model with `extra="ignore"`
+    does. During a deploy, the worker that runs the job may know that field.
+
     Raises PayloadError.
     """
     declared = call.app.tasks.get(task)
-    return encode_by_name(arguments, task=task) if declared is None else declared.codec.encode_named(arguments)
+    if declared is None:
+        return encode_by_name(arguments, task=task)
+    codec = declared.codec
+    encoded = codec.encode_named(arguments)
+    validated = stored_arguments(encoded)
+    given = stored_arguments(encode_by_name(arguments, task=task, max_bytes=codec.max_bytes))
+    kept = {name: value for name, value in given.items() if _has_lost_field(value, validated.get(name))}
+    return encode_by_name(validated | kept, task=task, max_bytes=codec.max_bytes) if kept else encoded
+
+
+def _has_lost_field(before: Any, after: Any) -> bool:
+    """Return whether the JSON value `before` has a key, at any depth, that `after` lacks."""
+    if isinstance(before, dict) and isinstance(after, dict):
+        members = cast("dict[str, Any]", before).items()
+        return any(key not in after or _has_lost_field(member, after[key]) for key, member in members)
+    if isinstance(before, list) and isinstance(after, list):
+        return any(map(_has_lost_field, cast("list[Any]", before), cast("list[Any]", after)))
+    return False
 
 
 def apply_argument_changes(call: Invocation, task: str, stored: str, changes: NewArguments) -> str:
