@@ -1,0 +1,46 @@
+"""A missing encryption key and a wait for newer code are not mistaken for each other."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import pytest
+
+from relet import App, Context
+from relet.settings import Settings
+from tests.support.waiting import until
+
+OLD_KEY = "o" * 43
+NEW_KEY = "n" * 43
+
+pytestmark = pytest.mark.parametrize("url", ["file"], indirect=True)
+
+
+@dataclass
+class Mail:
+    text: str
+
+
+def draft() -> Mail:
+    return Mail("hello")
+
+
+def read(ctx: Context) -> str:
+    return ctx.parents[0].result.text
+
+
+def app_with(url: str, keys: str) -> App:
+    return App(settings=Settings.load({"url": url, "keys": keys, "poll": "50ms"}))
+
+
+def test_result_that_cannot_be_decrypted_is_not_taken_for_one_with_a_new_field(url: str) -> None:
+    with app_with(url, NEW_KEY) as writer, app_with(url, OLD_KEY) as reader:
+        parent = writer.task(name="draft")(draft).enqueue()
+        with writer.worker(slots=1):
+            parent.result("30s")
+        reader.task(name="draft")(draft)
+        job = reader.task(name="read", retry=1)(read).options(after=parent.id).enqueue()
+        with reader.worker(slots=1):
+            until(lambda: job.attempts)
+        assert "this process could not decrypt it" in job.attempts[0].error
+        assert job.state == "dead"
