@@ -44,3 +44,15 @@ def test_result_that_cannot_be_decrypted_is_not_taken_for_one_with_a_new_field(u
             until(lambda: job.attempts)
         assert "this process could not decrypt it" in job.attempts[0].error
         assert job.state == "dead"
+
+
+def test_why_does_not_blame_the_task_for_a_postponement_whose_reason_it_cannot_decrypt(url: str) -> None:
+    with app_with(url, OLD_KEY) as old, app_with(url, OLD_KEY) as new, app_with(url, "") as viewer:
+        old.task(name="draft")(draft)
+        job = new.enqueue_by_name("draft", {"dry_run": True})
+        with old.worker(slots=1):
+            until(lambda: job.attempts)
+        # The job may have become ready again while the worker stopped.
+        old.jobs.snooze(job.id, "1h")
+        assert "waits for a worker with newer code" in " ".join(map(str, old.why(job.id)))
+        assert "it was postponed, and the reason is encrypted" in " ".join(map(str, viewer.why(job.id)))

@@ -15,7 +15,7 @@ import msgspec
 
 from relet.job.customer import HOLD
 from relet.job.duration import format_us
-from relet.job.envelope import NEED
+from relet.job.envelope import NEED, key_of
 from relet.job.job import SOLO_SUSPICIONS, Fired
 from relet.job.limits import QueueLimit
 from relet.job.newer_code import is_left_to_newer_code
@@ -280,6 +280,9 @@ def _delay_reason(job: JobSituation) -> str:
     if is_left_to_newer_code(job.last_ended, job.error):
         return one_line(job.error)
     if job.last_ended == Ended.SNOOZE:
+        # Only the reason shows whether the task postponed the job, or a worker did, for example to wait for newer code.
+        if (key_id := key_of(job.error)) is not None:
+            return f"it was postponed, and the reason is encrypted with key {key_id}"
         return f"its task postponed it{in_parentheses(job.error)}"
     return "it was enqueued with a delay"
 
