@@ -26,7 +26,7 @@ from relet.job.priority import NORMAL
 from relet.job.textsafe import describe, stack_of
 from relet.logs import get_logger
 from relet.records import AttemptInfo
-from relet.store.connections.current import RUNNING
+from relet.store.connections.current import RUNNING, is_run_left_to_newer_code
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -197,7 +197,7 @@ class Attempt:
 
     def _finish(self, **fields: Any) -> None:
         # A job that is left to a worker with newer code runs again, even if its task caught the exception.
-        if getattr(RUNNING.get(), "requeue", None) is not None:
+        if is_run_left_to_newer_code():
             return
         set_fields(self._result, finished_at=timezone.now(), **fields)
         signals.task_finished.send_robust(self._sender, task_result=self._result)

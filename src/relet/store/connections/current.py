@@ -167,3 +167,8 @@ def scoped_connection(location: Callable[[], str]) -> SharedConnection | None:
             return scope.connection
         scope = scope.outer
     return transaction if transaction is not None and transaction.location == store_at else None
+
+
+def is_run_left_to_newer_code() -> bool:
+    """Return whether the calling job will be requeued for a worker with newer code, whatever it returns or raises."""
+    return getattr(RUNNING.get(None), "requeue", None) is not None
