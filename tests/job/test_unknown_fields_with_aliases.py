@@ -150,6 +150,15 @@ def test_stored_default_is_known_on_a_host_with_another_default() -> None:
     codec_and_value("us")[0].check_args(stored)
 
 
+def test_model_with_an_invalid_default_is_stored_by_names_and_read_again() -> None:
+    cls = pydantic.create_model("Filter", max_age=(int, pydantic.Field(None, alias="maxAge")))
+    codec = taking(tuple[cls, Aliased])
+    value = (cls(), Aliased())
+    stored = codec.encode_args((value,), {})
+    assert json.loads(stored) == {"value": [{"max_age": None}, {"dry_run": False}]}
+    assert codec.decode_args(stored) == ((value,), {})
+
+
 def test_stored_default_is_known_inside_a_string_that_holds_json() -> None:
     class Message(pydantic.BaseModel):
         name: str = pydantic.Field(serialization_alias="Name")

@@ -92,9 +92,21 @@ def find_dropped_field(shape: Shape, value: Any, classes: Collection[str] | None
     for suspect in _worth_probing((each for each in suspects if not each.is_unread_name), dumps):
         if not _is_handled(suspect) and _has_no_effect(model, value, suspect.path):
             return suspect.path
-    # A dump contains a field's Python name whether or not it was read, so the dumps cannot clear these suspects.
-    unread = _worth_probing((each for each in suspects if each.is_unread_name), dumps=[])
-    return next((each.path for each in unread if _has_no_effect(model, value, each.path)), None)
+    # A dump contains a field's Python name whether or not the name was read, so compare the value too.
+    changed = (each for each in suspects if each.is_unread_name and not _is_written_unchanged(each, dumps))
+    return next((each.path for each in _worth_probing(changed, []) if _has_no_effect(model, value, each.path)), None)
+
+
+def _is_written_unchanged(suspect: _Suspect, dumps: list[Any]) -> bool:
+    """Return whether the decoded model has the field's value anyway, usually because that value is the default.
+
+    Relet stores a model by its Python names if its default is invalid under an alias, such as None for an `int`.
+    """
+    for dump in dumps:
+        with suppress(LookupError, TypeError):
+            if reduce(getitem, suspect.path, dump) == suspect.parent[suspect.path[-1]]:
+                return True
+    return False
 
 
 def find_refused_in_model(shape: Shape, value: Any, classes: Collection[str] | None) -> _Path | None:
