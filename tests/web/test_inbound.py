@@ -264,3 +264,24 @@ def test_oversized_event_is_refused_and_logged(
     assert "POST /hooks/github" in message
     assert logged in message
     assert not list(hooked.jobs.list())
+
+
+def declare_crm(app: App, **options: Any) -> None:
+    @app.inbound("crm", secret=PLAIN, style="plain", **options)
+    def changed(event: Received) -> None: ...
+
+
+def post_plain(site: TestClient, body: bytes) -> Any:
+    return site.post("/hooks/crm", content=body, headers={"x-signature": hmac_hex(body)})
+
+
+@pytest.mark.parametrize("options", [{}, {"debounce": "1m"}], ids=["unique", "debounce"])
+def test_event_whose_unique_key_is_taken_is_answered_with_the_existing_job(app: App, options: dict[str, Any]):
+    declare_crm(app, unique="lead:{event.data.lead}", **options)
+    with TestClient(make_site(app).asgi) as site:
+        post_plain(site, b'{"lead": 7, "n": 1}')
+        answers = [post_plain(site, b'{"lead": 7, "n": 2}') for _ in range(2)]
+
+    (job,) = app.jobs.list()
+    for answer in answers:
+        assert (answer.status_code, answer.json()) == (200, {"job_id": str(job.id), "created": False})

@@ -16,11 +16,13 @@ from starlette.routing import Route
 
 from relet.app.inbound import InboundHook, build_received
 from relet.errors import NotFound, PayloadError
+from relet.job.envelope import key_of
 from relet.job.ids import id_text
 from relet.job.inbound import Forged, InboundEvent, challenge_of, verify_request
 from relet.job.moment import from_at
 from relet.runtime.clock import SECOND
 from relet.runtime.events import Emitter
+from relet.store.port.access import OnceRow
 from relet.store.port.store import Store
 from relet.web.paths import decode_path_params
 from relet.web.problem import HttpProblem
@@ -68,8 +70,18 @@ def _enqueue_once(
     key = sha256(event.key.encode()).hexdigest()
     row = store.begin_once(scope, key, "", app.ids.job())
     if row.status is not None:
-        return row.job_id, False
+        return _answered_job_id(row), False
     payload = build_received(hook, event.id, event.type, from_at(app.clock.now()).astimezone(UTC), body, headers)
-    app.enqueue_by_name(hook.task.name, {hook.parameter: msgspec.to_builtins(payload)}, job_id=UUID(bytes=row.job_id))
-    store.end_once(scope, key, 202, "")
-    return row.job_id, True
+    arguments = {hook.parameter: msgspec.to_builtins(payload)}
+    job_id = app.enqueue_by_name(hook.task.name, arguments, job_id=UUID(bytes=row.job_id)).id.bytes
+    # If another job has the task's unique key, that job stands for the event, and the recorded id is never used.
+    created = job_id == row.job_id
+    store.end_once(scope, key, 202 if created else 200, "" if created else job_id.hex())
+    return job_id, created
+
+
+def _answered_job_id(row: OnceRow) -> bytes:
+    """Return the job id with which an event was first answered."""
+    if row.answer and key_of(row.answer) is None:
+        return bytes.fromhex(row.answer)
+    return row.job_id
