@@ -285,3 +285,25 @@ def test_event_whose_unique_key_is_taken_is_answered_with_the_existing_job(app: 
     (job,) = app.jobs.list()
     for answer in answers:
         assert (answer.status_code, answer.json()) == (200, {"job_id": str(job.id), "created": False})
+
+
+@pytest.mark.parametrize(
+    ("options", "status", "logged"),
+    [
+        ({"order": "account:{event.data.account}"}, 400, "cannot be filled in"),
+        ({"queue": "drained"}, 409, "was closed by ann"),
+    ],
+    ids=["missing key", "drained queue"],
+)
+def test_signed_event_that_cannot_be_enqueued_is_logged(
+    app: App, caplog: pytest.LogCaptureFixture, options: dict[str, Any], status: int, logged: str
+):
+    declare_crm(app, **options)
+    app.queues["drained"].close(by="ann")
+    with TestClient(app.dashboard()) as site:
+        assert post_plain(site, BODY).status_code == status
+
+    (message,) = caplog.messages
+    assert "POST /hooks/crm refused the signed event" in message
+    assert logged in message
+    assert "max_payload" not in message

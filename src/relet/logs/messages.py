@@ -17,10 +17,7 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "web.too_large": (logging.WARNING, "refused {method} {path}, because its body exceeds {limit} bytes"),
     "hook.refused": (
         logging.ERROR,
-        (
-            "POST /hooks/{hook} refused the signed event {event_id}, and its sender may not repeat it. "
-            "To accept larger events, raise the setting max_payload. {error}"
-        ),
+        "POST /hooks/{hook} refused the signed event {event_id}, and its sender may not repeat it. {error}",
     ),
     "worker.asked": (logging.INFO, "received the command to {verb}"),
     "session.opened": (logging.INFO, "opened a session with a lease of {lease}"),

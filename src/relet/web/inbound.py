@@ -15,7 +15,7 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from relet.app.inbound import InboundHook, build_received
-from relet.errors import NotFound, PayloadError
+from relet.errors import NotFound, PayloadError, Refused, UsageError
 from relet.job.envelope import key_of
 from relet.job.ids import id_text
 from relet.job.inbound import Forged, InboundEvent, challenge_of, verify_request
@@ -27,6 +27,8 @@ from relet.store.port.store import Store
 from relet.web.paths import decode_path_params
 from relet.web.problem import HttpProblem
 from relet.web.request_pool import RequestPool
+
+_LARGE_EVENT_ADVICE = "To accept larger events, raise the setting max_payload. "
 
 
 def routes(pool: RequestPool, emit: Emitter) -> list[Route]:
@@ -49,8 +51,10 @@ def routes(pool: RequestPool, emit: Emitter) -> list[Route]:
             return JSONResponse({"challenge": challenge})
         try:
             job_id, created = await pool.run(lambda store: _enqueue_once(pool, store, hook, event, body, headers))
-        except PayloadError as error:  # Log the loss, because senders such as GitHub never send an event again.
-            emit("hook.refused", hook=name, event_id=event.id or "without an id", error=str(error))
+        # Log the loss, because senders such as GitHub never send an event again.
+        except (UsageError, Refused) as error:
+            advice = _LARGE_EVENT_ADVICE if isinstance(error, PayloadError) else ""
+            emit("hook.refused", hook=name, event_id=event.id or "without an id", error=f"{advice}{error}")
             raise
         return JSONResponse({"job_id": id_text(job_id), "created": created}, 202 if created else 200)
 
