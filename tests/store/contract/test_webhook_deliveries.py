@@ -4,10 +4,10 @@ import pytest
 
 from relet.clock import DAY, MS
 from relet.errors import Refused
-from relet.job.job import Options
+from relet.job.job import Options, options_of
 from relet.job.outcome import Ended
 from relet.job.redact import redact_json
-from relet.job.webhook import QUEUE, TASK
+from relet.job.webhook import LIMIT, QUEUE, TASK
 from relet.store.port.store import Store
 from relet.store.port.webhooks import DeliveryResult
 from tests.store.beds import Bed
@@ -184,3 +184,16 @@ def test_operations_on_an_unknown_webhook_delivery_id_find_and_change_nothing(st
     assert store.insights.delivery(unknown) is None
     assert store.insights.delivery_attempts(unknown) == []
     assert states(store) == {older: "pending"}
+
+
+@pytest.mark.parametrize("rest", ["/done?token=hunter2", "?token=hunter2"])
+def test_limit_key_of_a_notify_url_has_only_its_host_and_port(store: Store, rest: str):
+    """`relet why` and `relet limits` show the key, so it must not contain a token from the query."""
+    job_id = put_new(store, options=Options(notify=f"https://example.net:8443{rest}"))
+    store.cancel(job_id, "", "ann", 0)
+
+    (delivery,) = messages(store)
+
+    sender = store.insights.job(delivery.sender_id)
+    assert sender is not None
+    assert options_of(sender.options).gates == ((LIMIT, "example.net:8443", 1),)

@@ -7,6 +7,7 @@ sends it.
 from __future__ import annotations
 
 import json
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -334,7 +335,7 @@ def _enqueue_deliveries(tx: Tx, rows: Sequence[dict[str, Any]]) -> list[NewJob]:
 
 def _receiver_key(webhook: str, url: str) -> str:
     """Return the key that limits concurrent deliveries to one receiver: the webhook's name, or the URL's host."""
-    return webhook or url.partition("://")[2].partition("/")[0][:300]
+    return webhook or re.split("[/?#]", url.partition("://")[2])[0][:300]
 
 
 def _sender_job(job_id: bytes, delivery_id: bytes, receiver: str) -> NewJob:
