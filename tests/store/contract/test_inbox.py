@@ -368,3 +368,14 @@ def test_number_inserted_by_sql_keeps_its_digits(store, bed):
     insert(bed, "pay", ('{"amount": 12345678901234567.89}', '{"timeout": 1.50}'))
     process(store)
     assert [job.args for job in jobs(store, State.READY)] == ['{"amount":"12345678901234567.89"}']
+
+
+def test_invalid_row_with_a_notify_url_reports_its_dead_letter(store, bed):
+    url = "https://example.net/done"
+    insert(bed, "note", ({"n": "one"}, {"notify": url}), ({"n": "two"}, None))
+    process(store)
+
+    store.create_deliveries(IDS.jobs, 10)
+
+    dead, _ = jobs(store, State.DEAD)
+    assert [(row.event, row.url, row.job_id) for row in store.insights.deliveries()] == [("job.dead", url, dead.id)]

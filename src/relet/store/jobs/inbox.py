@@ -11,10 +11,12 @@ import msgspec
 from relet.errors import NotFound, Refused, UniqueConflict, UsageError
 from relet.job.job import NewJob
 from relet.job.run_stats import RunResult
+from relet.job.state import State
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Tx
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import record_uncounted
+from relet.store.dependencies.notify_events import record_notify_events
 from relet.store.jobs.enqueue import enqueue_in
 from relet.store.jobs.insert_params import job_params
 from relet.store.port.inbox import (
@@ -185,3 +187,5 @@ def _write_dead_letters(tx: Tx, rejections: Sequence[InboxRejection]) -> None:
     ]
     tx.many("inbox_dead", dead)
     run_script(tx, record_uncounted((job.id, RunResult.DEAD) for job in jobs))
+    if to_notify := {job.id: State.DEAD for job in jobs if job.options.notify is not None}:
+        run_script(tx, record_notify_events(to_notify))
