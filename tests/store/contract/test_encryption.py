@@ -7,6 +7,7 @@ import pytest
 
 from relet.clock import SECOND
 from relet.errors import UsageError
+from relet.job.breaker import BreakerRule
 from relet.job.envelope import key_of
 from relet.job.job import After, Options
 from relet.job.why.jobs import explain
@@ -14,13 +15,16 @@ from relet.store.db.keyring import keyring_of
 from relet.store.db.secret_columns import TABLES
 from relet.store.db.statements import load
 from relet.store.port.store import Store
-from relet.store.port.values import JobProgress, JobUpdates
+from relet.store.port.values import BreakerReport, JobProgress, JobUpdates
 from tests.store.beds import Bed
+from tests.store.contract.test_webhooks import listen, messages
 from tests.store.helpers import Worker, ids, new, news, put, put_new
 
 OLD, NEW = "o" * 43, "n" * 43
 OLD_ID, NEW_ID = keyring_of(f"{OLD},{NEW}").ids
 ARGS = '{"card":"4242 é"}'
+WITHOUT_NEW_ERRORS = ("delivery_new", "outbox_notify", "cause_alert")
+"""The statements that write the details of a webhook event, whose error is either absent or already encrypted."""
 
 
 def keyed(bed: Bed, *keys: str) -> Store:
@@ -128,7 +132,7 @@ def test_no_sql_statement_writes_plain_text_to_an_encrypted_column():
             }
             assert all(f":{given}" in texts[name] for name, given in listed.items())
             writes = re.compile(rf"(?s)(into|update) relet\.{table.name}\b.*:{column.name}\b")
-            assert {name for name, text in texts.items() if writes.search(text)} <= {*listed, "delivery_new"}
+            assert {name for name, text in texts.items() if writes.search(text)} <= {*listed, *WITHOUT_NEW_ERRORS}
 
 
 @pytest.mark.parametrize(("args", "attempt"), [(ARGS, 1), ("{}", 0)], ids=["same", "other"])
@@ -146,3 +150,17 @@ def test_encryption_key_rotation_covers_all_jobs_even_with_large_arguments(bed: 
     put(keyed(bed, OLD), *news(5, args=f'{{"text":"{"x" * 500_000}"}}'))
     assert scanned(keyed(bed, NEW, OLD), rotate=True) == {NEW_ID: 5}
     assert len(Worker(keyed(bed, NEW)).claim(5)) == 5
+
+
+@pytest.mark.parametrize("before", ["plain", OLD], ids=["on", "new"])
+def test_key_rotation_covers_webhook_events_that_are_not_yet_messages(bed: Bed, before: str):
+    old = keyed(bed, before)
+    listen(old)
+    old.declare_breakers({"stripe": BreakerRule(failures=1)}, "code")
+    old.report_outcomes([BreakerReport("stripe", (-1,), (), "card 4242")])
+
+    scanned(keyed(bed, NEW, OLD), rotate=True)
+
+    assert "card 4242" not in str(bed.rows("select details from relet.outbox"))
+    (delivery,) = messages(keyed(bed, NEW))
+    assert "card 4242" in (delivery.details or "")

@@ -56,8 +56,9 @@ class SecretColumn(msgspec.Struct, frozen=True):
 class Table:
     """A table that has encrypted columns, with its primary key."""
 
-    def __init__(self, name: str, key: str, *columns: SecretColumn) -> None:
+    def __init__(self, name: str, key: str, *columns: SecretColumn, has_integer_id: bool = False) -> None:
         self.name = name
+        self.has_integer_id = has_integer_id
         self.key = key.split()
         self.columns = columns
 
@@ -68,6 +69,8 @@ class Table:
         The result is a dict of SQL parameters. Do not rename them, because Relet infers each parameter's SQL type from
         its name.
         """
+        if self.has_integer_id:
+            return {"id_after": -1}
         return dict(
             (name if index else "id", bytes(16))
             if name.endswith("id")
@@ -135,6 +138,8 @@ TABLES = (
     Table("hold", "name", SecretColumn("value", "hold_put")),
     Table("muted", "cause", SecretColumn("line", "muted_keep")),
     Table("breaker", "name", SecretColumn("error", "breaker_write")),
+    # An event moves from `outbox` to `delivery`, so a scan in this order cannot miss it.
+    Table("outbox", "id", _DETAILS, has_integer_id=True),
     Table("delivery", "id", SecretColumn("body", "delivery_body"), _DETAILS),
     Table("delivery_attempt", "delivery_id n", SecretColumn("answer", "delivery_tried")),
     Table("alert_channel", "name", SecretColumn("destination", "alert_channel_put")),
