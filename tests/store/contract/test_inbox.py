@@ -379,3 +379,25 @@ def test_invalid_row_with_a_notify_url_reports_its_dead_letter(store, bed):
 
     dead, _ = jobs(store, State.DEAD)
     assert [(row.event, row.url, row.job_id) for row in store.insights.deliveries()] == [("job.dead", url, dead.id)]
+
+
+def test_new_row_does_not_overtake_a_waiting_row_if_its_queue_reopens_during_the_batch(store, other, bed):
+    if not isinstance(bed, PostgresBed):
+        pytest.skip("Only PostgreSQL lets another transaction reopen the queue meanwhile.")
+
+    class ReopeningBuilder(InboxJobs):
+        def build(self, row):
+            other.resume_queue("default")
+            return super().build(row)
+
+    store.close_queue("default", "ann", "")
+    insert(bed, "book", ({"account": 1, "n": 0}, None))
+    process(store)
+    insert(bed, "book", ({"account": 1, "n": 1}, None))
+
+    store.process_inbox(ReopeningBuilder(app.tasks, IDS, app.clock), 100)
+    process(store)
+
+    store.resolve_dependencies(10)
+    assert [json.loads(job.args)["n"] for job in jobs(store, State.READY)] == [0]
+    assert [json.loads(job.args)["n"] for job in jobs(store, State.WAITING)] == [1]

@@ -66,6 +66,9 @@ def _process_rows(builder: InboxJobBuilder, tried: TriedRows, tx: Tx, selection:
     if not is_locked:
         return InboxBatch(0, is_busy=True, tried=tried)
     overdue_at = now - NEWER_CODE_WAIT_US
+    # `inbox_rows` leaves out the rows that wait for a closed queue. If that queue reopens just afterwards, its newer
+    # rows must not overtake them, so it counts as closed for this whole batch.
+    were_closed = {name for (name,) in tx.all("inbox_closed_queues")}
     found = tx.all(
         "inbox_rows",
         tasks=msgspec.json.encode(builder.task_names).decode(),
@@ -77,7 +80,7 @@ def _process_rows(builder: InboxJobBuilder, tried: TriedRows, tx: Tx, selection:
     )
     rows = [InboxRow(*row) for row in selection.take(found, "inbox row")]
     jobs, errors, unknown = _build_jobs(builder, rows, overdue_at)
-    waiting = _wait_for_closed_queues(tx, jobs)
+    waiting = _wait_for_closed_queues(tx, jobs, were_closed)
     errors |= _enqueue_each(tx, [(row, job) for row, job in jobs.items() if row not in waiting], waiting)
     rejections = [builder.reject(row, error) for row, error in errors.items()]
     if rejections:
@@ -126,14 +129,14 @@ def _wait_for_newer_code(tx: Tx, rows: Sequence[InboxRow], tried: TriedRows, now
     return TriedRows(rows[-1].id, max(latest, tried.up_to_at))
 
 
-def _wait_for_closed_queues(tx: Tx, jobs: dict[InboxRow, NewJob]) -> set[InboxRow]:
-    """Return the inbox rows whose queue is closed, and mark them to wait until it reopens.
+def _wait_for_closed_queues(tx: Tx, jobs: dict[InboxRow, NewJob], were_closed: set[str]) -> set[InboxRow]:
+    """Return the inbox rows whose queue is closed or is in `were_closed`, and mark them to wait until it is open.
 
     SQL clients insert these rows into the table `inbox` in order to enqueue jobs.
     """
     queues = [{"queue": name} for name in sorted({job.queue for job in jobs.values()})]
     closed = {name for name, by, _, _ in tx.each("enqueue_closed", queues) if by is not None} if queues else set[str]()
-    waiting = {row for row, job in jobs.items() if job.queue in closed}
+    waiting = {row for row, job in jobs.items() if job.queue in closed or job.queue in were_closed}
     if waiting:
         tx.many("inbox_wait_for_queue", [{"n": row.id, "queue": jobs[row].queue} for row in waiting])
     return waiting

@@ -13,6 +13,10 @@ where f.name is not null and not exists (
     select 1 from relet.queue q
     where q.name = f.name and q.closed_at is not null and (q.reopen_at is null or q.reopen_at > relet.now_us())));
 
+-- name: inbox_closed_queues
+-- Return the queues that refuse new jobs now.
+select q.name from relet.queue q where q.closed_at is not null and (q.reopen_at is null or q.reopen_at > relet.now_us());
+
 -- name: inbox_delete
 delete from relet.inbox where id = :n;
 
