@@ -125,7 +125,7 @@ class TrimContinuousRuns(msgspec.Struct):
     """Cancel the jobs of continuous schedules that are no longer wanted.
 
     Such a job calls its function in an endless loop, so it would otherwise run forever. It is no longer wanted if its
-    schedule was disabled, paused or deleted, or now asks for fewer concurrent jobs.
+    schedule was disabled, paused or deleted, or now asks for fewer concurrent jobs, or if its budget is used up.
     """
 
     name = "trim continuous runs"

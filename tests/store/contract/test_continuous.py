@@ -6,13 +6,17 @@ import pytest
 from msgspec.structs import replace
 
 from relet.clock import SECOND
+from relet.job.job import Claim, Options
+from relet.job.limits import QueueRule
+from relet.job.outcome import Ended
 from relet.job.schedule import Mode, Schedule
 from relet.job.state import State
 from relet.store.port.store import Store
 from relet.store.port.values import Passes
 from tests.store.beds import Bed
+from tests.store.contract.test_budgets import budget, cost_update
 from tests.store.contract.test_schedules import declare, fire, manual_worker, row, schedule, state
-from tests.store.helpers import Worker
+from tests.store.helpers import Worker, decide
 
 GRACE = SECOND
 
@@ -157,4 +161,56 @@ def test_disabling_an_ordinary_timed_schedule_does_not_cancel_its_existing_job(s
     declare(store, schedule())
     fire(store)
     store.disable_schedule("report", "ann", "broken")
+    assert trim(store) == {}
+
+
+BUDGET_TARGETS: dict[str, dict[str, str]] = {
+    "paused queue": {},
+    "closed queue": {"on_exceeded": "reject"},
+    "paused limit": {"queue": "", "limit": "llm"},
+}
+
+
+def overspend(store: Store, target: str) -> tuple[Worker, Claim]:
+    """Start a continuous job, and let it use up a budget."""
+    budget(store, "1 USD/day", **BUDGET_TARGETS[target])
+    store.declare_limits({"llm": QueueRule(1)}, "code")
+    start(store, options=Options(gates=(("llm", "", 1),)))
+    worker = manual_worker(store)
+    claim = worker.take()
+    assert trim(store) == {}
+    worker.turn(updates=cost_update(claim, "1"))
+    return worker, claim
+
+
+@pytest.mark.parametrize("target", BUDGET_TARGETS)
+def test_used_up_budget_stops_a_continuous_job_until_it_is_lifted(store: Store, bed: Bed, target: str):
+    worker, claim = overspend(store, target)
+
+    assert trim(store) == cancel_requests(worker) == {claim.job_id: "budget 'claude' is used up"}
+
+    worker.turn([decide(claim, Ended.CANCEL)])
+    bed.advance(2 * SECOND)
+    fire(store)
+    assert (worker.claim(), trim(store), row(store).failures) == ((), {}, 0)
+
+    store.lift_budget("claude", "", "ann")
+    bed.advance(2 * SECOND)
+    fire(store)
+    worker.take()
+    assert trim(store) == {}
+
+
+@pytest.mark.parametrize("target", BUDGET_TARGETS)
+def test_continuous_job_keeps_running_if_an_operator_has_ended_the_pause_of_its_budget(store: Store, target: str):
+    overspend(store, target)
+    assert store.resume_limit("llm", "", "ann") if target == "paused limit" else store.resume_queue("default")
+    assert trim(store) == {}
+
+
+def test_continuous_job_keeps_running_while_only_an_operator_has_paused_its_queue(store: Store):
+    budget(store, "1 USD/day")
+    start(store)
+    manual_worker(store).take()
+    store.pause_queue("default", "ann", "", None)
     assert trim(store) == {}

@@ -17,6 +17,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from relet.job.budget import Action, BudgetRule, BudgetUsage, by_budget, decode_rule, encode_rule, spend
 from relet.job.costs import ONE, Spent, decimal_of, money_text
+from relet.job.job import Options
 from relet.job.textsafe import storable
 from relet.runtime.clock import DAY
 from relet.store.db.contention import StoreMethods, retry_transient
@@ -136,6 +137,23 @@ def apply_budgets_to_key(tx: Tx, limit: str, key: str) -> None:
     """Let each exhausted budget that covers a key of a limit pause it. A pause that ends later is kept."""
     for until_at in exhausted_budgets(tx, limit, key).values():
         tx.run("run_pause_limit", **LimitPause(limit, key, 0, until_at)._asdict())
+
+
+def budget_stopping(tx: Tx, queue: str, options: Options) -> str | None:
+    """Return the name of an exhausted budget that now stops this queue, or a limit that is named in `options`.
+
+    A budget does not count if an operator has resumed what it had stopped.
+    """
+    for is_paused, is_closed in tx.all("budget_queue_stops", queue=queue):
+        for name, text in tx.all("budget_rules"):
+            rule = decode_rule(text)
+            is_stopped = is_paused if rule.on_exceeded == "pause" else is_closed
+            if is_stopped and queue in rule.closes and tx.all("budget_closed", budget=name):
+                return name
+    for limit, key, _ in options.gates:
+        if tx.all("budget_key_paused", limit_name=limit, key=key) and (names := exhausted_budgets(tx, limit, key)):
+            return next(iter(names))
+    return None
 
 
 def _limit_pauses(rule: BudgetRule, key: str, until_at: int) -> list[LimitPause]:

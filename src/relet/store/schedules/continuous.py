@@ -1,7 +1,7 @@
 """Manage the jobs of continuous schedules, which keep a task running all the time.
 
 Such a job runs its task over and over, and never ends by itself. Each successful iteration (a "pass") is recorded while
-the job runs. The job is cancelled when its schedule changes.
+the job runs. The job is cancelled when its schedule changes, or when its budget is used up.
 """
 
 from __future__ import annotations
@@ -15,7 +15,9 @@ from relet.job.ids import id_text
 from relet.job.schedule import Mode, Schedule
 from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Tx
+from relet.store.db.options import options_of
 from relet.store.jobs.control import ControlMethods
+from relet.store.limits.budgets import budget_stopping
 from relet.store.port.isolation import Selection
 from relet.store.port.rows import ScheduleRow
 from relet.store.port.values import Passes, SurplusRun
@@ -36,10 +38,17 @@ class _Run(NamedTuple):
     queue: str
     args: str
     priority: int
+    options: str | None
+    is_running: bool
 
     def matches(self, schedule: Schedule) -> bool:
         """Return whether this job still has the same task, queue, arguments and priority as its schedule."""
-        return self[2:] == (schedule.task, schedule.queue, schedule.args, schedule.priority)
+        return (self.task, self.queue, self.args, self.priority) == (
+            schedule.task,
+            schedule.queue,
+            schedule.args,
+            schedule.priority,
+        )
 
 
 class ContinuousScheduleMethods(ControlMethods):
@@ -89,7 +98,20 @@ def _find_surplus_runs(tx: Tx, selection: Selection) -> list[SurplusRun]:
     runs = [_Run(*row) for row in selection.take(tx.all("firing_open_continuous"), "schedule")]
     rows = {row.definition.name: row for row in read_schedule_rows(tx, {run.schedule for run in runs})} if runs else {}
     grouped = groupby(runs, key=lambda run: run.schedule)
-    return [surplus for name, its_runs in grouped for surplus in _surplus_of(name, rows.get(name), list(its_runs))]
+    surplus = [each for name, its_runs in grouped for each in _surplus_of(name, rows.get(name), list(its_runs))]
+    taken = {each.job_id for each in surplus}
+    return [*surplus, *_over_budget(tx, [run for run in runs if run.is_running and run.job_id not in taken])]
+
+
+def _over_budget(tx: Tx, runs: Sequence[_Run]) -> Iterator[SurplusRun]:
+    """Yield the running jobs that an exhausted budget would not let start.
+
+    A budget lets other running jobs finish, but these would go on spending forever. Their replacements wait until the
+    budget lets them start.
+    """
+    for run in runs:
+        if name := budget_stopping(tx, run.queue, options_of(run.options)):
+            yield SurplusRun(run.schedule, run.job_id, f"budget {name!r} is used up")
 
 
 def _surplus_of(name: str, row: ScheduleRow | None, runs: Sequence[_Run]) -> Iterator[SurplusRun]:

@@ -41,6 +41,16 @@ update relet.budget_use set warned_at = null, exceeded_at = null, lifted_at = nu
 select u.key, u.until_at from relet.budget_use u
 where u.budget = :budget and u.exceeded_at is not null and u.lifted_at is null and u.until_at > relet.now_us();
 
+-- name: budget_queue_stops
+-- Return whether a queue is paused now, and whether it is closed now.
+select q.paused_at is not null and (q.resume_at is null or q.resume_at > relet.now_us()),
+       q.closed_at is not null and (q.reopen_at is null or q.reopen_at > relet.now_us())
+from relet.queue q where q.name = :queue;
+
+-- name: budget_key_paused
+-- Return a row if this key of a limit is paused now.
+select 1 from relet.gate g where g.limit_name = :limit_name and g.key = :key and g.paused_until > relet.now_us();
+
 -- name: budget_usage_new
 -- Create an empty usage row for a budget and key, unless one exists.
 insert into relet.budget_use (budget, key, began_at, until_at, whole, part) values (:budget, :key, 0, 0, 0, 0)

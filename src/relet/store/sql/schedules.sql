@@ -216,7 +216,8 @@ from relet.firing f where f.schedule = :schedule and f.due_at < :older_at order 
 
 -- name: firing_open_continuous
 -- Return the unfinished runs of continuous schedules that have no cancel request, oldest first (index firing_kept_up).
-select f.schedule, f.job_id, j.task, j.queue, j.args, j.priority
+select f.schedule, f.job_id, j.task, j.queue, j.args, j.priority, j.options,
+       exists (select 1 from relet.running r where r.job_id = f.job_id)
 from relet.firing f lookup join relet.job j on j.id = f.job_id
 where f.cause = 'kept up' and f.ended_at is null and f.job_id is not null
   and not exists (select 1 from relet.control c where c.job_id = f.job_id and c.verb = 'cancel')
