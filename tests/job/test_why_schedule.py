@@ -222,3 +222,16 @@ def test_explanation_names_only_the_requirements_that_the_workers_lack() -> None
     gpu, ssd = (replace(FREE, offers=frozenset({need})) for need in ("gpu", "ssd"))
     assert "offers ssd (" in explain_schedule(replace(situation, workers=(gpu,)))[0]
     assert "offers all of gpu" in explain_schedule(replace(situation, workers=(gpu, ssd)))[0]
+
+
+def test_explanation_says_that_a_paused_queue_does_not_stop_a_running_loop() -> None:
+    runs = replace(of(mode=Mode.CONTINUOUS, rule=None), live=((ID.bytes, "running"),), queue_paused=HOLD)
+    assert (
+        "no new job starts, but the running loop continues. Stop it: relet routines pause fetch"
+        in (explain_schedule(runs)[1])
+    )
+    for stopping in (
+        replace(runs, live=((ID.bytes, "ready"),)),
+        replace(runs, queue_paused=Pause(NOW, "budget claude", "")),
+    ):
+        assert "loop continues" not in " ".join(explain_schedule(stopping))

@@ -14,6 +14,7 @@ from uuid import UUID
 import msgspec
 
 from relet.errors import UsageError
+from relet.job.budget import is_by_budget
 from relet.job.duration import format_us
 from relet.job.firing import ScheduleProgress
 from relet.job.limits import QueueLimit
@@ -194,16 +195,21 @@ def _explain_unfinished_runs(situation: ScheduleSituation) -> Iterator[str]:
         return
     runs = listed([f"{UUID(bytes=job_id)} ({state})" for job_id, state in situation.live])
     command = f"relet why {UUID(bytes=situation.live[0][0])}"
-    is_active = (
-        situation.disabled is None
-        and situation.paused is None
-        and any(state == "running" for _, state in situation.live)
-    )
-    if situation.continuous and is_active:
+    if _is_looping(situation):
         yield f"{situation.title} runs continuously; currently: {runs}. See its progress: {command}"
         return
     count = "1 run has" if len(situation.live) == 1 else f"{len(situation.live)} runs have"
     yield f"{count} not finished: {runs}{_overlap_clause(situation)}. See why: {command}"
+
+
+def _is_looping(situation: ScheduleSituation) -> bool:
+    """Return whether a continuous schedule has a running job, and is neither paused nor disabled."""
+    return (
+        situation.continuous
+        and situation.disabled is None
+        and situation.paused is None
+        and any(state == "running" for _, state in situation.live)
+    )
 
 
 def _overlap_clause(situation: ScheduleSituation) -> str:
@@ -218,13 +224,19 @@ def _overlap_clause(situation: ScheduleSituation) -> str:
 
 
 # ── queues, limits and workers ──
+def _effect_of_queue_pause(situation: ScheduleSituation, pause: Pause) -> str:
+    if _is_looping(situation) and not is_by_budget(pause.by):
+        return f"no new job starts, but the running loop continues. Stop it: {situation.command('pause')}"
+    return f"jobs are created but do not run. Resume it: relet queues resume {quote(situation.schedule.queue)}"
+
+
 def _explain_blocked_jobs(situation: ScheduleSituation) -> Iterator[str]:
     queue = situation.schedule.queue
     if situation.queue_paused is not None:
         yield (
             f"Queue {one_line(queue)} is paused "
             f"{_by_whom_and_since(situation, situation.queue_paused)}{in_parentheses(situation.queue_paused.reason)}: "
-            f"jobs are created but do not run. Resume it: relet queues resume {quote(queue)}"
+            f"{_effect_of_queue_pause(situation, situation.queue_paused)}"
         )
     for job_id, line in situation.lines:
         yield f"Run {UUID(bytes=job_id)}: {explain_keyed_limit(line, situation.now)}"
