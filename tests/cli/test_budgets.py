@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from relet.job.job import Options
 from relet.records.costs import BudgetInfo
 from relet.store.port.values import JobUpdates, JobUsage
@@ -81,3 +83,13 @@ def test_resume_reports_that_a_budget_still_pauses_the_limit(cli: Cli, shop: Sam
         assert "limit llm is still paused by budget claude" in message
         assert "resumed" not in message
     assert "resumed" in cli("limits", "resume", "llm", "--key", "").err
+
+
+@pytest.mark.usefixtures("shop")
+def test_lifting_a_per_tenant_budget_without_a_key_asks_for_the_tenant(cli: Cli) -> None:
+    cli("budgets", "set", "free", "1 USD/day", "--per", "tenant", "--limit", "llm")
+
+    message = cli("budgets", "lift", "free").err
+
+    assert "applies to each tenant separately, so nothing was lifted. Name the tenant with --key" in message
+    assert "is not blocking anything" in cli("budgets", "lift", "free", "--key", "acme").err

@@ -57,8 +57,8 @@ class Budget(Handle):
     def lift(self, key: str = "", *, by: str = "") -> bool:
         """Let jobs run again although this budget is used up. They may overspend until the budget's period ends.
 
-        With `per="tenant"`, each customer has a budget of their own, and their jobs wait once it is used up. To let
-        just one customer overspend, pass that customer's tenant name as `key`.
+        With `per="tenant"`, each customer has a budget of their own, and their jobs wait once it is used up. Pass a
+        customer's tenant name as `key` to let that customer overspend. Without `key`, no customer's budget is lifted.
 
         Returns False if the budget was not blocking any queue or `Limit`.
 

@@ -113,10 +113,15 @@ def run_set(host: CommandHost, args: Namespace, out: Output) -> None:
 
 
 def run_lift(host: CommandHost, args: Namespace, out: Output) -> None:
-    lifted = host.perform_traced(budgets.lift)[1].done
+    budget, audit = host.perform_traced(budgets.lift)
     _print_budget(out, host, args.name)
     label = f"budget {args.name}{f' of {args.key}' if args.key else ''}"
-    out.info(f"lifted {label} until its window ends" if lifted else f"{label} is not blocking anything")
+    if audit.done:
+        out.info(f"lifted {label} until its window ends")
+    elif budget.per and not args.key:
+        out.info(f"{label} applies to each tenant separately, so nothing was lifted. Name the tenant with --key.")
+    else:
+        out.info(f"{label} is not blocking anything")
 
 
 def run_forget(host: CommandHost, args: Namespace, out: Output) -> None:
