@@ -197,3 +197,15 @@ def test_limit_key_of_a_notify_url_has_only_its_host_and_port(store: Store, rest
     sender = store.insights.job(delivery.sender_id)
     assert sender is not None
     assert options_of(sender.options).gates == ((LIMIT, "example.net:8443", 1),)
+
+
+def test_events_wait_without_an_error_while_the_webhook_queue_is_closed(store: Store):
+    listen(store)
+    store.close_queue(QUEUE, "ann", "")
+    job_id = put_new(store)
+    store.cancel(job_id, "", "ann", 0)
+
+    assert store.create_deliveries(IDS.jobs, 10) == 0
+
+    store.resume_queue(QUEUE)
+    assert [row.job_id for row in messages(store) if row.event == "job.cancelled"] == [job_id]

@@ -145,7 +145,8 @@ class WebhookPort(Protocol):
     def create_deliveries(self, ids: Callable[[int], list[bytes]], limit: int) -> int:
         """Create a webhook message, and a job that sends it, for each of up to `limit` recorded events.
 
-        Returns the number of events handled.
+        Returns the number of events handled. While the queue `webhooks` is closed, the events stay recorded and
+        the result is 0.
         """
         ...
 

@@ -116,12 +116,18 @@ class WebhookMethods(StoreMethods, ABC):
         return WebhookBacklog(*map(bool, self._read_rows("outbox_news", queue=QUEUE)[0]))
 
     def create_deliveries(self, ids: Callable[[int], list[bytes]], limit: int) -> int:
+        if self._is_delivery_queue_closed():
+            return 0
         by_message = partial(self._write_batch, "webhook messages", partial(_create_selected_deliveries, ids), limit)
         sent = self.isolation.with_fallback(
             "webhook messages", partial(self._create_oldest_deliveries, ids, limit), by_message
         )
         self._resolve_after_commit([job for _, jobs in sent for job in jobs])
         return min(limit, sum(count for count, _ in sent))
+
+    def _is_delivery_queue_closed(self) -> bool:
+        with self._db.read() as tx:
+            return any(by is not None for _, by, _, _ in tx.each("enqueue_closed", [{"queue": QUEUE}]))
 
     def _create_oldest_deliveries(
         self, ids: Callable[[int], list[bytes]], limit: int
