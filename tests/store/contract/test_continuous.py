@@ -5,7 +5,7 @@ needed.
 import pytest
 from msgspec.structs import replace
 
-from relet.clock import SECOND
+from relet.clock import MINUTE, SECOND
 from relet.job.job import Claim, Options
 from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
@@ -213,4 +213,23 @@ def test_continuous_job_keeps_running_while_only_an_operator_has_paused_its_queu
     start(store)
     manual_worker(store).take()
     store.pause_queue("default", "ann", "", None)
+    assert trim(store) == {}
+
+
+def test_budget_that_closes_its_queue_cancels_a_continuous_job_that_waits_for_a_retry(store: Store, bed: Bed):
+    worker, claim = overspend(store, "closed queue")
+    worker.turn([decide(claim, Ended.FAILURE)])
+    assert state(store, claim.job_id) is State.SCHEDULED
+
+    assert trim(store) == {claim.job_id: "budget 'claude' is used up"}
+
+    bed.advance(MINUTE)
+    fire(store)
+    assert (worker.claim(), trim(store), row(store).failures) == ((), {}, 0)
+
+
+@pytest.mark.parametrize("target", ["paused queue", "paused limit"])
+def test_budget_that_pauses_leaves_a_continuous_job_to_wait_for_its_retry(store: Store, target: str):
+    worker, claim = overspend(store, target)
+    worker.turn([decide(claim, Ended.FAILURE)])
     assert trim(store) == {}

@@ -139,17 +139,27 @@ def apply_budgets_to_key(tx: Tx, limit: str, key: str) -> None:
         tx.run("run_pause_limit", **LimitPause(limit, key, 0, until_at)._asdict())
 
 
-def budget_stopping(tx: Tx, queue: str, options: Options) -> str | None:
-    """Return the name of an exhausted budget that now stops this queue, or a limit that is named in `options`.
+def budget_stopping_queue(tx: Tx, queue: str, *, only: Action | None = None) -> str | None:
+    """Return the name of an exhausted budget that now pauses or closes this queue.
 
-    A budget does not count if an operator has resumed what it had stopped.
+    A budget does not count if an operator has resumed the queue. `only` selects the budgets with this value of
+    `on_exceeded`.
     """
     for is_paused, is_closed in tx.all("budget_queue_stops", queue=queue):
         for name, text in tx.all("budget_rules"):
             rule = decode_rule(text)
             is_stopped = is_paused if rule.on_exceeded == "pause" else is_closed
-            if is_stopped and queue in rule.closes and tx.all("budget_closed", budget=name):
+            is_selected = queue in rule.closes and only in (None, rule.on_exceeded)
+            if is_stopped and is_selected and tx.all("budget_closed", budget=name):
                 return name
+    return None
+
+
+def budget_stopping_limits(tx: Tx, options: Options) -> str | None:
+    """Return the name of an exhausted budget that now pauses a limit that is named in `options`.
+
+    A budget does not count if an operator has resumed the limit.
+    """
     for limit, key, _ in options.gates:
         if tx.all("budget_key_paused", limit_name=limit, key=key) and (names := exhausted_budgets(tx, limit, key)):
             return next(iter(names))

@@ -17,7 +17,7 @@ from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Tx
 from relet.store.db.options import options_of
 from relet.store.jobs.control import ControlMethods
-from relet.store.limits.budgets import budget_stopping
+from relet.store.limits.budgets import budget_stopping_limits, budget_stopping_queue
 from relet.store.port.isolation import Selection
 from relet.store.port.rows import ScheduleRow
 from relet.store.port.values import Passes, SurplusRun
@@ -100,17 +100,22 @@ def _find_surplus_runs(tx: Tx, selection: Selection) -> list[SurplusRun]:
     grouped = groupby(runs, key=lambda run: run.schedule)
     surplus = [each for name, its_runs in grouped for each in _surplus_of(name, rows.get(name), list(its_runs))]
     taken = {each.job_id for each in surplus}
-    return [*surplus, *_over_budget(tx, [run for run in runs if run.is_running and run.job_id not in taken])]
+    return [*surplus, *_over_budget(tx, [run for run in runs if run.job_id not in taken])]
 
 
 def _over_budget(tx: Tx, runs: Sequence[_Run]) -> Iterator[SurplusRun]:
-    """Yield the running jobs that an exhausted budget would not let start.
+    """Yield the jobs that would go on spending although their budget is exhausted.
 
     A budget lets other running jobs finish, but these would go on spending forever. Their replacements wait until the
     budget lets them start.
     """
     for run in runs:
-        if name := budget_stopping(tx, run.queue, options_of(run.options)):
+        if run.is_running:
+            name = budget_stopping_queue(tx, run.queue) or budget_stopping_limits(tx, options_of(run.options))
+        else:
+            # A pause keeps the job from starting, but a closed queue still runs the jobs that it already has.
+            name = budget_stopping_queue(tx, run.queue, only="reject")
+        if name:
             yield SurplusRun(run.schedule, run.job_id, f"budget {name!r} is used up")
 
 
