@@ -235,3 +235,13 @@ def test_explanation_says_that_a_paused_queue_does_not_stop_a_running_loop() -> 
         replace(runs, queue_paused=Pause(NOW, "budget claude", "")),
     ):
         assert "loop continues" not in " ".join(explain_schedule(stopping))
+
+
+def test_continuous_routine_is_not_promised_a_run_while_its_queue_is_closed() -> None:
+    closed = replace(of(mode=Mode.CONTINUOUS, rule=None), queue_closed=Closed(NOW - MINUTE, "budget ai", "spent"))
+    assert explain_schedule(closed) == [
+        (
+            "Queue data was closed by budget ai 1m ago (spent): no new run is created until it is open. "
+            "Open it: relet queues resume data"
+        )
+    ]

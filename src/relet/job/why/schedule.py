@@ -180,11 +180,12 @@ def _describe_dependency(needed: ScheduleDependency) -> str:
 
 def _explain_closed_queue(situation: ScheduleSituation) -> Iterator[str]:
     if situation.queue_closed is not None:
+        effect = "no new run is created" if situation.continuous else "due times are skipped"
         yield (
             f"Queue {one_line(situation.schedule.queue)} was closed by "
             f"{one_line(situation.queue_closed.by or 'an unknown user')} "
             f"{ago(situation.now, situation.queue_closed.at)}{in_parentheses(situation.queue_closed.reason)}: "
-            "due times are skipped until it is open. "
+            f"{effect} until it is open. "
             f"Open it: relet queues resume {quote(situation.schedule.queue)}"
         )
 
@@ -284,7 +285,7 @@ def _explain_next_run(situation: ScheduleSituation) -> Iterator[str]:
             f"{situation.command('trigger')}"
         )
     elif schedule.mode is Mode.CONTINUOUS:
-        if not situation.live:
+        if not situation.live and situation.queue_closed is None:
             yield f"{situation.title} is continuous: any live worker creates its next run within a second."
     elif (zone_error := _time_zone_error(schedule)) is not None:
         yield (
