@@ -100,8 +100,8 @@ class RoutineHandle(Handle):
         - `dry_run`: if True, only list the scheduled times, and create nothing.
 
         The jobs that a backfill creates run one at a time, unless the periodic task has the option `overlap="allow"`.
-        It is safe to backfill the same period twice, because a scheduled time that already has a run gets no second
-        one.
+        A scheduled time that already has a run in the task's history gets no second one. The history keeps finished
+        runs only as long as the setting `keep_finished` says, so a time whose run is older than that runs again.
 
         Raises UsageError if no scheduled time lies between `start` and `end`, or if `end` is in the future. Raises
         Refused if the periodic task is disabled, or if its queue is closed to new jobs, as after `queue.close()`.
