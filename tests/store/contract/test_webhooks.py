@@ -425,6 +425,17 @@ def test_prune_deletes_old_deliveries_unless_pending(bed: Bed, store: Store) -> 
     assert bed.rows("select count(*) from relet.delivery_attempt")[0][0] == 0
 
 
+def test_retention_of_a_delivery_counts_from_its_last_attempt(bed: Bed, store: Store) -> None:
+    listen(store)
+    store.send_webhook("w", "webhook.test", delivery := IDS.job())
+    bed.advance(3 * DAY)
+    store.finish_delivery_attempt(delivery, store.begin_delivery_attempt(delivery), DeliveryResult(MS, 503))
+    store.cancel(delivery, "", "ann", 0)
+    assert store.prune_deliveries(DAY, 100) == 0
+    bed.advance(2 * DAY)
+    assert store.prune_deliveries(DAY, 100) == 1
+
+
 def test_deliveries_are_paginated_without_gaps(store: Store) -> None:
     listen(store)
     made = [IDS.job() for _ in range(5)]

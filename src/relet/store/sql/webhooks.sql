@@ -138,9 +138,11 @@ select a.n, a.at, a.took_us, a.status, a.answer, a.error
 from relet.delivery_attempt a where a.delivery_id = :id order by a.n;
 
 -- name: prune_deliveries
--- Return the old deliveries that were sent or given up.
+-- Return the deliveries that were sent or given up, if both their event and their last attempt are old.
 select d.id from relet.delivery d
 where d.at < relet.now_us() - :older_us
+  and not exists (select 1 from relet.delivery_attempt a
+                  where a.delivery_id = d.id and a.at >= relet.now_us() - :older_us)
   and not exists (select 1 from relet.job j where j.id = d.sender_id
                   and not exists (select 1 from relet.finished f where f.job_id = j.id)
                   and not exists (select 1 from relet.dead x where x.job_id = j.id))
