@@ -131,7 +131,7 @@ def test_stored_default_is_known_on_the_next_day() -> None:
 
 @pytest.mark.parametrize(
     ("hint", "factory", "value"),
-    [(UUID, uuid4, str(uuid4())), (list[int], list, [1]), (date, date.today, "2020-01-31")],
+    [(UUID, uuid4, str(UUID(int=7))), (list[int], list, [1]), (date, date.today, "2020-01-31")],
 )
 def test_python_name_of_a_field_with_a_default_factory_is_unknown(hint: Any, factory: Any, value: Any) -> None:
     codec = taking(pydantic.create_model("Order", key=(hint, pydantic.Field(default_factory=factory, alias="Key"))))
