@@ -9,6 +9,7 @@ from starlette.testclient import TestClient
 
 from relet import App, Context, Flow, chain, group
 from relet.testing import Harness
+from relet.web.remote_routes import RemoteWorkerRoutes
 from relet.web.site import make_site
 from tests.work.flows.conftest import *  # noqa: F403  the harness on both engines
 
@@ -16,8 +17,11 @@ RemoteWorker = Callable[[str, Any], int]
 
 
 @pytest.fixture
-def work(app: App, t: Harness) -> Iterator[RemoteWorker]:
+def work(app: App, t: Harness, monkeypatch: pytest.MonkeyPatch) -> Iterator[RemoteWorker]:
     """Yield a function that answers a task's ready jobs with one result over HTTP, and returns their number."""
+    # The harness does the maintenance. The server's thread would create partitions meanwhile, which can deadlock with a
+    # read. A real worker repeats that read, but the harness does not.
+    monkeypatch.setattr(RemoteWorkerRoutes, "_ensure_maintenance", lambda _: None)
     with TestClient(make_site(app, open_to_all=True).asgi) as client:
 
         def answer(task: str, result: Any) -> int:
