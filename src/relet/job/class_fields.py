@@ -104,7 +104,7 @@ def json_fields(cls: Any, settings: AliasSettings | None) -> Iterator[JsonField]
     pydantic_fields = cls.model_fields if is_model(cls) else getattr(cls, "__pydantic_fields__", None)
     if pydantic_fields is not None:
         for name, field in pydantic_fields.items():
-            # Pydantic 2.10 records the generated aliases in the fields of a model, but not in those of a dataclass.
+            # With pydantic 2.10, a model's fields include their generated aliases, but a dataclass's fields do not.
             aliases = [_declared_aliases(field)] if is_model(cls) else _possible_aliases(name, [field], settings)
             yield _json_field(name, field.annotation, aliases, settings, is_required=field.is_required())
         return

@@ -244,7 +244,7 @@ class Codec:
 
     def unknown_argument(self, text: str) -> str:
         """Return the path of a stored argument or field that this version of the task does not accept, or ""."""
-        return "" if text.startswith(PREFIX) else unknown_path(self._shape, text)
+        return unknown_path(self._shape, text)
 
     def unknown_result_field(self, text: str, classes: Collection[str] | None = None) -> str:
         """Return the path of a field in the stored result that this task's return type does not declare, or "".
@@ -252,18 +252,15 @@ class Codec:
         Such a field shows that another version of the task wrote the result. If `classes` is given, only the classes
         with these names are checked.
         """
-        # A value that could not be decrypted is a JSON object too, but its key `$encrypted` is not a new field.
-        if not self._result.records or text.startswith(PREFIX):
-            return ""
-        return unknown_path(self.result_shape, text, classes)
+        return unknown_path(self.result_shape, text, classes) if self._result.records else ""
 
     def unknown_argument_choice(self, text: str) -> str | None:
         """Return the path of a stored argument that cannot be decoded because its enum or `Literal` lacks the value."""
-        return None if text.startswith(PREFIX) else unknown_choice_path(self._shape, text)
+        return unknown_choice_path(self._shape, text)
 
     def unknown_result_choice(self, text: str, classes: Collection[str] | None = None) -> str | None:
         """Do the same as `unknown_argument_choice` for a result. The path is "" if the whole result is that value."""
-        return None if text.startswith(PREFIX) else unknown_choice_path(self.result_shape, text, classes)
+        return unknown_choice_path(self.result_shape, text, classes)
 
     @cached_property
     def _shape(self) -> Shape:

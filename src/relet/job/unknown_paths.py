@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 from relet.job import trailer
+from relet.job.envelope import PREFIX
 from relet.job.shapes import Shape, members_of, path_text
 from relet.job.textsafe import one_line
 from relet.job.unknown_choices import find_stripped_bits, find_unknown_choice
@@ -24,6 +25,8 @@ _DECODE_ERRORS = (msgspec.DecodeError, ValueError, RecursionError)
 
 def unknown_path(shape: Shape, text: str, classes: Collection[str] | None = None) -> str:
     """Return the path of the first field in the JSON that the type hint does not declare, or ""."""
+    if text.startswith(PREFIX):  # The value could not be decrypted, and its key `$encrypted` is not a new field.
+        return ""
     try:
         value = msgspec.json.decode(text)
         if text.endswith(trailer.END):
@@ -65,6 +68,8 @@ def unknown_choice_path(shape: Shape, text: str, classes: Collection[str] | None
 
     A field that may be the reason why every class of a union refuses a value counts as such a value too.
     """
+    if text.startswith(PREFIX):  # The value could not be decrypted.
+        return None
     try:
         value = msgspec.json.decode(text)
         if (path := find_unknown_choice(shape, value, classes)) is None:
