@@ -51,33 +51,33 @@ def play_until_disabled(t: Harness, partner: Partner, step: str) -> None:
         t.play(step)
 
 
-def test_failing_scheduled_task_is_retried_at_growing_intervals_of_up_to_an_hour_until_it_succeeds(
+def test_failing_scheduled_task_is_retried_at_growing_intervals_of_a_few_minutes_until_it_succeeds(
     app: App, bed: Bed
 ) -> None:
     partner = Partner(app, cron="* * * * *")
     with BedHarness(app, bed) as t:
-        t.play("200m")
-        assert partner.gaps() == [1, 1, 1, 1, 1, 2, 4, 8, 16, 32, 60, 60]
-        assert partner.causes == ["due"] * 5 + ["trial after failures"] * 8
+        t.play("20m")
+        assert partner.gaps() == [1, 1, 1, 1, 1, 2, 4, 4, 4]
+        assert partner.causes == ["due"] * 5 + ["trial after failures"] * 5
         status = partner.routine.status()
-        assert (status.state, status.next_trial_at) == ("disabled", partner.calls[-1] + timedelta(hours=1))
+        assert (status.state, status.next_trial_at) == ("disabled", partner.calls[-1] + timedelta(minutes=4))
         assert "tries again at" in " ".join(partner.routine.why())
         partner.is_broken = False
-        t.play("1h")
+        t.play("8m")
         status = partner.routine.status()
     assert (status.state, status.consecutive_failures, status.next_trial_at) == ("idle", 0, None)
-    assert set(partner.gaps()[13:]) == {1}
+    assert set(partner.gaps()[10:]) == {1}
 
 
-def test_failing_daily_task_is_retried_hourly_until_it_succeeds(app: App, bed: Bed) -> None:
-    """It then returns to its schedule."""
+def test_failing_daily_task_runs_only_at_its_due_times(app: App, bed: Bed) -> None:
     partner = Partner(app, cron="0 3 * * *")
     with BedHarness(app, bed) as t:
-        play_until_disabled(t, partner, "50m")
-        t.play("2h")
+        t.play("7d")
+        assert not partner.routine.status().enabled
         partner.is_broken = False
-        t.play("1d")
-    assert partner.gaps()[4:] == [60, 60, 60, 21 * 60]
+        t.play("2d")
+        assert partner.routine.status().enabled
+    assert partner.gaps() == [24 * 60] * 8
 
 
 @pytest.mark.parametrize("limit", [2, 5])
@@ -108,10 +108,11 @@ def test_failing_scheduled_task_is_not_retried_while_it_is_paused(app: App, bed:
     with BedHarness(app, bed) as t:
         play_until_disabled(t, partner, "50m")
         partner.routine.pause()
+        t.play("27h")
+        partner.routine.resume()
         t.play("3h")
         assert len(partner.calls) == 5
-        partner.routine.resume()
-        t.play("1m")
+        t.play("1d")
     assert len(partner.calls) == 6
 
 

@@ -264,3 +264,25 @@ def test_event_emitted_when_a_schedule_fires_has_the_job_id_and_due_time_as_read
         until(lambda: events)
     (firing,) = app.routines["hourly"].history()
     assert events == [{"schedule": "hourly", "due_at": firing.due_at.isoformat(), "job": str(firing.job_id)}]
+
+
+def test_deploy_that_moves_one_routine_and_renames_another(app: App, shared_url: str, tmp_path: Path) -> None:
+    def report() -> None: ...
+    def cleanup() -> None: ...
+
+    app.routine(every="1d")(report)
+    app.routine(name="old-name", cron="0 0 29 2 *")(cleanup)
+    app.queues["default"].pause()
+    with worker(app, tmp_path):
+        until(lambda: list(app.jobs.list()))
+    app.queues["default"].resume()
+
+    with App(shared_url) as deployed:
+        report.__module__ = "shop.reports"
+        deployed.routine(every="1d")(report)
+        deployed.routine(name="new-name", cron="0 0 29 2 *")(cleanup)
+        with worker(deployed, tmp_path):
+            until(lambda: deployed.routines["report"].status().successes)
+            assert [job.task.startswith("shop.reports.") for job in deployed.jobs.list()] == [True]
+            assert deployed.routines["new-name"].status().state == "idle"
+            assert "is dormant" in deployed.routines["old-name"].why()[0]

@@ -352,6 +352,16 @@ def retry_scheduled_while_the_clock_was_ahead(rig: Rig) -> Case:
     return Case(due_times.CorrectRetries(), job(job_ids[1]), f"scheduled where run_at > {rig.store.now() + DAY}")
 
 
+@scenario(schedules.RenameWaitingRuns)
+def run_of_moved_routine(rig: Rig) -> Case:
+    rig.store.declare_schedules([schedule(name) for name in NAMES], "code")
+    runs = [firing.job_id for firing in sorted(rig.store.fire_due(IDS.jobs, 10).fired)]
+    rig.store.declare_schedules([schedule(name, task="moved") for name in NAMES], "code")
+    Worker(rig.store, tasks=["moved"], lease_us=DAY)
+    rig.refuse("update", "ready", "job_id", runs[1])
+    return Case(schedules.RenameWaitingRuns(rig.work), job(runs[1]), "ready where task = 't'")
+
+
 def start_continuous_runs(rig: Rig) -> list[bytes]:
     rig.store.declare_schedules([schedule(name, mode=Mode.CONTINUOUS) for name in NAMES], "code")
     return [firing.job_id for firing in sorted(rig.store.fire_due(IDS.jobs, 10).fired)]

@@ -78,6 +78,7 @@ class Worker:
         seat: str = "",
         rank: int = 0,
         former: bytes = b"",
+        routines: tuple[str, ...] | None = None,
     ) -> None:
         self.store = store
         self.id = IDS.session()
@@ -97,6 +98,7 @@ class Worker:
             seat=seat,
             seat_rank=rank,
             former=former,
+            routines=routines,
         )
         store.open_session(self.info, lease_us)
 

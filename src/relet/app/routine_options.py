@@ -137,8 +137,8 @@ class RoutineOptions(WhenOptions, total=False):
     """Disable the periodic task after this many of its jobs in a row have failed permanently. None means never.
 
     If you set a number, the disabled task stays off until you enable it. If you omit the option, the task is disabled
-    after 5 failures. In that default case, Relet still tries the task at least once an hour, and enables it again when
-    a run succeeds.
+    after 5 failures. In that default case, Relet still tries the task at its due times, with pauses of a few minutes,
+    and enables it again when a run succeeds.
     """
     queue: str
     priority: Priority

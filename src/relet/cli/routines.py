@@ -151,6 +151,8 @@ def _note(routine: RoutineStatus) -> str:
     for held, (by, reason) in holds.items():
         if by is not None:
             return ("" if state == held else f"{held} ") + f"by {by}" + (f": {reason}" if reason else "") + trial
+    if state == "dormant":
+        return "no worker of its queue declares it"
     if state == "unreadable":
         return "created by a newer version of Relet; only that version runs it"
     if routine.standing_by is not None and routine.standing_by < routine.standby:

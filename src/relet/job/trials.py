@@ -10,13 +10,14 @@ from contextlib import suppress
 
 from relet.errors import UsageError
 from relet.job.schedule import Schedule
-from relet.runtime.clock import HOUR, MINUTE
+from relet.runtime.clock import MINUTE
 
 TRIAL = "trial after failures"
 """The reason recorded with a trial job, which tests whether a schedule that was disabled after failures works again."""
 
 FIRST_DELAY_US = MINUTE
-MAX_DELAY_US = HOUR
+MAX_DELAY_US = 4 * MINUTE
+"""The longest pause after a failed trial. A routine that is due every minute is then tried every five minutes."""
 
 
 def is_disabled_by_failures(by: str | None, reason: str | None) -> bool:
@@ -28,19 +29,18 @@ def is_disabled_by_failures(by: str | None, reason: str | None) -> bool:
     return by == "relet" and (reason or "").startswith("its last ")
 
 
-def next_trial_at(schedule: Schedule, failures: int, ended_at: int) -> int:
-    """Return when to retry a schedule that was disabled because its jobs kept failing.
+def next_trial_at(schedule: Schedule, failures: int, ended_at: int, settled_until: int) -> int | None:
+    """Return when to retry a schedule that was disabled because its jobs kept failing, or None if it is never due.
 
-    The retry comes one minute after the last run ended (`ended_at`). This delay doubles with each failed retry. An
-    interval or cron schedule then also waits for its next scheduled time. In any case, the retry comes within an hour.
+    The schedule pauses for one minute after its last run ended (`ended_at`). The pause doubles with each failed trial.
+    An interval or cron schedule then waits for its next due time. Due times up to `settled_until` are used up.
 
     `failures` is the number of failures in a row, including those that disabled the schedule.
     """
     failed_trials = max(0, failures - (schedule.max_failures or 0))
     earliest = ended_at + min(MAX_DELAY_US, FIRST_DELAY_US << min(failed_trials, 6))
-    latest = ended_at + MAX_DELAY_US
     if schedule.rule is not None:
-        # If this host does not know the schedule's time zone, do not round the retry up to the next scheduled time.
+        # A host that does not know the schedule's time zone can only tell when the pause ends.
         with suppress(UsageError):
-            return min(latest, schedule.rule.next_after(earliest - 1) or latest)
+            return schedule.rule.next_after(max(earliest - 1, settled_until))
     return earliest

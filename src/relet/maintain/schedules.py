@@ -14,7 +14,7 @@ import msgspec
 from relet.job.firing import CLOSED
 from relet.job.moment import from_at
 from relet.maintain.pending_check import SOON_US
-from relet.maintain.tasks import MAX_BATCHES, NotifyWork
+from relet.maintain.tasks import BATCH_PAUSE_US, MAX_BATCHES, NotifyWork
 from relet.runtime.clock import SECOND, Ids
 from relet.runtime.events import Emitter
 from relet.store.port.isolation import Selection
@@ -96,6 +96,27 @@ class FireSchedules(msgspec.Struct):
             self.emit(event, schedule=schedule, due_at=first, count=len(times), reason=reason)
 
 
+class RenameWaitingRuns(msgspec.Struct):
+    """Give the waiting runs of a routine its new task name, after a deploy has moved its function.
+
+    An old worker may hand a run back long after this worker has started, so the check is repeated until no run has an
+    old name.
+    """
+
+    name = "rename waiting runs"
+    every_us = 10 * SECOND
+    runs_when = PendingWork.SCHEDULES
+
+    notify_work: NotifyWork
+
+    def run(self, store: Store) -> int | None:
+        renamed, left = store.rename_waiting_runs(BATCH)
+        if renamed:
+            self.notify_work(again=True)
+            return BATCH_PAUSE_US
+        return 2 * SECOND if left else None
+
+
 class RecordPasses(msgspec.Struct):
     """Record in the store how many times this worker's continuous tasks have run successfully.
 
@@ -125,7 +146,7 @@ class TrimContinuousRuns(msgspec.Struct):
     """Cancel the jobs of continuous schedules that are no longer wanted.
 
     Such a job calls its function in an endless loop, so it would otherwise run forever. It is no longer wanted if its
-    schedule was disabled, paused or deleted, or now asks for fewer concurrent jobs, or if its budget is used up.
+    schedule is disabled, paused, dormant or deleted, or now asks for fewer jobs, or if its budget is used up.
     """
 
     name = "trim continuous runs"

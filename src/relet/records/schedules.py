@@ -30,7 +30,7 @@ class RoutineStatus(Record, frozen=True):
     """A readable description of when the periodic task runs. Empty if it runs only when triggered."""
     state: str
     """The state: running, queued (a run is waiting to start), unreadable (written by a newer version of Relet),
-    disabled, paused, waiting (for its dependencies), or idle.
+    disabled, paused, dormant (no worker of its queue declares it), waiting (for its dependencies), or idle.
     """
     enabled: bool
     disable_reason: RedactedText | None

@@ -278,6 +278,7 @@ class Harness:
         self._keep_alive()
         if self._declared != self.app.limits_of_code:  # A task with new limits was declared during the test.
             self._declare()
+            self._store.set_session_tasks(self._worker.session_id, tuple(self.app.tasks), ())
         inbox_jobs = InboxJobs(self.app.tasks, self._ids, self.app.clock)
         batch = self._store.process_inbox(inbox_jobs, MAINTENANCE_BATCH_SIZE)
         while batch.rows >= MAINTENANCE_BATCH_SIZE:

@@ -48,5 +48,6 @@ def _schedule_metrics(snapshot: Snapshot) -> Iterator[Metric]:
         success.add_metric(labels, (row.success_at or 0) / SECOND)
         disabled.add_metric(labels, int(row.disabled_at is not None))
         failures.add_metric(labels, row.failures)
-        overdue.add_metric(labels, max(0, snapshot.now - (row.due_at or snapshot.now)) / SECOND)
+        due_at = None if row.dormant else row.due_at
+        overdue.add_metric(labels, max(0, snapshot.now - (due_at or snapshot.now)) / SECOND)
     yield from (success, disabled, failures, overdue)

@@ -19,7 +19,7 @@ from relet.maintain.missing_keys import ReportMissingKeys
 from relet.maintain.node_health import node_health_tasks
 from relet.maintain.notifications import CreateWebhookDeliveries, PruneDeliveries, ReportBudgets
 from relet.maintain.pending_check import PendingCheck
-from relet.maintain.schedules import FireSchedules, RecordPasses, TrimContinuousRuns
+from relet.maintain.schedules import FireSchedules, RecordPasses, RenameWaitingRuns, TrimContinuousRuns
 from relet.maintain.standby import AcquireSeat
 from relet.maintain.tasks import (
     AdvanceOrderKeys,
@@ -146,6 +146,7 @@ def sessionless_tasks(
     """
     tasks: list[MaintenanceTask] = [
         Promote(settings.poll_us, notify_work, flows=flows),
+        RenameWaitingRuns(notify_work),
         FireSchedules(Ids(clock), notify_work, emit, fired_once),
         CorrectSchedules(),
         CorrectRetries(),

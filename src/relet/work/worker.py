@@ -461,6 +461,7 @@ class Worker(WorkerContextManager):
             self.settings,
             session_id,
             self._consumer_thread.consumer.config.tasks,
+            tuple(self._app.schedules_of_code),
             self._clock.boot(),
             self._locks.directory_id,
         )

@@ -66,6 +66,8 @@ def test_failing_schedule_is_not_tried_again_while_it_is_paused(store: Store, be
 
     assert (store.next_firing(), fire(store).looked) == (None, 0)
     store.resume_schedule("report")
+    assert fired(fire(store)) == []
+    bed.advance(MINUTE)
     assert fired(fire(store)) == ["report"]
 
 
@@ -89,6 +91,8 @@ def test_enabling_automatic_recovery_retries_a_schedule_disabled_by_failures(sto
     assert fired(fire(store)) == []
 
     declare(store, schedule(every="1d", max_failures=1, recovers=True))
+    assert fired(fire(store)) == []
+    bed.advance(23 * HOUR)
 
     assert fired(fire(store)) == ["report"]
 

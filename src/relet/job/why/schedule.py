@@ -30,7 +30,7 @@ class ScheduleDependency(msgspec.Struct, frozen=True):
 
     name: str
     state: str
-    """One of running, disabled, paused, waiting, idle or unreadable. Empty if the schedule is not in the store."""
+    """One of running, disabled, paused, dormant, waiting, idle or unreadable. Empty if it is not in the store."""
 
 
 class LastFiring(NamedTuple):
@@ -49,6 +49,7 @@ class ScheduleSituation(msgspec.Struct, frozen=True, kw_only=True):
     now: int
     progress: ScheduleProgress
     unreadable: str = ""
+    dormant: bool = False
     disabled: Pause | None = None
     trial_at: int | None = None
     """If failures have disabled the schedule, the time at which it is retried automatically. Otherwise None."""
@@ -101,7 +102,7 @@ def explain_schedule(situation: ScheduleSituation) -> list[str]:
     The list is never empty.
     """
     stopped = [*_explain_stopped(situation)]
-    if situation.unreadable or situation.disabled is not None:
+    if situation.unreadable or situation.dormant or situation.disabled is not None:
         return [*stopped, *_explain_unfinished_runs(situation), *_explain_skipped(situation)]
     blockers = [
         *stopped,
@@ -115,7 +116,7 @@ def explain_schedule(situation: ScheduleSituation) -> list[str]:
     return [*blockers, *when, *_explain_skipped(situation), *_explain_failures(situation)]
 
 
-# ── unreadable, disabled or paused schedules ──
+# ── unreadable, dormant, disabled or paused schedules ──
 def _effect_of_disabling(situation: ScheduleSituation) -> str:
     if situation.trial_at is None:
         return "it does not run, not even when triggered"
@@ -129,6 +130,12 @@ def _explain_stopped(situation: ScheduleSituation) -> Iterator[str]:
         yield (
             f"{situation.title} was written by a newer version, and only workers of that version can fire it: "
             f"{one_line(situation.unreadable)} Start such a worker, or one whose code declares it again."
+        )
+    if situation.dormant:
+        yield (
+            f"{situation.title} is dormant and creates no jobs: no worker of queue "
+            f"{one_line(situation.schedule.queue)} declares it. It goes on when such a worker starts. If you have "
+            f"removed it from the code, delete it: {situation.command('delete')}"
         )
     if situation.disabled is not None:
         by_failures = situation.disabled.by == "relet" and situation.error

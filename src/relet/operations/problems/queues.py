@@ -109,9 +109,16 @@ def _unrunnable_jobs(
         what = f"{count} of {task} cannot start: no worker of queue {queue.name} {missing}"
         first = id_text(jobs[0])
         subject = key_id or f"{queue.name}/{task}"
-        yield Problem(
-            kind, subject, "critical", what, f"relet why {first}", ready_at, f"/jobs/{first}", queue=queue.name
-        )
+        causes = () if with_task else _dormant_routines_of(snapshot, task, queue.name)
+        severity: Severity = "warning" if causes else "critical"
+        advice = f"relet why {first}"
+        yield Problem(kind, subject, severity, what, advice, ready_at, f"/jobs/{first}", causes, queue=queue.name)
+
+
+def _dormant_routines_of(snapshot: Snapshot, task: str, queue: str) -> tuple[str, ...]:
+    """Return the problem keys of the dormant routines that explain why jobs of this task were left behind."""
+    dormant = [row.definition for row in snapshot.facts.schedules if row.dormant]
+    return tuple(Kind.SCHEDULE_UNRUNNABLE.key(one.name) for one in dormant if (one.task, one.queue) == (task, queue))
 
 
 def _what_workers_lack(with_task: Sequence[LiveWorker], needs: Sequence[str]) -> tuple[Kind, str, str] | None:

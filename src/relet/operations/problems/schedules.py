@@ -30,11 +30,20 @@ LONG_WAIT_US = DAY
 def schedule_problems(snapshot: Snapshot) -> Problems:
     """Report the problems of each routine and schedule that no operator has paused or disabled."""
     for row in snapshot.facts.schedules:
+        if row.dormant:
+            yield _dormant(row)
+            continue
         if row.disabled_at is not None or row.failures:
             yield _failing(row)
         if row.disabled_at is None:
             yield from _unrunnable(row, snapshot)
             yield from _overdue(row, snapshot.now)
+
+
+def _dormant(row: ScheduleRow) -> Problem:
+    what = f"is dormant and creates no jobs: no worker of queue {row.definition.queue} declares it"
+    advice = f"start a worker that declares it; or, if you have removed it: {_command(row, 'delete')}"
+    return _problem(Kind.SCHEDULE_UNRUNNABLE, "warning", row, what, advice, row.ended_at or row.changed_at)
 
 
 def _failing(row: ScheduleRow) -> Problem:

@@ -55,7 +55,8 @@ class SessionMethods(StoreMethods):
         with self._db.write() as tx:
             offers = (*info.offers, CURRENT_FLOWS, *(tx.cipher.offers if tx.cipher else ()))
             lists = {"queues": json.dumps(info.queues), "tasks": json.dumps(info.tasks), "offers": json.dumps(offers)}
-            tx.run("session_open", **asdict(info) | lists, lease_us=lease_us)
+            routines = None if info.routines is None else json.dumps(info.routines)
+            tx.run("session_open", **asdict(info) | lists | {"routines": routines}, lease_us=lease_us)
             return now_in(tx)
 
     def set_session_tasks(self, session_id: bytes, tasks: Sequence[str], queues: Sequence[str]) -> None:

@@ -297,6 +297,8 @@ class ScheduleRow(NamedTuple):
     """The number of the schedule's unfinished runs that were created late, to catch up on past due times."""
     running: tuple[bytes, ...] = ()
     """The ids of this schedule's jobs that workers are running now."""
+    dormant: bool = False
+    """Whether this is a routine that creates no jobs, because its queue has live workers and none declares it."""
 
     @property
     def queued(self) -> tuple[bytes, ...]:
@@ -305,7 +307,7 @@ class ScheduleRow(NamedTuple):
 
     @property
     def state(self) -> str:
-        """The schedule's status: running, queued, unreadable, disabled, paused, waiting or idle.
+        """The schedule's status: running, queued, unreadable, disabled, paused, dormant, waiting or idle.
 
         "queued" means that a run is waiting to start, and "unreadable" that a newer Relet wrote the definition.
         "waiting" means that the schedule is due but a schedule that it depends on has not succeeded.
@@ -318,6 +320,8 @@ class ScheduleRow(NamedTuple):
             return "disabled"
         if self.paused_at is not None:
             return "paused"
+        if self.dormant:
+            return "dormant"
         return "idle" if self.progress.pending_at is None else "waiting"
 
     @property
@@ -337,7 +341,7 @@ class ScheduleRow(NamedTuple):
         """When this disabled schedule will run once to test whether it works again, or None if it will not."""
         if not self.recovers or self.paused_at is not None or self.ended_at is None:
             return None
-        return next_trial_at(self.definition, self.failures, self.ended_at)
+        return next_trial_at(self.definition, self.failures, self.ended_at, self.progress.settled_until)
 
     @property
     def rule(self) -> str:

@@ -15,6 +15,7 @@ from relet.store.port.values import (
     DeclareResult,
     FiringRound,
     Passes,
+    RenamedRuns,
     SurplusRun,
     TriggerAnswer,
 )
@@ -45,7 +46,7 @@ class SchedulePort(Protocol):
     def delete_schedule(self, schedule: str) -> bool:
         """Delete a schedule but keep its jobs. Returns False if it does not exist.
 
-        Raises Refused if the schedule is declared in code and a live worker has its task registered.
+        Raises Refused if the schedule is a routine that a live worker declares.
         """
         ...
 
@@ -107,7 +108,7 @@ class SchedulePort(Protocol):
     def fire_due(self, ids: Callable[[int], list[bytes]], limit: int, skip: Collection[str] = ()) -> FiringRound:
         """Create the jobs of up to `limit` due schedules, exactly once per due time.
 
-        `ids` generates the new job ids. Schedules named in `skip` are skipped.
+        `ids` generates the new job ids. Dormant routines and the schedules named in `skip` are skipped.
         """
         ...
 
@@ -132,9 +133,13 @@ class SchedulePort(Protocol):
     def trim_schedules(self, grace_us: int) -> list[SurplusRun]:
         """Cancel the endlessly looping jobs (`continuous=True`) that their schedules no longer need, and return them.
 
-        A job is no longer needed if its schedule was disabled, paused, deleted or redefined, or now asks for fewer
-        copies.
+        A job is no longer needed if its schedule was disabled, paused, deleted or redefined, is dormant, or now asks
+        for fewer copies.
         """
+        ...
+
+    def rename_waiting_runs(self, limit: int) -> RenamedRuns:
+        """Give up to `limit` waiting runs their routine's new task name, if the live workers know only that name."""
         ...
 
     def backfill_schedule(

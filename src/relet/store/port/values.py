@@ -54,6 +54,8 @@ class SessionInfo(msgspec.Struct, frozen=True):
 
     This tells the store that the worker never crashed. The store then does not blame the worker's jobs for a crash.
     """
+    routines: tuple[str, ...] | None = None
+    """The names of the routines that the worker's code declares. None if that is unknown, as for a remote worker."""
 
 
 class Lane(NamedTuple):
@@ -381,10 +383,18 @@ class FiringRound(NamedTuple):
     left: tuple[str, ...] = ()
     """The names of the schedules that are still due, because this check could not create their jobs.
 
-    Such a schedule is waiting for another schedule to succeed, or has due times that this host cannot compute.
+    Such a schedule is dormant, waits for another schedule to succeed, or has due times that this host cannot compute.
     """
     recovered: tuple[str, ...] = ()
     """The schedules that were enabled again because a run has succeeded. Repeated failures had disabled them."""
+
+
+class RenamedRuns(NamedTuple):
+    """The result of giving the waiting runs of routines their routine's new task name."""
+
+    renamed: int
+    left: int
+    """The number of runs that keep an old name for now, because a worker runs them or still could."""
 
 
 class Passes(NamedTuple):

@@ -9,7 +9,7 @@ from relet.store.db.db_connection import Row
 from relet.store.metrics.health import QUEUE, read_all_health
 from relet.store.port.metrics import ALL
 from relet.store.port.problems import MAX_STUCK_JOBS, ProblemFacts, StuckJobs, StuckReason
-from relet.store.schedules.reading import schedule_row_of
+from relet.store.schedules.reading import schedule_row_of, with_dormancy
 
 
 class ProblemReading(StoreMethods):
@@ -22,7 +22,7 @@ class ProblemReading(StoreMethods):
                 reason: _by_name(tx.all(f"stuck_{reason}", cap=cap, limit=MAX_STUCK_JOBS)) for reason in StuckReason
             }
             failing = {name: row for name, row in read_all_health(tx).items() if row.standing.failing and name != ALL}
-            rows = [schedule_row_of(row) for row in tx.all("problem_schedules", limit=schedules)]
+            rows = with_dormancy(tx, [schedule_row_of(row) for row in tx.all("problem_schedules", limit=schedules)])
             return ProblemFacts(worker_seen_at, oldest_dead_at, created_at, nodes_healthy_at, stuck, failing, rows)
 
     def failing_queues(self) -> set[str]:

@@ -48,6 +48,7 @@ from relet.store.relational.leadership import LeadershipMethods
 from relet.store.relational.webhooks import WebhookMethods
 from relet.store.schedules.continuous import ContinuousScheduleMethods
 from relet.store.schedules.due_times import DueTimeMethods
+from relet.store.schedules.moved import MovedRoutineMethods
 from relet.store.schedules.schedules import ScheduleMethods
 
 RESOLVE_BATCH_SIZE = 500
@@ -61,6 +62,7 @@ class RelationalStore(
     DependencyMethods,
     DeadlockMethods,
     ContinuousScheduleMethods,
+    MovedRoutineMethods,
     OrderKeyMethods,
     EncryptionMethods,
     ScheduleMethods,

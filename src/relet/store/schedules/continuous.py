@@ -21,7 +21,7 @@ from relet.store.limits.budgets import budget_stopping_limits, budget_stopping_q
 from relet.store.port.isolation import Selection
 from relet.store.port.rows import ScheduleRow
 from relet.store.port.values import Passes, SurplusRun
-from relet.store.schedules.reading import read_schedule_rows
+from relet.store.schedules.reading import read_schedule_rows, with_dormancy
 
 CANCELLED_BY = "relet"
 
@@ -96,7 +96,8 @@ class ContinuousScheduleMethods(ControlMethods):
 
 def _find_surplus_runs(tx: Tx, selection: Selection) -> list[SurplusRun]:
     runs = [_Run(*row) for row in selection.take(tx.all("firing_open_continuous"), "schedule")]
-    rows = {row.definition.name: row for row in read_schedule_rows(tx, {run.schedule for run in runs})} if runs else {}
+    stored = read_schedule_rows(tx, {run.schedule for run in runs}) if runs else []
+    rows = {row.definition.name: row for row in with_dormancy(tx, stored)}
     grouped = groupby(runs, key=lambda run: run.schedule)
     surplus = [each for name, its_runs in grouped for each in _surplus_of(name, rows.get(name), list(its_runs))]
     taken = {each.job_id for each in surplus}
@@ -151,6 +152,8 @@ def _stop_reason(name: str, row: ScheduleRow | None) -> str:
         return f"{kind} {name!r} was disabled by {row.disabled_by}: {row.disable_reason or 'no reason given'}"
     if row.paused_at is not None:
         return f"{kind} {name!r} was paused by {row.paused_by}: {row.pause_reason or 'no reason given'}"
+    if row.dormant:
+        return f"{kind} {name!r} is dormant: no worker of its queue declares it"
     if not row.unreadable and row.definition.mode is not Mode.CONTINUOUS:
         return f"{kind} {name!r} is no longer continuous"
     return ""

@@ -41,11 +41,11 @@ class PlannedRun(NamedTuple):
 
     @property
     def planned(self) -> bool:
-        """Whether this is a regular run of the schedule, as opposed to a manual run or a backfill, for example.
+        """Whether a due time of the schedule has started this run, as opposed to a trigger or a backfill.
 
         Only such runs get the schedule's random start delay.
         """
-        return self.cause == DUE
+        return self.cause in (DUE, TRIAL)
 
 
 class _Planned(NamedTuple):
@@ -85,13 +85,15 @@ def check_schedules(tx: Tx, names: Sequence[str], ids: MakeIds) -> tuple[FiringR
     """
     now = now_in(tx)
     rows = with_runs_and_dependencies(tx, read_schedule_rows(tx, names))
+    dormant = [row.definition.name for row in rows if row.dormant]
+    rows = [row for row in rows if not row.dormant]
     planned, unreadable = _plan_firings(tx, [row for row in rows if row.disabled_at is None], now)
     _write_progress(tx, planned, now)
     trials, recovered = _plan_trials(tx, [row for row in rows if row.disabled_at is not None], now)
     jobs = fire(tx, [*(run for each in planned for run in _planned_runs(each)), *trials], ids)
     passed = tuple((row.definition.name, due_at, because) for row, plan in planned for due_at, because in plan.passed)
     waiting = tuple(row.definition.name for row, plan in planned if plan.progress.pending_at is not None)
-    not_done = (*waiting, *(name for name, _ in unreadable))
+    not_done = (*dormant, *waiting, *(name for name, _ in unreadable))
     return FiringRound(fired_by(jobs), passed, unreadable, looked=len(names), left=not_done, recovered=recovered), jobs
 
 

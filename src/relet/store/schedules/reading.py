@@ -15,6 +15,7 @@ from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Row, Tx
 from relet.store.port.page import page_size
 from relet.store.port.rows import FiringRow, ScheduleCountsRow, ScheduleRow
+from relet.store.schedules.deployed import DeployedCode
 
 LATEST_AT = FAR_FUTURE
 
@@ -52,7 +53,7 @@ def read_schedule_rows(tx: Tx, names: Iterable[str]) -> list[ScheduleRow]:
 
 
 def with_runs_and_dependencies(tx: Tx, rows: Sequence[ScheduleRow]) -> list[ScheduleRow]:
-    """Return these schedules with their unfinished runs and unmet dependencies filled in."""
+    """Return these schedules with their unfinished runs, unmet dependencies and dormancy filled in."""
     live: dict[str, list[bytes]] = {row.definition.name: [] for row in rows}
     running: dict[str, list[bytes]] = {name: [] for name in live}
     making_up: Counter[str] = Counter()
@@ -68,8 +69,14 @@ def with_runs_and_dependencies(tx: Tx, rows: Sequence[ScheduleRow]) -> list[Sche
             making_up=making_up[row.definition.name],
             unmet=unmet(row.definition, row.seen, success_counts),
         )
-        for row in rows
+        for row in with_dormancy(tx, rows)
     ]
+
+
+def with_dormancy(tx: Tx, rows: Sequence[ScheduleRow]) -> list[ScheduleRow]:
+    """Return these schedules with the field `dormant` filled in."""
+    code = DeployedCode(tx)
+    return [row._replace(dormant=not row.unreadable and code.is_dormant(row.definition)) for row in rows]
 
 
 def read_success_counts(tx: Tx, names: Iterable[str]) -> dict[str, int]:
@@ -122,7 +129,7 @@ def schedule_row_of(row: Row) -> ScheduleRow:
     except UsageError as error:
         definition = _placeholder(name, kind)
         unreadable = str(error)
-    fields = (definition, *before, progress, msgspec.json.decode(seen), *after, (), (), unreadable, 0, ())
+    fields = (definition, *before, progress, msgspec.json.decode(seen), *after, (), (), unreadable, 0, (), False)
     return ScheduleRow._make(fields)
 
 

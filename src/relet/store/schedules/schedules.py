@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -43,6 +42,7 @@ from relet.store.port.values import (
     ReassignedRoutine,
     TriggerAnswer,
 )
+from relet.store.schedules.deployed import DeployedCode
 from relet.store.schedules.firing import (
     MakeIds,
     PlannedRun,
@@ -53,13 +53,12 @@ from relet.store.schedules.firing import (
     progress_params,
     take_newly_disabled,
 )
+from relet.store.schedules.next_check import next_check_at
 from relet.store.schedules.reading import (
-    definition_of,
     encode_seen_successes,
     read_schedule,
     read_schedule_rows,
     read_success_counts,
-    unmet,
 )
 from relet.store.schedules.trials import restarted_progress, unused_due_time
 
@@ -119,13 +118,11 @@ class ScheduleMethods(StoreMethods, ABC):
             stored = _lock_schedule(tx, schedule)
             if stored is None:
                 return False
-            declaring_workers = (
-                _workers_knowing(tx, stored.definition.task) if stored.definition.kind is ScheduleKind.ROUTINE else []
-            )
-            if declaring_workers:
+            is_routine = stored.definition.kind is ScheduleKind.ROUTINE
+            if is_routine and (worker := DeployedCode(tx).declaring_worker(stored.definition)) is not None:
                 raise Refused(
                     f"The periodic task was not deleted, because it would come back. Routine {schedule!r} is declared "
-                    f"by code, and {_describe_workers(declaring_workers)} would declare it again. Remove it from the "
+                    f"by code, and worker {worker} would declare it again. Remove it from the "
                     "code first, or disable it."
                 )
             return tx.run("schedule_delete", schedule=schedule) > 0
@@ -153,7 +150,7 @@ class ScheduleMethods(StoreMethods, ABC):
             now = now_in(tx)
             progress = restarted_progress(stored, now)
             # `recovers` means that repeated failures disabled the schedule, and that it gets occasional trial runs.
-            # A trial may have become due during the pause, so check the schedule at once.
+            # Check the schedule at once, which plans its next trial.
             next_at = now if statement == "schedule_resume" and stored.recovers else progress.next_at
             return tx.run(statement, schedule=name, settled_at=progress.settled_until, next_at=next_at) > 0
 
@@ -166,16 +163,7 @@ class ScheduleMethods(StoreMethods, ABC):
 
     def _next_firing(self) -> int | None:
         with self._db.read() as tx:
-            due_at, check_at, now, unreported = tx.all("schedule_next")[0]
-            if unreported:
-                return int(now)
-            for text, seen in tx.all("schedule_waiting"):
-                # Ignore a schedule that a newer version of Relet wrote. Workers of that version create its jobs.
-                with suppress(UsageError):
-                    waiting = definition_of(text)
-                    if not unmet(waiting, msgspec.json.decode(seen), read_success_counts(tx, waiting.depends_on)):
-                        return int(now)
-            return min((int(at) for at in (due_at, check_at) if at is not None), default=None)
+            return next_check_at(tx)
 
     def fire_due(self, ids: MakeIds, limit: int, skip: Collection[str] = ()) -> FiringRound:
         fire_selected = partial(fire_due_schedules, ids, skip)
@@ -273,20 +261,14 @@ def _detect_takeover(tx: Tx, row: ScheduleRow, schedule: Schedule) -> tuple[Reas
     if a running worker still defines task A.
     """
     before = row.definition.task
-    if schedule.kind is not ScheduleKind.ROUTINE or before in ("", schedule.task) or not _workers_knowing(tx, before):
+    if schedule.kind is not ScheduleKind.ROUTINE or before in ("", schedule.task) or not _is_known(tx, before):
         return ()
     return (ReassignedRoutine(schedule.name, schedule.task, before, row.changed_by),)
 
 
-def _workers_knowing(tx: Tx, task: str) -> list[str]:
-    """Return the names of the live workers that know this task."""
-    live = [row for row in session_rows(tx, 0) if row.live]
-    return sorted(row.worker for row in live if task in msgspec.json.decode(row.tasks))
-
-
-def _describe_workers(workers: Sequence[str]) -> str:
-    more = f" and {len(workers) - 3} more" if len(workers) > 3 else ""
-    return f"{'worker' if len(workers) == 1 else 'workers'} {', '.join(workers[:3])}{more}"
+def _is_known(tx: Tx, task: str) -> bool:
+    """Return whether a live worker of any queue knows this task."""
+    return any(row.live and task in msgspec.json.decode(row.tasks) for row in session_rows(tx, 0))
 
 
 def _permanent_refusal(row: ScheduleRow) -> str:

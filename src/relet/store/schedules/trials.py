@@ -1,6 +1,6 @@
 """Re-enable schedules that were disabled after repeated failures, once they work again.
 
-A disabled schedule is occasionally run once as a trial, and is enabled again when a run succeeds. While it is disabled,
+A disabled schedule runs as a trial at some of its due times, and is enabled again when a run succeeds. Until then,
 its column `next_at` says when to consider the next trial, not when the next regular run is due.
 """
 
@@ -11,18 +11,13 @@ from typing import NamedTuple
 
 from relet.errors import UsageError
 from relet.job.firing import ScheduleProgress, is_due, progress_from_now
-from relet.job.recurrence import ON_TIME_US
 from relet.job.schedule import Mode, Schedule
 from relet.runtime.clock import MINUTE, SECOND
 from relet.store.db.db_connection import Tx
 from relet.store.port.rows import ScheduleRow
 
 RECHECK_US = MINUTE
-"""How often to check a schedule that repeated failures have disabled, while its trial run is pending.
-
-A trial run is one job that shows whether the task works again. It is pending while it is unfinished or cannot start
-yet.
-"""
+"""How often to check a disabled schedule whose trial run is due, but has to wait."""
 
 
 class TrialChecks(NamedTuple):
@@ -53,22 +48,40 @@ def check_disabled(tx: Tx, rows: Sequence[ScheduleRow], closed_queues: Collectio
             )
             checks.recovered.append(schedule.name)
             continue
-        # Decide when to run the disabled schedule once, to see whether it works again.
-        # A schedule that runs only when triggered needs no such run, because its next triggered run shows that.
-        check_at = None if schedule.mode is Mode.TRIGGERED else row.trial_at
-        if check_at is not None and check_at <= now:
-            if not (row.live or row.unmet or schedule.queue in closed_queues):
-                checks.trials.append((row, _trial_due_time(tx, schedule, check_at, now)))
-            check_at = now + RECHECK_US
-        tx.run("schedule_set_check", schedule=schedule.name, next_at=check_at)
+        is_blocked = bool(row.live) or schedule.queue in closed_queues
+        plan = _plan_trial(tx, row, now, is_blocked=is_blocked)
+        if plan.due_at is not None:
+            checks.trials.append((row, plan.due_at))
+        tx.run("schedule_set_check", schedule=schedule.name, settled_at=plan.settled_until, next_at=plan.check_at)
     return checks
 
 
-def _trial_due_time(tx: Tx, schedule: Schedule, trial_at: int, now: int) -> int:
-    is_on_time = now - trial_at <= ON_TIME_US and _is_regular_due_time(schedule, trial_at)
-    if is_on_time and not tx.all("firing_at", schedule=schedule.name, due_at=trial_at):
-        return trial_at
-    return unused_due_time(tx, schedule, now)
+class _TrialPlan(NamedTuple):
+    settled_until: int
+    check_at: int | None
+    due_at: int | None = None
+    """The due time of the trial run to create now, if there is one."""
+
+
+def _plan_trial(tx: Tx, row: ScheduleRow, now: int, *, is_blocked: bool) -> _TrialPlan:
+    """Decide whether a disabled schedule runs now. It runs only at a moment at which it could run if it were enabled."""
+    schedule = row.definition
+    # A schedule that runs only when triggered needs no trial, because its next triggered run shows whether it works.
+    trial_at = None if schedule.mode is Mode.TRIGGERED else row.trial_at
+    if trial_at is None or trial_at > now:
+        return _TrialPlan(row.progress.settled_until, trial_at)
+    recheck = _TrialPlan(row.progress.settled_until, now + RECHECK_US)
+    if row.unmet:
+        return recheck
+    if schedule.rule is None:
+        return recheck if is_blocked else recheck._replace(due_at=unused_due_time(tx, schedule, now))
+    try:
+        due = schedule.rule.due(trial_at - 1, now)
+    except UsageError:  # This host does not know the schedule's time zone.
+        return recheck
+    if is_blocked or not due.fire or tx.all("firing_at", schedule=schedule.name, due_at=due.fire[-1]):
+        return _TrialPlan(now, due.next)
+    return _TrialPlan(now, due.next, due.fire[-1])
 
 
 def unused_due_time(tx: Tx, schedule: Schedule, now: int) -> int:

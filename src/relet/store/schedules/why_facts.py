@@ -34,6 +34,7 @@ def schedule_situation_of(tx: Tx, name: str) -> ScheduleSituation | None:
         now=now_in(tx),
         progress=row.progress,
         unreadable=row.unreadable,
+        dormant=row.dormant,
         disabled=_pause_or_none(row.disabled_at, row.disabled_by, row.disable_reason),
         trial_at=row.trial_at,
         paused=_pause_or_none(row.paused_at, row.paused_by, row.pause_reason),

@@ -75,14 +75,21 @@ for update skip locked;
 
 -- name: schedule_next
 -- Return the earliest next due time, the earliest check for a trial run, the current time, and the number of
--- automatically disabled schedules that must be reported at once.
+-- automatically disabled schedules that must be reported at once. Times up to `:after_at` are ignored.
 select min(case when s.settled_until > relet.now_us() + 60000000 then relet.now_us() else s.next_at end),
        (select min(t.next_at) from relet.schedule t
-        where t.next_at is not null and t.paused_at is null and t.disabled_by = 'relet'),
+        where t.next_at > :after_at and t.paused_at is null and t.disabled_by = 'relet'),
        relet.now_us(),
        (select count(*) from relet.schedule u where u.untold = 1)
 from relet.schedule s
-where s.next_at is not null and s.paused_at is null and s.disabled_at is null;
+where s.next_at > :after_at and s.paused_at is null and s.disabled_at is null;
+
+-- name: schedule_due_definitions
+-- Return the definitions of the schedules that must be checked by `:due_at` (indexes schedule_due, schedule_trial).
+select d.definition from relet.schedule d where d.next_at <= :due_at and d.paused_at is null and d.disabled_at is null
+union all
+select t.definition from relet.schedule t where t.next_at <= :due_at and t.paused_at is null and t.disabled_by = 'relet'
+limit :limit;
 
 -- name: schedule_unreported
 -- Lock and return the schedules that failures have disabled and that were not reported yet (index schedule_untold).
@@ -109,7 +116,7 @@ where name = :schedule;
 
 -- name: schedule_set_check
 -- Store when a schedule that failures have disabled must be checked for a trial run.
-update relet.schedule set next_at = :next_at where name = :schedule;
+update relet.schedule set settled_until = :settled_at, next_at = :next_at where name = :schedule;
 
 -- name: schedule_fired
 -- Record that a schedule has fired, with the success counts of its dependencies at that time (`seen`).
@@ -222,6 +229,37 @@ from relet.firing f lookup join relet.job j on j.id = f.job_id
 where f.cause = 'kept up' and f.ended_at is null and f.job_id is not null
   and not exists (select 1 from relet.control c where c.job_id = f.job_id and c.verb = 'cancel')
 order by f.schedule, f.job_id;
+
+-- Statements for routines that a deploy has removed or moved.
+
+-- name: deployed_code
+-- Return one row for each group of live workers that are alike, with the name of one of them.
+select min(s.worker), s.queues, s.tasks, s.routines, s.verb from relet.session s
+where s.ended_at is null and s.boot = relet.boot() and s.lease_until > relet.lease_clock()
+group by s.queues, s.tasks, s.routines, s.verb;
+
+-- name: firing_before_change
+-- Return the unfinished runs that are older than the last change of their routine, and whether each is running now
+-- (index firing_open). The runs of continuous routines are left out, because a change replaces them.
+select f.job_id, j.task, j.queue, s.definition, exists (select 1 from relet.running r where r.job_id = f.job_id)
+from relet.firing f
+lookup join relet.schedule s on s.name = f.schedule
+lookup join relet.job j on j.id = f.job_id
+where f.job_id is not null and f.ended_at is null
+  and s.kind = 'routine' and s.mode <> 'continuous' and f.fired_at <= s.changed_at
+order by f.schedule, f.job_id;
+
+-- name: rename_waiting
+update relet.waiting set task = :task where job_id = :job_id;
+
+-- name: rename_scheduled
+update relet.scheduled set task = :task where job_id = :job_id;
+
+-- name: rename_ready
+update relet.ready set task = :task where job_id = :job_id;
+
+-- name: rename_job
+update relet.job set task = :task where id = :job_id;
 
 -- Statements that record successful passes (iterations) of a continuous run, which keeps running.
 

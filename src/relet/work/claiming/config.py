@@ -120,7 +120,7 @@ def lease_process_config(settings: Settings) -> LeaseProcessConfig:
 
 
 def session_info(
-    settings: Settings, session_id: bytes, tasks: tuple[str, ...], boot: str, lock_place: str
+    settings: Settings, session_id: bytes, tasks: tuple[str, ...], routines: tuple[str, ...], boot: str, lock_place: str
 ) -> SessionInfo:
     """Return the description of this worker process that is saved in the store when the worker registers."""
     return SessionInfo(
@@ -138,4 +138,5 @@ def session_info(
         lock_place,
         settings.seat,
         settings.seat_rank,
+        routines=routines,
     )
