@@ -7,9 +7,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
-from relet import App, AsyncFlow, Context, Flow, Job, chain
+from relet import App, AsyncFlow, Flow, Job, chain
 from relet.testing import relet_test
 from relet.testing.harness import Harness
 from tests.support.waiting import until
@@ -24,6 +25,10 @@ class OldMail:
 class NewMail:
     text: str
     dry_run: bool = False
+
+
+class StrictMail(msgspec.Struct, forbid_unknown_fields=True):
+    text: str
 
 
 def old_send(mail: OldMail) -> str:
@@ -205,26 +210,26 @@ def planning_flow(cls: Any, *, is_async: bool) -> Callable[..., Any]:
 
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("newer_worker_comes", [True, False])
-def test_flow_waits_for_a_newer_worker_if_a_saved_step_result_has_an_unknown_field(
+def test_flow_waits_for_a_newer_worker_if_a_saved_step_result_has_a_forbidden_field(
     harness: Harness, is_async: bool, newer_worker_comes: bool
 ) -> None:
     app = harness.app
     job = deploy(app, planning_flow(NewMail, is_async=is_async)).enqueue()
     harness.run_until_idle()
-    deploy(app, planning_flow(OldMail, is_async=is_async))
+    deploy(app, planning_flow(StrictMail, is_async=is_async))
     harness.play("5m")
     assert job.state == "scheduled"
     assert "the field dry_run in the result of plan" in explanation(app, job)
     if newer_worker_comes:
         deploy(app, planning_flow(NewMail, is_async=is_async))
     harness.play("1h")
-    assert job.info().result is newer_worker_comes
+    assert (job.state, job.info().result) == (("succeeded", True) if newer_worker_comes else ("dead", None))
 
 
 def test_flow_is_not_postponed_past_its_deadline(harness: Harness) -> None:
     job = deploy(harness.app, planning_flow(NewMail, is_async=False)).options(deadline="90s").enqueue()
     harness.run_until_idle()
-    deploy(harness.app, planning_flow(OldMail, is_async=False))
+    deploy(harness.app, planning_flow(StrictMail, is_async=False))
     harness.play("76s")
     deploy(harness.app, planning_flow(NewMail, is_async=False))
     harness.play("1m")
@@ -251,33 +256,3 @@ def test_old_process_worker_requeues_a_job_whose_argument_has_a_new_field(tmp_pa
 
 def new_draft() -> NewMail:
     return NewMail("hello", dry_run=True)
-
-
-def old_draft() -> OldMail:
-    return OldMail("hello")
-
-
-def read_draft(ctx: Context) -> str:
-    return repr(ctx.parents[0].result)
-
-
-OLD_APP.task(name="draft")(old_draft)
-process_read_draft = OLD_APP.task(name="read_draft", executor="process")(read_draft)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("executor", ["thread", "process"])
-def test_old_worker_requeues_a_running_job_that_reads_a_result_with_a_new_field(tmp_path: Path, executor: Any) -> None:
-    url = f"sqlite:///{tmp_path / 'jobs.db'}"
-    with App(url) as old, App(url) as new:
-        old.task(name="draft")(old_draft)
-        draft = new.task(name="draft")(new_draft).enqueue()
-        with new.worker(slots=1):
-            draft.result("30s")
-        job = old.task(name="read_draft", executor=executor)(read_draft).options(after=draft).enqueue()
-        with old.worker(slots=1):
-            until(lambda: job.info().releases > 0)
-        assert job.info().attempts == 0
-        new.task(name="read_draft")(read_draft)
-        with new.worker(slots=1):
-            assert job.result("30s") == "NewMail(text='hello', dry_run=True)"

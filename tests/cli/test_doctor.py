@@ -166,6 +166,20 @@ def test_advice_for_an_unknown_argument_mentions_the_deploy(cli: Cli, shop: Samp
     assert "give a new parameter a default" not in printed
 
 
+@pytest.mark.usefixtures("fresh_modules")
+def test_doctor_checks_the_jobs_against_an_app_that_names_its_own_store(
+    cli: Cli, shop: SampleStore, tmp_path: Path
+) -> None:
+    (tmp_path / "billing.py").write_text(
+        f"from typing import TypedDict\nfrom relet import App\napp = App({shop.url!r})\n"
+        "class Order(TypedDict):\n    id: int\n@app.task\ndef a(order: Order) -> None: ...\n"
+    )
+    shop.add(task="billing.a", args='{"order": {"id": 1, "region": "eu"}}')
+    found = {one["check"]: one for one in cli("doctor", "-A", "billing", "--json").json["findings"]}["waiting jobs"]
+    assert found["level"] == "note"
+    assert "would ignore order.region in 1 job" in found["found"]
+
+
 def test_doctor_rates_each_postgres_health_reading_with_the_right_severity(shop: SampleStore) -> None:
     def judged(check: Any, **health: Any) -> dict[str, str]:
         return levels(check(doctor_input(shop, health=health)))

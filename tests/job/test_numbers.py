@@ -116,7 +116,7 @@ def test_typed_argument_keeps_its_digits():
 
 def test_rounded_result_is_refused_when_new_but_stays_readable_when_stored():
     with pytest.raises(PayloadError, match="would be rounded"):
-        codec_of(float).checked_result(str(ODD))
+        codec_of(float).check_result(str(ODD))
     assert codec_of(float).decode_result(str(ODD)) == 2.0**53
 
 

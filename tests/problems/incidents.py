@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from uuid import UUID
 
 from msgspec.structs import replace
 
@@ -360,6 +361,15 @@ def inbox_row_is_misspelled(shop: Shop) -> Repair:
 def no_worker_sends_webhooks(shop: Shop) -> Repair:
     shop.add("webhooks:deliver", "webhooks")
     return lambda: shop.start_worker("test/webhooks", "webhooks")
+
+
+@causes(Kind.NEWER_CODE_NEEDED)
+def workers_lack_a_parameter(shop: Shop) -> Repair:
+    job = NewJob(shop.ids.job(), "work", args='{"dry_run":true}')
+    shop.store.enqueue([job])
+    shop.run("work")
+    shop.advance(6 * MINUTE)
+    return shop.app.job(UUID(bytes=job.id)).cancel
 
 
 @causes(Kind.WEBHOOK_FAILING)

@@ -20,7 +20,6 @@ from relet.operations.doctor.tasks import check_waiting
 from relet.operations.problems.kinds import Kind
 from relet.operations.python import run_operation
 from relet.runtime.events import silent
-from relet.store.port.inbox import NEWER_CODE
 from relet.store.port.values import JobUpdates, JobUsage
 from relet.store.port.webhooks import DeliveryResult
 from tests.problems import incidents
@@ -48,14 +47,6 @@ def test_status_suggests_a_fix_for_a_stuck_job_inserted_by_sql(shop: Shop, task:
     shop.bed.rows(f"insert into relet.inbox (task, created_at) values ('{task}', {shop.store.now() - HOUR})")
     (problem,) = (problem for problem in shop.problems() if problem.kind == Kind.INBOX_STALLED)
     assert advice in problem.next
-
-
-def test_status_reports_that_an_inbox_row_waits_for_newer_code(shop: Shop):
-    Worker(shop.store, "live", tasks=["work"])
-    values = f"'work', {shop.store.now() - HOUR // 2}, '{NEWER_CODE}'"
-    shop.bed.rows(f"insert into relet.inbox (task, created_at, closed_queue) values ({values})")
-    (problem,) = (problem for problem in shop.problems() if problem.kind == Kind.INBOX_STALLED)
-    assert "for a worker with newer code" in problem.what
 
 
 def test_backlog_warning_suggests_raising_the_concurrency_limit_of_a_limited_queue(shop: Shop):

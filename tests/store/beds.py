@@ -197,6 +197,7 @@ class PostgresBed(Bed):
             "hold",
             "inbox",
             "alert_channel",
+            "task_fingerprint",
             "bulk_action",
             "bulk_item",
             "deployment",

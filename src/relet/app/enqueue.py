@@ -35,7 +35,6 @@ from relet.runtime.clock import Clock, Ids
 from relet.runtime.forksafe import cached_property
 from relet.settings import Settings
 from relet.store.connections.caller import loop_runs_here
-from relet.store.connections.current import Running
 from relet.store.external_tx.django import (
     OrmConnections,
     find_django_transaction,
@@ -258,9 +257,9 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         """
         return self.settings.hash_key
 
-    def left_by_parents(self, job_id: bytes, reader: Running | None = None) -> list[ParentResult]:
-        """Return the results of the jobs that this job depends on. This implements `ctx.parents` for the run `reader`."""
-        return [self.parent_result(row, reader) for row in self.stored_parents(job_id)]
+    def left_by_parents(self, job_id: bytes, reader: object = None) -> list[ParentResult]:  # noqa: ARG002  released signature
+        """Return the results of the jobs that this job depends on. This implements `ctx.parents`."""
+        return [self.parent_result(row) for row in self.stored_parents(job_id)]
 
     def stored_parents(self, job_id: bytes) -> Sequence[ParentRow]:
         """Return the stored outcomes and results of the jobs and batches that this job depends on."""
@@ -281,10 +280,10 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             for row in takewhile(lambda row: row.task is not None or row.outcome != "succeeded", rows)
         ]
 
-    def parent_result(self, row: ParentRow, reader: Running | None = None) -> ParentResult:
-        """Convert a parent's stored outcome to an item of `ctx.parents` for the run `reader`."""
+    def parent_result(self, row: ParentRow, reader: object = None) -> ParentResult:  # noqa: ARG002  released signature
+        """Convert a parent's stored outcome to an item of `ctx.parents`."""
         decode = (
-            partial(decode_stored_result, self.tasks.get(row.task or ""), row.result, reader)
+            partial(decode_stored_result, self.tasks.get(row.task or ""), row.result)
             if row.state == State.SUCCEEDED
             else None
         )

@@ -4,12 +4,10 @@ it.
 
 from __future__ import annotations
 
-import threading
 from collections.abc import AsyncIterator, Callable, Sequence
 from decimal import Decimal
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar, cast
 from uuid import UUID
-from weakref import WeakSet
 
 import msgspec
 
@@ -21,16 +19,14 @@ from relet.job.codec import Codec
 from relet.job.costs import sum_by_unit, unit_of
 from relet.job.duration import Duration, format_us, to_us
 from relet.job.envelope import require_decrypted
-from relet.job.newer_code import unknown_in_result
 from relet.job.state import State
 from relet.job.textsafe import storable
-from relet.logs import get_logger
 from relet.operations import jobs
 from relet.operations.python import OperationApp, run_and_count
 from relet.records import AttemptInfo, BondInfo, JobInfo, LogEntry, UsageEntry
 from relet.records.formatting import plural
 from relet.runtime.clock import FAR_FUTURE, SECOND, Clock, ManualClock
-from relet.store.connections.current import RUNNING, Running, waiting_for
+from relet.store.connections.current import RUNNING, waiting_for
 from relet.store.connections.end_watcher import poll_interval_us
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
@@ -51,9 +47,6 @@ The pause between polls grows with the time already waited. On such a connection
 factor, so 1 second of waiting counts as 25.
 """
 MAX_DEPENDENCIES = 1_000
-
-_LOG = get_logger("relet.results")
-_WARNED_OF_UNKNOWN_FIELD: WeakSet[Codec] = WeakSet()
 
 
 class Progress(NamedTuple):
@@ -117,7 +110,7 @@ class HandleApp(OperationApp, Protocol):
 class Job(JobAdvice, Generic[R_co]):
     """A handle to one job, as `task.enqueue` returns it. It reads the database only when you ask for something."""
 
-    __slots__ = ("_app", "_id_bytes", "_reader", "created", "in_transaction", "task")
+    __slots__ = ("_app", "_id_bytes", "created", "in_transaction", "task")
 
     def __init__(
         self,
@@ -129,8 +122,6 @@ class Job(JobAdvice, Generic[R_co]):
     ) -> None:
         self._app = app
         self._id_bytes = job_id
-        self._reader = RUNNING.get(None)
-        """The run that created this handle. It counts as the reader of the result in threads that do not inherit it."""
         self.task = task
         """The job's task, if this handle knows it."""
         self.created = created
@@ -359,7 +350,7 @@ class Job(JobAdvice, Generic[R_co]):
             reason = row.error or ""
             why = f": {reason.removesuffix('.')}" if reason else ""
             raise JobCancelled(f"{self._label(row)} was cancelled{why}.", job_id=self.id, reason=reason)
-        return decode_stored_result(self.task, row.result, self._reader, self._app.tasks.get(row.task))
+        return decode_stored_result(self.task, row.result)
 
     def _not_found_error(self) -> NotFound:
         if self.in_transaction:
@@ -376,53 +367,13 @@ class Job(JobAdvice, Generic[R_co]):
         return f"Job {self.id} ({row.task})"
 
 
-def decode_stored_result(
-    task: JobTask | None, stored: str | None, reader: Running | None = None, writer: JobTask | None = None
-) -> Any:
-    """Decode a stored result to the task's return type, or to plain JSON values if the task is unknown.
-
-    If a running job reads a result with a field or enum value that its code does not know, the job is left to a worker
-    with newer code. `reader` is that job's run, for threads that do not inherit it.
-
-    `writer` is the task that returned the result, if that may be another one than `task`. A field that `writer`
-    declares is not new, even if `task` lacks it.
-    """
+def decode_stored_result(task: JobTask | None, stored: str | None) -> Any:
+    """Decode a stored result to the task's return type, or to plain JSON values if the task is unknown."""
     if stored is None:
         return None
     if task is None:
         return msgspec.json.decode(require_decrypted(stored, "The result"))
-    run = RUNNING.get(reader)
-    writer = writer or task
-    if run is None:
-        _warn_if_thread_drops_field(writer, stored)
-    if run is None or not (unknown := unknown_in_result(writer.codec, stored, f"the result of {writer.name}")):
-        return task.codec.decode_result(stored)
-    run.leave_to_newer_code(unknown)
-    result = task.codec.decode_result(stored)
-    run.context.log(
-        f"This worker's code does not know {unknown}, and the job cannot wait any longer for a worker with newer code. "
-        "It continues without the field.",
-        level="warning",
-    )
-    return result
-
-
-def _warn_if_thread_drops_field(writer: JobTask, stored: str) -> None:
-    """Warn, once per task, if a thread reads a result with a field that this process's code does not know.
-
-    The thread may be working for a job. Python does not record who started it, so that job cannot be requeued.
-    """
-    if threading.current_thread() is threading.main_thread() or writer.codec in _WARNED_OF_UNKNOWN_FIELD:
-        return
-    if path := writer.codec.unknown_result_field(stored):
-        _WARNED_OF_UNKNOWN_FIELD.add(writer.codec)
-        _LOG.warning(
-            "A thread read a result of task %s without the field %s, which this process's code does not know. The "
-            "stored result is unchanged. If a task started this thread, call app.job(...) in the task and pass the "
-            "Job to the thread, so that the job can wait for a worker with newer code.",
-            writer.name,
-            path,
-        )
+    return task.codec.decode_result(stored)
 
 
 _HARNESS_HINT = " Under the test harness, call t.run_until_idle() first, because jobs do not run by themselves."

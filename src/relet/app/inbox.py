@@ -21,13 +21,13 @@ from relet.job.job import NewJob
 from relet.job.newer_code import unknown_in_arguments
 from relet.job.numbers import with_quoted_decimals
 from relet.job.parameters import decoder_type
-from relet.job.payload import MAX_INT, NOTHING_WRITTEN, json_form, parse_json
+from relet.job.payload import MAX_BYTES, MAX_INT, NOTHING_WRITTEN, is_oversized, json_form, parse_json, refuse
 from relet.job.shapes import shape_of
 from relet.job.suggest import nearest
-from relet.job.textsafe import describe, storable_text
+from relet.job.textsafe import describe
 from relet.job.type_hints import decode_hook
 from relet.runtime.clock import Clock, Ids
-from relet.store.port.inbox import InboxRejection, InboxRow, NeedsNewerCode
+from relet.store.port.inbox import InboxRejection, InboxRow
 
 UNREADABLE_ARGS = "unreadable_args"
 """The argument name under which a job's malformed arguments are kept, as `{"unreadable_args": raw_text}`.
@@ -38,7 +38,7 @@ task with default arguments.
 """
 _NOT_OPTIONS = ("task", "args", "by_name")
 _MAX_OPTIONS_SHOWN = 2000
-_MAX_UNKNOWN_SHOWN = 200
+_MAX_KEY_ARGUMENT_BYTES = 4096
 
 
 class InboxJobs:
@@ -59,31 +59,29 @@ class InboxJobs:
 
     def build(self, row: InboxRow) -> NewJob:
         task = self._tasks[row.task]
-        arguments = _parse_object(row.args, "args")
+        arguments = _parse_object(row.args, "args", task.codec.max_bytes)
         options = _parse_options(row, self._clock.now())
         try:
             return build_job_by_name(task, task.name, arguments, options, self._ids.job, task.app.hash_key)
-        except PayloadError as error:
-            if (job := self._build_for_newer_code(task.options(**options), arguments, error)) is None:
+        except PayloadError:
+            if (job := self._build_for_newer_code(task.options(**options), arguments)) is None:
                 raise
             return job
 
-    def _build_for_newer_code(self, task: AnyTask, arguments: Mapping[str, Any], error: PayloadError) -> NewJob | None:
+    def _build_for_newer_code(self, task: AnyTask, arguments: Mapping[str, Any]) -> NewJob | None:
         """Build a job that keeps an argument, field or enum value which this worker's code does not know.
 
         The job then waits for a worker with newer code, like any other. Return None if the arguments are invalid in
-        another way.
-
-        Raises NeedsNewerCode if they lack a value for one of the job's keys. The row must then wait in the inbox,
-        because a job that was stored without its keys would also run without them.
+        another way, or lack a value for one of the job's keys. A job that was stored without its keys would also run
+        without them.
         """
         encoded = encode_by_name(arguments, task=task.name, max_bytes=task.codec.max_bytes)
-        if not (unknown := unknown_in_arguments(task.codec, encoded)):
+        if not unknown_in_arguments(task.codec, encoded):
             return None
         try:
             return task.job_of(self._ids.job(), encoded, lambda: _arguments_for_keys(task.codec, encoded))
         except UsageError:
-            raise NeedsNewerCode(storable_text(unknown, _MAX_UNKNOWN_SHOWN), error) from None
+            return None
 
     def reject(self, row: InboxRow, error: Exception) -> InboxRejection:
         problem = describe(error).replace(NOTHING_WRITTEN, "").replace("Nothing was enqueued. ", "").strip()
@@ -99,9 +97,8 @@ class InboxJobs:
         task = self._tasks[row.task]
         job_id = self._ids.job()
         try:
-            arguments = _parse_object(row.args, "args")
-            encoded = encode_by_name(arguments, task=task.name, max_bytes=MAX_INT)
-        except PayloadError:
+            arguments, encoded = _arguments_to_keep(task, row.args)
+        except (PayloadError, msgspec.DecodeError, ValueError, RecursionError):
             arguments = {UNREADABLE_ARGS: _readable(row.args)}
             encoded = msgspec.json.encode(arguments).decode()
         with suppress(Exception):
@@ -111,6 +108,21 @@ class InboxJobs:
         with suppress(Exception):
             return task.job_of(job_id, encoded, lambda: arguments)
         return NewJob(job_id, task.name, task.spec.queue, task.spec.priority, encoded, needs=task.spec.needs)
+
+
+def _arguments_to_keep(task: AnyTask, text: str | bytes | None) -> tuple[dict[str, Any], str]:
+    """Return the arguments from which a dead letter's keys are built, and the JSON that it stores.
+
+    Oversized arguments are stored as they are, and only their short members are parsed.
+    """
+    if text is None or not is_oversized(text, task.codec.max_bytes):
+        arguments = _parse_object(text, "args", MAX_INT)
+        return arguments, encode_by_name(arguments, task=task.name, max_bytes=MAX_INT)
+    encoded = (text.decode() if isinstance(text, bytes) else text).strip()
+    if "\\u0000" in encoded:
+        raise ValueError("PostgreSQL cannot read this JSON")
+    members = msgspec.json.decode(encoded, type=dict[str, msgspec.Raw]).items()
+    return {name: msgspec.json.decode(raw) for name, raw in members if len(raw) <= _MAX_KEY_ARGUMENT_BYTES}, encoded
 
 
 def _arguments_for_keys(codec: Codec, encoded: str) -> dict[str, Any]:
@@ -129,8 +141,11 @@ def _arguments_for_keys(codec: Codec, encoded: str) -> dict[str, Any]:
     return arguments
 
 
-def _parse_object(text: str | bytes | None, column: str) -> dict[str, Any]:
+def _parse_object(text: str | bytes | None, column: str, max_bytes: int = MAX_BYTES) -> dict[str, Any]:
     """Parse a column that holds a JSON object or is null. Raises PayloadError."""
+    if text is not None and is_oversized(text, max_bytes):
+        advice = "store the data elsewhere and pass a reference to it"
+        refuse(f"the column {column}", "", f"it is too large, and {max_bytes:,} bytes of JSON is the limit; {advice}")
     value: object = {} if text is None else parse_json(text, f"the column {column}")
     if not isinstance(value, dict):
         raise PayloadError(f'the column {column} must be a JSON object, such as {{"name": "value"}}.', path="")

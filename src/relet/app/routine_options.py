@@ -85,7 +85,7 @@ def build_schedule(job: NewJob, name: str, kind: ScheduleKind, mode: Mode, given
         args=job.args,
         queue=job.queue,
         priority=job.priority,
-        options=job.options,
+        options=replace(job.options, fingerprint=None),  # A schedule outlives the code that created it.
         needs=job.needs,
         rule=Recurrence.of(**rule_options(given)) if mode is Mode.SCHEDULED else None,
         overlap=given.get("overlap", "skip"),

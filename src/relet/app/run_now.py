@@ -121,11 +121,6 @@ class DetachedRun:
         """
         return None if self._enclosing_run is None else self._enclosing_run.between_steps
 
-    def leave_to_newer_code(self, unknown: str) -> None:
-        """Requeue the job that called this task as a plain function, if there is one."""
-        if self._enclosing_run is not None:
-            self._enclosing_run.leave_to_newer_code(unknown)
-
     def wait_for(self, job_id: bytes) -> None:
         """Do nothing, because a task that is called directly has no worker to notify.
 

@@ -45,7 +45,6 @@ from relet.job.codec import Codec
 from relet.job.job import After, NewJob, OnConflict, Options, ParentEnd
 from relet.job.keys import HashKey, KeyTemplate
 from relet.runtime.forksafe import cached_property
-from relet.store.connections.current import Running
 from relet.store.port.dependencies import ParentRow
 
 P = ParamSpec("P")
@@ -153,8 +152,8 @@ class Producer(Protocol):
         """
         ...
 
-    def left_by_parents(self, job_id: bytes, reader: Running | None = None) -> list[ParentResult]:
-        """Return the results of the jobs that this job depends on, for the run `reader`."""
+    def left_by_parents(self, job_id: bytes) -> list[ParentResult]:
+        """Return the results of the jobs that this job depends on."""
         ...
 
     def stored_parents(self, job_id: bytes) -> Sequence[ParentRow]:
@@ -297,9 +296,9 @@ class Task(TaskAdvice, Generic[P, R]):
         names = (task_breaker(self.name), queue_breaker(queue))
         return tuple([name for name in names if name in declared and not declared[name].counts(error)])
 
-    def left_by_parents(self, job_id: bytes, reader: Running | None = None) -> list[ParentResult]:
-        """Return the results of the jobs that this job depends on. This implements `ctx.parents` for the run `reader`."""
-        return self.app.left_by_parents(job_id, reader)
+    def left_by_parents(self, job_id: bytes, reader: object = None) -> list[ParentResult]:  # noqa: ARG002  released signature
+        """Return the results of the jobs that this job depends on. This implements `ctx.parents`."""
+        return self.app.left_by_parents(job_id)
 
     def keep_at(self, url: str) -> None:
         """Switch the app to the store at `url`.
@@ -336,6 +335,7 @@ class Task(TaskAdvice, Generic[P, R]):
             encoded,
             lambda: self._arguments_by_name(args, kwargs),
             self.app.hash_key,
+            self.codec.fingerprint,
         )
 
     def new_job_with_input(self, job_id: bytes, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NewJob:
@@ -514,6 +514,7 @@ def build_job(
     encoded: str,
     arguments: Arguments,
     hash_key: HashKey,
+    fingerprint: str | None = None,
 ) -> NewJob:
     """Build a job from the task's options (`spec`), the call's options and the encoded arguments.
 
@@ -526,8 +527,8 @@ def build_job(
     order = spec.order if call_options.order is None else call_options.order
     if key is not None or tenant is not None or spec.limits:
         options = _render_key_templates(options, key, tenant, spec.limits, arguments(), hash_key)
-    if spec.searchable:
-        options = replace(options, searchable=spec.searchable)
+    if spec.searchable or fingerprint:
+        options = replace(options, searchable=spec.searchable, fingerprint=fingerprint)
     if order:
         continues = (call_options.order_on_dead or spec.order_on_dead) == "continue"
         options = replace(options, order=order.render(arguments(), hash_key), order_continues=continues)

@@ -290,5 +290,7 @@ def _find_incompatible_jobs(settings: Settings) -> list[tuple[str, str]]:
     tasks = find_app(settings).app.tasks
     with closing(open_store(settings.url, keys=settings.keys)) as store:
         return [
-            (finding.found, finding.next) for finding in check_waiting(tasks, store.insights) if finding.level != "ok"
+            (finding.found, finding.next)
+            for finding in check_waiting(tasks, store.insights)
+            if finding.level == "warning"
         ]

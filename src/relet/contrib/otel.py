@@ -34,7 +34,6 @@ from relet.job.steps import StepRow
 from relet.job.trace import DELAYED, decode_trace
 from relet.runtime.clock import ticks
 from relet.runtime.version import __version__
-from relet.store.connections.current import is_run_left_to_newer_code
 
 SYSTEM: dict[str, Any] = {"messaging.system.name": "relet", "messaging.system": "relet"}
 """The attributes that identify Relet as the messaging system.
@@ -204,10 +203,8 @@ def _is_failure(ctx: Context, error: BaseException) -> bool:
     """Return whether the error should mark a span as failed.
 
     A task raises exceptions such as `Snooze` and `Reject` on purpose, to control its job. Those count only if they make
-    the job fail permanently. No error counts once the job is left to a worker with newer code.
+    the job fail permanently.
     """
-    if is_run_left_to_newer_code():
-        return False
     return verdict_in(error) is None or ctx.is_final(error)
 
 

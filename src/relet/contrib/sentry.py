@@ -39,7 +39,7 @@ from relet.job.steps import StepRow
 from relet.records import DeadJob
 from relet.records.output import redact_data, to_output
 from relet.records.record import decode_object
-from relet.store.connections.current import RUNNING, is_run_left_to_newer_code
+from relet.store.connections.current import RUNNING
 from relet.work.executors.log_relay import RelayedRecord
 
 if TYPE_CHECKING:
@@ -190,8 +190,6 @@ def _sends_arguments(app: App) -> bool:
 
 
 def _is_error(error: BaseException) -> bool:
-    if is_run_left_to_newer_code():  # The task may have turned Relet's interruption into an error of its own.
-        return False
     return not any(isinstance(leaf, (Verdict, LeaseLost)) for leaf in leaf_errors(error))
 
 

@@ -15,7 +15,7 @@ import msgspec
 from relet.job import payload, trailer
 from relet.job.payload import MAX_BYTES, encode_hook, refuse
 from relet.job.roundtrip import equal, field_names, find_difference, is_record
-from relet.job.shapes import class_name
+from relet.job.shapes import Shape, class_name, parts_of
 from relet.job.type_hints import CheckLevel, decode_hook
 
 _CLASSES = "classes"
@@ -55,13 +55,14 @@ def encode_event(event: str, value: object, *, max_bytes: int) -> str:
     return trailer.attach(text, trailer.collect(value, with_bytes=True) | ({_CLASSES: classes} if classes else {}))
 
 
-def classes_in_event(text: str) -> list[str]:
-    """Return the names of the classes and enums from which the sender built the value of a stored event.
+def is_typed_event(text: str, expected: Shape) -> bool:
+    """Return whether the sender built a stored event from its own version of a class or enum that the flow expects.
 
-    If the flow's own version of such a class lacks a field or a value, the sender runs another version of the code.
-    Plain data, such as the body of a webhook, has no classes, and may have any number of keys that the flow ignores.
+    If the flow cannot decode such an event, the sender may run newer code. Plain data, such as the body of a webhook, is
+    more likely to be invalid.
     """
-    return trailer.read(text).get(_CLASSES, [])
+    sent = trailer.read(text).get(_CLASSES, [])
+    return any(each.cls is not None and class_name(each.cls) in sent for each in parts_of(expected))
 
 
 def _instances(value: Any, *, is_checked: bool, parents: tuple[int, ...] = ()) -> Iterator[object]:

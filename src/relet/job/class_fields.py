@@ -25,20 +25,15 @@ class JsonField(NamedTuple):
     paths: list[JsonPath]
     """The places where the value may be. Each is a single key, unless the field has a pydantic `AliasPath`."""
     hint: Any
-    is_required: bool = False
-    """Whether the class is known to refuse a JSON object without this field."""
-    unread_name: str | None = None
-    """The field's Python name, if pydantic reads and writes the field only under an alias."""
-    has_unread_alias: bool = False
-    """Whether pydantic writes the field under an alias that it does not read."""
 
 
-class AliasSettings(NamedTuple):
-    """The pydantic settings that decide under which keys the fields of a class are read."""
+class ModelSettings(NamedTuple):
+    """The pydantic settings that decide which keys a class reads."""
 
     generator: Any
     reads_names: bool
     """Whether a field that has an alias is also read under its Python name."""
+    extra: str | None
 
 
 class _Aliases(NamedTuple):
@@ -60,42 +55,42 @@ def is_wrapper(hint: Any) -> bool:
     return origin is typing.Annotated or getattr(origin, "_name", "") in _WRAPPERS
 
 
-def resolve_forward_references(cls: Any) -> bool:
-    """Complete a pydantic class whose type hints name a class that was defined later. Return whether it is complete.
+def resolve_forward_references(cls: Any) -> None:
+    """Complete a pydantic class whose type hints name a class that was defined later.
 
     Pydantic does this only when it first validates a value. In a worker, that is after the shape has been built.
     """
     if getattr(cls, "__pydantic_complete__", True):
-        return True
+        return
     # A class that cannot be built must fail only the jobs that use it. Pydantic raises the error again for those.
     with suppress(Exception):
         if is_model(cls):
             cls.model_rebuild(raise_errors=False)
         else:
             sys.modules["pydantic.dataclasses"].rebuild_dataclass(cls, raise_errors=False)
-    return cls.__pydantic_complete__
 
 
-def pydantic_config(cls: Any) -> dict[str, Any] | None:
+def _pydantic_config(cls: Any) -> dict[str, Any] | None:
     """Return the pydantic settings of a class, or None if it has none of its own."""
     config = cls.model_config if is_model(cls) else getattr(cls, "__pydantic_config__", None)
     return cast("dict[str, Any]", config) if isinstance(config, dict) else None
 
 
-def alias_settings(cls: Any, outer: AliasSettings | None) -> AliasSettings | None:
+def model_settings(cls: Any, outer: ModelSettings | None) -> ModelSettings | None:
     """Return the settings with which pydantic decodes a class, or None if msgspec decodes it.
 
     `outer` is the result for the enclosing class. Pydantic decodes its models and everything inside them, and a class
     without settings of its own inherits them. Outside of a model, msgspec decodes even a pydantic dataclass.
     """
-    config = pydantic_config(cls)
+    config = _pydantic_config(cls)
     if config is None or (outer is None and not is_model(cls)):
         return outer
-    reads_names = config.get("populate_by_name") or config.get("validate_by_name")
-    return AliasSettings(config.get("alias_generator"), bool(reads_names) or config.get("validate_by_alias") is False)
+    by_name = config.get("populate_by_name") or config.get("validate_by_name")
+    reads_names = bool(by_name) or config.get("validate_by_alias") is False
+    return ModelSettings(config.get("alias_generator"), reads_names, config.get("extra"))
 
 
-def json_fields(cls: Any, settings: AliasSettings | None) -> Iterator[JsonField]:
+def json_fields(cls: Any, settings: ModelSettings | None) -> Iterator[JsonField]:
     """Yield the fields of a dataclass, struct or model in their order.
 
     Inside a pydantic model, a plain dataclass or TypedDict has aliases too. They come from `pydantic.Field`, or from
@@ -106,7 +101,9 @@ def json_fields(cls: Any, settings: AliasSettings | None) -> Iterator[JsonField]
         for name, field in pydantic_fields.items():
             # With pydantic 2.10, a model's fields include their generated aliases, but a dataclass's fields do not.
             aliases = [_declared_aliases(field)] if is_model(cls) else _possible_aliases(name, [field], settings)
-            yield _json_field(name, field.annotation, aliases, settings, is_required=field.is_required())
+            yield _json_field(name, field.annotation, aliases, settings)
+        for name, computed in getattr(cls, "model_computed_fields", {}).items():
+            yield JsonField([(computed.alias or name,)], Any)
         return
     hints = _field_hints(cls)
     if issubclass(cls, msgspec.Struct):
@@ -121,36 +118,22 @@ def json_fields(cls: Any, settings: AliasSettings | None) -> Iterator[JsonField]
             continue
         declared = getattr(cls, "__dataclass_fields__", {}).get(name)
         infos = [each for each in (*metadata, declared and declared.default) if hasattr(each, "validation_alias")]
-        is_required = not infos and _is_required(cls, name, hints.get(name))
-        yield _json_field(name, hint, _possible_aliases(name, infos, settings), settings, is_required=is_required)
+        yield _json_field(name, hint, _possible_aliases(name, infos, settings), settings)
 
 
-def _json_field(
-    name: str, hint: Any, aliases: list[_Aliases], settings: AliasSettings | None, *, is_required: bool
-) -> JsonField:
+def _json_field(name: str, hint: Any, aliases: list[_Aliases], settings: ModelSettings | None) -> JsonField:
     """Describe a field that may have aliases.
 
     Its paths include the keys that the class writes but does not read, because the class's own JSON contains them.
     """
     own_name: JsonPath = (name,)
     if settings is None:
-        return JsonField([own_name], hint, is_required)
+        return JsonField([own_name], hint)
     read = _paths([each.read for each in aliases])
     if settings.reads_names or not read:
         read.append(own_name)
     written = _paths([each.written for each in aliases]) or [own_name]
-    paths = list(dict.fromkeys(read + written))
-    unread_name = None if own_name in paths else name
-    has_unread_alias = not {*read, own_name}.issuperset(written)
-    return JsonField(paths, hint, is_required, unread_name, has_unread_alias)
-
-
-def _is_required(cls: Any, name: str, hint: Any) -> bool:
-    if declared := getattr(cls, "__dataclass_fields__", {}).get(name):
-        has_default = not (declared.default is declared.default_factory is dataclasses.MISSING)
-        return declared in dataclasses.fields(cls) and declared.init and not has_default
-    # `__required_keys__` overlooks a `NotRequired` in a hint that is written as a string.
-    return name in getattr(cls, "__required_keys__", ()) and not is_wrapper(hint)
+    return JsonField(list(dict.fromkeys(read + written)), hint)
 
 
 def _unwrap(hint: Any) -> tuple[Any, list[Any]]:
@@ -164,7 +147,7 @@ def _unwrap(hint: Any) -> tuple[Any, list[Any]]:
     return hint, metadata
 
 
-def _possible_aliases(name: str, infos: list[Any], settings: AliasSettings | None) -> list[_Aliases]:
+def _possible_aliases(name: str, infos: list[Any], settings: ModelSettings | None) -> list[_Aliases]:
     """Return the aliases from a field's `pydantic.Field` objects, and the generated ones unless they are overridden."""
     if settings is None or settings.generator is None:
         return [_declared_aliases(each) for each in infos]
@@ -177,21 +160,6 @@ def _possible_aliases(name: str, infos: list[Any], settings: AliasSettings | Non
         return [*declared, _Aliases(read or alias, written or alias)]
     alias = settings.generator(name)
     return [*declared, _Aliases(alias, alias)]
-
-
-def has_custom_serializer(cls: Any) -> bool:
-    """Return whether a pydantic class has a `model_serializer`, which may write any keys."""
-    decorators = getattr(cls, "__pydantic_decorators__", None)
-    return decorators is not None and bool(decorators.model_serializers)
-
-
-def has_custom_json(cls: Any) -> bool:
-    """Return whether a pydantic class has a validator or serializer that may use keys which it does not declare."""
-    decorators = getattr(cls, "__pydantic_decorators__", None)
-    if decorators is None:
-        return False
-    validators = [*decorators.model_validators.values(), *decorators.root_validators.values()]
-    return has_custom_serializer(cls) or any(each.info.mode != "after" for each in validators)
 
 
 def _declared_aliases(field: Any) -> _Aliases:

@@ -52,7 +52,7 @@ from relet.job.payload import (
     validate_payload,
 )
 from relet.job.roundtrip import Difference, equal, find_difference
-from relet.job.shapes import Shape, has_kind, parts_of, shape_of, with_whole_numbers
+from relet.job.shapes import Shape, has_kind, shape_of, with_whole_numbers
 from relet.job.type_hints import (
     CheckLevel,
     HintError,
@@ -63,8 +63,7 @@ from relet.job.type_hints import (
     required_checks,
     with_int64_bounds,
 )
-from relet.job.unknown_choices import strips_bits
-from relet.job.unknown_paths import EXTRA_KEYS, stripped_bits_path, unknown_choice_path, unknown_path
+from relet.job.unknown_fields import find_ignored_fields, fingerprint_of
 from relet.job.written_number import decode_exactly
 from relet.runtime.forksafe import cached_property
 
@@ -185,8 +184,8 @@ class Codec:
     def decode_args(self, text: str) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """Decode a job's stored JSON into positional and keyword arguments for the task's function.
 
-        Raises `PayloadError` if the arguments do not match the function's signature. That includes a JSON field that
-        the argument's dataclass or model does not declare.
+        Raises `PayloadError` if the arguments do not match the function's signature. A dataclass or model decides
+        for itself about a key that it does not declare.
         """
         if text.startswith(PREFIX):
             require_decrypted(text, "The arguments")
@@ -200,17 +199,20 @@ class Codec:
     def result_as_argument(self, result: str, source: Codec | None) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """Decode another task's stored result as this task's first argument. Raises `PayloadError`.
 
-        The parameter's class may have fewer fields than the result, so unknown fields are ignored. `source` is the
-        other task's codec, if this process has its code.
+        `source` is the other task's codec, if this process has its code.
         """
         result = require_decrypted(result, "The result")
-        text = trailer.as_member(next(iter(self.signature.parameters), ""), result)
+        text = self.as_first_argument(result)
         exact = self._exact_arguments(text)
         record = self._decode(self._decoder, exact, self._arguments_label, None, trailer.read(text), STORED_UNCHANGED)
         self._refuse_rounded_argument(text, STORED_UNCHANGED)
         if source is not None:
             self.check_input(source.result_shape, msgspec.json.decode(result), STORED_UNCHANGED)
         return self._plan.spread(record)
+
+    def as_first_argument(self, value: str) -> str:
+        """Return the stored arguments of a call that passes only this JSON value."""
+        return trailer.as_member(next(iter(self.signature.parameters), ""), value)
 
     def check_input(self, result: Shape, value: Any = ANY_VALUE, consequence: str = NOTHING_WRITTEN) -> None:
         """Raise `PayloadError` if another task's result would change between bytes and text as the first argument.
@@ -242,28 +244,18 @@ class Codec:
         injected = {**self._injected, first.name: "it takes the previous result of the chain"}
         return Codec(self.task, signature, Any, self.max_bytes, injected)
 
-    def unknown_argument(self, text: str) -> str:
-        """Return the path of a stored argument or field that this version of the task does not accept, or ""."""
-        return unknown_path(self._shape, text)
+    @cached_property
+    def fingerprint(self) -> str | None:
+        """A short hash of the field names of the classes in the task's parameters, or None if there are no classes."""
+        return fingerprint_of(self.arguments_shape) if self._has_records else None
 
-    def unknown_result_field(self, text: str, classes: Collection[str] | None = None) -> str:
-        """Return the path of a field in the stored result that this task's return type does not declare, or "".
-
-        Such a field shows that another version of the task wrote the result. If `classes` is given, only the classes
-        with these names are checked.
-        """
-        return unknown_path(self.result_shape, text, classes) if self._result.records else ""
-
-    def unknown_argument_choice(self, text: str) -> str | None:
-        """Return the path of a stored argument that cannot be decoded because its enum or `Literal` lacks the value."""
-        return unknown_choice_path(self._shape, text)
-
-    def unknown_result_choice(self, text: str, classes: Collection[str] | None = None) -> str | None:
-        """Do the same as `unknown_argument_choice` for a result. The path is "" if the whole result is that value."""
-        return unknown_choice_path(self.result_shape, text, classes)
+    def ignored_fields(self, text: str) -> dict[str, str]:
+        """Find the keys in stored arguments that this code's classes would drop. See `find_ignored_fields`."""
+        return find_ignored_fields(self.arguments_shape, text) if self._has_records else {}
 
     @cached_property
-    def _shape(self) -> Shape:
+    def arguments_shape(self) -> Shape:
+        """The JSON structure of the task's parameters."""
         return shape_of(self._record)
 
     @cached_property
@@ -277,19 +269,11 @@ class Codec:
 
     @cached_property
     def _takes_decimals(self) -> bool:
-        return has_kind(self._shape, Decimal)
+        return has_kind(self.arguments_shape, Decimal)
 
     @cached_property
     def _returns_decimals(self) -> bool:
         return has_kind(self.result_shape, Decimal)
-
-    @cached_property
-    def _argument_strips_bits(self) -> bool:
-        return any(map(strips_bits, parts_of(self._shape)))
-
-    @cached_property
-    def _result_strips_bits(self) -> bool:
-        return any(map(strips_bits, parts_of(self.result_shape)))
 
     def encode_result(self, value: Any) -> str:
         """Encode the task's return value as JSON. If the task has no return type hint, readers get plain JSON values.
@@ -326,8 +310,6 @@ class Codec:
             )
             if difference:
                 refuse(self._result_label, *difference, stored=text)
-        if needs.records and unknown_path(self.result_shape, text):
-            details[EXTRA_KEYS] = True
         return trailer.attach(text, details)
 
     def change_without_hint(self, value: Any, text: str) -> str:
@@ -359,18 +341,12 @@ class Codec:
         """Raise `PayloadError` unless the JSON arguments in `text` match the task's parameters."""
         self._decode_arguments(text, NOTHING_WRITTEN)
 
-    def checked_result(self, text: str) -> str:
-        """Return the text to store for a result that arrived as JSON, for example from a remote worker.
-
-        Raises `PayloadError` unless it matches the task's return type hint.
-        """
+    def check_result(self, text: str) -> None:
+        """Raise `PayloadError` unless a remote worker's JSON result matches the task's return type hint."""
         self._decode_result(text, NOTHING_WRITTEN, is_new=True)
-        return trailer.attach(text, {EXTRA_KEYS: True}) if self.unknown_result_field(text) else text
 
     def _decode_result(self, text: str, consequence: str, *, is_new: bool) -> Any:
         needs = self._result
-        if needs.records and self._result_strips_bits:
-            _refuse_stripped_bits(self.result_shape, text, self._result_label, consequence)
         exact = with_quoted_decimals(self.result_shape, text) if needs.models and self._returns_decimals else text
         value = self._decode(self._result_decoder, exact, self._result_label, None, trailer.read(text), consequence)
         if is_new and needs.floats and (difference := find_rounded_integer(self.result_shape, text)):
@@ -393,8 +369,6 @@ class Codec:
             _same_classes(sent, received) if scalars else self._equality is CheckLevel.CLASS and equal(sent, received)
         ):
             self._raise_if_changed(sent, received)
-        if self._has_records:
-            self._refuse_unknown_field(text, NOTHING_WRITTEN)
         return trailer.attach(text, details) if details else text
 
     def _raise_if_changed(self, sent: Struct, received: Struct) -> None:
@@ -427,10 +401,6 @@ class Codec:
 
         Another version of the task, or a client without the task's code, may have written them.
         """
-        if self._has_records:
-            self._refuse_unknown_field(text, consequence)
-            if self._argument_strips_bits:
-                _refuse_stripped_bits(self._shape, text, self._arguments_label, consequence)
         if self._has_floats:
             self._refuse_rounded_argument(text, consequence)
         exact = self._exact_arguments(text) if self._has_models else text
@@ -441,24 +411,16 @@ class Codec:
                 # Fall back to slower decoding, which accepts `3.0` as an integer and names any invalid argument.
                 pass
         with suppress(*_DECODE_ERRORS):
-            whole = with_whole_numbers(self._shape, decode_exactly(exact))
+            whole = with_whole_numbers(self.arguments_shape, decode_exactly(exact))
             exact = msgspec.json.encode(whole, enc_hook=json_hook).decode()
         return self._decode(self._decoder, exact, self._arguments_label, None, trailer.read(text), consequence)
 
     def _exact_arguments(self, text: str) -> str:
-        return with_quoted_decimals(self._shape, text) if self._has_models and self._takes_decimals else text
+        return with_quoted_decimals(self.arguments_shape, text) if self._has_models and self._takes_decimals else text
 
     def _refuse_rounded_argument(self, text: str, consequence: str) -> None:
-        if difference := find_rounded_integer(self._shape, text):
+        if difference := find_rounded_integer(self.arguments_shape, text):
             refuse(self._arguments_label, *difference, consequence=consequence)
-
-    def _refuse_unknown_field(self, text: str, consequence: str) -> None:
-        if path := self.unknown_argument(text):
-            is_nested = "." in path or "[" in path
-            problem = "the type hint has no such field" if is_nested else f"the task has no parameter {path}"
-            if is_nested and any(path.rpartition(".")[2] in shape.unread_names for shape in parts_of(self._shape)):
-                problem = "the pydantic model reads this field only under its alias"
-            refuse(self._arguments_label, path if is_nested else "", problem, consequence=consequence)
 
     def _decode(
         self,
@@ -481,11 +443,6 @@ class Codec:
         if trailer.has_bytes(details) and (difference := _find_bytes_for_str(value, decoder.type, 0)):
             refuse(subject, *difference, consequence=consequence)
         return value
-
-
-def _refuse_stripped_bits(shape: Shape, text: str, subject: str, consequence: str) -> None:
-    if (path := stripped_bits_path(shape, text)) is not None:
-        refuse(subject, path, "the value has a bit that its flag does not define", consequence=consequence)
 
 
 def _find_bytes_for_str(value: Any, hint: Any, dump_mode: int) -> Difference | None:

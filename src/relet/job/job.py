@@ -128,6 +128,16 @@ class Fired(msgspec.Struct, frozen=True, array_like=True):
     """The reason why the schedule created the job, such as "due" or a text that names the user who triggered it."""
 
 
+class CodeWait(msgspec.Struct, frozen=True, array_like=True):
+    """Records that a job was left to a worker with newer code. See `relet.job.newer_code`."""
+
+    since_at: int
+    due_at: int
+    """The time until which the job was last postponed."""
+    starts: int
+    """The job's number of starts at that moment. A further start ends the wait."""
+
+
 class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=False, gc=False):
     """Per-job options, which are stored with the job and override the task's options.
 
@@ -225,6 +235,18 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     """
     input_name: str | None = None
     """The name of the parameter that takes `input`, in the code that enqueued the job."""
+    fingerprint: str | None = None
+    """A hash of the field names of the classes in the task's parameters, in the Python code that enqueued the job.
+
+    Code that replaces the job's arguments must renew or clear it.
+    """
+    code_wait: CodeWait | None = None
+    """The job's latest wait for a worker with newer code, which may have ended."""
+
+    def current_wait(self, claims: int) -> CodeWait | None:
+        """Return the job's wait for newer code, if it still lasts after this many claims."""
+        wait = self.code_wait
+        return wait if wait is not None and wait.starts == self.starts(claims) else None
 
     def starts(self, claims: int) -> int:
         """Return how many times the job's function was called, including calls that are still running or whose worker

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import Any
 
 import msgspec
 
@@ -133,6 +134,8 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
 
     False if the flow is being retried, or restarted from the beginning.
     """
+    option_changes: dict[str, Any] | None = None
+    """New values for fields of the job's stored `Options`."""
 
 
 class FlowSuspended(Verdict):

@@ -165,6 +165,20 @@ def encode_by_name(arguments: Mapping[str, object], *, task: str, max_bytes: int
     return encode(dict(arguments), subject, max_bytes=max_bytes)
 
 
+def is_oversized(text: str | bytes, max_bytes: int) -> bool:
+    """Return whether JSON from outside would exceed `max_bytes` when it is stored. This builds no Python objects.
+
+    Indentation and needless escapes do not count, because they are not stored.
+    """
+    if len(text) <= max_bytes:
+        return False
+    try:
+        compact = msgspec.json.format(text.encode() if isinstance(text, str) else text, indent=-1)
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        return True
+    return len(compact) - 5 * compact.count(b"\\u") - compact.count(b"\\/") > max_bytes
+
+
 def parse_json(text: str | bytes, subject: str) -> Any:
     """Parse JSON from an external source, such as a command line, a file or an HTTP body. A byte-order mark is allowed.
 

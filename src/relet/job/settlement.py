@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from enum import StrEnum
+from typing import Any
 
 import msgspec
 
@@ -98,6 +99,8 @@ class Settle(msgspec.Struct, frozen=True, gc=False):
 
     Its next start then does not count against rate limits.
     """
+    option_changes: dict[str, Any] | None = None
+    """New values for fields of the job's stored `Options`."""
 
     @property
     def is_failure(self) -> bool:
@@ -177,6 +180,7 @@ def settle(claim: Claim, outcome: Outcome, policy: Policy, rng: Rng, ran: RunTim
         started=outcome.started,
         defect=outcome.defect,
         resumes=outcome.resumes,
+        option_changes=outcome.option_changes,
     )
 
 

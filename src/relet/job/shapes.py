@@ -1,15 +1,13 @@
 """Describe the JSON structure that a type hint expects, so that plain JSON can be compared with it.
 
-`unknown_fields.py` and `unknown_choices.py` use these shapes to find what newer code has added to a value.
+These shapes are used to keep numbers and bytes exact, and to find the fields that another version of the code has added.
 """
 
 from __future__ import annotations
 
 import enum
-import re
 import typing
-from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
+from collections.abc import Collection, Mapping
 from decimal import Decimal
 from pathlib import PurePath
 from typing import Any, cast, get_args, get_origin
@@ -17,25 +15,20 @@ from typing import Any, cast, get_args, get_origin
 import msgspec
 
 from relet.job.class_fields import (
-    AliasSettings,
     JsonField,
     JsonPath,
-    alias_settings,
-    has_custom_json,
-    has_custom_serializer,
+    ModelSettings,
     is_record,
     is_wrapper,
     json_fields,
-    pydantic_config,
+    model_settings,
     resolve_forward_references,
 )
-from relet.job.type_hints import is_model, is_union
+from relet.job.type_hints import is_union
 from relet.job.written_number import WrittenNumber
 
 _MAX_EXACT_FLOAT = 2**53
 _MAX_GENERIC_FORMS = 20
-_INTEGER_KEY = re.compile(r"-?[0-9]{1,20}")
-_FLOAT_KEY = re.compile(r"-?[0-9]+(\.[0-9]+)?(e[-+]?[0-9]+)?")
 
 
 class Shape:
@@ -50,44 +43,35 @@ class Shape:
         """
         self.members: dict[str | int, Shape] = {}
         """The expected JSON structure of each declared member, keyed by field name or, for a tuple, by index."""
-        self.unread_names: set[str] = set()
-        """The Python names of the fields that pydantic reads only under an alias. They are not in `members`."""
-        self.has_negative_index = False
-        """Whether an index in `members` counts from the end of the array, which a pydantic `AliasPath` allows."""
         self.rest = rest
         """The expected structure of a container's elements, such as the `T` in `list[T]`.
 
-        It applies to every element that has no entry in `members`. None forbids such elements.
+        It applies to every element that has no entry in `members`. If it is None, such elements are extras.
         """
+        self.forbids_extras = False
+        """Whether the type refuses an extra key or item, instead of ignoring it."""
         self.key: Shape | None = None
         """If the type hint is a mapping, the expected structure of its keys."""
-        self.length: int | None = None
-        """If the type hint is a plain tuple of fixed length, that length."""
         self.tags: dict[str | int, Collection[Any]] = {}
         """The allowed values of each discriminator field, which identifies this class within a union."""
-        self.required: list[set[str | int]] = []
-        """For each field that a JSON object must have, the keys that can supply it."""
         self.cls: Any = None
         """The dataclass, struct, model or enum that the value is decoded into, if any."""
-        self.model: Any = None
-        """The pydantic model that decodes the value, if any. Unlike `cls`, it is set for a `RootModel` too."""
         self.choices: list[Any] = []
         """If the type hint is an enum or a `Literal`, the values that it allows."""
         self.bits: int | None = None
         """If the type hint is an `enum.Flag`, the bits that it allows in any combination."""
         self.alternatives: list[Shape] = []
         """If the type hint is a union, the expected structure of each of its types."""
-        self.rebuild: Callable[[], Shape] | None = None
-        """Builds this shape again. It is set if the class's type hints named a class that was not defined yet."""
+
+    @property
+    def is_record(self) -> bool:
+        """Whether the type is a class with fields, such as a dataclass or a model."""
+        return self.cls is not None and self.kind in (dict, list)
 
 
 def shape_of(hint: Any) -> Shape:
     """Return the JSON structure of a type hint, which may be recursive."""
-    builder = _Builder(allows_names=False)
-    shape = builder.shape(hint, {})
-    # If a class cannot read its own aliases, Relet stores all models of a call by their Python names (`DUMP_MODES`).
-    # The stored JSON may then have names that another class ignores, and these must not count as new fields.
-    return _Builder(allows_names=True).shape(hint, {}) if builder.may_be_stored_by_name else shape
+    return _Builder().shape(hint, {})
 
 
 def with_whole_numbers(shape: Shape, value: Any) -> Any:
@@ -136,41 +120,6 @@ def members_of(value: Any) -> typing.Iterable[tuple[str | int, Any]]:
     return enumerate(cast("list[Any]", value)) if isinstance(value, list) else ()
 
 
-def parsed_if_embedded(shape: Shape, value: Any) -> Any:
-    """Parse a string that holds JSON, if the type expects an object or array. Return any other value unchanged.
-
-    A pydantic model accepts such a string for a field of the type `pydantic.Json`.
-    """
-    if type(value) is str and value.lstrip().startswith(("{", "[")):
-        kinds = {each.kind for each in alternatives_of(shape)}
-        if str not in kinds and (dict in kinds or list in kinds):
-            with suppress(msgspec.DecodeError):
-                return msgspec.json.decode(value)
-    return value
-
-
-def readings_of_key(key: str) -> list[str | int | float]:
-    """Return the values that the key of a JSON object may stand for. JSON writes a numeric key as a string."""
-    if _INTEGER_KEY.fullmatch(key):
-        return [key, int(key)]
-    return [key, float(key)] if _FLOAT_KEY.fullmatch(key) else [key]
-
-
-def is_checked(shape: Shape, classes: Collection[str] | None) -> bool:
-    """Return whether the shape's class has one of these names. None stands for all types."""
-    return classes is None or (shape.cls is not None and class_name(shape.cls) in classes)
-
-
-def declared_members(shape: Shape, value: Any) -> Mapping[str | int, Shape]:
-    """Return `shape.members`, with each negative index replaced by the position in `value` that it stands for."""
-    if not shape.has_negative_index:
-        return shape.members
-    return {
-        place + len(value) if isinstance(place, int) and place < 0 else place: member
-        for place, member in shape.members.items()
-    }
-
-
 def alternatives_of(shape: Shape) -> list[Shape]:
     """Return the members of a union, including those of nested unions. Any other shape is its own only member."""
     return [inner for each in shape.alternatives for inner in alternatives_of(each)] or [shape]
@@ -197,20 +146,6 @@ def matching(union: Shape, value: Any) -> list[Shape]:
     return [shape for shape in alternatives_of(union) if shape.kind is type(value) and _tags_allow(shape, value)]
 
 
-def possible_types(shape: Shape, value: Any) -> list[Shape]:
-    """Return the members of a union that may take `value`.
-
-    Unlike `matching`, this ignores the tag if the union has only one class, because a validator may convert the tag.
-    """
-    same_kind = [each for each in alternatives_of(shape) if each.kind is type(value)]
-    return same_kind if len(same_kind) == 1 else matching(shape, value)
-
-
-def has_required_fields(shape: Shape, value: Any) -> bool:
-    """Return whether a JSON value has every field that the shape's class is known to require."""
-    return shape.kind is not dict or all(any(key in value for key in keys) for keys in shape.required)
-
-
 def _tags_allow(shape: Shape, value: Any) -> bool:
     if not shape.tags:
         return True
@@ -221,14 +156,10 @@ def _tags_allow(shape: Shape, value: Any) -> bool:
 class _Builder:
     """Derives the expected JSON structure (`Shape`) of a type hint, including its nested types."""
 
-    def __init__(self, settings: AliasSettings | None = None, *, allows_names: bool) -> None:
-        self.may_be_stored_by_name = False
-        """Whether one of the classes visited so far may be unable to read the JSON that it writes with aliases."""
-        self._allows_names = allows_names
-        """Whether to treat the Python name of every field as known, even if pydantic reads only its alias."""
+    def __init__(self) -> None:
         self._named: dict[tuple[Any, ...], Shape] = {}
         """A cache of the classes and aliases already visited, which prevents endless recursion on recursive types."""
-        self._settings = settings
+        self._settings: ModelSettings | None = None
         """The pydantic settings that apply to the class being visited. It is None outside of a pydantic model."""
 
     def shape(self, hint: Any, variables: Mapping[Any, Shape]) -> Shape:
@@ -253,29 +184,24 @@ class _Builder:
         if is_record(origin) or type(origin).__name__ == "TypeAliasType":
             return self._named_shape(origin, inner)
         if origin is tuple and (arguments or hint == tuple[()]) and Ellipsis not in arguments:
-            fixed = Shape(list, _OTHER)
+            fixed = Shape(list)
             fixed.members = dict(enumerate(inner))
-            fixed.length = len(inner)
+            fixed.forbids_extras = True
             return fixed
         return _plain_shape(origin, inner)
 
     def _named_shape(self, cls: Any, arguments: list[Shape]) -> Shape:
         outer = self._settings
-        settings = alias_settings(cls, outer)
-        if settings is not None and self._allows_names:
-            settings = settings._replace(reads_names=True)
-        key = (cls, settings and (id(settings.generator), settings.reads_names), *arguments)
+        settings = model_settings(cls, outer)
+        key = (cls, settings and (id(settings.generator), settings.reads_names, settings.extra), *arguments)
         if key in self._named:
             return self._named[key]
         # Limit the recursion, because a generic `Tree[T]` with a field `Tree[list[T]]` expands forever.
         if sum(known[0] is cls for known in self._named) >= _MAX_GENERIC_FORMS:
             return _OTHER
         shape = self._named[key] = Shape()
-        shape.model = cls if is_model(cls) else None
         variables = dict(zip(getattr(cls, "__parameters__", ()), arguments, strict=False))
-        if not resolve_forward_references(cls):
-            self.may_be_stored_by_name = True  # The missing class cannot be examined.
-            shape.rebuild = lambda: _Builder(outer, allows_names=True)._named_shape(cls, arguments)
+        resolve_forward_references(cls)
         self._settings = settings
         if not isinstance(cls, type):
             shape.alternatives = [self.shape(cls.__value__, variables)]
@@ -297,10 +223,10 @@ class _Builder:
         if config is not None and config.tag_field is not None:
             fields.insert(0, JsonField([(config.tag_field,)], cast("Any", typing.Literal)[config.tag]))
         shape.cls = cls
-        shape.unread_names = {field.unread_name for field in fields if field.unread_name}
-        self.may_be_stored_by_name |= has_custom_serializer(cls) or any(field.has_unread_alias for field in fields)
-        if not has_custom_json(cls):
-            shape.required = [{path[0] for path in field.paths} for field in fields if field.is_required]
+        extra = self._settings and self._settings.extra
+        shape.forbids_extras = (
+            extra == "forbid" or issubclass(cls, tuple) or (config is not None and config.forbid_unknown_fields)
+        )
         nested: list[tuple[JsonPath, Shape]] = []
         for index, field in enumerate(fields):
             member = self.shape(field.hint, variables)
@@ -312,10 +238,10 @@ class _Builder:
                 shape.members[place] = member
                 if get_origin(field.hint) is typing.Literal:
                     shape.tags[place] = member.choices
-        # If a pydantic model configures `extra`, leave the handling of unknown fields to the model.
-        if (pydantic_config(cls) or {}).get("extra") in ("allow", "ignore"):
+        # A model that explicitly accepts extra keys is never held back because of one.
+        if extra in ("allow", "ignore"):
             shape.rest = _OTHER
-        _add_alias_paths(shape, nested, _OTHER if has_custom_json(cls) else shape.rest)
+        _add_alias_paths(shape, nested)
         return shape
 
 
@@ -323,26 +249,16 @@ def _is_written_as_array(cls: Any) -> bool:
     return issubclass(cls, tuple) or (issubclass(cls, msgspec.Struct) and cls.__struct_config__.array_like)
 
 
-def _add_alias_paths(shape: Shape, fields: list[tuple[JsonPath, Shape]], rest: Shape | None) -> None:
-    """Add the objects and arrays that lead to fields with a pydantic `AliasPath`.
-
-    `rest` applies to the other keys of those objects, and to the items of an array after the last one that is read.
-    """
+def _add_alias_paths(shape: Shape, fields: list[tuple[JsonPath, Shape]]) -> None:
+    """Add the objects and arrays that lead to fields with a pydantic `AliasPath`. They may have any other members."""
     for path, member in fields:
         if len(path) == 1:
             shape.members[path[0]] = member
     for place in {path[0] for path, _ in fields} - shape.members.keys():
         inner = [(path[1:], member) for path, member in fields if path[0] == place]
-        indexes = [path[0] for path, _ in inner if isinstance(path[0], int)]
-        container = shape.members[place] = Shape(list if indexes else dict, rest)
-        _add_alias_paths(container, inner, rest)
-        if min(indexes, default=0) < 0:
-            container.has_negative_index = True
-            container.rest = _OTHER  # The array may have any length.
-            continue
-        # The items before one that is read must exist, so they cannot be new.
-        for index in range(max(indexes, default=0)):
-            container.members.setdefault(index, _OTHER)
+        is_array = any(isinstance(path[0], int) for path, _ in inner)
+        shape.members[place] = Shape(list if is_array else dict, _OTHER)
+        _add_alias_paths(shape.members[place], inner)
 
 
 def _choice_shape(choices: typing.Iterable[Any], cls: type | None = None) -> Shape:

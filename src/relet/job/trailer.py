@@ -5,7 +5,7 @@ The metadata (`details` in the code) consists of:
 - the time zone name of each datetime
 - the unset fields of each pydantic model
 - the places where Base64 text stands for bytes
-- the classes in an event, and whether a result had extra keys, which `relet.job.newer_code` needs
+- the classes in an event (see `relet.job.by_name.is_typed_event`)
 
 JSON parsers ignore trailing whitespace, so the text means the same to older workers, remote workers and SQL. Decision
 43 in docs/decisions gives the reasons. A value without such metadata has no trailer.

@@ -110,7 +110,7 @@ class RequiredChecks(NamedTuple):
     details: bool = False
     """Whether values may need metadata that JSON cannot express, such as time zone names (see `relet.job.trailer`)."""
     records: bool = False
-    """Whether values may contain dataclasses, models or flags, to which newer code may have added fields or bits."""
+    """Whether values may contain classes with fields, such as dataclasses and models."""
     floats: bool = False
     """Whether values may contain floats, to which a decoder would round a long integer."""
 
@@ -138,7 +138,7 @@ def required_checks(hint: Any) -> RequiredChecks:
         min(map(_level_guaranteed_by_equality, nodes)),
         models,
         details=models or any(isinstance(node, tree.DateTimeType) or _is_date(node) for node in nodes),
-        records=models or any(hasattr(node, "fields") or _is_flag(node) for node in nodes),
+        records=models or any(hasattr(node, "fields") for node in nodes),
         floats=models or any(isinstance(node, tree.FloatType) for node in nodes),
     )
 
@@ -333,11 +333,6 @@ def _kind(node: tree.Type) -> str:
 
 def _is_known(cls: Any) -> bool:
     return cls is object or _is_path(cls) or is_model(cls)
-
-
-def _is_flag(node: tree.Type) -> bool:
-    """Return whether the type is an `enum.Flag` that drops unknown bits. An `IntFlag` keeps them."""
-    return isinstance(node, tree.EnumType) and getattr(node.cls, "_boundary_", None) is enum.CONFORM
 
 
 def _is_date(node: tree.Type) -> bool:

@@ -167,6 +167,9 @@ def merge_call(job: NewJob, holder: KeyHolder) -> tuple[str, Options]:
         original_deadline_us=new_options.original_deadline_us or new_options.deadline_us,
         false_starts=holder_options.false_starts,
     )
+    decrypt = job.decrypt or str
+    if holder_options.code_wait is not None and decrypt(job.args) == decrypt(holder.args):
+        latest = replace(latest, code_wait=holder_options.code_wait)  # Repeating a call does not extend its wait.
     latest = replace(latest, order=holder_options.order, order_continues=holder_options.order_continues)
     return job.args, _with_bounds(latest, job, bounds)
 

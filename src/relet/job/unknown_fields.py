@@ -1,125 +1,119 @@
-"""Find the fields in plain JSON that a type hint does not declare.
-
-When msgspec and pydantic decode JSON, they silently drop such fields. A worker with older code would then run a job
-with part of its arguments missing.
-
-Comparing the JSON with a `Shape` is usually enough. Pydantic also allows unions of classes without a tag, in which only
-decoding shows which class takes a value. In that case, `model_probes.py` decodes the outermost model as a test. It does
-the same if a field is given under its Python name, although pydantic reads only its alias.
-"""
+"""Compare stored JSON with a type hint, to find the fields and values that another version of the code has written."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from typing import Any
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, NamedTuple
 
-from relet.job.model_probes import (
-    class_handles,
-    find_dropped_field,
-    find_refused_in_model,
-    is_read_by_validator,
-    is_refused_by_model,
-)
-from relet.job.shapes import (
-    Shape,
-    declared_members,
-    has_required_fields,
-    is_checked,
-    matching,
-    members_of,
-    parsed_if_embedded,
-    possible_types,
-)
+import msgspec
+
+from relet.job.envelope import PREFIX
+from relet.job.shapes import Shape, alternatives_of, matching, members_of, parts_of, path_text
+from relet.job.textsafe import one_line
 
 _Path = list[str | int]
 
+_FINGERPRINT_CHARS = 12
+_INTEGER_KEY = re.compile(r"-?[0-9]{1,20}")
 
-def find_unknown_field(shape: Shape, value: Any, classes: Collection[str] | None = None) -> _Path | None:
-    """Return the path to the first field in `value` that the expected type does not declare, or None.
 
-    If `classes` is given, only the classes with these names are checked.
+class Unknown(NamedTuple):
+    """A field that its class forbids, or a value that its enum or `Literal` does not list."""
+
+    steps: _Path
+    item: Any
+    """The name of the field, or the value."""
+    is_field: bool = False
+
+    @property
+    def path(self) -> str:
+        """The place in the JSON, such as `order.lines[3].sku`. It is empty for the whole value."""
+        return one_line(path_text(self.steps))
+
+
+def fingerprint_of(arguments: Shape) -> str | None:
+    """Return a short hash of the stored field names of the classes in a task's parameters, or None if there are none.
+
+    Fingerprints are stored, so the same classes must give the same hash in every release.
     """
-    return _find(shape, value, classes, None)
+    from hashlib import sha256  # Imported here, because it would slow down the start of every command.
+
+    classes = [each for each in parts_of(arguments) if each is not arguments and each.is_record]
+    names = sorted(sorted(map(str, each.members)) for each in classes)
+    return sha256(msgspec.json.encode(names)).hexdigest()[:_FINGERPRINT_CHARS] if names else None
 
 
-def find_refused_field(shape: Shape, value: Any, classes: Collection[str] | None = None) -> _Path | None:
-    """Return the path to a field that may be new, in a value that every class of a pydantic union refuses, or None.
+def find_ignored_fields(shape: Shape, text: str) -> dict[str, str]:
+    """Find the keys in the JSON that their class would silently drop.
 
-    For example, one class forbids the field, and another declares it but refuses the rest of the value. Such a value
-    may also be simply invalid, so call this only after decoding has failed and `find_unknown_field` has found nothing.
+    The result maps the path of each key, such as `lines[3].note`, to a name that is the same for all items of a list or
+    dictionary, such as `lines[*].note`. A model that sets `extra` explicitly has no such keys.
     """
-    if shape.model is not None:
-        return find_refused_in_model(shape, value, classes)
-    if shape.alternatives:
-        return next(filter(None, (find_refused_field(each, value, classes) for each in shape.alternatives)), None)
-    for place, member in members_of(value) if matching(shape, value) else ():
-        inner = shape.members.get(place, shape.rest)
-        if inner is not None and (path := find_refused_field(inner, member, classes)):
-            return [place, *path]
-    return None
+    return {path_text(path): one_line(name.removeprefix(".")) for path, name in _ignored(shape, _parse(text), [], "")}
 
 
-def _find(shape: Shape, value: Any, classes: Collection[str] | None, undecided: list[Shape] | None) -> _Path | None:
-    """Implement `find_unknown_field`.
+def _ignored(shape: Shape, value: Any, path: _Path, name: str) -> list[tuple[_Path, str]]:
+    if type(value) not in (dict, list):
+        return []
+    # In a union without a tag, assume the class that keeps the most.
+    found = [list(_ignored_by(each, value, path, name)) for each in matching(shape, value)]
+    return min(found, key=len) if found else []
 
-    Inside a pydantic model, `undecided` collects the shapes that need a test: the unions in which only some of the
-    classes declare all of the value's fields, and the classes with a key for which `_needs_test` is true. It is None
-    outside of a model.
-    """
-    if (rebuild := shape.rebuild) is not None and value is not None:
-        # Decoding this value needs the missing class, so it should exist by now.
-        vars(shape).update(vars(rebuild()), rebuild=None)
-    if shape.model is not None and undecided is None:
-        undecided = []
-        path = _find(shape, value, classes, undecided)
-        needs_test = is_read_by_validator(shape.model, value, path) if path else bool(undecided)
-        return find_dropped_field(shape, value, classes) if needs_test else path
-    if shape.alternatives:
-        return _find_in_union(shape, value, classes, undecided)
-    if shape.kind is not type(value):
-        return None
-    declared = declared_members(shape, value)
+
+def _ignored_by(shape: Shape, value: Any, path: _Path, name: str) -> Iterator[tuple[_Path, str]]:
     for place, member in members_of(value):
-        inner = declared.get(place, shape.rest)
-        if inner is None:
-            if undecided is not None and _needs_test(shape, place):
-                undecided.append(shape)
-            elif is_checked(shape, classes) and not class_handles(shape.cls, value, place):
-                return [place]
-            continue
-        may_hold_json = undecided is not None and type(member) is str and inner.kind is not str
-        content = parsed_if_embedded(inner, member) if may_hold_json else member
-        if type(content) in (dict, list) and (path := _find(inner, content, classes, undecided)):
-            return [place, *path]
+        inner_name = f"{name}.{place}" if shape.is_record else f"{name}[*]"
+        if (inner := shape.members.get(place, shape.rest)) is not None:
+            yield from _ignored(inner, member, [*path, place], inner_name)
+        elif not shape.forbids_extras:
+            yield [*path, place], inner_name
+
+
+def find_unknown(shape: Shape, text: str) -> Unknown | None:
+    """Find a forbidden field or an unlisted value in the JSON, which newer code may accept.
+
+    Call this only after decoding has failed, because a type may accept more than it declares.
+    """
+    with suppress(RecursionError):
+        return next(_unknown(shape, _parse(text), []), None)
     return None
 
 
-def _needs_test(shape: Shape, key: str | int) -> bool:
-    """Return whether only decoding can show that a class inside a pydantic model drops this undeclared key."""
-    # Pydantic writes a named tuple as an array, so an object may be the format of a custom serializer. If the key is
-    # new instead, pydantic refuses it, and `find_refused_field` finds it.
-    is_tuple_as_object = shape.kind is dict and shape.cls is not None and issubclass(shape.cls, tuple)
-    return is_tuple_as_object or key in shape.unread_names
+def _unknown(shape: Shape, value: Any, path: _Path) -> Iterator[Unknown]:
+    options = alternatives_of(shape)
+    if type(value) not in (dict, list):
+        # A value of the wrong JSON type, such as a number among strings, is invalid and not merely unknown.
+        listing = [each for each in options if type(value) in map(type, each.choices)]
+        if listing and not any(_lists(each, value) for each in listing):
+            yield Unknown(path, value)
+        return
+    # If no class of a union has the value's tag, that tag is found below as an unlisted value.
+    for each in matching(shape, value) or [each for each in options if each.kind is type(value)]:
+        for place, member in members_of(value):
+            inner_path = [*path, place]
+            if each.key is not None:
+                yield from _unknown(each.key, _typed_key(each.key, str(place)), inner_path)
+            if (inner := each.members.get(place, each.rest)) is not None:
+                yield from _unknown(inner, member, inner_path)
+            elif each.forbids_extras:
+                yield Unknown(inner_path, place, is_field=True)
 
 
-def _find_in_union(
-    union: Shape, value: Any, classes: Collection[str] | None, undecided: list[Shape] | None
-) -> _Path | None:
-    if undecided is None:
-        # Outside of a model, at most one member can take the value. `matching` would skip a `RootModel` for its content.
-        members = (each for each in union.alternatives if each.model is not None or matching(each, value))
-        return next(filter(None, (_find(each, value, classes, None) for each in members)), None)
-    found = {each: _find(each, value, classes, undecided) for each in possible_types(union, value)}
-    # Pydantic allows a union of classes without a tag. A class that refuses the value cannot keep its fields.
-    if _disagree(found.values()):
-        found = {each: path for each, path in found.items() if has_required_fields(each, value)}
-    if _disagree(found.values()):
-        found = {each: path for each, path in found.items() if not is_refused_by_model(each.cls, value)}
-    if _disagree(found.values()):
-        undecided.append(union)
-        return None
-    return max(filter(None, found.values()), key=len, default=None)
+def _lists(shape: Shape, value: Any) -> bool:
+    if shape.bits is None or type(value) is not int:
+        return value in shape.choices
+    return value < 0 or not value & ~shape.bits  # A negative number stands for all bits except some.
 
 
-def _disagree(paths: Collection[_Path | None]) -> bool:
-    return any(paths) and not all(paths)
+def _typed_key(shape: Shape, key: str) -> str | int:
+    """Return the value that a key of a JSON object stands for. JSON writes an integer key as a string."""
+    return int(key) if shape.kind is int and _INTEGER_KEY.fullmatch(key) else key
+
+
+def _parse(text: str) -> Any:
+    """Parse stored JSON. Return None if it is encrypted or invalid, which the decoder reports."""
+    with suppress(msgspec.DecodeError, ValueError, RecursionError):
+        return None if text.startswith(PREFIX) else msgspec.json.decode(text)
+    return None

@@ -50,13 +50,6 @@ MESSAGES: dict[str, tuple[int, str]] = {
         logging.ERROR,
         "queue {queue} is closed because {most} jobs are waiting; new jobs are refused until the backlog shrinks",
     ),
-    "inbox.postponed": (
-        logging.WARNING,
-        (
-            "{task} was not enqueued yet, because this worker does not know {unknown} and cannot build the job's keys. "
-            "Its inbox row waits up to an hour for a worker with newer code."
-        ),
-    ),
     "inbox.rejected": (logging.ERROR, "{task} was not enqueued and is the dead letter {job}: {error}"),
     "queue.open": (logging.INFO, "queue {queue} is open again: {waiting} jobs are waiting"),
     "job.claimed": (logging.DEBUG, "claimed"),

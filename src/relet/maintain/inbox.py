@@ -8,7 +8,7 @@ from relet.job.ids import id_text
 from relet.maintain.pending_check import BUSY_US
 from relet.maintain.tasks import BATCH, BATCH_PAUSE_US, NotifyWork
 from relet.runtime.events import Emitter
-from relet.store.port.inbox import InboxJobBuilder, TriedRows
+from relet.store.port.inbox import InboxJobBuilder
 from relet.store.port.pending_work import PendingWork
 from relet.store.port.store import Store
 
@@ -26,15 +26,11 @@ class ProcessInbox(msgspec.Struct):
     builder: InboxJobBuilder
     notify_work: NotifyWork
     emit: Emitter
-    tried: TriedRows | None = None
 
     def run(self, store: Store) -> int | None:
-        batch = store.process_inbox(self.builder, BATCH, self.tried)
-        self.tried = batch.tried
-        for task, unknown in dict.fromkeys(batch.postponed):
-            self.emit("inbox.postponed", task=task, unknown=unknown)
+        batch = store.process_inbox(self.builder, BATCH)
         for job, error, _ in batch.rejections:
             self.emit("inbox.rejected", task=job.task, job=id_text(job.id), error=error)
         if batch.rows:
             self.notify_work(again=False)
-        return BATCH_PAUSE_US if batch.rows >= BATCH else None
+        return BATCH_PAUSE_US if batch.has_more else None

@@ -30,6 +30,7 @@ NOT_COPIED: Mapping[str, Any] = {
     "backdated_us": 0,
     "false_starts": 0,
     "copied_by": None,
+    "code_wait": None,
 }
 """The job options that are reset when a job is copied to run again, each with the value that the copy gets."""
 
@@ -105,6 +106,7 @@ def with_arguments(copy: NewJob, args: str, task: Any | None) -> NewJob:
     That needs the task's code. If the code is not loaded (`task` is None), the unique key is removed. With the outdated
     key, the copy would look like a duplicate of a new job with the old arguments, and that job could be dropped.
     """
+    copy = replace(copy, options=replace(copy.options, fingerprint=None))
     if task is None:
         return replace(copy, args=args, options=replace(copy.options, unique=None))
     declared = _as_declared(replace(copy, args=args), task)

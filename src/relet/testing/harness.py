@@ -280,9 +280,8 @@ class Harness:
             self._declare()
             self._store.set_session_tasks(self._worker.session_id, tuple(self.app.tasks), ())
         inbox_jobs = InboxJobs(self.app.tasks, self._ids, self.app.clock)
-        batch = self._store.process_inbox(inbox_jobs, MAINTENANCE_BATCH_SIZE)
-        while batch.rows >= MAINTENANCE_BATCH_SIZE:
-            batch = self._store.process_inbox(inbox_jobs, MAINTENANCE_BATCH_SIZE, batch.tried)
+        while self._store.process_inbox(inbox_jobs, MAINTENANCE_BATCH_SIZE).has_more:
+            pass
         self._store.sweep_lines("", MAINTENANCE_BATCH_SIZE)
         for _ in range(MAX_RUNS):
             if not self._end_and_release_jobs():

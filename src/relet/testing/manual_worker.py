@@ -30,7 +30,8 @@ from relet.store.port.values import JobUpdate, JobUsage, LogLine
 from relet.testing.crashes import RecordHook
 from relet.work.claiming.update_buffer import group_updates, key_of
 from relet.work.cleanup.libraries import RunLibraries
-from relet.work.registry import RegisteredTask, Registry
+from relet.work.registry import RegisteredTask, Registry, fingerprints_of
+from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.flow_acks import acknowledge
 from relet.work.runs.run import NullExecutor, Run, RunStop
 
@@ -61,6 +62,7 @@ class ManualWorker:
         offers: tuple[str, ...],
     ) -> None:
         self.session_id = session_id
+        self.field_check = FieldCheck()
         self._open_store = open_store
         self._store = open_store()
         self._registry = registry
@@ -85,7 +87,9 @@ class ManualWorker:
         """If a rate limit kept this worker's last poll from getting a job, the time when a job may start again.
         Otherwise None.
         """
-        info = SessionInfo(session_id, self.worker, "test", 1, (), tuple(registry), offers)
+        info = SessionInfo(
+            session_id, self.worker, "test", 1, (), tuple(registry), offers, fingerprints=fingerprints_of(registry)
+        )
         self._renewed_at = clock.steady()
         self._store.open_session(info, lease_us)
 
@@ -121,7 +125,6 @@ class ManualWorker:
         try:
             return run, run.admit() or run.decode() or self._execute(run)
         finally:
-            run.mark_finished()
             if self._flows.pop(run.key, None) is not None:
                 # Wait for the flow's background writes to finish, by queuing a no-op behind them and waiting for it.
                 self._record_writer.submit(int).result()

@@ -29,6 +29,11 @@ def local_tasks(registry: Registry, *, continuous: bool = True) -> dict[str, Any
     }
 
 
+def fingerprints_of(registry: Registry) -> dict[str, str]:
+    """Return the fingerprint of each task whose parameters contain classes, by task name."""
+    return {name: fingerprint for name, task in registry.items() if (fingerprint := task.codec.fingerprint)}
+
+
 class RegisteredTask:
     """A task together with the precomputed values that are the same for all of its runs."""
 

@@ -2,8 +2,6 @@
 
 import asyncio
 import os
-from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 from threading import Event
 
@@ -75,19 +73,3 @@ def stall_once(context):
 async def ship(ctx: Context, order_id: int) -> str:
     await Order.objects.filter(pk=order_id).aupdate(state="shipped")
     return ctx.task
-
-
-@dataclass
-class Quote:
-    price: int
-
-
-@app.task
-def quote() -> Quote:
-    return Quote(1)
-
-
-@task
-def read_quote(job_id):
-    with suppress(Exception):
-        app.job(job_id, quote).result()

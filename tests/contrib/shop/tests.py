@@ -3,7 +3,6 @@
 import json
 import re
 from contextlib import suppress
-from dataclasses import dataclass
 from datetime import timedelta
 from io import StringIO
 from unittest.mock import patch
@@ -55,29 +54,6 @@ class Backend(TestCase):
         assert job.info().releases > 0
         result = tasks.count.get_result(str(job.id))
         assert (result.status, result.attempts, result.started_at) == ("READY", 0, None)
-
-    def test_task_finished_is_not_sent_if_the_task_catches_its_wait_for_newer_code(self):
-        @dataclass
-        class NewQuote(tasks.Quote):
-            currency: str
-
-        def new_quote() -> NewQuote:
-            return NewQuote(1, "CHF")
-
-        with patch.dict(app.tasks):
-            del app.tasks[tasks.quote.name]
-            quote = app.task(name=tasks.quote.name)(new_quote).enqueue()
-            jobs_of_test().run_until_idle()
-        finished = []
-
-        def hear(task_result, **_):
-            finished.append(task_result.status)
-
-        signals.task_finished.connect(hear)
-        self.addCleanup(signals.task_finished.disconnect, hear)
-        result = tasks.read_quote.enqueue(str(quote.id))
-        jobs_of_test().run_until_idle()
-        assert (app.job(result.id).state, finished) == ("scheduled", [])
 
     def test_arguments_and_results_follow_django_json_rules(self):
         result = ended(tasks.echo.enqueue((1, b"a"), args={1: None}))

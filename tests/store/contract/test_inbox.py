@@ -13,9 +13,8 @@ from relet import App
 from relet.app.inbox import InboxJobs
 from relet.job.ids import id_text
 from relet.job.state import State
-from relet.maintain.inbox import ProcessInbox
 from relet.runtime.clock import DAY, MINUTE, SECOND
-from relet.store.port.inbox import NEWER_CODE
+from relet.store.port.inbox import MAX_BATCH_BYTES
 from relet.store.port.pending_work import PendingWork
 from relet.store.port.rows import DeadFilter, JobFilter
 from tests.store.beds import PostgresBed
@@ -155,7 +154,6 @@ ACCOUNT = {"account": "0190ABCD-0000-7000-8000-000000000000"}
     "args",
     [
         {"refund": ACCOUNT, "dry_run": True},
-        {"refund": ACCOUNT | {"dry_run": True}},
         {"refund": ACCOUNT, "method": "sepa"},
     ],
 )
@@ -170,120 +168,37 @@ def test_row_for_newer_code_becomes_a_job_with_all_its_arguments_and_its_order_k
     assert len(jobs(store, State.WAITING)) == 1
 
 
-newer = App("sqlite:///:memory:")
+def test_extra_key_inside_an_argument_is_ignored(store, bed):
+    insert(bed, "refund", ({"refund": ACCOUNT | {"new_column": 1}}, None))
+    assert process(store).rejections == []
+    (job,) = jobs(store)
+    assert refund.codec.arguments(job.args) == {"refund": Refund(UUID(ACCOUNT["account"]))}
 
 
-@newer.task(name="book", order="account:{account_id}")
-def newer_book(account_id: int, n: int) -> None: ...
+def test_row_that_release_0_2_has_marked_as_waiting_for_newer_code_is_enqueued(store, bed):
+    bed.rows("insert into relet.inbox (task, closed_queue) values ('note', ' newer code')")
+    process(store)
+    assert [job.task for job in jobs(store, State.READY)] == ["note"]
 
 
-def inbox_worker(store, code=app, events=None):
-    """Return a function that processes the inbox once, as a worker with the tasks of the app `code` does."""
+def test_batch_ends_at_its_size_limit_and_oversized_rows_keep_their_arguments(store, bed):
+    sizes = [MAX_BATCH_BYTES // 3, MAX_BATCH_BYTES // 3, MAX_BATCH_BYTES + 1]
+    rows = [{"order": n, "text": "x" * size} for n, size in enumerate(sizes)]
+    insert(bed, "ship", *[(row, None) for row in rows], ({"order": 9}, None))
 
-    def emit(name, **fields):
-        if events is not None:
-            events.append((name, fields))
+    batches = [process(store) for _ in range(3)]
 
-    task = ProcessInbox(InboxJobs(code.tasks, IDS, code.clock), lambda again: None, emit)
-    return lambda: task.run(store)
-
-
-@pytest.fixture
-def small_batches(monkeypatch):
-    monkeypatch.setattr("relet.maintain.inbox.BATCH", 2)
+    assert [(batch.rows, batch.has_more) for batch in batches] == [(2, True), (1, True), (1, False)]
+    assert "it is too large" in batches[0].rejections[0].error
+    assert batches[0].rejections[0].job.options.unique == "order:0"
+    assert [json.loads(job.args) for job in jobs(store, State.DEAD)] == rows
 
 
-def test_row_without_a_key_value_is_dead_an_hour_after_it_was_first_tried(store, other, bed):
-    events = []
-    old = inbox_worker(store, events=events)
-    insert(bed, "ship", ({"ordre": 2}, None))
-    bed.advance(DAY)
-    old()
-    bed.advance(59 * MINUTE)
-    old()
-    inbox_worker(other, events=events)()
-    assert jobs(store) == []
-    assert [group[:3] for group in store.insights.inbox(10)] == [("ship", NEWER_CODE, 1)]
-    assert events == [("inbox.postponed", {"task": "ship", "unknown": "the argument ordre"})]
-
-    bed.advance(MINUTE)
-    old()
-
-    (dead,) = store.insights.dead(DeadFilter())
-    assert "no parameter ordre" in dead.error
-    assert store.insights.inbox(10) == []
-
-
-@pytest.mark.usefixtures("small_batches")
-def test_rows_that_wait_for_newer_code_are_read_once_and_do_not_block_others(store, bed):
-    insert(bed, "book", *[({"account_id": 1, "n": n}, None) for n in range(4)], ({"account": 2, "n": 9}, None))
-
-    # The second worker finds the rows already marked.
-    for old in (inbox_worker(store), inbox_worker(store)):
-        assert [old() is None for _ in range(4)] == [False, False, True, True]
-        assert [json.loads(job.args)["n"] for job in jobs(store)] == [9]
-
-
-@pytest.mark.usefixtures("small_batches")
-def test_newer_worker_enqueues_waiting_rows_before_later_rows_with_its_own_keys(store, other, bed):
-    insert(bed, "book", *[({"account_id": 1, "n": n}, None) for n in range(2)])
-    inbox_worker(store)()
-    assert is_pending(other)
-    insert(bed, "book", ({"account_id": 1, "n": 2}, None))
-
-    new = inbox_worker(other, newer)
-    while new():
-        store.resolve_dependencies(10)
-
-    store.resolve_dependencies(10)
-    assert [line.key for line in store.insights.lines(limit=5)] == ["account:1"]
-    worker = Worker(store, tasks=("book",))
-    for n in range(3):
-        (job,) = jobs(store, State.READY)
-        assert json.loads(job.args)["n"] == n
-        worker.end(worker.take())
-
-
-def test_newer_worker_does_not_skip_a_waiting_row_with_a_lower_id_than_one_it_has_tried(store, other, bed):
-    insert(bed, "note", (None, None))
-    insert(bed, "book", ({"misspelled": 1, "n": 0}, None))
-    new = inbox_worker(other, newer)
-    new()
-    bed.advance(SECOND)
-    bed.rows("""update relet.inbox set task = 'book', args = '{"account_id": 1, "n": 1}' where task = 'note'""")
-    inbox_worker(store)()
-
-    new()
-
-    assert [json.loads(job.args)["n"] for job in jobs(store)] == [1]
-
-
-def test_newer_worker_does_not_skip_a_waiting_row_after_the_clock_was_set_back(store, other, bed):
-    insert(bed, "book", ({"misspelled": 1, "n": 0}, None))
-    new = inbox_worker(other, newer)
-    new()
-    bed.rows("delete from relet.inbox")
-    bed.advance(-5 * MINUTE)
-    insert(bed, "book", ({"account_id": 1, "n": 1}, None))  # SQLite reuses the id of the deleted row.
-    inbox_worker(store)()
-
-    new()
-    new()
-
-    assert [json.loads(job.args)["n"] for job in jobs(store)] == [1]
-
-
-@pytest.mark.usefixtures("small_batches")
-def test_waiting_rows_do_not_block_others_after_the_clock_was_set_back(store, bed):
-    insert(bed, "book", *[({"account_id": 1, "n": n}, None) for n in range(4)])
-    old = inbox_worker(store)
-    assert [old() is None for _ in range(3)] == [False, False, True]
-    bed.advance(-5 * MINUTE)
-    old()
-    insert(bed, "book", ({"account": 2, "n": 9}, None))
-
-    assert [old() is None for _ in range(3)] == [False, False, True]
-    assert [json.loads(job.args)["n"] for job in jobs(store)] == [9]
+def test_indentation_and_escapes_do_not_count_towards_the_size_of_a_row(store, bed):
+    limit = note.codec.max_bytes
+    insert(bed, "note", ('{"n":' + " " * limit + "1}", None))
+    insert(bed, "refund", ({"refund": ACCOUNT | {"comment": "é" * (limit // 4)}}, None))
+    assert process(store).rejections == []
 
 
 INVALID = {
@@ -291,6 +206,7 @@ INVALID = {
     "an array": ([2], None, "the column args must be a JSON object"),
     "a wrong type": ({"order": "two"}, None, "at order"),
     "a missing argument": ({}, None, "order"),
+    "a misspelled argument of a key": ({"ordre": 2}, None, "no parameter ordre"),
     "an unknown option": ({"order": 2}, {"dealy": "1m"}, "Did you mean 'delay'?"),
     "an invalid option": ({"order": 2}, {"delay": "soon"}, "soon"),
     "an option of a wrong type": ({"order": 2}, {"tags": 5}, "tags"),

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from relet import Breaker, chain, group
+from relet.job.newer_code import OtherCode
 from tests.store.conftest import *  # noqa: F403  the store fixtures
 from tests.web.remote.test_turns import Site, of, site  # noqa: F401  a fixture
 
@@ -90,7 +91,30 @@ def test_result_with_extra_keys_is_unchecked_in_a_chain(site: Site):
 
     (got,) = site.take(site.open("greet"))
 
-    assert got["unchecked"] == ["users[1]"]
+    assert got["unchecked"] == ["users[1].extra"]
+
+
+@pytest.mark.parametrize("was_deployed", [True, False])
+def test_server_delivers_a_job_with_another_field_only_if_that_code_is_gone(site: Site, was_deployed: bool):
+    @dataclass
+    class UserWithFax(User):
+        fax: str = ""
+
+    def other(user: UserWithFax) -> None: ...
+
+    def greet(user: User) -> None: ...
+
+    task = site.app.task(name="greet", executor="remote")(other)
+    task.enqueue(UserWithFax(1))
+    if was_deployed:
+        site.store.record_fingerprints({"greet": task.codec.fingerprint})
+    del site.app.tasks["greet"]
+    task = site.app.task(name="greet", executor="remote")(greet)
+
+    jobs = site.take(site.open("greet"))
+
+    assert [job["unchecked"] for job in jobs] == ([["user.fax"]] if was_deployed else [])
+    assert site.store.other_code(bytes(16), "greet", "default", task.codec.fingerprint) is not OtherCode.UNSEEN
 
 
 @pytest.mark.parametrize("path", ["", "a\0\n\ud800", "x" * 100_000], ids=["empty", "unprintable", "long"])

@@ -19,7 +19,7 @@ from tests.work.flows.test_rates import limit, limited_by
 
 OldRefund: Any = make_dataclass("Refund", [("amount", int)])
 NewRefund: Any = make_dataclass("Refund", [("amount", int), ("dry_run", bool)])
-OldModel: Any = pydantic.create_model("Refund", amount=(int, ...))
+OldModel: Any = pydantic.create_model("Refund", __config__={"extra": "forbid"}, amount=(int, ...))
 NewModel: Any = pydantic.create_model("Refund", amount=(int, ...), dry_run=(bool, ...))
 OldKind: Any = StrEnum("Kind", ["card"])
 NewKind: Any = StrEnum("Kind", ["card", "sepa"])
@@ -29,9 +29,8 @@ NewPayment: Any = make_dataclass("Payment", [("kind", Literal["card", "sepa"])])
 NEW_VALUES = pytest.mark.parametrize(
     ("old", "new", "value"),
     [
-        pytest.param(OldRefund, NewRefund, NewRefund(5, True), id="field"),
-        pytest.param(OldModel, NewModel, NewModel(amount=5, dry_run=True), id="model"),
-        pytest.param(list[OldRefund], list[NewRefund], [NewRefund(5, True)], id="nested"),
+        pytest.param(OldModel, NewModel, NewModel(amount=5, dry_run=True), id="forbidden field"),
+        pytest.param(list[OldPayment], list[NewPayment], [NewPayment("sepa")], id="nested"),
         pytest.param(OldKind, NewKind, NewKind.sepa, id="enum"),
         pytest.param(OldPayment | None, NewPayment | None, NewPayment("sepa"), id="literal"),
         pytest.param(dict[OldKind, int], dict[NewKind, int], {NewKind.sepa: 1}, id="key"),
@@ -91,8 +90,37 @@ def test_event_from_newer_code_is_kept_for_a_newer_worker(
 
 
 @one_engine
+@pytest.mark.parametrize("is_async", [False, True])
+def test_old_worker_keeps_a_plain_event_that_a_newer_worker_has_acted_on(app: App, t: Harness, is_async: bool):
+    def with_enum(cls: Any) -> Any:
+        def pay(flow: Flow) -> str:
+            kind = flow.wait_for("kind", cls)
+            flow.sleep("2s")
+            return kind
+
+        async def pay_async(flow: AsyncFlow) -> str:
+            kind = await flow.wait_for("kind", cls)
+            await flow.sleep("2s")
+            return kind
+
+        return deploy(app, "pay", pay_async if is_async else pay)
+
+    job = with_enum(OldKind).enqueue()
+    t.run_until_idle()
+    with_enum(NewKind)
+    app.emit("kind", "sepa")
+    t.run_until_idle()
+    with_enum(OldKind)
+    t.play("3s")
+    assert waits_for_newer_code(app, job)
+    with_enum(NewKind)
+    t.play("10s")
+    assert job.info().result == "sepa"
+
+
+@one_engine
 def test_event_sent_through_the_admin_api_is_kept_for_a_newer_worker(app: App, t: Harness):
-    job = receiver(app, OldRefund).enqueue()
+    job = receiver(app, OldModel).enqueue()
     app.flows.emit("refund", NewRefund(5, True))
     t.run_until_idle()
     assert waits_for_newer_code(app, job)
@@ -110,16 +138,17 @@ def test_old_worker_does_not_replay_the_winner_of_first_without_its_new_field(ap
     job = with_class(NewRefund).enqueue()
     app.emit("refund", NewRefund(5, True))
     t.run_until_idle()
-    with_class(OldRefund)
+    with_class(OldModel)
     t.play("3s")
     assert waits_for_newer_code(app, job)
 
 
 @one_engine
 @pytest.mark.parametrize(
-    "value", [asdict(NewRefund(5, True)), make_dataclass("Order", [("amount", int), ("note", str)])(5, "")]
+    "value",
+    [NewRefund(5, True), asdict(NewRefund(5, True)), make_dataclass("Order", [("amount", int), ("note", str)])(5, "")],
 )
-def test_extra_keys_of_plain_data_or_of_another_class_cause_no_delay(app: App, t: Harness, value: Any):
+def test_extra_keys_of_an_event_cause_no_delay(app: App, t: Harness, value: Any):
     job = receiver(app, OldRefund).enqueue()
     app.emit("refund", value)
     t.run_until_idle()
@@ -144,28 +173,11 @@ def test_plain_event_is_kept_for_a_newer_worker_if_newer_code_began_the_wait(
 
 
 @one_engine
-@pytest.mark.parametrize(
-    ("earlier", "event"),
-    [
-        pytest.param(NewRefund, {"amount": 5, "note": "dry_run"}, id="undeclared key"),
-        pytest.param(make_dataclass("Order", [("note", str)]), {"amount": 5, "note": ""}, id="another class"),
-    ],
-)
-def test_changed_event_type_causes_no_delay_unless_the_event_has_a_field_of_its_other_version(
-    app: App, t: Harness, earlier: Any, event: Any
-):
-    job = receiver(app, earlier).enqueue()
-    t.run_until_idle()
-    receiver(app, OldRefund)
-    app.emit("refund", event)
-    t.run_until_idle()
-    assert job.info().result == "Refund(amount=5)"
-
-
-@one_engine
 @pytest.mark.parametrize("invalid", [{"kind": "sepa"}, OldPayment("typo"), NewPayment(7)])
-def test_invalid_event_is_skipped_without_a_delay(app: App, t: Harness, invalid: Any):
-    job = receiver(app, OldPayment).enqueue()
+@pytest.mark.parametrize("method", ["wait_for", "each", "first", "concurrent"])
+def test_invalid_event_is_skipped_without_a_delay(app: App, t: Harness, method: str, invalid: Any):
+    job = receiver(app, OldPayment, method).enqueue()
+    t.play("2s")
     app.emit("refund", invalid)
     app.emit("refund", OldPayment("card"))
     t.run_until_idle()
@@ -175,7 +187,7 @@ def test_invalid_event_is_skipped_without_a_delay(app: App, t: Harness, invalid:
 @one_engine
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("hint", "events"), [(OldRefund, [NewRefund(5, True), OldRefund(5)]), (OldKind, [NewKind.sepa, OldKind.card])]
+    ("hint", "events"), [(OldModel, [NewRefund(5, True), OldModel(amount=5)]), (OldKind, [NewKind.sepa, OldKind.card])]
 )
 def test_flow_continues_on_old_code_if_no_newer_worker_comes(app: App, t: Harness, hint: Any, events: list[Any]):
     job = receiver(app, hint).enqueue()
@@ -246,7 +258,7 @@ def test_jobs_use_their_rate_only_when_a_newer_worker_starts_them(
 @limited_by
 def test_flow_that_waits_for_a_newer_worker_uses_its_rate_once(app: App, t: Harness, bed: Bed, kind: str):
     options = limit(bed, kind, "3/h")
-    receive = receiver(app, OldRefund, **options)
+    receive = receiver(app, OldModel, **options)
     jobs = [receive.enqueue()]
     app.emit("refund", NewRefund(5, True))
     t.play("10s")

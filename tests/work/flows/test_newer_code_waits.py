@@ -1,4 +1,4 @@
-"""A job or an inbox row gets its full hour to wait for a worker with newer code, and no more."""
+"""A job gets its full hour to wait for a worker with newer code, and no more."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pytest
 from relet import App, Flow
 from relet.testing.harness import Harness
 from tests.work.flows.conftest import postgres_in_ci
+from tests.work.flows.test_newer_code import NewKind, OldKind
 
 pytestmark = postgres_in_ci
 
@@ -25,10 +26,16 @@ def deploy(app: App, function: Any, **options: Any) -> Any:
     return app.task(name="send", **options)(function)
 
 
+def claim_now_and_after(t: Harness, duration: str) -> None:
+    t.play("30s")
+    t.advance(duration)
+    t.run_until_idle()
+
+
 def assert_dies_after_an_hour(app: App, t: Harness, job_id: Any) -> None:
-    t.play("59m")
+    claim_now_and_after(t, "59m")
     assert app.job(job_id).state == "scheduled"
-    t.play("4m")
+    claim_now_and_after(t, "4m")
     assert app.job(job_id).state == "dead"
 
 
@@ -38,7 +45,7 @@ def assert_dies_after_an_hour(app: App, t: Harness, job_id: Any) -> None:
 def test_replaced_arguments_wait_a_full_hour(app: App, t: Harness, options: dict[str, Any]) -> None:
     deploy(app, new_send, unique="k", **options).enqueue("a", dry_run=True)
     deploy(app, old_send)
-    t.play("50m")
+    claim_now_and_after(t, "50m")
 
     job = deploy(app, new_send, unique="k", **options).enqueue("a", account=7)
     deploy(app, old_send)
@@ -53,16 +60,16 @@ def test_repeating_the_same_arguments_does_not_extend_the_wait(app: App, t: Harn
         return job
 
     job = enqueue()
-    t.play("50m")
+    claim_now_and_after(t, "50m")
     assert enqueue().id == job.id
-    t.play("11m")
+    claim_now_and_after(t, "11m")
     assert job.state == "dead"
 
 
 def test_retried_dead_letter_waits_a_full_hour_again(app: App, t: Harness) -> None:
     job = deploy(app, new_send).enqueue("a", dry_run=True)
     deploy(app, old_send)
-    t.play("61m")
+    claim_now_and_after(t, "61m")
 
     app.dead.retry(job.id)
 
@@ -86,9 +93,9 @@ def test_wait_in_an_earlier_deploy_does_not_shorten_the_wait(app: App, t: Harnes
 
     job = deploy(app, new).enqueue(True)
     deploy(app, old)
-    t.play("50m")
+    claim_now_and_after(t, "50m")
     deploy(app, new)
-    t.play("1m")
+    claim_now_and_after(t, "1m")
     assert job.state == "scheduled"
     deploy(app, old)
     t.advance("2h")
@@ -100,31 +107,27 @@ def table(app: App, name: str) -> str:
     return f"relet.{name}" if app.url.startswith("postgres") else f"relet_{name}"
 
 
-def insert(app: App, args: str) -> None:
-    with app.transaction() as db:
-        db.execute(f"insert into {table(app, 'inbox')} (task, args) values ('send', '{args}')")
+@pytest.mark.parametrize("is_flow", [False, True])
+def test_hour_is_measured_in_time_and_not_in_claims(app: App, t: Harness, is_flow: bool) -> None:
+    def with_enum(cls: Any) -> Any:
+        def plan() -> Any:
+            return NewKind.sepa
 
+        def pay(flow: Flow) -> None:
+            flow.step(plan)
+            flow.sleep("1s")
 
-def with_default(text: str = "") -> None: ...
+        plan.__annotations__["return"] = cls
+        return deploy(app, pay, retry=1)
 
+    if is_flow:
+        job = with_enum(NewKind).enqueue()
+        t.run_until_idle()
+        with_enum(OldKind)
+    else:
+        job = deploy(app, new_send).enqueue("a", dry_run=True)
+        deploy(app, old_send)
+    t.advance("1d")
 
-@pytest.mark.parametrize("old", [old_send, with_default])
-@pytest.mark.parametrize("key", ["unique", "order", "fair_by"])
-def test_inbox_row_with_a_renamed_key_parameter_waits_for_newer_code(app: App, t: Harness, key: str, old: Any) -> None:
-    def renamed(body: str) -> None: ...
-
-    deploy(app, old, **{key: "{text}"})
-    insert(app, '{"body": "b"}')
-    t.play("59m")
-    assert list(app.jobs.list()) == []
-
-    new = deploy(app, renamed, **{key: "{body}"})
-    app.queue("default").pause()
-    t.run_until_idle()
-
-    (job,) = app.jobs.list(tenant="b") if key == "fair_by" else app.jobs.list()
-    assert (job.order == "b") == (key == "order")
-    assert (new.enqueue("b").id == job.id) == (key == "unique")
-    app.queue("default").resume()
-    t.run_until_idle()
-    assert app.job(job.id).state == "succeeded"
+    assert_dies_after_an_hour(app, t, job.id)
+    assert len(job.attempts) < 15

@@ -26,7 +26,7 @@ from relet.job.priority import NORMAL
 from relet.job.textsafe import describe, stack_of
 from relet.logs import get_logger
 from relet.records import AttemptInfo
-from relet.store.connections.current import RUNNING, is_run_left_to_newer_code
+from relet.store.connections.current import RUNNING
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -196,8 +196,5 @@ class Attempt:
             self._finish(status=Status.FAILED)
 
     def _finish(self, **fields: Any) -> None:
-        # A job that is left to a worker with newer code runs again, even if its task caught the exception.
-        if is_run_left_to_newer_code():
-            return
         set_fields(self._result, finished_at=timezone.now(), **fields)
         signals.task_finished.send_robust(self._sender, task_result=self._result)

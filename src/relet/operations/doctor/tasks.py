@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterator, Mapping
-from itertools import islice
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby, islice
+from operator import itemgetter
 from typing import Any
 
 from msgspec.structs import replace
@@ -12,6 +13,7 @@ from msgspec.structs import replace
 from relet.errors import PayloadError
 from relet.job.codec import STORED_UNCHANGED
 from relet.job.envelope import key_of
+from relet.job.ids import id_text
 from relet.job.job import options_of
 from relet.job.newer_code import unknown_in_arguments
 from relet.job.state import State
@@ -36,22 +38,50 @@ _ADVICE_FOR_UNKNOWN = (
 
 
 def check_waiting(tasks: Mapping[str, Any], insights: Insights) -> Findings:
-    """Report pending jobs that would fail because their task's signature has changed since they were enqueued."""
+    """Report pending jobs that the loaded code cannot decode, or whose fields it would ignore."""
+    ignored: defaultdict[tuple[str, str], list[JobRow]] = defaultdict(list)
     errors = Counter[tuple[str, bool]]()
     for state in _PENDING_STATES:
         for job in islice(_iterate_jobs(insights, JobFilter(state=state, limit=PAGE_SIZE)), MAX_JOBS_CHECKED):
             task = tasks.get(job.task)
             is_complete = not key_of(job.args) and options_of(job.options).input is None
-            if task is not None and is_complete and (error := _argument_error(task, job.args)):
+            if task is None:
+                continue
+            if is_complete and (error := _argument_error(task, job.args)):
                 errors[error, bool(unknown_in_arguments(task.codec, job.args))] += 1
+                continue
+            for field in set(task.codec.ignored_fields(job.args).values()):
+                ignored[job.task, field].append(job._replace(args=""))
     for (error, may_be_newer), count in errors.most_common(MAX_LISTED):
         yield warning(
             "waiting jobs",
             f"{plural(count, 'job')} would fail, because the code has changed: {error}",
             _ADVICE_FOR_UNKNOWN if may_be_newer else _ADVICE_FOR_INVALID,
         )
-    if not errors:
+    yield from _report_ignored_fields(ignored)
+    if not errors and not ignored:
         yield ok("waiting jobs", "all checked jobs fit the current code")
+
+
+def _report_ignored_fields(jobs_by_field: Mapping[tuple[str, str], Sequence[JobRow]]) -> Findings:
+    """Yield one finding for each task, which names the ignored fields and the oldest of their jobs."""
+    for task, keys in groupby(sorted(jobs_by_field), itemgetter(0)):
+        fields = [field for _, field in keys]
+        jobs = {job.id: job for field in fields for job in jobs_by_field[task, field]}
+        # Without a fingerprint, the keys may be a third party's, which the task has never needed.
+        finding = warning if any(options_of(job.options).fingerprint for job in jobs.values()) else note
+        yield finding(
+            "waiting jobs",
+            f"this code would ignore {_list_first(fields)} in {plural(len(jobs), 'job')} of {task}: "
+            + _list_first([id_text(job_id) for job_id in sorted(jobs)]),
+            "nothing, if the task no longer needs the value. If you renamed a field, keep its old name readable until "
+            "these jobs have finished",
+        )
+
+
+def _list_first(names: Sequence[str]) -> str:
+    more = f" and {len(names) - MAX_LISTED} more" if len(names) > MAX_LISTED else ""
+    return ", ".join(names[:MAX_LISTED]) + more
 
 
 def _iterate_jobs(insights: Insights, job_filter: JobFilter) -> Iterator[JobRow]:
@@ -77,9 +107,7 @@ def check_timeouts(tasks: Mapping[str, Any]) -> Findings:
         name for name, task in tasks.items() if task.spec.timeout_us is None and task.spec.flow != "undo"
     )
     if without_timeout:
-        names = ", ".join(without_timeout[:MAX_LISTED]) + (
-            f" and {len(without_timeout) - MAX_LISTED} more" if len(without_timeout) > MAX_LISTED else ""
-        )
+        names = _list_first(without_timeout)
         yield note(
             "timeouts",
             f"{plural(len(without_timeout), 'task has', 'tasks have')} no timeout: {names}",

@@ -28,6 +28,7 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     queues.open_breakers,
     jobs.stuck_flows,
     jobs.dead_dependencies,
+    jobs.waits_for_newer_code,
     jobs.blocked_lines,
     jobs.blocking_limits,
     jobs.held_customers,

@@ -11,7 +11,7 @@ from relet.job.textsafe import shown
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
 from relet.runtime.clock import MINUTE
-from relet.store.port.inbox import NEWER_CODE, InboxGroup
+from relet.store.port.inbox import InboxGroup
 
 MAX_WAIT_US = MINUTE
 
@@ -32,14 +32,6 @@ def stalled_inbox(snapshot: Snapshot) -> Problems:
 
 def _explain_wait(group: InboxGroup, snapshot: Snapshot) -> tuple[str, str]:
     """Return why rows that were enqueued by SQL INSERT have not become jobs, and what to do about it."""
-    if group.closed_queue == NEWER_CODE:
-        return (
-            (
-                "waiting up to an hour for a worker with newer code, because a worker did not know an argument and could "
-                "not build the job's keys"
-            ),
-            "finish the deploy, or look for the argument in the workers' logs and replace the rows if it is misspelled",
-        )
     if any(queue.name == group.closed_queue and queue.closed_at for queue in snapshot.queues):
         return f"queue {group.closed_queue} is drained or full", f"relet queues resume {group.closed_queue}"
     known = {task for worker in snapshot.workers if worker.live for task in worker.tasks}

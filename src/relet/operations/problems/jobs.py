@@ -16,10 +16,11 @@ from relet.job.severity import Severity
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
-from relet.runtime.clock import DAY, HOUR
+from relet.runtime.clock import DAY, HOUR, MINUTE
 from relet.store.port.problems import MAX_STUCK_JOBS, StuckJobs, StuckReason
 
 LONG_RUN_US = HOUR
+USUAL_DEPLOY_US = 5 * MINUTE
 OLD_DEAD_US = 7 * DAY
 MAX_BLOCKED_LINES = 20
 MAX_LONG_RUNS = 100
@@ -55,6 +56,15 @@ def dead_dependencies(snapshot: Snapshot) -> Problems:
     for group in snapshot.facts.stuck[StuckReason.DEAD_PARENT]:
         what = f"{_count(group, 'job')} of {group.name} cannot start, because a dependency has failed permanently"
         yield _stuck(Kind.DEPENDENCY_DEAD, "warning", group, what, "relet why {id}")
+
+
+def waits_for_newer_code(snapshot: Snapshot) -> Problems:
+    """Report jobs that wait for a worker with newer code, as a warning if that takes longer than a usual deploy."""
+    for group in snapshot.facts.code_waits:
+        severity = "warning" if snapshot.now - group.since_at > USUAL_DEPLOY_US else "info"
+        what = f"{_count(group, 'job')} of {group.name} waiting for a worker with newer code, for up to an hour"
+        advice = "finish the deploy, or see what the workers do not know: relet why {id}"
+        yield _stuck(Kind.NEWER_CODE_NEEDED, severity, group, what, advice)
 
 
 def _count(group: StuckJobs, noun: str) -> str:

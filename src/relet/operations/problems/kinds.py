@@ -30,6 +30,7 @@ class Kind(StrEnum):
     SCHEDULE_OVERDUE = auto()
     SCHEDULE_UNRUNNABLE = auto()
     BREAKER_OPEN = auto()
+    NEWER_CODE_NEEDED = auto()
     LINES_BLOCKED = auto()
     FLOW_HELD = auto()
     DEPENDENCY_DEAD = auto()

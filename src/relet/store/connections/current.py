@@ -62,14 +62,6 @@ class Running(Protocol):
         """
         ...
 
-    def leave_to_newer_code(self, unknown: str) -> None:
-        """Raise an exception that requeues the job, because it has read a result that only newer code fully knows.
-
-        `unknown` describes the field or value. The call returns if the job cannot be requeued, for example because it
-        has already waited too long for a newer worker.
-        """
-        ...
-
     def wait_for(self, job_id: bytes) -> None:
         """Record that the task function is waiting for this job or batch to finish."""
         ...
@@ -167,8 +159,3 @@ def scoped_connection(location: Callable[[], str]) -> SharedConnection | None:
             return scope.connection
         scope = scope.outer
     return transaction if transaction is not None and transaction.location == store_at else None
-
-
-def is_run_left_to_newer_code() -> bool:
-    """Return whether the calling job will be requeued for a worker with newer code, whatever it returns or raises."""
-    return getattr(RUNNING.get(None), "requeue", None) is not None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -10,18 +11,23 @@ from msgspec.structs import replace
 from relet.job.job import Options, TimeLimits, decode_options, encode_options, options_of
 
 
-def with_false_start(text: str | None) -> str | None:
-    """Return a job's options JSON with its count of false starts increased by one.
+def with_changes(text: str | None, changes: Mapping[str, Any]) -> str | None:
+    """Return a job's options JSON with new values for some fields. The value None removes a field.
 
-    A false start means that a worker claimed the job but did not start it. Fields from a newer version of Relet are
-    preserved. Unreadable JSON is returned unchanged.
+    Fields from a newer version of Relet are preserved. Unreadable JSON is returned unchanged.
     """
     try:
-        count = decode_options(text).false_starts
-        fields = msgspec.json.decode(text or "{}", type=dict[str, Any])
+        decode_options(text)
+        fields = msgspec.json.decode(text or "{}", type=dict[str, Any]) | dict(changes)
     except msgspec.MsgspecError:
         return text
-    return msgspec.json.encode(fields | {"false_starts": count + 1}).decode()
+    kept = {name: value for name, value in fields.items() if value is not None}
+    return msgspec.json.encode(kept).decode() if kept else None
+
+
+def with_false_start(text: str | None) -> str | None:
+    """Return a job's options JSON with one more false start, which is a claim that did not start the job."""
+    return with_changes(text, {"false_starts": options_of(text).false_starts + 1})
 
 
 def without_time_limits(text: str | None, us: int) -> str | None:

@@ -7,6 +7,7 @@ from relet.job.job import options_of
 from relet.job.steps import StepRow, event_of
 from relet.store.db.arguments import set_arguments
 from relet.store.db.db_connection import Tx
+from relet.store.db.options import with_changes
 from relet.store.db.script import run_script
 from relet.store.flows.reading import flows_among
 from relet.store.flows.waits import assign_missing_positions, wait_params
@@ -34,7 +35,7 @@ def begin_next_round(tx: Tx, record: StepRecord, next_round: NextRound) -> None:
     # The statement `round_begin` must run last, because it overwrites columns that the other statements read.
     for name in ("round_advance_mark", "round_erase_steps", "round_erase_attempts", "round_begin"):
         tx.many(name, ending)
-    _store_arguments(tx, row.job_id, next_round.args)
+    _store_arguments(tx, row.job_id, next_round)
     if flow.undo_id is not None and tx.all("round_lock_undo", job_id=flow.undo_id):
         for name in ("free_waiting", "erase_edges", "erase_control", "erase_flow", "erase_job"):
             tx.many(name, [{"job_id": flow.undo_id}])
@@ -53,8 +54,11 @@ def _save_cursors(tx: Tx, row: StepRow, next_round: NextRound) -> None:
         tx.many("cursor_advance", [wait_params((row.job_id, row.round, *key)) for key in next_round.received])
 
 
-def _store_arguments(tx: Tx, job_id: bytes, args: str) -> None:
-    if tx.cipher is not None:
-        ((_, options),) = tx.each("job_options", [{"job_id": job_id}])
-        args = tx.cipher.encrypt_arguments(args, options_of(options))
+def _store_arguments(tx: Tx, job_id: bytes, next_round: NextRound) -> None:
+    ((_, text),) = tx.each("job_options", [{"job_id": job_id}])
+    options = options_of(text)
+    args = next_round.args if tx.cipher is None else tx.cipher.encrypt_arguments(next_round.args, options)
     run_script(tx, set_arguments({job_id: args}))
+    if options.fingerprint != next_round.fingerprint or options.code_wait is not None:
+        renewed = with_changes(text, {"fingerprint": next_round.fingerprint, "code_wait": None})
+        tx.run("retry_options", job_id=job_id, options=renewed)

@@ -22,7 +22,7 @@ from relet.job.textsafe import storable
 from relet.store.db.arguments import set_arguments
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Params, Tx
-from relet.store.db.options import options_of, without_time_limits
+from relet.store.db.options import options_of, with_changes, without_time_limits
 from relet.store.db.script import run_script
 from relet.store.dependencies import order_keys
 from relet.store.dependencies.consequences import (
@@ -82,6 +82,7 @@ class DeadLetterMethods(StoreMethods):
                     args if tx.cipher is None else tx.cipher.encrypt_arguments(args, options_of(letters[0].options))
                 )
                 run_script(tx, set_arguments({job_id: stored}))
+                letters = [letters[0]._replace(options=with_changes(letters[0].options, {"fingerprint": None}))]
             _requeue(tx, letters, unique_flags, f"{by} with other arguments" if args is not None else by)
             return bool(letters)
 

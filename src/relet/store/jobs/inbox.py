@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from functools import partial
+from itertools import accumulate
 
 import msgspec
 
@@ -13,22 +14,19 @@ from relet.job.job import NewJob
 from relet.job.run_stats import RunResult
 from relet.job.state import State
 from relet.store.db.contention import StoreMethods
-from relet.store.db.db_connection import Tx
+from relet.store.db.db_connection import Row, Tx
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import record_uncounted
 from relet.store.dependencies.notify_events import record_notify_events
 from relet.store.jobs.enqueue import enqueue_in
 from relet.store.jobs.insert_params import job_params
 from relet.store.port.inbox import (
-    NEWER_CODE,
-    NEWER_CODE_WAIT_US,
+    MAX_BATCH_BYTES,
     InboxBatch,
     InboxGroup,
     InboxJobBuilder,
     InboxRejection,
     InboxRow,
-    NeedsNewerCode,
-    TriedRows,
 )
 from relet.store.port.isolation import Selection
 
@@ -39,15 +37,13 @@ _REFUSALS = (Refused, NotFound, UsageError)
 class InboxMethods(StoreMethods):
     """The store method that creates jobs from the rows that SQL clients insert into the table `inbox`."""
 
-    def process_inbox(self, builder: InboxJobBuilder, limit: int, tried: TriedRows | None = None) -> InboxBatch:
-        tried = tried or TriedRows()
-        batches = self._write_batch("inbox rows", partial(_process_rows, builder, tried), limit)
+    def process_inbox(self, builder: InboxJobBuilder, limit: int) -> InboxBatch:
+        batches = self._write_batch("inbox rows", partial(_process_rows, builder), limit)
         return InboxBatch(
             sum(batch.rows for batch in batches),
             [rejection for batch in batches for rejection in batch.rejections],
             any(batch.is_busy for batch in batches),
-            max((batch.tried for batch in batches if batch.tried != tried), default=tried),
-            [row for batch in batches for row in batch.postponed],
+            any(batch.has_more for batch in batches),
         )
 
 
@@ -61,72 +57,47 @@ class InboxReading(StoreMethods):
         ]
 
 
-def _process_rows(builder: InboxJobBuilder, tried: TriedRows, tx: Tx, selection: Selection) -> InboxBatch:
-    ((is_locked, now),) = tx.all("inbox_lock")
+def _process_rows(builder: InboxJobBuilder, tx: Tx, selection: Selection) -> InboxBatch:
+    ((is_locked,),) = tx.all("inbox_lock")
     if not is_locked:
-        return InboxBatch(0, is_busy=True, tried=tried)
-    overdue_at = now - NEWER_CODE_WAIT_US
+        return InboxBatch(0, is_busy=True)
     # `inbox_rows` leaves out the rows that wait for a closed queue. If that queue reopens just afterwards, its newer
     # rows must not overtake them, so it counts as closed for this whole batch.
     were_closed = {name for (name,) in tx.all("inbox_closed_queues")}
-    found = tx.all(
-        "inbox_rows",
-        tasks=msgspec.json.encode(builder.task_names).decode(),
-        limit=selection.read_limit,
-        marker=NEWER_CODE,
-        id_after=tried.up_to_id,
-        tried_at=tried.up_to_at,
-        overdue_at=overdue_at,
-    )
-    rows = [InboxRow(*row) for row in selection.take(found, "inbox row")]
-    jobs, errors, unknown = _build_jobs(builder, rows, overdue_at)
+    found = tx.all("inbox_rows", tasks=msgspec.json.encode(builder.task_names).decode(), limit=selection.read_limit)
+    candidates = selection.take(found, "inbox row")
+    chosen = selection.take(found, "inbox row", max_rows=_count_within_size(candidates))
+    contents = tx.each("inbox_content", [{"n": row_id} for row_id, _ in chosen]) if chosen else []
+    rows = sorted(InboxRow(*row) for row in contents)
+    jobs, errors = _build_jobs(builder, rows)
     waiting = _wait_for_closed_queues(tx, jobs, were_closed)
     errors |= _enqueue_each(tx, [(row, job) for row, job in jobs.items() if row not in waiting], waiting)
     rejections = [builder.reject(row, error) for row, error in errors.items()]
     if rejections:
         _write_dead_letters(tx, rejections)
-    if done := [{"n": row.id} for row in rows if row not in waiting and row not in unknown]:
+    if done := [{"n": row.id} for row in rows if row not in waiting]:
         tx.many("inbox_delete", done)
-    postponed = [(row.task, what) for row, what in unknown.items() if row.waiting_since is None]
-    tried = _wait_for_newer_code(tx, list(unknown), tried, now)
-    if tried.up_to_at > now and len(found) < selection.read_limit:
-        # The clock was set back, so a row that begins to wait now could look as if it had been tried.
-        # Start again only after the last batch, or the waiting rows would block the rows behind them.
-        tried = TriedRows()
-    return InboxBatch(len(rows), rejections, tried=tried, postponed=postponed)
+    return InboxBatch(len(rows), rejections, has_more=len(chosen) < len(candidates) or len(chosen) >= selection.limit)
+
+
+def _count_within_size(sizes: Sequence[Row]) -> int:
+    """Return how many of these rows, each an id and a size, fit into one batch. A larger row forms a batch alone."""
+    return max(1, sum(total <= MAX_BATCH_BYTES for total in accumulate(size for _, size in sizes)))
 
 
 def _build_jobs(
-    builder: InboxJobBuilder, rows: Sequence[InboxRow], overdue_at: int
-) -> tuple[dict[InboxRow, NewJob], dict[InboxRow, Exception], dict[InboxRow, str]]:
-    """Return the jobs of the valid rows, the errors of the invalid ones, and the unknown argument of each that must wait.
-
-    A row that has waited for newer code since `overdue_at` or longer counts as invalid.
-    """
+    builder: InboxJobBuilder, rows: Sequence[InboxRow]
+) -> tuple[dict[InboxRow, NewJob], dict[InboxRow, Exception]]:
+    """Return the jobs of the valid rows, and the errors of the invalid ones."""
     jobs: dict[InboxRow, NewJob] = {}
     errors: dict[InboxRow, Exception] = {}
-    unknown: dict[InboxRow, str] = {}
     for row in rows:
         try:
             jobs[row] = builder.build(row)
-        except NeedsNewerCode as need:
-            if row.waiting_since is None or row.waiting_since > overdue_at:
-                unknown[row] = need.unknown
-            else:
-                errors[row] = need.error
         except Exception as error:  # noqa: BLE001  a user's own types may raise anything while they are constructed
-            errors[row] = error
-    return jobs, errors, unknown
-
-
-def _wait_for_newer_code(tx: Tx, rows: Sequence[InboxRow], tried: TriedRows, now: int) -> TriedRows:
-    """Mark these rows, which are sorted by id, to wait for newer code. Return the rows that the worker has now tried."""
-    if not rows:
-        return tried
-    if new := [{"n": row.id, "marker": NEWER_CODE, "since_at": now} for row in rows if row.waiting_since is None]:
-        tx.many("inbox_wait_for_newer_code", new)
-    latest = max(now if row.waiting_since is None else row.waiting_since for row in rows)
-    return TriedRows(rows[-1].id, max(latest, tried.up_to_at))
+            # A traceback would keep the whole batch in memory until the next garbage collection.
+            errors[row] = error.with_traceback(None)
+    return jobs, errors
 
 
 def _wait_for_closed_queues(tx: Tx, jobs: dict[InboxRow, NewJob], were_closed: set[str]) -> set[InboxRow]:

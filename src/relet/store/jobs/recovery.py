@@ -21,6 +21,7 @@ from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import Moved, consequences, record_uncounted
+from relet.store.jobs.fingerprints import write_fingerprints
 from relet.store.jobs.holds import mark_held
 from relet.store.jobs.reorder import postpone_until
 from relet.store.limits.breakers import tripped
@@ -56,7 +57,10 @@ class SessionMethods(StoreMethods):
             offers = (*info.offers, CURRENT_FLOWS, *(tx.cipher.offers if tx.cipher else ()))
             lists = {"queues": json.dumps(info.queues), "tasks": json.dumps(info.tasks), "offers": json.dumps(offers)}
             routines = None if info.routines is None else json.dumps(info.routines)
-            tx.run("session_open", **asdict(info) | lists | {"routines": routines}, lease_us=lease_us)
+            code = {"routines": routines, "fingerprints": json.dumps(info.fingerprints)}
+            former = info.former or _NO_SESSION
+            tx.run("session_open", **asdict(info) | lists | code, lease_us=lease_us, session_id=former)
+            write_fingerprints(tx, info.fingerprints)
             return now_in(tx)
 
     def set_session_tasks(self, session_id: bytes, tasks: Sequence[str], queues: Sequence[str]) -> None:

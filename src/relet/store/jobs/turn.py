@@ -16,7 +16,7 @@ from relet.job.outcome import Ended
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.store.db.db_connection import Params, Row, Tx
-from relet.store.db.options import with_false_start
+from relet.store.db.options import with_changes, with_false_start
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import CONSEQUENCE_FLAGS, Moved, consequences
 from relet.store.flows.undo import release_needed_undos
@@ -120,32 +120,37 @@ def _write_outcomes(
         ended = delete_claims(tx, session_id, [settles[index] for index in indexes])
         for index, answer in zip(indexes, ended, strict=True):
             answers[index] = answer
-    _handle_false_starts(tx, settles, answers)
+    _update_options(tx, settles, answers)
     notable = [(s, a) for s, a in zip(settles, answers, strict=True) if flags.get(s.job_id, 0) & CONSEQUENCE_FLAGS]
     if rejected := [s.job_id for s, a in notable if (s.ended, a) == _REJECTED and flags[s.job_id] & Flag.FLOW]:
         release_needed_undos(tx, rejected)
     return tuple(answers), [Moved(s.job_id, flags[s.job_id], s.to) for s, a in notable if a is SettleAnswer.ACCEPTED]
 
 
-def _handle_false_starts(tx: Tx, settles: Sequence[Settle], answers: Sequence[SettleAnswer]) -> None:
-    """Update the jobs that a worker claimed but gave back without running them. This is called a "false start".
-
-    Each job's count of false starts, which is stored in its options, goes up by one. Jobs whose entry in `answers` is
-    not ACCEPTED are left alone.
+def _update_options(tx: Tx, settles: Sequence[Settle], answers: Sequence[SettleAnswer]) -> None:
+    """Store the `option_changes` of the accepted settles, and count a false start for each job that was not started.
 
     A worker gives back a flow if an older flow with the same unique key is still being undone. This function then also
     makes the new flow wait for that undo.
     """
-    unstarted = [
-        settle
+    changing = {
+        settle.job_id: settle
         for settle, answer in zip(settles, answers, strict=True)
-        if not settle.started and answer is SettleAnswer.ACCEPTED
-    ]
-    if not unstarted:
+        if (not settle.started or settle.option_changes) and answer is SettleAnswer.ACCEPTED
+    }
+    if not changing:
         return
-    rows = sorted(tx.each("job_options", [{"job_id": settle.job_id} for settle in unstarted]))
-    tx.many("retry_options", [{"job_id": job_id, "options": with_false_start(text)} for job_id, text in rows])
-    run_script(tx, wait_for_undos([settle.job_id for settle in unstarted if settle.ended is Ended.WAIT]))
+    rows = sorted(tx.each("job_options", [{"job_id": job_id} for job_id in changing]))
+    updates = [{"job_id": job_id, "options": _options_after(changing[job_id], text)} for job_id, text in rows]
+    tx.many("retry_options", updates)
+    given_back = [settle.job_id for settle in changing.values() if not settle.started and settle.ended is Ended.WAIT]
+    run_script(tx, wait_for_undos(given_back))
+
+
+def _options_after(settle: Settle, text: str | None) -> str | None:
+    if settle.option_changes:
+        text = with_changes(text, settle.option_changes)
+    return text if settle.started else with_false_start(text)
 
 
 def _write_first_outcomes(

@@ -272,8 +272,7 @@ def _merge_into_holder(job: NewJob, holder: KeyHolder) -> SqlScript[Enqueued]:
     edges = len(positions)
     loosened = holder.may_be_skipped and not edges and (yield from _relax_parents(job, holder))
     decrypt = job.decrypt or str
-    # A job whose arguments are replaced does different work, so its attempt count is reset.
-    # So is its count of releases, which gives the new arguments the full wait for a worker with newer code.
+    # A job whose arguments are replaced does different work, so its counts of attempts and releases are reset.
     has_new_args = decrypt(args) != decrypt(holder.args)
     attempt = 0 if has_new_args else holder.attempt
     if has_new_args and holder.epoch:

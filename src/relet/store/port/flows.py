@@ -166,6 +166,8 @@ class NextRound(NamedTuple):
     """
     mailboxes: Sequence[str]
     """The step names of the loops over events (`flow.each`) that the flow ran before it restarted."""
+    fingerprint: str | None = None
+    """The fingerprint of the code that wrote `args`. See `Options.fingerprint`."""
 
 
 class EventHorizon(NamedTuple):

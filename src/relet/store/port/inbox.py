@@ -10,37 +10,9 @@ from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
 from relet.job.job import NewJob
-from relet.runtime.clock import FAR_PAST, HOUR
 
-NEWER_CODE = " newer code"
-"""The value of the column `closed_queue` in a row that waits for a worker with newer code.
-
-No queue can have this name, because it begins with a space. The value is stored, so do not change it.
-"""
-NEWER_CODE_WAIT_US = HOUR
-
-
-class NeedsNewerCode(Exception):
-    """Raised for a row of the table `inbox` from which only newer code could build a job with the right keys."""
-
-    def __init__(self, unknown: str, error: Exception) -> None:
-        super().__init__(unknown)
-        self.unknown = unknown
-        """What this worker does not know, such as "the argument order_id"."""
-        self.error = error
-        """The error for the dead letter, if no newer worker comes."""
-
-
-class TriedRows(NamedTuple):
-    """Identifies the rows that wait for newer code, and that one worker has already failed to turn into jobs.
-
-    The worker skips those rows until their wait is over. The id alone would not be enough, because on PostgreSQL a
-    lower id can be committed later, and SQLite reuses ids.
-    """
-
-    up_to_id: int = 0
-    up_to_at: int = FAR_PAST
-    """The latest time at which one of these rows began to wait."""
+MAX_BATCH_BYTES = 2 * 1024 * 1024
+"""The size of arguments and options at which a batch of rows ends. This bounds its memory and its time under a lock."""
 
 
 class InboxRow(NamedTuple):
@@ -53,8 +25,6 @@ class InboxRow(NamedTuple):
     task: str
     args: str | bytes | None
     options: str | bytes | None
-    waiting_since: int | None = None
-    """The time at which the row began to wait for a worker with newer code, if it does."""
 
 
 class InboxRejection(NamedTuple):
@@ -71,17 +41,15 @@ class InboxBatch(NamedTuple):
     rows: int
     """How many job requests (rows of the table `inbox`) the transaction handled.
 
-    This includes rejected requests, and requests that must wait for newer code or for their queue to reopen.
+    This includes rejected requests, and requests that must wait for their queue to reopen.
     """
     rejections: Sequence[InboxRejection] = ()
     is_busy: bool = False
     """True if nothing was done, because another worker is already processing the job requests that clients inserted
     with SQL.
     """
-    tried: TriedRows = TriedRows()
-    """The value to pass to the next call of `process_inbox` with the same builder."""
-    postponed: Sequence[tuple[str, str]] = ()
-    """The task, and what the worker did not know, for each row that has just begun to wait for newer code."""
+    has_more: bool = False
+    """True if the batch has reached its limit of rows or bytes, so that more rows may be waiting."""
 
 
 class InboxGroup(NamedTuple):
@@ -94,8 +62,7 @@ class InboxGroup(NamedTuple):
     closed_queue: str
     """The queue that these jobs were requested for, if it is closed and refuses new jobs.
 
-    If this is empty, the requests are only waiting for a worker to turn them into jobs. If it is `NEWER_CODE`, they
-    wait for a worker with newer code.
+    If this is empty, the requests are only waiting for a worker to turn them into jobs.
     """
     rows: int
     oldest_at: int
@@ -113,10 +80,7 @@ class InboxJobBuilder(Protocol):
         ...
 
     def build(self, row: InboxRow) -> NewJob:
-        """Build the job that a row of the table `inbox` requests.
-
-        Raises NeedsNewerCode. Any other exception means that the row is invalid.
-        """
+        """Build the job that a row of the table `inbox` requests. Any exception means that the row is invalid."""
         ...
 
     def reject(self, row: InboxRow, error: Exception) -> InboxRejection:
@@ -130,11 +94,10 @@ class InboxJobBuilder(Protocol):
 class InboxPort(Protocol):
     """The store methods for the table `inbox`, through which SQL clients enqueue jobs."""
 
-    def process_inbox(self, builder: InboxJobBuilder, limit: int, tried: TriedRows | None = None) -> InboxBatch:
+    def process_inbox(self, builder: InboxJobBuilder, limit: int) -> InboxBatch:
         """Turn up to `limit` of the oldest rows of the table `inbox` into jobs. Invalid rows become dead letters.
 
-        A row whose queue is closed stays in the table, and is skipped until the queue reopens. A row that needs
-        newer code stays for up to `NEWER_CODE_WAIT_US`. Pass the previous batch's `tried` to skip such rows meanwhile.
+        A row whose queue is closed stays in the table, and is skipped until the queue reopens.
         """
         ...
 

@@ -60,8 +60,7 @@ class PendingWork(Enum):
     INBOX = auto()
     """The table `inbox`, through which programs enqueue with plain SQL, has rows for this worker to turn into jobs.
 
-    A row counts only if the worker knows its task, and its queue accepts new jobs. A row that waits for newer code
-    counts even if this worker has already tried it.
+    A row counts only if the worker knows its task, and its queue accepts new jobs.
     """
     SESSION_CHANGED = auto()
     """The store has news for this idle worker, which the worker must fetch with `Store.poll_session`.

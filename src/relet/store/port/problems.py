@@ -53,6 +53,8 @@ class ProblemFacts(NamedTuple):
     """The queues and workers with too many failed runs, by `queue:NAME` or `worker:NAME`."""
     schedules: list[ScheduleRow]
     """The schedules that have not been stopped by an operator. They are loaded without their unfinished jobs."""
+    code_waits: list[StuckJobs]
+    """The jobs that wait for a worker with newer code, by task."""
 
 
 class ProblemInsights(Protocol):

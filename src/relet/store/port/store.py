@@ -26,6 +26,7 @@ from relet.store.port.access import AccessPort
 from relet.store.port.admin import AdminPort
 from relet.store.port.alerts import AlertPort
 from relet.store.port.encryption import EncryptionPort
+from relet.store.port.fingerprints import FingerprintPort
 from relet.store.port.flows import FlowPort
 from relet.store.port.inbox import InboxPort
 from relet.store.port.insights import Insights
@@ -163,6 +164,7 @@ class Store(
     LeadershipPort,
     WebhookPort,
     InboxPort,
+    FingerprintPort,
     AlertPort,
     AccessPort,
     AdminPort,

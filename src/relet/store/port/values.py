@@ -56,6 +56,8 @@ class SessionInfo(msgspec.Struct, frozen=True):
     """
     routines: tuple[str, ...] | None = None
     """The names of the routines that the worker's code declares. None if that is unknown, as for a remote worker."""
+    fingerprints: dict[str, str] = {}
+    """The fingerprint of each task whose parameters contain classes. See `Options.fingerprint`."""
 
 
 class Lane(NamedTuple):

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from relet.job.job import options_of
+from relet.job.newer_code import MAX_DELAY_US
 from relet.store.db.contention import StoreMethods
-from relet.store.db.db_connection import Row
+from relet.store.db.db_connection import Row, Tx
 from relet.store.metrics.health import QUEUE, read_all_health
 from relet.store.port.metrics import ALL
 from relet.store.port.problems import MAX_STUCK_JOBS, ProblemFacts, StuckJobs, StuckReason
@@ -23,7 +25,8 @@ class ProblemReading(StoreMethods):
             }
             failing = {name: row for name, row in read_all_health(tx).items() if row.standing.failing and name != ALL}
             rows = with_dormancy(tx, [schedule_row_of(row) for row in tx.all("problem_schedules", limit=schedules)])
-            return ProblemFacts(worker_seen_at, oldest_dead_at, created_at, nodes_healthy_at, stuck, failing, rows)
+            waits = _by_name(_code_waits(tx, cap))
+        return ProblemFacts(worker_seen_at, oldest_dead_at, created_at, nodes_healthy_at, stuck, failing, rows, waits)
 
     def failing_queues(self) -> set[str]:
         with self._db.single_read() as tx:
@@ -31,6 +34,13 @@ class ProblemReading(StoreMethods):
         return {
             name.removeprefix(QUEUE) for name, row in rows.items() if name.startswith(QUEUE) and row.standing.failing
         }
+
+
+def _code_waits(tx: Tx, cap: int) -> Iterable[Row]:
+    released = tx.all("problem_released_jobs", cap=cap, delay_us=MAX_DELAY_US, limit=MAX_STUCK_JOBS)
+    for task, job_id, epoch, options in released:
+        if wait := options_of(options).current_wait(epoch):
+            yield task, job_id, wait.since_at
 
 
 def _by_name(rows: Iterable[Row]) -> list[StuckJobs]:

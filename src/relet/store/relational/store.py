@@ -23,6 +23,7 @@ from relet.store.flows.recording import write_records
 from relet.store.jobs.deadlocks import DeadlockMethods
 from relet.store.jobs.effects import RelationalEffects
 from relet.store.jobs.enqueue import enqueue_script
+from relet.store.jobs.fingerprints import FingerprintMethods
 from relet.store.jobs.inbox import InboxMethods
 from relet.store.jobs.maintenance import MaintenanceMethods
 from relet.store.jobs.recovery import SessionMethods
@@ -73,6 +74,7 @@ class RelationalStore(
     PauseMethods,
     WebhookMethods,
     InboxMethods,
+    FingerprintMethods,
     AlertMethods,
     RunStatsMethods,
     HealthMethods,

@@ -1,8 +1,8 @@
 -- The inbox, whose rows become jobs. The statements that take a JSON array of task names are in each engine's folder.
 
 -- name: inbox_open_values
--- A shared block: the values of `closed_queue` whose rows may be enqueued now. These are the empty string, the marker
--- for newer code, and the queues that have been opened again.
+-- A shared block: the values of `closed_queue` whose rows may be enqueued now. These are the empty string and any other
+-- value that does not name a closed queue.
 -- It takes one index lookup for each value, however many rows wait.
 (with recursive found(name) as (
     select min(i.closed_queue) from relet.inbox i
@@ -22,10 +22,6 @@ delete from relet.inbox where id = :n;
 
 -- name: inbox_wait_for_queue
 update relet.inbox set closed_queue = :queue where id = :n;
-
--- name: inbox_wait_for_newer_code
--- `created_at` becomes the start of the wait, so that the time the row has spent waiting for other reasons does not count.
-update relet.inbox set closed_queue = :marker, created_at = :since_at where id = :n;
 
 -- name: inbox_dead
 -- Record a job that has never run as dead, because its row in the inbox is invalid.

@@ -79,3 +79,14 @@ from relet.schedule s
 where s.paused_at is null and (s.disabled_at is null or s.disabled_by = 'relet')
 order by case when s.disabled_at is not null or s.failures > 0 then 0 else 1 end, coalesce(s.pending_at, s.next_at, 0), s.name
 limit :limit;
+
+-- name: problem_released_jobs
+-- Return the released jobs among the next `:cap` of each state, if they have ever waited for a worker with newer code.
+select c.task, c.job_id, c.epoch, j.options
+from (select * from (select task, job_id, epoch, releases from relet.scheduled
+                     where run_at <= (select relet.now_us() + :delay_us) order by run_at limit :cap) s
+      union all select * from (select task, job_id, epoch, releases from relet.ready limit :cap) r
+      union all select * from (select task, job_id, epoch, releases from relet.waiting limit :cap) w) c
+lookup join relet.job j on j.id = c.job_id
+where c.releases > 0 and j.options like '%"code_wait"%'
+limit :limit;

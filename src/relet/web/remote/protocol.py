@@ -225,7 +225,7 @@ class RemoteJob(Record, frozen=True):
     unchecked: list[str]
     """The paths in `args` that the worker should skip when it looks for unknown arguments and fields.
 
-    They lead to the defaults that the server has filled in, and to results in a chain that were saved with extra keys.
+    They lead to the defaults that the server has filled in, and to extra keys that the task's Python classes ignore.
     A server that sends this field also accepts reports with `unknown`.
     """
 

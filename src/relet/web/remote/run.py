@@ -26,7 +26,6 @@ from relet.job.payload import encode
 from relet.job.settlement import RunTiming
 from relet.job.state import State
 from relet.job.textsafe import STACK_CHARS, one_line, storable_text
-from relet.job.unknown_paths import marked_result_paths
 from relet.runtime.clock import SECOND
 from relet.store.port.dependencies import ParentRow
 from relet.store.port.values import JobUpdate
@@ -34,6 +33,7 @@ from relet.web.remote.protocol import MAX_USAGE_KINDS, RemoteJob, RemoteParent, 
 from relet.work.cleanup.libraries import RunLibraries
 from relet.work.registry import RegisteredTask
 from relet.work.runs.context_backend import RunHost
+from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.outcomes import REASON_CHARS, failure, unserialisable_result, verdict
 from relet.work.runs.run import NullExecutor, Run
 
@@ -86,8 +86,9 @@ class TurnHost:
     worker's interface (`RunHost`), because the task itself runs elsewhere.
     """
 
-    def __init__(self, worker: str, at: int) -> None:
+    def __init__(self, worker: str, at: int, field_check: FieldCheck) -> None:
         self.worker = worker
+        self.field_check = field_check
         self.at = at
         """The store's time at the start of the request."""
         self.notes: list[JobUpdate] = []
@@ -140,7 +141,7 @@ class RemoteRun(Run):
             return self.raised(error)
 
     def _check_arguments(self) -> Outcome | None:
-        if (outcome := self.load_input() or self._wait_for_input_parameter()) is not None:
+        if (outcome := self._check_input()) is not None:
             return outcome
         try:
             self._task.codec.check_args(self.stored_args)
@@ -155,13 +156,16 @@ class RemoteRun(Run):
         return super()._load_earlier_results()
 
     def _check_parent_results(self) -> Outcome | None:
-        """Requeue the job for a newer server if a parent's result has a field or value that this code does not know."""
+        """Requeue the job for a newer server if only newer code may be able to decode a parent's result."""
         for row in self._parent_rows or ():
             task = self.task.app.tasks.get(row.task or "")
             if task is None or row.state != State.SUCCEEDED:
                 continue
-            if unknown := unknown_in_result(task.codec, row.result or "null", f"the result of {row.task}"):
-                return self._wait_for_newer_code(unknown)
+            try:
+                task.codec.decode_result(row.result or "null")
+            except PayloadError:
+                if unknown := unknown_in_result(task.codec, row.result or "null", f"the result of {row.task}"):
+                    return self._wait_for_newer_code(unknown)
         return None
 
     def parents(self) -> list[ParentResult]:
@@ -183,7 +187,7 @@ class RemoteRun(Run):
             self.options.headers,
             self.options.trace,
             [_parent(parent) for parent in self.parents()] if self.registered.takes_context else None,
-            defaulted + marked_result_paths(self.stored_args),
+            [*defaulted, *self._task.codec.ignored_fields(self.stored_args)],
         )
 
     def apply_update(self, note: RunNote) -> None:
@@ -236,7 +240,7 @@ class RemoteRun(Run):
         text = None
         try:
             text = encode(value, self._task.result_label, max_bytes=codec.max_bytes, scalars=isinstance(value, str))
-            text = codec.checked_result(text)
+            codec.check_result(text)
         except PayloadError as error:
             error.stored = text
             return unserialisable_result(error)

@@ -14,7 +14,10 @@ from relet.job.job import Claim, ClaimKey
 from relet.operations.operation import Invocation
 from relet.runtime.clock import jitter
 from relet.runtime.events import Emitter, tee
+from relet.store.port.store import Store
 from relet.web.remote.run import RemoteTask
+from relet.work.registry import fingerprints_of
+from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.stats import WorkerRunStats
 
 CACHED_SESSIONS = 2048
@@ -45,8 +48,17 @@ class RemoteServer:
         self.stats = WorkerRunStats()
         self.emit = tee(emit, self.stats, app.hooks)
         self.rng = jitter()
+        self.field_check = FieldCheck()
         self.cache_of = lru_cache(CACHED_SESSIONS)(_new_cache)
         self._tasks: dict[str, RemoteTask] = {}
+        self._has_recorded = False
+
+    def record_fingerprints(self, store: Store) -> None:
+        """Record the fingerprints of the remote tasks once. A session cannot, because it may outlive this server."""
+        if not self._has_recorded:
+            remote = {name: task for name, task in self.app.tasks.items() if self.offers(name)}
+            store.record_fingerprints(fingerprints_of(remote))
+            self._has_recorded = True
 
     def offers(self, name: str) -> bool:
         """Return whether remote workers may claim jobs of this task."""

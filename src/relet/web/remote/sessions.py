@@ -47,6 +47,7 @@ def open_session(call: RemoteCall, request: NewSession) -> OpenedSession:
     )
     lease_us = app.settings.lease_us if request.lease is None else round(request.lease * SECOND)
     report_declaration_conflicts(declare_as_server(call.store, app), server.emit)
+    server.record_fingerprints(call.store)
     call.store.open_session(info, lease_us)
     server.emit("worker.started", worker=name)
     return OpenedSession(UUID(bytes=info.id), lease_us / SECOND, lease_us // 3 / SECOND)

@@ -120,7 +120,13 @@ def lease_process_config(settings: Settings) -> LeaseProcessConfig:
 
 
 def session_info(
-    settings: Settings, session_id: bytes, tasks: tuple[str, ...], routines: tuple[str, ...], boot: str, lock_place: str
+    settings: Settings,
+    session_id: bytes,
+    tasks: tuple[str, ...],
+    routines: tuple[str, ...],
+    boot: str,
+    lock_place: str,
+    fingerprints: dict[str, str],
 ) -> SessionInfo:
     """Return the description of this worker process that is saved in the store when the worker registers."""
     return SessionInfo(
@@ -139,4 +145,5 @@ def session_info(
         settings.seat,
         settings.seat_rank,
         routines=routines,
+        fingerprints=fingerprints,
     )

@@ -54,6 +54,7 @@ from relet.work.executors.log_relay import RelayHandler
 from relet.work.registry import RegisteredTask
 from relet.work.runs.continuous import run_passes, run_passes_on_loop
 from relet.work.runs.effect_connections import EffectConnections
+from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.forked import disown
 from relet.work.runs.lifespans import Lifespans
 from relet.work.runs.outcomes import failure
@@ -84,6 +85,7 @@ class ChildJobServer:
 
     def __init__(self, worker_socket: socket, main: MainModule, relay: RelayHandler) -> None:
         self.worker = ""
+        self.field_check = FieldCheck()
         self._socket = worker_socket
         self._main = main
         self._clock = SystemClock()

@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import getweakrefcount
 
 from relet.app.awaitables import PLAIN_RESULT_TYPES, await_result
-from relet.job.chain_input import may_have_input
 from relet.job.outcome import Outcome
 from relet.runtime.platform.greenlets import threads_are_greenlets
 from relet.store.connections.blocking_calls import run_in_own_thread
@@ -113,8 +112,8 @@ class LoopExecutor:
     async def _run(self, run: Run) -> None:
         RUNNING.set(run)
         try:
-            # Loading the results of earlier jobs from the store must not block the event loop.
-            if run.claim.options and may_have_input(run.claim.options):
+            # Reading from the store must not block the event loop.
+            if run.claim.options and run.may_read_store:
                 outcome = await asyncio.to_thread(run.load_input) or self._runner.prepare(run)
             else:
                 outcome = self._runner.prepare(run)

@@ -24,7 +24,7 @@ from relet.job.outcome import Ended, FlowSuspended
 from relet.job.state import State
 from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState
 from relet.job.textsafe import describe
-from relet.store.db.options import options_of
+from relet.store.db.options import options_of, with_changes
 from relet.store.port.flows import FlowFilter, FlowRow, StepRecord, WriteMode
 from relet.store.port.rows import JobRow
 from relet.store.port.values import JobUpdate
@@ -33,6 +33,7 @@ from relet.work.flows.driver import FlowDriver
 from relet.work.flows.methods import FlowMethods
 from relet.work.flows.results import undo_problem
 from relet.work.registry import RegisteredTask
+from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.run import NullExecutor, Run
 
 
@@ -112,7 +113,8 @@ def check(app: App, task: str = "") -> Iterator[FlowCheckResult]:
             )
         else:
             driver = drivers.get(job.task) or drivers.setdefault(job.task, FlowDriver(flow_task, alone=True))
-            stored = job.args, job.options, job.created_at
+            # The check is about this code alone, so the flow is not left to the workers that still run other code.
+            stored = job.args, with_changes(job.options, {"fingerprint": None, "code_wait": None}), job.created_at
             claim = Claim(job.id, job.epoch + 1, job.task, job.queue, 0, 0, 0, Counters(), *stored, now, None)
             replay = _replay(
                 app,
@@ -149,9 +151,7 @@ async def _replay(app: App, driver: FlowDriver, job: JobRow, run: Run) -> FlowCh
         result = await driver.run(flow, run.args[1:], run.kwargs)
     except Exception as raised:  # noqa: BLE001  any error of the flow is reported as a finding
         error = "" if is_final_flow_error(raised) or verdict_in(raised) else describe(raised)
-    if run.requeue is not None:
-        error = run.requeue.error
-    elif isinstance(result, FlowSuspended) and result.outcome.is_release:
+    if isinstance(result, FlowSuspended) and result.outcome.is_release:
         error = result.outcome.error
     elif isinstance(result, FlowSuspended) and result.outcome.ended is Ended.SNOOZE:
         raise StoreUnavailable(result.outcome.error)
@@ -276,6 +276,7 @@ class _DryRunHost:
 
     def __init__(self, now: int) -> None:
         self._now = now
+        self.field_check = FieldCheck()
 
     def now(self) -> int:
         return self._now

@@ -8,20 +8,22 @@ from datetime import datetime
 from functools import partial
 from typing import Any, NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from relet.errors import PayloadError, UsageError
-from relet.job.by_name import classes_in_event
+from relet.job.by_name import is_typed_event
 from relet.job.codec import STORED_UNCHANGED, Codec
 from relet.job.duration import Duration
 from relet.job.envelope import require_decrypted
-from relet.job.event_schemas import unknown_in_plain_event
 from relet.job.moment import end_of_wait
 from relet.job.newer_code import unknown_in_result
 from relet.job.steps import FIRST_WINNER, MAILBOX_PREFIX, StepKind, StepRow, StepState, checked_name
 from relet.job.textsafe import shown, storable
+from relet.job.unknown_fields import find_unknown
 from relet.store.port.flows import Recorded, StepRecord, WriteMode
 from relet.store.port.store import Store
+from relet.work.flows.concurrent_call import CURRENT_CALL
 from relet.work.flows.recorder import Recorder
 
 Timeout = datetime | Duration | None
@@ -208,14 +210,19 @@ class EventWaits:
     async def _read(self, row: StepRow, expected: _EventType, *, is_new: bool = False) -> Any:
         """Return the value of the event that a step has received. Raises PayloadError.
 
-        If the event has a field or value that only newer code knows, the flow is first left to a worker with that code.
-        The step keeps the event meanwhile.
+        If only newer code may be able to decode the event, the flow is first left to a worker with that code. The step
+        keeps the event meanwhile.
         """
-        flow = self._flow
-        unknown = _unknown_in_event(row, expected)
-        if unknown and (outcome := flow.run.outcome_for_wait(unknown, flow.run.deadline_us, started=True)):
-            await flow.waiter.halt(outcome)
-        return _decode(row, expected, is_new=is_new)
+        try:
+            return _decode(row, expected, is_new=is_new)
+        except PayloadError:
+            # Among concurrent calls, a later step may belong to another branch, so only a result number shows the use.
+            was_used = not is_new if CURRENT_CALL.get() is None else bool(row.result_no)
+            if _may_be_from_newer_code(row, expected, was_used=was_used):
+                unknown = unknown_in_result(expected.codec, row.value or "null", f"the value of event {row.event!r}")
+                if outcome := self._flow.run.halt_for_newer_code(unknown):
+                    await self._flow.waiter.halt(outcome)
+            raise
 
     async def _refuse(self, row: StepRow, expected: _EventType, error: PayloadError) -> None:
         """Log that an event's value has the wrong type, and go back to waiting for another event."""
@@ -271,20 +278,19 @@ def _has_timed_out(row: StepRow) -> bool:
     return row.state is _DONE and row.value is None
 
 
-def _unknown_in_event(row: StepRow, expected: _EventType) -> str:
-    """Describe a field or value of a step's event that this code lacks, or return "".
+def _may_be_from_newer_code(row: StepRow, expected: _EventType, *, was_used: bool) -> bool:
+    """Return whether an event that cannot be decoded has a field or value that another version of the code knows.
 
-    It counts only if the sender's version of the expected class has it, or the version that began to wait.
+    That version has sent the event as an instance of its class, or has already used it, or has begun the wait with a
+    schema that names the field or value. Any other event counts as invalid, so that a sender's mistake does not hold up
+    the next event.
     """
     text = row.value or "null"
-    subject = f"the value of event {row.event!r}"
-    if (classes := classes_in_event(text)) and (unknown := unknown_in_result(expected.codec, text, subject, classes)):
-        return unknown
-    if not row.args or not expected.schema or row.args == expected.schema:
-        return ""
-    if not unknown_in_result(expected.codec, text, subject):
-        return ""
-    return unknown_in_plain_event(text, row.args, expected.schema, subject)
+    shape = expected.codec.result_shape
+    if (unknown := find_unknown(shape, text)) is None:
+        return False
+    is_in_schema = row.args != expected.schema and msgspec.json.encode(unknown.item).decode() in (row.args or "")
+    return was_used or is_in_schema or is_typed_event(text, shape)
 
 
 def _decode(row: StepRow, expected: _EventType, *, is_new: bool = False) -> Any:

@@ -61,7 +61,7 @@ class Recorder:
         """Return False if this run of the flow must stop. It may then neither start steps nor receive their results."""
         waiter = self.waiter
         run = self.run
-        if waiter.halted is None and (run.stop is not None or run.requeue is not None):
+        if waiter.halted is None and run.stop is not None:
             waiter.halted = run.outcome_if_stopped()
         return waiter.halted is None and not waiter.finished
 

@@ -19,8 +19,6 @@ from relet.work.flows.recorder import Recorder
 async def read_result(flow: Recorder, codec: Codec, row: StepRow) -> Any:
     """Return the decoded result of a step or a child job. Raises PayloadError."""
     text = row.value or "null"
-    if path := codec.unknown_result_field(text):
-        await wait_for_newer_code(flow, f"the field {path} in the result of {row.label}")
     if row.undo is not None:
         flow.journal.unless_replayed(partial(_warn_if_undo_fails, flow, row))
     try:
@@ -54,11 +52,9 @@ def _warn_if_undo_fails(flow: Recorder, row: StepRow) -> None:
 async def wait_for_newer_code(flow: Recorder, unknown: str) -> None:
     """Suspend and requeue the flow, so that a worker with newer code can take it over.
 
-    Call this when a saved step result has a field or value that this worker's code lacks. `unknown` describes it.
-
-    If no newer worker takes the flow in time, the field was probably removed on purpose, and this function just
-    returns. Raising an error would block the flow for good, because operators cannot edit saved results.
+    Call this when a saved value cannot be decoded because of the field or value that `unknown` describes. The function
+    returns only if the flow has already waited for an hour.
     """
-    if outcome := flow.run.outcome_for_wait(unknown, flow.run.deadline_us, started=True):
+    if outcome := flow.run.halt_for_newer_code(unknown):
         with flow.waiter:
             await flow.waiter.halt(outcome)

@@ -122,7 +122,7 @@ async def _try(flow: Recorder, row: StepRow, work: StepWork) -> tuple[StepRow, S
         return flow.apply_answer(*step.recorded), None
     if outcome.ended is _SUCCESS:
         return row, journal.record(replace(row, state=_DONE, value=outcome.result, result_no=flow.take_result_no()))
-    if outcome.ended is Ended.RELEASE or outcome.is_release or (step.stop is None and step.stop_reason() is not None):
+    if outcome.ended is Ended.RELEASE or (step.stop is None and step.stop_reason() is not None):
         flow.halt(outcome)  # The step was only interrupted, so leave it unfinished and record no failure.
         return row, None
     return row, _record_of_unsuccessful_try(flow, step, outcome)

@@ -184,8 +184,6 @@ class StepTry(Run):
 
     def returned(self, value: Any) -> Outcome:
         self.has_returned = not isinstance(value, Verdict)
-        if self._flow.requeue is not None:
-            self._adopt_requeue()
         outcome = Run.returned(self, value)
         if outcome.defect and _contains_job_handle(value):
             return replace(outcome, error=f"{outcome.error} {_USE_START}")
@@ -211,8 +209,6 @@ class StepTry(Run):
 
     def _failed(self, error: BaseException) -> Outcome:
         self.error_kind = type(error).__name__
-        if self._flow.requeue is not None:
-            self._adopt_requeue()
         return self.raised(error)
 
     def _try_decide(self) -> bool:
@@ -262,14 +258,6 @@ class StepTry(Run):
         if self._info is not None:
             self._context = None
             self._outage_error = None
-
-    def _outcome_for_newer_code(self, unknown: str) -> Outcome | None:
-        return self._flow.outcome_for_repeated_step(unknown)
-
-    def _adopt_requeue(self) -> None:
-        """End this step like its flow, if a thread of the step may have read a result that needs newer code."""
-        if self._flow.requeues_steps:
-            self.requeue = self._flow.requeue
 
     def note(self, note: JobUpdate) -> None:
         self._journal.report(note)

@@ -25,7 +25,7 @@ from relet.errors import (
 from relet.job.envelope import require_decrypted
 from relet.job.ids import id_text
 from relet.job.job import Flag
-from relet.job.newer_code import unknown_in_arguments, unknown_in_result
+from relet.job.newer_code import unknown_in_arguments
 from relet.job.outcome import Cancel, Ended, Outcome, Reject
 from relet.job.state import State
 from relet.job.steps import StepKey, StepKind, StepRow, StepState
@@ -217,11 +217,12 @@ class Undo:
             return
         task = self._task(row.undo)
         step_task = self._app.tasks.get(row.task or "")
-        if step_task is not None and (
-            unknown := unknown_in_result(step_task.codec, result, f"the result of {row.label}")
-        ):
-            await wait_for_newer_code(self._flow, unknown)
-        call = Call(task, *task.codec.result_as_argument(result, step_task and step_task.codec))
+        try:
+            call = Call(task, *task.codec.result_as_argument(result, step_task and step_task.codec))
+        except PayloadError:
+            if unknown := unknown_in_arguments(task.codec, task.codec.as_first_argument(result)):
+                await wait_for_newer_code(self._flow, f"{unknown} in the result of {row.label}")
+            raise
         name = name_of(task.fn, None)
         if queue_option(task):
             (undone,) = await self._flow.run_jobs([(row.label, call)], name)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
+from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
@@ -18,10 +18,9 @@ from relet.context.run_info import ParentResult, RunInfo
 from relet.errors import StoreError, UsageError
 from relet.job.error_matching import leaf_errors
 from relet.job.job import Claim, ClaimKey, Counters, Options
-from relet.job.newer_code import History, LeftToNewerCode, count_repeats, leave_to_newer_code, repeat_on_newer_code
-from relet.job.outcome import Ended, Outcome
+from relet.job.outcome import Ended
 from relet.job.steps import StepKey, StepRow
-from relet.store.connections.current import RUNNING, ReplayedCode
+from relet.store.connections.current import ReplayedCode
 from relet.store.connections.shared_connection import SharedConnection, transaction_connection
 from relet.store.db.db_connection import EventLoopDeadlock
 from relet.store.open import store_location
@@ -30,10 +29,8 @@ from relet.store.port.store import EffectsTransaction
 from relet.store.port.values import JobUpdate, JobUsage, LogLine
 from relet.work.claiming.update_buffer import Line, LineKey, key_of
 from relet.work.registry import RegisteredTask
+from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.pace import Pace
-
-if TYPE_CHECKING:
-    from relet.app import App
 
 _EARLIER_BLOCKS_ROLLED_BACK = (
     "A ctx.transaction() block raised an error, so the writes of this run's earlier blocks were rolled back too. "
@@ -54,6 +51,7 @@ class RunHost(Protocol):
     """The services that a run needs from the process it runs in, usually provided by the worker's `Runner`."""
 
     worker: str
+    field_check: FieldCheck
 
     def now(self) -> int:
         """Return the wall-clock time in microseconds."""
@@ -93,15 +91,6 @@ class RunContextBackend(ABC):
     options: Options = Options()
     args: tuple[Any, ...]
     stop: RunStop | None
-    requeue: Outcome | None
-    """The outcome that leaves the job to a worker with newer code, if the task has read a result that needs one.
-
-    The run ends with this outcome even if the task catches `LeftToNewerCode`.
-    """
-    _history: History | None = None
-    """The job's earlier runs, once they have been read."""
-    requeues_steps = False
-    """True if this flow's running steps must end with `requeue` too, because any of them may have read the result."""
     _entered_again = False
     """True if the task has entered `ctx.transaction()` more than once. All those blocks share one transaction."""
     graceful_stop_reason: str | None = None
@@ -285,60 +274,8 @@ class RunContextBackend(ABC):
     def is_final(self, error: BaseException) -> bool:
         """Return True if the job would not be retried after failing with this error."""
 
-    @property
-    @abstractmethod
-    def deadline_us(self) -> int | None:
-        """The job's deadline, in microseconds after it was enqueued, or None."""
-
     def parents(self) -> list[ParentResult]:
-        return self.task.left_by_parents(self.claim.job_id, self)
-
-    def leave_to_newer_code(self, unknown: str) -> None:
-        """Raise `LeftToNewerCode`, and make this run end by requeueing its job. See `Running.leave_to_newer_code`."""
-        if self._finished:  # The caller is a background task that has outlived its job.
-            return
-        self.requeue = self.requeue or self._outcome_for_newer_code(unknown)
-        if self.requeue is not None:
-            raise LeftToNewerCode(self.requeue)
-
-    def _outcome_for_newer_code(self, unknown: str) -> Outcome | None:
-        if not self.registered.spec.flow:
-            return self._outcome_for_repeat(unknown)
-        if RUNNING.get(None) is not None:
-            return self.outcome_for_wait(unknown, self.deadline_us, started=True)
-        # The caller is a thread that did not inherit its run, so it may be working for a step.
-        self.requeues_steps = True
-        return self.outcome_for_repeated_step(unknown)
-
-    def outcome_for_repeated_step(self, unknown: str) -> Outcome | None:
-        """Requeue this flow, which will repeat only one step and so uses no further share of its rate limits."""
-        outcome = self._outcome_for_repeat(unknown)
-        return outcome and replace(outcome, resumes=True)
-
-    def _outcome_for_repeat(self, unknown: str) -> Outcome | None:
-        # Each repeat has counted as a release, so a job without releases needs no read of its history.
-        # A retry from the dead letters or a change of arguments resets the releases, but keeps the history.
-        releases = self.claim.counters.releases
-        repeats = min(releases, count_repeats(self._read_history())) if releases else 0
-        return repeat_on_newer_code(self.claim, unknown, repeats, self.deadline_us)
-
-    def outcome_for_wait(self, unknown: str, limit_us: int | None, *, started: bool) -> Outcome | None:
-        """Return an outcome that requeues the job for a worker with newer code, or None if that wait is over."""
-
-        def history_if_available() -> History:
-            try:
-                return self._read_history()
-            except (StoreError, EventLoopDeadlock):  # The job waits once more, and its next run decides.
-                return ()
-
-        return leave_to_newer_code(self.claim, unknown, limit_us, history_if_available, started=started)
-
-    def _read_history(self) -> History:
-        if self._history is None:
-            with cast("App", self.task.app).shared.use() as store:
-                attempts = store.insights.attempts(self.claim.job_id)
-            self._history = [(attempt.outcome, attempt.error) for attempt in attempts]
-        return self._history
+        return self.task.left_by_parents(self.claim.job_id)
 
     def drop_effects(self, error: BaseException) -> None:
         if self._lost_with(error):
@@ -353,10 +290,6 @@ class RunContextBackend(ABC):
     def _lost_with(self, error: BaseException) -> bool:
         """Return True if this error means that the connection of the run's transaction was lost."""
         return self.effects is not None and all(map(self.effects.is_connection_loss, leaf_errors(error)))
-
-    def mark_finished(self) -> None:
-        """Record that the task's function has finished, so that a later read of a result cannot requeue the job."""
-        self._finished = True
 
     def drop_references(self) -> None:
         """Break the run's reference cycles once its function has finished.

@@ -71,7 +71,7 @@ def _end_pass(run: Run, value: Any, observer: PassObserver) -> Outcome | None:
     Return None to call the function again, or the job's outcome to end the loop. The loop ends if the job was asked to
     stop, or if `value` is a `Verdict` such as `Snooze` or `Reject`.
     """
-    if run.stop is not None or run.requeue is not None:
+    if run.stop is not None:
         return run.outcome_if_stopped()
     if isinstance(value, Verdict):
         return verdict(value)

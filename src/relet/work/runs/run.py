@@ -1,7 +1,7 @@
 """One attempt of one job: decode its arguments, call its function, and build the result to save.
 
-Whatever the task returns or raises is converted to an `Outcome`. This module calls the store in only two cases: to load
-the previous result in a chain, and for a `ctx.transaction()` that the task opened.
+Whatever the task returns or raises is converted to an `Outcome`. This module calls the store in only three cases: to load
+the previous result in a chain, to look up another version's fingerprint, and for the task's `ctx.transaction()`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from relet.job.envelope import key_of
 from relet.job.error_matching import chain_contains, is_defect, is_final_flow_error, leaf_errors, verdict_in
 from relet.job.firing import KEPT_UP
 from relet.job.job import Claim, Counters, decode_options, options_of
-from relet.job.newer_code import unknown_in_arguments
+from relet.job.newer_code import OtherCode, has_waited_in_vain, unknown_in_arguments, wait_for_newer_code
 from relet.job.outcome import Ended, Outcome
 from relet.job.retry import Retry
 from relet.job.settlement import Policy, RunTiming, Settle, SettleAnswer, is_dead, settle, success
@@ -72,6 +72,9 @@ class Run(RunContextBackend):
     is_concluding = False
     """True once the function has ended and the task's own transaction is being committed or rolled back."""
     _completed_args: str | None = None
+    _lacked_fields: Sequence[str] | None = None
+    """The fields of the job that this code would drop, once a job with another fingerprint has been compared."""
+    _other_code = OtherCode.GONE
 
     def __init__(
         self, claim: Claim, known: RegisteredTask, session_id: bytes, host: RunHost, executor: Executor
@@ -86,7 +89,7 @@ class Run(RunContextBackend):
         self.kwargs = _NO_KEYWORDS
         self.begun = False
         self.began = 0
-        self.stop = self.requeue = self.pace = self.handle = self.effects = None
+        self.stop = self.pace = self.handle = self.effects = None
         self.on_graceful_stop = self.on_recorded = self._info = None
 
     # ── the pipeline ──────────────────────────────────────────────────────────────────────────────────────────────
@@ -165,12 +168,21 @@ class Run(RunContextBackend):
         """The job's arguments as JSON. In a chain, `load_input` adds the previous job's result to them."""
         return self._completed_args or self.claim.args
 
-    def load_input(self) -> Outcome | None:
-        """Load the results of earlier jobs that this job needs, unless they are already loaded.
+    @property
+    def may_read_store(self) -> bool:
+        """Whether `load_input` may call the store. This does not decode the job's options."""
+        options = self.claim.options or ""
+        own = self.registered.codec.fingerprint
+        return may_have_input(options) or (own is not None and own not in options and '"fingerprint"' in options)
 
-        Return None on success. If they cannot be loaded, return the outcome with which this attempt ends.
+    def load_input(self) -> Outcome | None:
+        """Load what is needed from the store to decode the job's arguments, unless it is already loaded.
+
+        Return None on success, and otherwise the outcome with which this attempt ends.
         """
         try:
+            if self._lacked_fields is None and self.may_read_store:
+                self._compare_fields()
             return self._load_earlier_results()
         except UNAVAILABLE_ERRORS as error:
             return Outcome(Ended.SNOOZE, error=describe(error), delay_us=SECOND, started=False)
@@ -193,6 +205,41 @@ class Run(RunContextBackend):
             return failure(missing, retryable=False, spares=self._breaker_names)
         return None
 
+    def _compare_fields(self) -> None:
+        """If other code enqueued the job, find the fields that this code lacks, and look up that other code."""
+        fingerprint = options_of(self.claim.options).fingerprint
+        codec = self.registered.codec
+        if fingerprint is None or fingerprint == codec.fingerprint:
+            return
+        if lacked := list(codec.ignored_fields(self.claim.args).values()):
+            self._other_code = self.host.field_check.other_code(self.task, self.session_id, self.claim, fingerprint)
+        self._lacked_fields = lacked
+
+    def _check_input(self) -> Outcome | None:
+        """Return None if this code may decode the job's arguments, and otherwise the outcome to save."""
+        return self.load_input() or self._wait_for_fields() or self._wait_for_input_parameter()
+
+    def _wait_for_fields(self) -> Outcome | None:
+        """Leave the job to other workers if this code would drop one of its fields, unless their code is gone."""
+        if not self._lacked_fields:
+            return None
+        unknown = f"the argument {self._lacked_fields[0]}"
+        if self._other_code is OtherCode.UNSEEN:
+            return self._wait_for_newer_code(unknown) or self._never_deployed(unknown)
+        if self._other_code is OtherCode.DEPLOYED and (waiting := self._wait_before_running_anyway(unknown)):
+            return waiting
+        self.host.field_check.warn_once(self.claim.task, self._lacked_fields)
+        return None
+
+    def _never_deployed(self, unknown: str) -> Outcome:
+        error = PayloadError(
+            f"This worker does not know {unknown} of task {self.claim.task!r}, and no worker has had the code that "
+            "enqueued the job. The job has not run. Update the workers before you retry it, because a retry runs it "
+            "on any worker, even without that field."
+        )
+        dead = failure(error, retryable=False, spares=self._breaker_names, defect=True)
+        return replace(dead, option_changes={"fingerprint": None})
+
     def _wait_for_input_parameter(self) -> Outcome | None:
         """Leave the job to a newer worker if the task does not begin with the parameter for a chain's previous result.
 
@@ -203,18 +250,18 @@ class Run(RunContextBackend):
         first = self.registered.codec.input_parameter
         if first is not None and self.options.input_name in (None, first.name):
             return None
-        return self._wait_for_newer_code("the parameter that takes the previous result of the chain")
+        return self._wait_before_running_anyway("the parameter that takes the previous result of the chain")
 
     def decode(self) -> Outcome | None:
         """Decode the job's arguments into `args` and `kwargs`. Return None on success.
 
-        An unknown argument, field or enum value may come from newer code. In that case, return an outcome that requeues
-        the job for a newer worker. If the arguments are invalid in any other way, return a failure.
+        An unknown parameter or enum value, or a forbidden field, may come from newer code. In that case, return an
+        outcome that requeues the job for a newer worker. For any other invalid arguments, return a failure.
         """
         known = self.registered
         args = self.claim.args
         if self.claim.options is not None:
-            if (outcome := self.load_input() or self._wait_for_input_parameter()) is not None:
+            if (outcome := self._check_input()) is not None:
                 return outcome
             args = self.stored_args
         if known.allows_no_args and args == "{}":
@@ -234,14 +281,19 @@ class Run(RunContextBackend):
     def _wait_for_newer_code(self, unknown: str) -> Outcome | None:
         """Return an outcome that leaves the job to a newer worker without starting it, or None if that wait is over."""
         limits = [limit for limit in (self._expires_us, self.deadline_us) if limit is not None]
-        return self.outcome_for_wait(unknown, min(limits, default=None), started=False)
+        return wait_for_newer_code(self.claim, self.options, unknown, min(limits, default=None))
+
+    def _wait_before_running_anyway(self, unknown: str) -> Outcome | None:
+        return None if has_waited_in_vain(self.options) else self._wait_for_newer_code(unknown)
+
+    def halt_for_newer_code(self, unknown: str) -> Outcome | None:
+        """Return an outcome that leaves this running flow to a newer worker, or None if that wait is over."""
+        return wait_for_newer_code(self.claim, self.options, unknown, self.deadline_us, halted_at=self.now())
 
     def returned(self, value: Any) -> Outcome:
         """Return the outcome of a run whose function returned `value`."""
         if self.stop is not None:
             return self._stop_outcome(self.stop)
-        if self.requeue is not None:
-            return self.requeue
         if value is None and self.registered.none_outcome is not None:
             return self.registered.none_outcome
         if isinstance(value, Verdict):
@@ -261,8 +313,6 @@ class Run(RunContextBackend):
         """Return the outcome of a run whose function, or a hook around it, raised `error`."""
         if self.stop is not None:
             return self._stop_outcome(self.stop)
-        if self.requeue is not None:
-            return self.requeue
         task_verdict = verdict_in(error)
         if task_verdict is not None:
             return verdict(task_verdict)
@@ -306,8 +356,6 @@ class Run(RunContextBackend):
         """
         if self.stop is not None:
             return self._stop_outcome(self.stop)
-        if self.requeue is not None:
-            return self.requeue
         return (
             None
             if self.graceful_stop_reason is None

@@ -27,6 +27,7 @@ from relet.work.claiming.breakers import BLOCKED_BY_BREAKER, FAILED, GuardedOutc
 from relet.work.claiming.update_buffer import Line, LineKey
 from relet.work.registry import PreparedTasks, RegisteredTask, Registry
 from relet.work.runs.events import report_failed_step
+from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.forked import ForkHandlers
 from relet.work.runs.run import Executor, NullExecutor, Run, RunStop, RunTimer
 from relet.work.runs.stats import WorkerRunStats
@@ -69,6 +70,7 @@ class Runner:
     ) -> None:
         self.prepared_tasks = PreparedTasks(registry)
         self.worker = worker
+        self.field_check = FieldCheck()
         self.runs: dict[ClaimKey, Run] = {}
         self._fork_handlers = ForkHandlers(lambda: tuple(self.runs.values()))
         self.ended: deque[tuple[bytes, Settle] | SettledElsewhere] = deque()
