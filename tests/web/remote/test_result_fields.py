@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
+import msgspec
 import pytest
 from starlette.testclient import TestClient
 
@@ -75,20 +76,24 @@ def test_extra_key_in_a_remote_result_does_not_delay_its_reader(app: App, t: Har
     assert (job.info().result, job.info().releases, job.logs) == (1, 0, [])
 
 
-def test_old_server_postpones_a_remote_job_whose_parent_has_a_new_field(app: App, work: RemoteWorker):
+def test_old_server_postpones_a_remote_job_whose_parent_has_a_forbidden_field(app: App, work: RemoteWorker):
     @dataclass
     class NewUser(User):
         is_admin: bool
 
-    def new_fetch(): ...
+    class StrictUser(msgspec.Struct, forbid_unknown_fields=True):
+        id: int
+
+    def old_fetch() -> StrictUser: ...
+
+    def new_fetch() -> NewUser: ...
 
     def greet(ctx: Context) -> None: ...
 
-    new_fetch.__annotations__["return"] = NewUser
     parent = app.task(name="fetch", executor="remote")(new_fetch).enqueue()
     job = app.task(name="greet", executor="remote")(greet).options(after=parent).enqueue()
     work("fetch", {"id": 1, "is_admin": True})
     del app.tasks["fetch"]
-    app.task(name="fetch", executor="remote")(fetch)
+    app.task(name="fetch", executor="remote")(old_fetch)
     assert work("greet", None) == 0
     assert "the field is_admin in the result of fetch" in job.info().error
