@@ -16,7 +16,7 @@ import msgspec
 
 from relet.job.payload import json_hook
 from relet.job.roundtrip import Difference, rounding_message
-from relet.job.shapes import Shape, alternatives_of, matching, members_of, path_text
+from relet.job.shapes import Shape, alternatives_of, container_for, members_of, path_text
 from relet.job.written_number import WrittenNumber, decode_exactly
 
 _Path = tuple[str | int, ...]
@@ -84,11 +84,9 @@ def with_plain_floats(shape: Shape, value: Any) -> Any:
 def _replace_numbers(shape: Shape, value: Any, replace: _Replace, path: _Path = ()) -> Any:
     if type(value) in _NUMBERS:
         return replace(value, {each.kind for each in alternatives_of(shape)}, path)
-    if type(value) not in (dict, list) or not (candidates := matching(shape, value)):
+    if (container := container_for(shape, value)) is None:
         return value
     members = dict(members_of(value))
-    # Pydantic allows a union of models without a tag. Assume the model that declares the most of these fields.
-    container = max(candidates, key=lambda each: len(each.members.keys() & members.keys()))
     for place, member in members.items():
         if inner := container.members.get(place, container.rest):
             members[place] = _replace_numbers(inner, member, replace, (*path, place))

@@ -146,6 +146,17 @@ def matching(union: Shape, value: Any) -> list[Shape]:
     return [shape for shape in alternatives_of(union) if shape.kind is type(value) and _tags_allow(shape, value)]
 
 
+def container_for(shape: Shape, value: Any) -> Shape | None:
+    """Return the type that a JSON object or array is decoded into, or None for any other value.
+
+    Pydantic allows a union of models without a tag. Assume the model that declares the most of the value's fields.
+    """
+    if type(value) not in (dict, list):
+        return None
+    places = {place for place, _ in members_of(value)}
+    return max(matching(shape, value), key=lambda each: len(each.members.keys() & places), default=None)
+
+
 def _tags_allow(shape: Shape, value: Any) -> bool:
     if not shape.tags:
         return True

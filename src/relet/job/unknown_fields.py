@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from relet.job.envelope import PREFIX
-from relet.job.shapes import Shape, alternatives_of, matching, members_of, parts_of, path_text
+from relet.job.shapes import Shape, alternatives_of, container_for, matching, members_of, parts_of, path_text
 from relet.job.textsafe import one_line
 
 _Path = list[str | int]
@@ -54,15 +54,9 @@ def find_ignored_fields(shape: Shape, text: str) -> dict[str, str]:
     return {path_text(path): one_line(name.removeprefix(".")) for path, name in _ignored(shape, _parse(text), [], "")}
 
 
-def _ignored(shape: Shape, value: Any, path: _Path, name: str) -> list[tuple[_Path, str]]:
-    if type(value) not in (dict, list):
-        return []
-    # In a union without a tag, assume the class that keeps the most.
-    found = [list(_ignored_by(each, value, path, name)) for each in matching(shape, value)]
-    return min(found, key=len) if found else []
-
-
-def _ignored_by(shape: Shape, value: Any, path: _Path, name: str) -> Iterator[tuple[_Path, str]]:
+def _ignored(hint: Shape, value: Any, path: _Path, name: str) -> Iterator[tuple[_Path, str]]:
+    if (shape := container_for(hint, value)) is None:
+        return
     for place, member in members_of(value):
         inner_name = f"{name}.{place}" if shape.is_record else f"{name}[*]"
         if (inner := shape.members.get(place, shape.rest)) is not None:
