@@ -30,7 +30,7 @@ from relet.store.limits.shares import group_by_tenant, has_share, mark_shared, t
 from relet.store.port.values import Enqueued
 from relet.store.postgres.arrays import ids, integers, texts
 from relet.store.postgres.db_connection import PostgresTx, prepare
-from relet.store.postgres.wire import Prepared
+from relet.store.postgres.wire import Prepared, Values
 
 _ARRAYS = Arrays(ids, texts, integers)
 
@@ -82,7 +82,6 @@ def with_shares(tx: PostgresTx, jobs: Sequence[NewJob]) -> Sequence[NewJob]:
     return mark_shared(jobs, [name for (name,) in tx.all("share_queues", queue_texts=names)])
 
 
-Values = Sequence[bytes | None]
 ExtraColumns = Callable[[Sequence[NewJob]], dict[str, object]]
 """A function that returns extra array parameters for an insert, such as the due times of delayed jobs."""
 

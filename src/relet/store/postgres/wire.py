@@ -28,6 +28,9 @@ from relet.store.postgres.connection import RELET_SETTINGS, USE_RELET_SETTINGS, 
 
 Encode = Callable[[Any], bytes]
 
+Values = list[bytes | None]
+"""The encoded parameters of a statement. psycopg 3.2 accepts no other sequence than a list."""
+
 ENCODE: dict[str, Encode] = {
     "uuid": bytes,
     "text": str.encode,
@@ -55,24 +58,24 @@ class Prepared(NamedTuple):
     names: tuple[str, ...]
     encoders: tuple[Encode, ...]
 
-    def values(self, params: Any) -> list[bytes | None]:
+    def values(self, params: Any) -> Values:
         """Encode a mapping of named parameters as a positional list."""
-        encoded: list[bytes | None] = []
+        encoded: Values = []
         for name, encode in zip(self.names, self.encoders, strict=True):
             value = params[name]
             encoded.append(None if value is None else encode(value))
         return encoded
 
 
-Bound = tuple[Prepared, Sequence[bytes | None]]
+Bound = tuple[Prepared, Values]
 """A statement with its encoded values."""
 
 
-APPLY_RELET_SETTINGS: Bound = (Prepared(b"relet_apply_settings", _SET_LOCAL_SETTINGS, (), ()), ())
+APPLY_RELET_SETTINGS: Bound = (Prepared(b"relet_apply_settings", _SET_LOCAL_SETTINGS, (), ()), [])
 """The statement that applies Relet's timeouts and planner settings to the current transaction."""
 
 
-_SET_ISOLATION: Bound = (Prepared(b"relet_set_isolation", b"set transaction_isolation = 'read committed'", (), ()), ())
+_SET_ISOLATION: Bound = (Prepared(b"relet_set_isolation", b"set transaction_isolation = 'read committed'", (), ()), [])
 """The statement that sets the isolation level for the current transaction only."""
 
 
@@ -125,7 +128,7 @@ class Wire:
         self.rejected_write = False
         """Whether the server has rejected a write because it is read-only."""
 
-    def execute(self, statement: Prepared, values: Sequence[bytes | None]) -> StatementResult:
+    def execute(self, statement: Prepared, values: Values) -> StatementResult:
         """Run one statement. Raises psycopg.Error."""
         if self.keeps_statements and statement.name not in self._prepared_names:
             self._prepare(statement)
@@ -133,13 +136,13 @@ class Wire:
         self._run_pending_work()
         return self._only_result()
 
-    def each(self, statement: Prepared, rows: Sequence[Sequence[bytes | None]]) -> list[StatementResult]:
+    def each(self, statement: Prepared, rows: Sequence[Values]) -> list[StatementResult]:
         """Run one statement once per row of values, in one round trip. Raises the first psycopg.Error."""
         if len(rows) < 2:
             return [self.execute(statement, values) for values in rows]
         return self.stream(statement, iter(rows), len(rows))
 
-    def stream(self, statement: Prepared, rows: Iterator[Sequence[bytes | None]], count: int) -> list[StatementResult]:
+    def stream(self, statement: Prepared, rows: Iterator[Values], count: int) -> list[StatementResult]:
         """Run one statement for `count` lazily produced rows, sending each while the server executes the
         earlier ones.
         """
@@ -149,10 +152,10 @@ class Wire:
         commands.append(self._pg.pipeline_sync)
         return [self._result(answer) for answer in self._pipeline(commands)]
 
-    def _send_next(self, statement: Prepared, rows: Iterator[Sequence[bytes | None]]) -> None:
+    def _send_next(self, statement: Prepared, rows: Iterator[Values]) -> None:
         self._send(statement, next(rows))
 
-    def execute_autocommit(self, statement: Prepared, values: Sequence[bytes | None]) -> StatementResult:
+    def execute_autocommit(self, statement: Prepared, values: Values) -> StatementResult:
         """Run one statement as its own transaction.
 
         A connection pooler does not preserve session settings, so behind one they are resent in the same round trip.
@@ -250,7 +253,7 @@ class Wire:
         self._only_result()
         self._prepared_names.add(statement.name)
 
-    def _send(self, statement: Prepared, values: Sequence[bytes | None]) -> None:
+    def _send(self, statement: Prepared, values: Values) -> None:
         formats = [Format.BINARY] * len(values)
         if self.keeps_statements:
             self._pg.send_query_prepared(statement.name, values, formats, Format.BINARY)
