@@ -2,7 +2,6 @@
 
 import subprocess
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
@@ -14,7 +13,6 @@ import pytest
 from psycopg.errors import InsufficientPrivilege
 
 from relet.clock import DAY
-from relet.errors import Contended
 from relet.job.outcome import Ended
 from relet.store.db.migrate import steps
 from relet.store.postgres import migrate as migration
@@ -22,7 +20,6 @@ from relet.store.postgres.open import migrate_postgres, open_postgres
 from tests.store.helpers import Worker, decide, news, put
 from tests.store.postgres.conftest import Raw
 from tests.support.postgres import Databases, find_binaries
-from tests.support.waiting import until
 
 CreateRole = Callable[[str], str]
 
@@ -352,6 +349,7 @@ def test_database_roles_have_the_same_access_after_a_dump_and_restore(
 @pytest.mark.slow
 def test_upgrade_does_not_wait_for_open_transactions_of_workers(url: str, raw: Raw, monkeypatch: pytest.MonkeyPatch):
     migrate_to_21(url)
+    raw.execute("select relet.retire(0, 1)")  # Creating the missing partitions would have to wait.
     monkeypatch.setattr(migration, "RETRY_TIMEOUT_US", 0)
     monkeypatch.setattr(migration, "pending", lambda _engine, version: steps("postgres")[version:22])
     monkeypatch.setattr(migration, "check", lambda *_: None)
@@ -362,21 +360,3 @@ def test_upgrade_does_not_wait_for_open_transactions_of_workers(url: str, raw: R
 
         assert migrate_postgres(url) == 1
         worker.execute("select relet.sweep_retired(1), relet.listen_out()")
-
-
-@pytest.mark.slow
-def test_schema_upgrade_times_out_instead_of_deadlocking_with_a_worker(
-    url: str, raw: Raw, monkeypatch: pytest.MonkeyPatch
-):
-    migrate_to_21(url)
-    raw.execute("select relet.retire(0, 1)")
-    monkeypatch.setattr(migration, "RETRY_TIMEOUT_US", 0)
-    waiting = "select 1 from pg_locks where relation = 'relet.finished_other'::regclass and not granted"
-    with ThreadPoolExecutor(1) as threads, psycopg.connect(url) as worker:
-        worker.execute("select from relet.finished")
-        upgrade = threads.submit(migrate_postgres, url)
-        until(lambda: upgrade.done() or raw.execute(waiting).fetchone())
-        worker.execute("select from relet.job")
-
-        with pytest.raises(Contended, match="lock timeout"):
-            upgrade.result()

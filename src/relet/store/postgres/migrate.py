@@ -11,14 +11,16 @@ from relet.store.db.tables import VERSION_TABLE, Inventory, checked_version
 from relet.store.postgres.connection import DeadlineConnection
 from relet.store.postgres.db_connection import PostgresDbConnection, PostgresTx
 
-LOCK_MS = 3_000
+LOCK_MS = 300
 """How long a migration step waits for a table lock before it gives up and retries.
 
-Other statements queue behind the waiting step, so this also limits their delay.
+Other statements queue behind the waiting step, so this also limits their delay. It is below the server's
+`deadlock_timeout`, so that the step gives way before a worker's transaction is rolled back.
 """
 STEP_TIMEOUT_US = 3600 * SECOND
 """How long one migration step may take."""
 RETRY_TIMEOUT_US = 120 * SECOND
+"""How long one migration step keeps trying to get its locks."""
 _PAUSE_US = (200_000, 1_000_000)
 
 _TABLE = """create table if not exists relet.schema_version (
@@ -71,9 +73,14 @@ def migrate(db: PostgresDbConnection, report: Report | None = None) -> int:
             if not _run_next_step(db, report):
                 return done
             done += 1
-        except Contended:
+            deadline = clock.steady() + RETRY_TIMEOUT_US
+        except Contended as error:
             if clock.steady() > deadline:
-                raise
+                raise Contended(
+                    f"The migration of {db.url} gave up after repeated lock timeouts. Its finished steps are saved, "
+                    "and the previous release keeps working. Look in pg_stat_activity for a long transaction, a "
+                    "backup, a vacuum or another migration. When that has ended, continue with: relet migrate"
+                ) from error
             pause(rng.uniform(*_PAUSE_US))
 
 
@@ -105,7 +112,8 @@ def _run_next_step(db: PostgresDbConnection, report: Report | None) -> bool:
             connection.execute(for_postgres(text, schema).encode())
         record = for_postgres("insert into relet.schema_version select %s, %s, relet.now_us()", schema)
         connection.execute(record.encode(), (step.version, step.floor))
-        connection.execute(for_postgres("select relet.ensure_partitions()", schema).encode())
+        if present == 0:  # Workers create the later partitions. Here, that would take more locks after the step's work.
+            connection.execute(for_postgres("select relet.ensure_partitions()", schema).encode())
     if report:
         report(step)
     return True

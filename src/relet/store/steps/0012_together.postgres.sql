@@ -1,5 +1,7 @@
 -- Adds state that web servers share, and the counting of jobs that ended without a worker.
 
+lock table relet.once, relet.limit_rule, relet.gate in access exclusive mode;
+
 -- Secrets that all processes of a deployment share. The first process that needs one creates it.
 create table relet.common_secret (name text collate "C" not null primary key, secret text not null);
 

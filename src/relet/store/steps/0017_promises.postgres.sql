@@ -1,3 +1,5 @@
+lock table relet.session, relet.edge, relet.figure in access exclusive mode;
+
 -- If the server's notification queue is full, a transaction that sends a notification fails at its commit. The queue
 -- fills up while any program on the server listens and keeps a transaction open. So no worker is notified while the
 -- queue is half full, and polling finds the jobs. Asking how full the queue is also frees the entries that all

@@ -1,6 +1,8 @@
 -- Adds administration: maximum durations in the metrics, bulk actions, customer holds, failure causes, saved views and
 -- releases.
 
+lock table relet.waiting, relet.figure in access exclusive mode;
+
 -- The value 0 means unknown, as in the rows that older workers write.
 alter table relet.figure add column wait_max_us bigint not null default 0;
 alter table relet.figure add column run_max_us bigint not null default 0;

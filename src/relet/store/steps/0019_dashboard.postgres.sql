@@ -1,5 +1,7 @@
 -- Adds columns that the dashboard reads. They are null in the rows that older workers write.
 
+lock table relet.running, relet.finished, relet.attempt, relet.dead in access exclusive mode;
+
 -- The time at which the job became ready for this attempt, from which its waiting time is measured.
 alter table relet.running add column ready_at bigint;
 alter table relet.finished add column ready_at bigint;

@@ -1,3 +1,6 @@
+lock table relet.job in share row exclusive mode;
+lock table relet.ready in access exclusive mode;
+
 -- A new job without options or needs has a copy of its arguments in `ready` if they are short, so that its claim need
 -- not read `job`. Such a job was created at `ready_at`. A job that enters `ready` in any other way has no copy.
 create function relet.copy_of(args text, options text, needs text) returns text language sql immutable parallel safe
@@ -21,9 +24,6 @@ create trigger job_changed after update of args, options, needs, created_at on r
 create trigger jobs_deleted after delete on relet.job
     referencing old table as deleted for each statement execute function relet.drop_copies();
 
--- This step locks `ready` after `job`, as an enqueue does. If another transaction locks them in the opposite order, the
--- short timeout makes this step give way before the server's deadlock check can end that transaction.
-set local lock_timeout = 300;
 alter table relet.ready add column args text;
 
 -- Replaces `ring`. With at most three pairs of a sleeping worker and a job, it skips the costly choice of workers to

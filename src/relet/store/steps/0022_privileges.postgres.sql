@@ -1,10 +1,6 @@
 -- No function lets a role do more than its table privileges allow. PostgreSQL lets every role execute a new function, so a
 -- `security definer` function must check its caller. See docs/decisions/0041-functions-check-table-privileges.md.
 
--- This step locks no table for writing, but the migrator then creates missing partitions in the same transaction. With a short
--- timeout it gives way and retries before the server's deadlock check can end a worker's transaction.
-set local lock_timeout = 300;
-
 -- Raises an error unless the calling role has one of the comma-separated privileges on the table. Every `security definer`
 -- function calls this first. There `current_user` is the owner, so the caller is the role of SET ROLE, or else the session's user.
 create function relet.require_privilege(on_table regclass, privileges text) returns void language plpgsql

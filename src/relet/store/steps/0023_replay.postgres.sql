@@ -1,8 +1,6 @@
 -- Adds the order in which an async flow receives its results, and marks the failures that were caused by defects.
 
--- Workers lock these tables in either order. With a short timeout this step gives way and retries before the server's
--- deadlock check can end a worker's transaction.
-set local lock_timeout = 300;
+lock table relet.step, relet.dead in access exclusive mode;
 
 -- The position of a finished record in that order. It is null if the flow had no concurrent branches.
 alter table relet.step add column result_no bigint;

@@ -1,8 +1,8 @@
 -- Makes the cost of a dependency independent of how many parents its child has, and lets jobs wait for the retries of a
 -- batch's dead jobs.
 
--- With a short timeout the step gives way and retries before the server's deadlock check can end a worker's transaction.
-set local lock_timeout = 300;
+lock table relet.waiting, relet.batch in access exclusive mode;
+lock table relet.edge, relet.member in share mode;
 
 -- The lowest `edge.place` that dependency resolution still has to process for this job. Null means all edges.
 alter table relet.waiting add column resolve_from integer;

@@ -1,8 +1,6 @@
 -- Decides by commit order, instead of by the clock, which flows an event reaches. See `flows/delivery.py`.
 
--- If another transaction locks these tables in a different order, the short timeout makes this step give way before the
--- server's deadlock check can end that transaction.
-set local lock_timeout = 300;
+lock table relet.job, relet.step, relet.flow, relet.event, relet.dead in access exclusive mode;
 
 create sequence relet.event_seq as bigint;
 create function relet.event_mark() returns bigint language sql volatile
@@ -25,8 +23,11 @@ end $$;
 -- emitted it. `position` is drawn after the commit. `delivered` is like `told`, but older workers do not set it.
 alter table relet.event add column number bigint, add column call_number bigint, add column tx bigint,
     add column position bigint, add column delivered integer;
+-- Workers wait meanwhile, and building this index again is much quicker than updating it for each row.
+drop index relet.event_named;
 update relet.event e set number = o.n, position = o.n, delivered = nullif(e.told, 0)
-from (select id, row_number() over (order by said_at, id) as n from relet.event) o where o.id = e.id;
+from (select ctid, row_number() over (order by said_at, id) as n from relet.event) o where o.ctid = e.ctid;
+create index event_named on relet.event (name, said_at, id);
 select setval('relet.event_seq', count(*) + 1) from relet.event;
 alter table relet.event alter column number set default nextval('relet.event_seq'), alter column tx set default txid_current();
 create index event_positions on relet.event (name, position);

@@ -1,3 +1,5 @@
+lock table relet.attempt, relet.dead in share mode;
+
 -- Find the dead letters that are new since the causes of failures were last tracked.
 create index dead_failed on relet.dead (failed_at) where resolved = 0;
 

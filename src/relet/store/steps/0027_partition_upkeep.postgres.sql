@@ -1,10 +1,6 @@
 -- Partitions are neither created nor dropped while that would stop logical replication, or make other statements wait behind a long
 -- transaction. Without its day's partition, a job goes to the default one. Old jobs are then deleted row by row.
 
--- This step locks no table for writing, but the migrator then creates missing partitions in the same transaction. With a short
--- timeout it gives way and retries before the server's deadlock check can end a worker's transaction.
-set local lock_timeout = 300;
-
 -- Returns whether this database publishes the partitioned tables, or subscribes to them. Logical replication does not copy DDL. A
 -- subscriber stops at a row for a partition that it lacks, and at a row that `retire` moves out of a partition that it still has.
 create function relet.is_replicated() returns boolean language sql stable set search_path = pg_catalog, pg_temp as $$

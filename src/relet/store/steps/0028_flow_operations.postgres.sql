@@ -1,8 +1,6 @@
 -- Adds the retry of a flow from a chosen step, and the progress of a waiting flow.
 
--- Workers lock these tables in either order. With a short timeout this step gives way and retries before the server's
--- deadlock check can end a worker's transaction.
-set local lock_timeout = 300;
+lock table relet.step, relet.flow in access exclusive mode;
 
 -- A record that such a retry has reset moves to the negated round, where it is inactive. `generation` counts how often
 -- the step was reset after it had succeeded. `reset_round` is the flow's latest round that has such records.

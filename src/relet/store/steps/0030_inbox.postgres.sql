@@ -1,8 +1,5 @@
 -- The inbox lets any SQL client enqueue a job. A worker replaces each row by a job. See docs/how-to/enqueue-by-sql.md.
 
--- This step locks no existing table, but the migrator then creates missing partitions in the same transaction.
-set local lock_timeout = 300;
-
 -- `args` and `options` are text, so that every driver can write them and invalid JSON becomes a dead letter. An identity
 -- column and defaults without Relet's functions mean that a producer needs no privilege except `insert`.
 -- A worker sets `closed_queue` if the row's queue refuses new jobs. The row then waits until that queue is open.

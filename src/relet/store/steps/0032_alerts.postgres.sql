@@ -1,8 +1,5 @@
 -- Adds the channels that alerts are sent to. Older workers do not read this table.
 
--- This step locks no existing table, but the migrator then creates missing partitions in the same transaction.
-set local lock_timeout = 300;
-
 -- `destination` holds the address and credentials as JSON, and `state` the alerts that are open or unsent. The process
 -- that claimed the channel last wrote `token`. No other process may claim it before `next_at`.
 create table relet.alert_channel (

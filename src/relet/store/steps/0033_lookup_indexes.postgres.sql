@@ -2,10 +2,9 @@
 -- looks as cheap as the primary key, and a connection then keeps a plan that reads the whole index for each lookup.
 -- The new conditions are always true, but only a statement that restricts the first column proves that to the planner.
 
--- With a short timeout the step gives way and retries before the server's deadlock check can end a worker's transaction.
-set local lock_timeout = 300;
-lock table relet.audit, relet.inbox, relet.delivery, relet.event, relet.running, relet.scheduled, relet.edge in access exclusive mode;
+lock table relet.inbox, relet.running, relet.scheduled, relet.edge, relet.event in access exclusive mode;
 lock table relet.dead in share mode;
+lock table relet.delivery, relet.audit in access exclusive mode;
 
 -- Since PostgreSQL 17, the planner removes `is not null` from a query if the column is declared `not null`. The index
 -- could then no longer serve `min(run_at)`, so a check constraint takes the place of the declaration.
