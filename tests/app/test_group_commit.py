@@ -7,13 +7,13 @@ import pytest
 
 from relet import App
 from relet.errors import ReletError
-from relet.store.connections import shared_connection
+from relet.store.connections import lender
 
 
 def test_each_thread_gets_its_own_result_when_enqueues_share_a_commit(
     app: App, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shared_connection, "DEADLOCK_CHECK_AFTER_S", 90)  # A missed wakeup must hang the thread.
+    monkeypatch.setattr(lender, "CHECK_INTERVAL_US", 90_000_000)  # A missed wakeup must hang the thread.
     app.queues["shut"].close()
 
     @app.task(name="note")

@@ -139,11 +139,13 @@ def test_async_enqueue_saves_its_job_exactly_once_even_if_python_cannot_start_a_
 
 
 def test_async_enqueue_that_is_cancelled_before_its_write_starts_creates_no_job(
-    app: App, note: Task[[str], None]
+    app: App, note: Task[[str], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("relet.store.connections.lender.SPARE_AFTER_US", 90_000_000)
+
     async def main() -> None:
         waiting = asyncio.create_task(note.aenqueue("cancelled"))
-        while not app.shared._process_connection().commit_queue:  # noqa: ASYNC110  no event to await
+        while not app.shared._process_connection().commit_queue.tickets:  # noqa: ASYNC110  no event to await
             await asyncio.sleep(0.001)
         waiting.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -192,7 +194,7 @@ def test_process_forked_while_other_threads_are_enqueuing_can_enqueue_its_own_jo
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("function", ["clock", "ids", "jobs", "rehearse", "_enqueue_with_retries"])
+@pytest.mark.parametrize("function", ["clock", "ids", "jobs", "rehearse", "enqueue_with_retries"])
 def test_child_process_can_enqueue_when_forked_during_the_first_enqueue(shared_url: str, function: str) -> None:
     app = App(shared_url)
     paused, forked = threading.Event(), threading.Event()

@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import psycopg
 import pytest
 
 from relet import App
@@ -21,7 +20,6 @@ from relet.job.job import NewJob, Options
 from relet.store.connections import group_commit as shared_module
 from relet.store.open import open_store
 from relet.store.port.store import Enqueued, Store
-from relet.store.postgres.connection import TIMEOUTS
 from relet.store.shared import SharedStore
 
 IDS = Ids()
@@ -79,7 +77,7 @@ def together(shared: SharedStore, batches: Sequence[Sequence[NewJob]]) -> list:
     with ThreadPoolExecutor(len(batches)) as pool:
         with shared.use():
             calls = [pool.submit(shared.enqueue, batch) for batch in batches]
-            commit_queue = shared._current_connection().commit_queue
+            commit_queue = shared._process_connection().commit_queue.tickets
             while len(commit_queue) < len(batches):
                 threading.Event().wait(0.001)
         return [call.exception() or call.result() for call in calls]
@@ -105,23 +103,6 @@ def test_rejected_enqueue_does_not_affect_other_enqueues_in_the_same_commit(
     assert (answers[0], answers[2]) == ([Enqueued(good.id, True)], [Enqueued(other.id, True)])
     assert isinstance(answers[1], UniqueConflict)
     assert stored(faulty) == 3
-
-
-@pytest.mark.parametrize("duplicates", [1, shared_module.MAX_LOCK_TIMEOUTS + 1])
-def test_duplicates_of_an_uncommitted_job_do_not_fail_other_enqueues(
-    migrated_pg_url: str, monkeypatch: pytest.MonkeyPatch, duplicates: int
-) -> None:
-    monkeypatch.setitem(TIMEOUTS, "lock_timeout", "5")
-    monkeypatch.setattr("relet.store.db.contention.RETRY_DELAYS_US", ())
-    with App(migrated_pg_url) as app, psycopg.connect(migrated_pg_url) as open_transaction:
-        app.enqueue_by_name("t", {}, unique="held", tx=open_transaction)
-        with app.shared.use():
-            calls = [app.shared.leave([new], ()) for new in [job("free"), *map(job, ["held"] * duplicates), job()]]
-
-        for call in calls[1:-1]:
-            with pytest.raises(Contended):
-                call.wait_for_commit()
-        assert [call.wait_for_commit()[0].created for call in (calls[0], calls[-1])] == [True, True]
 
 
 def test_each_concurrent_enqueue_gets_its_own_error_when_the_database_is_unavailable(
@@ -152,7 +133,7 @@ def test_enqueue_reports_an_unknown_outcome_when_every_database_reply_is_lost(
     faulty.lost_answers = 3
     with pytest.raises(OutcomeUnknown):
         shared.enqueue([job()])
-    assert not shared._current_connection().commit_queue
+    assert not shared._process_connection().commit_queue.tickets
 
 
 @pytest.mark.slow

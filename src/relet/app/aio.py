@@ -14,11 +14,12 @@ from collections.abc import Callable, Generator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, suppress
 from contextvars import copy_context
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar, get_args
 
 from relet.errors import StoreUnavailable
 from relet.runtime.clock import SECOND, pause
 from relet.store.connections.blocking_calls import run_for_caller, run_in_own_thread
+from relet.store.connections.call_timer import AWAITED_SINCE, CallKind, steady
 from relet.store.connections.caller import caller_id
 from relet.store.connections.current import in_transaction
 
@@ -44,15 +45,15 @@ THREADS = 4
 
 
 class Threads:
-    """A small thread pool that runs blocking methods for async callers.
+    """Small thread pools that run blocking methods for async callers, one for each kind of call.
 
     Each process creates its own at first use, including a forked child.
     """
 
     def __init__(self) -> None:
-        self._pools: dict[int, ThreadPoolExecutor] = {}
+        self._pools: dict[tuple[int, CallKind], ThreadPoolExecutor] = {}
 
-    async def run(self, verb: Callable[[], T]) -> T:
+    async def run(self, verb: Callable[[], T], kind: CallKind = "write") -> T:
         """Run the short blocking function `verb` in a pool thread, with the caller's context variables.
 
         If the caller is cancelled before the function starts, the function never runs. If the caller is cancelled
@@ -69,22 +70,24 @@ class Threads:
         if in_transaction():
             return await asyncio.wrap_future(run_in_own_thread(verb))
         future: Future[T] = Future()
+        context = copy_context()
+        context.run(AWAITED_SINCE.set, steady())
         try:
-            self._pool().submit(copy_context().run, run_for_caller, future, verb, caller_id())
+            self._pool(kind).submit(context.run, run_for_caller, future, verb, caller_id())
         except RuntimeError:
             if future.cancel():
                 return verb()
         return await asyncio.wrap_future(future)
 
     def close(self, *, wait: bool = True) -> None:
-        """Shut down this process's thread pool."""
-        pool = self._pools.pop(os.getpid(), None)
-        if pool is not None:
-            pool.shutdown(wait)
+        """Shut down this process's thread pools."""
+        for kind in get_args(CallKind):
+            if (pool := self._pools.pop((os.getpid(), kind), None)) is not None:
+                pool.shutdown(wait)
 
-    def _pool(self) -> ThreadPoolExecutor:
-        pid = os.getpid()
-        return self._pools.get(pid) or self._pools.setdefault(pid, ThreadPoolExecutor(THREADS, "relet-aio"))
+    def _pool(self, kind: CallKind) -> ThreadPoolExecutor:
+        key = os.getpid(), kind
+        return self._pools.get(key) or self._pools.setdefault(key, ThreadPoolExecutor(THREADS, "relet-aio"))
 
 
 def _tolerate_outages(poll: Callable[[], Polled]) -> Callable[[], Polled]:
@@ -144,6 +147,6 @@ async def await_(waiting: Waiting[Polled, T], poll: Callable[[], Polled], thread
                     await asyncio.sleep(pause_us / SECOND)
                 else:
                     await asyncio.wait([asyncio.wrap_future(until)], timeout=pause_us / SECOND)
-                pause_us, until = waiting.send(await threads.run(poll))
+                pause_us, until = waiting.send(await threads.run(poll, "read"))
         except StopIteration as end:
             return end.value

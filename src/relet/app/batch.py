@@ -145,7 +145,7 @@ class Batch:
 
     async def aprogress(self) -> BatchInfo:
         """The async version of `progress`."""
-        return await self._app.threads.run(self.progress)
+        return await self._app.threads.run(self.progress, "read")
 
     def wait(self, timeout: Duration | None = None) -> BatchInfo:
         """Wait until all jobs of the batch have ended, successfully or not.

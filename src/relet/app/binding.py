@@ -19,6 +19,7 @@ from typing import Any, Self, TypeVar, cast
 from relet.app.connect import ConnectionMixin
 from relet.errors import UsageError
 from relet.store.connections.blocking_calls import begin_in_own_thread, end_in_own_thread
+from relet.store.connections.call_timer import start_timer
 from relet.store.connections.current import using_connection
 from relet.store.connections.shared_connection import SharedConnection, transaction_connection
 from relet.store.open import store_location
@@ -171,13 +172,14 @@ class AppTransaction(ContextDecorator):
         outer = self._app.shared.transaction
         with ExitStack() as closing:
             if outer is None:
-                store = closing.enter_context(self._app.shared.borrow())
-                transaction = store.begin()
+                with start_timer(self._app.settings.call_timeout_us):
+                    store = closing.enter_context(self._app.shared.borrow())
+                    transaction = store.begin()
             else:
                 with outer.use() as store:
                     transaction = store.begin()
-                    outer.begin_savepoint(thread)
-                closing.callback(outer.end_savepoint)
+                    outer.lender.begin_savepoint(thread)
+                closing.callback(outer.lender.end_savepoint)
             self._open, self._closing = transaction, closing.pop_all()
         return transaction
 

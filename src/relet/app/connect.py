@@ -123,7 +123,9 @@ class ConnectionMixin:
             # This wrapper is needed because the bound method `weak_app.open_store` would keep the app alive.
             return weak_app.open_store()
 
-        return SharedStore(open_app_store, lambda: weak_app.url)
+        return SharedStore(
+            open_app_store, lambda: weak_app.url, lambda: weak_app.settings.call_timeout_us, has_spares=True
+        )
 
     def _on_settings_changed(self, settings: Settings) -> None:
         """React to settings that were just loaded or replaced. Subclasses override this."""
@@ -166,7 +168,7 @@ class ConnectionMixin:
 
         Raises StoreError if the database cannot be reached, or if its schema does not fit this version of Relet.
         """
-        with self.shared.use():
+        with self.shared.use("read"):
             return self
 
     def close(self) -> None:

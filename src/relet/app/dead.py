@@ -84,7 +84,7 @@ class Dead(AdminNamespace):
         self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[DeadConditions]
     ) -> list[DeadJob]:
         """The async version of `list`."""
-        return await self._app.threads.run(lambda: self.list(limit=limit, before=before, **query))
+        return await self._app.threads.run(lambda: self.list(limit=limit, before=before, **query), "read")
 
     def walk(self, **query: Unpack[DeadConditions]) -> Iterator[DeadJob]:
         """Iterate over all matching dead letters, reading them page by page."""

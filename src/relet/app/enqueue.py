@@ -263,7 +263,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
 
     def stored_parents(self, job_id: bytes) -> Sequence[ParentRow]:
         """Return the stored outcomes and results of the jobs and batches that this job depends on."""
-        with self.shared.use() as store:
+        with self.shared.use("read") as store:
             return store.insights.results(job_id)
 
     def stored_parent_results(self, job_id: bytes) -> list[str]:
@@ -330,7 +330,10 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             # Buffer the jobs first, so that one pool thread can write all concurrent callers' jobs in one commit.
             pending = self.shared.leave(jobs, batches)
             try:
-                return self._after_write(await self.threads.run(pending.wait_for_commit))
+                while True:
+                    kind = pending.ticket.kind
+                    if (answers := await self.threads.run(partial(pending.try_commit, kind), kind)) is not None:
+                        return self._after_write(answers)
             except BaseException:
                 # The caller was cancelled. Take its jobs out of the write buffer, unless their write has already begun.
                 pending.withdraw()

@@ -162,12 +162,12 @@ class Job(JobAdvice, Generic[R_co]):
 
     async def ainfo(self) -> JobInfo:
         """The async version of `info`."""
-        return await self._app.threads.run(self.info)
+        return await self._app.threads.run(self.info, "read")
 
     @property
     def attempts(self) -> list[AttemptInfo]:
         """The job's finished runs, oldest first, including a successful one."""
-        with self._app.shared.use() as store:
+        with self._app.shared.use("read") as store:
             return [AttemptInfo.of(row) for row in store.insights.attempts(self._id_bytes)]
 
     @property
@@ -176,13 +176,13 @@ class Job(JobAdvice, Generic[R_co]):
 
         The unfinished ones come first, and the list has at most 1,000 entries.
         """
-        with self._app.shared.use() as store:
+        with self._app.shared.use("read") as store:
             return [BondInfo.of(row, parent=True) for row in store.insights.parents(self._id_bytes, MAX_DEPENDENCIES)]
 
     @property
     def children(self) -> list[BondInfo]:
         """The jobs that depend on this job, oldest first; at most 1,000."""
-        with self._app.shared.use() as store:
+        with self._app.shared.use("read") as store:
             return [BondInfo.of(row, parent=False) for row in store.insights.children(self._id_bytes, MAX_DEPENDENCIES)]
 
     @property
@@ -251,7 +251,7 @@ class Job(JobAdvice, Generic[R_co]):
 
         watcher = JobWatcher.parse(after)
         while True:
-            for event in await self._app.threads.run(lambda: self._read_new_events(watcher)):
+            for event in await self._app.threads.run(lambda: self._read_new_events(watcher), "read"):
                 yield event
             if watcher.over:
                 return
@@ -262,7 +262,7 @@ class Job(JobAdvice, Generic[R_co]):
 
     def _read_new_events(self, watcher: JobWatcher) -> list[JobEvent]:
         row = self._read_row()
-        with self._app.shared.use() as store:
+        with self._app.shared.use("read") as store:
             return watcher.read(store.insights, row)
 
     def __eq__(self, other: object) -> bool:
@@ -275,7 +275,7 @@ class Job(JobAdvice, Generic[R_co]):
         return f"<Job {self.id}{f' of {self.task.name}' if self.task else ''}>"
 
     def _read_row(self) -> JobRow:
-        with self._app.shared.use() as store:
+        with self._app.shared.use("read") as store:
             row = store.insights.job(self._id_bytes)
         if row is None:
             raise self._not_found_error()
@@ -295,7 +295,7 @@ class Job(JobAdvice, Generic[R_co]):
         """
         entries: list[Numbered] = []
         while True:
-            with self._app.shared.use() as store:
+            with self._app.shared.use("read") as store:
                 page = read(store, (entries[-1].epoch, entries[-1].n) if entries else (0, -1))
             if not page:
                 return entries
@@ -330,7 +330,7 @@ class Job(JobAdvice, Generic[R_co]):
         caller: bytes = run.context.job_id.bytes
         if state is State.RUNNING:
             return caller == self._id_bytes
-        with self._app.shared.use() as store:
+        with self._app.shared.use("read") as store:
             return any(edge.parent_id == caller and not edge.outcome for edge in store.insights.parents(self._id_bytes))
 
     def _result_or_raise(self, polled: AwaitedJob) -> R_co:

@@ -196,7 +196,7 @@ class StoreUnderTest(SharedStore):
 
         Unlike the other methods, this never switches to the real database once the tests are over.
         """
-        (super() if self._next is None else self._next)._process_connection().close(patience)
+        (super() if self._next is None else self._next)._process_connection().lender.close(patience)
         self._close_pool()
 
 

@@ -80,7 +80,7 @@ class CommandHost(ExitStack):
     def use_app(self, app: App) -> None:
         """Switch to this App's store and settings. Commands that need the user's task code call this."""
         self.callback(app.close)
-        self._active_app, self.settings, self.store = app, app.settings, self.enter_context(app.shared.use())
+        self._active_app, self.settings, self.store = app, app.settings, self.enter_context(app.shared.hold())
 
     @cached_property
     def app(self) -> App | None:

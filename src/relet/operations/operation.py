@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Container, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from functools import cache, wraps
 from typing import TYPE_CHECKING, Annotated, Any, Generic, Protocol, TypeVar, get_type_hints
 from uuid import UUID
@@ -141,11 +141,8 @@ class Invocation(msgspec.Struct):
     time_limit_us: int | None = None
     """The time after which an action on many items stops early and returns `more=True`. None means no limit."""
     audit: AuditDetails = msgspec.field(default_factory=AuditDetails)
-    held: ExitStack | None = None
-    """Keeps the app's shared database connection reserved while this operation runs.
-
-    Close this stack to let other threads use the connection.
-    """
+    release_store: Callable[[], None] | None = None
+    """A function that returns the connection behind `store` to the app, if it is one that the app's threads share."""
     on_item: Callable[[Any], object] | None = None
     """A callback for actions that change many objects, called with the result for each object.
 
@@ -170,13 +167,12 @@ class Invocation(msgspec.Struct):
         return self.visitor.name
 
     def yield_connection(self) -> None:
-        """Let other threads use the app's shared store connection, by releasing it and then reserving it again.
+        """Let other threads use the connection. Call this between transactions.
 
-        Call this between transactions.
+        The next use of `store` may get another connection, so do not keep one of its attributes across this call.
         """
-        if self.held is not None:
-            self.held.close()
-            self.store = self.held.enter_context(self.app.shared.use())
+        if self.release_store is not None:
+            self.release_store()
 
     def enqueue(self, task: str, args: Mapping[str, Any], **options: Any) -> EnqueuedHandle:
         """Enqueue a job by task name."""
@@ -192,12 +188,8 @@ class Invocation(msgspec.Struct):
         Use this to wait for the network, or to enqueue a job. While an operation holds the connection, its enqueues are
         postponed. In tests that run jobs inline, the enqueues made by those jobs are postponed too.
         """
-        if self.held is not None:
-            self.held.close()
-        try:
-            return action()
-        finally:
-            self.yield_connection()
+        self.yield_connection()
+        return action()
 
     def change(self, read: Callable[[], T], apply: Callable[[], object], *, new: bool = False) -> T:
         """Create or change an object, such as a queue or a limit, and return the updated object.

@@ -16,6 +16,9 @@ from relet.operations.operation import AnyOperation, AuditDetails, Host, Invocat
 from relet.operations.pages import ListPage, paginate
 from relet.operations.perform import convert_input, perform
 from relet.operations.visitor import Role, Visitor
+from relet.store.connections.call_timer import CallKind
+from relet.store.port.store import Store
+from relet.store.shared import SharedStore
 
 P = TypeVar("P", bound=ListPage)
 T = TypeVar("T")
@@ -64,6 +67,24 @@ def iterate_items(
     return paginate(partial(run_operation, app, operation), items, **params)
 
 
+class _StoreOnDemand:
+    """A proxy for a store. It takes one of the app's connections whenever it is used without having one."""
+
+    def __init__(self, shared: SharedStore, kind: CallKind, held: ExitStack) -> None:
+        self._use = partial(shared.use, kind)
+        self._held = held
+        self._store: Store | None = None
+
+    def __getattr__(self, name: str) -> Any:
+        if self._store is None:
+            self._store = self._held.enter_context(self._use())
+        return getattr(self._store, name)
+
+    def release(self) -> None:
+        self._store = None
+        self._held.close()
+
+
 def _invoke(
     app: OperationApp,
     operation: Operation[T],
@@ -74,10 +95,10 @@ def _invoke(
 ) -> tuple[T, AuditDetails]:
     values = {name: _to_input_value(name, value) for name, value in params.items() if value is not None}
     with ExitStack() as held:
-        store = held.enter_context(app.shared.use())
+        store = _StoreOnDemand(app.shared, "write" if operation.changes else "read", held)
         visitor = Visitor(app.who(by), Role.ADMIN, "python")
         new_job_id = app.ids.job() if job_id is None else job_id.bytes
-        call = Invocation(app, store, visitor, new_job_id, held=held, on_item=each)
+        call = Invocation(app, cast("Store", store), visitor, new_job_id, release_store=store.release, on_item=each)
         return perform(call, operation, convert_input(values, operation.input_type)), call.audit
 
 

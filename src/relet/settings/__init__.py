@@ -33,6 +33,7 @@ class Settings(msgspec.Struct, frozen=True):
 
     url: str
     listen_url: str
+    call_timeout_us: int
     app: str
     worker: str
     queues: Mapping[str, int]

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 
 from relet.job.limits import parse_rule
 from relet.job.prices import parse_price
-from relet.runtime.clock import DAY, MINUTE, SECOND
+from relet.runtime.clock import DAY, MINUTE, MS, SECOND
 from relet.settings import kinds
 from relet.settings.setting import (
     Setting,
@@ -42,6 +42,16 @@ TABLE: tuple[Setting, ...] = (
         check_listen_url,
         example="postgresql://app@db.example.com:5432/shop",
         default_description="none: behind a pooler in transaction mode, workers poll",
+    ),
+    Setting(
+        "call_timeout",
+        kinds.DURATION,
+        0,
+        "The longest that a call such as `enqueue` waits for the store in total. Set it in a web process. It can only "
+        "lower the usual limits.",
+        zero_or_at_least(500 * MS, "must be 0 or at least 500ms: a healthy store can take that long to connect"),
+        example=2 * SECOND,
+        default_description="none: 5 s for a lock and 15 s for a reply on PostgreSQL, and 30 s on SQLite",
     ),
     Setting(
         "app",

@@ -4,6 +4,8 @@ A thread adds its jobs to a shared list, and then waits for the connection. The 
 the whole list in one transaction (a group commit), and the other threads only pick up their results. A busy app
 therefore needs few commits, and a lone enqueue is never delayed.
 
+While a call holds up that connection, other calls use a few spare ones (`connections/lender.py`).
+
 Code inside an open transaction uses that transaction's connection instead.
 """
 
@@ -17,11 +19,12 @@ from typing import NamedTuple
 from relet.errors import UsageError
 from relet.job.job import NewBatch, NewJob
 from relet.runtime.clock import SystemClock
+from relet.store.connections.call_timer import CallKind, start_timer
+from relet.store.connections.connection_pool import ConnectionPool
 from relet.store.connections.current import scoped_connection, using_connection
 from relet.store.connections.end_watcher import EndWatcher
 from relet.store.connections.group_commit import EnqueueTicket
 from relet.store.connections.shared_connection import SharedConnection
-from relet.store.connections.transaction_pool import TransactionPool
 from relet.store.open import store_location
 from relet.store.port.store import Store
 from relet.store.port.values import Enqueued
@@ -35,24 +38,40 @@ class PendingEnqueue(NamedTuple):
 
     def wait_for_commit(self) -> list[Enqueued]:
         """Block until this thread or another one has committed the jobs, and return one result per job."""
-        return self.connection.wait_for_group_commit(self.ticket)
+        while (results := self.try_commit(self.ticket.kind)) is None:
+            pass
+        return results
+
+    def try_commit(self, kind: CallKind) -> list[Enqueued] | None:
+        """Wait like `wait_for_commit`, but return None after a short wait for a unique key, to free the thread."""
+        return self.connection.try_commit(self.ticket, kind)
 
     def withdraw(self) -> bool:
         """Try to cancel this enqueue while its jobs are still buffered in memory.
 
         Returns True if the jobs will not be written, and False if they are already written or being written.
         """
-        return self.connection.withdraw(self.ticket)
+        return self.connection.commit_queue.withdraw(self.ticket)
 
 
 class SharedStore:
     """An app's thread-safe access to its store. Each process opens its own connection on first use."""
 
-    def __init__(self, open_store: Callable[[], Store], url: Callable[[], str] = str) -> None:
+    def __init__(
+        self,
+        open_store: Callable[[], Store],
+        url: Callable[[], str] = str,
+        timeout_us: Callable[[], int] = int,
+        *,
+        has_spares: bool = False,
+    ) -> None:
+        """`timeout_us` returns the setting `call_timeout`. With `has_spares`, several connections may be opened."""
+        self._timeout_us = timeout_us
+        self._has_spares = has_spares
         self._open = open_store
         self._url = url
         self._connection_by_pid: dict[int, SharedConnection] = {}
-        self._pool_by_pid: dict[int, TransactionPool] = {}
+        self._pool_by_pid: dict[int, ConnectionPool] = {}
         self._watcher_by_pid: dict[int, EndWatcher] = {}
 
     @contextmanager
@@ -116,19 +135,22 @@ class SharedStore:
         )
 
     def _ended_among(self, ids: Sequence[bytes]) -> set[bytes]:
-        with self._process_connection().use() as store:
+        with self._process_connection().use("read") as store:
             return store.insights.ended_among(ids)
 
-    def use(self) -> AbstractContextManager[Store]:
-        """Give this thread exclusive use of the store until the block ends.
+    def use(self, kind: CallKind = "write") -> AbstractContextManager[Store]:
+        """Give this thread exclusive use of a connection for one call. Pass "read" if the call writes nothing."""
+        connection, timeout_us = self._connection_and_timeout()
+        return connection.use(kind, timeout_us)
 
-        Keep the block short, because others wait.
-        """
-        return self._current_connection().use()
+    def hold(self) -> AbstractContextManager[Store]:
+        """Give this thread a connection for a whole command, to which the setting `call_timeout` does not apply."""
+        connection, _ = self._connection_and_timeout()
+        return connection.use()
 
     def borrow(self) -> AbstractContextManager[Store]:
         """Lend a pooled connection, so that a long transaction does not block the one that all threads share."""
-        return self._pool_by_pid.setdefault(os.getpid(), TransactionPool(self._open)).borrow()
+        return self._pool_by_pid.setdefault(os.getpid(), ConnectionPool(self._open)).borrow()
 
     def enqueue(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
         """Write the jobs, possibly in one commit with the jobs of other threads.
@@ -142,8 +164,9 @@ class SharedStore:
 
         The jobs are written at the latest when the caller calls `wait_for_commit` on the result.
         """
-        connection = self._current_connection()
-        return PendingEnqueue(connection, connection.submit(EnqueueTicket(jobs, batches)))
+        connection, timeout_us = self._connection_and_timeout()
+        ticket = EnqueueTicket(jobs, batches, start_timer(timeout_us))
+        return PendingEnqueue(connection, connection.commit_queue.submit(ticket))
 
     def collect(self, ticket: PendingEnqueue) -> list[Enqueued]:
         """Block until a buffered enqueue is committed, and return one result per job.
@@ -158,15 +181,16 @@ class SharedStore:
         `patience` is the number of seconds to wait for a thread that is using the connection (-1: no limit).
         """
         self.end_watcher.finish_poll(patience)
-        self._process_connection().close(patience)
+        self._process_connection().lender.close(patience)
         self._close_pool()
 
     def _close_pool(self) -> None:
         if (pool := self._pool_by_pid.pop(os.getpid(), None)) is not None:
             pool.close()
 
-    def _current_connection(self) -> SharedConnection:
-        return self._scoped_connection() or self._process_connection()
+    def _connection_and_timeout(self) -> tuple[SharedConnection, int]:
+        scoped = self._scoped_connection()
+        return (self._process_connection(), self._timeout_us()) if scoped is None else (scoped, 0)
 
     def _scoped_connection(self) -> SharedConnection | None:
         return scoped_connection(lambda: store_location(self._url()))
@@ -174,4 +198,10 @@ class SharedStore:
     def _process_connection(self) -> SharedConnection:
         """Return this process's shared connection. A forked child must not use its parent's connection or lock."""
         pid = os.getpid()
-        return self._connection_by_pid.get(pid) or self._connection_by_pid.setdefault(pid, SharedConnection(self._open))
+        return self._connection_by_pid.get(pid) or self._connection_by_pid.setdefault(
+            pid, SharedConnection(self._open, allows_spares=self._allows_spares)
+        )
+
+    def _allows_spares(self) -> bool:
+        # A second connection to an in-memory database either finds it empty, or waits for the first even to read.
+        return self._has_spares and ":memory:" not in self._url()

@@ -17,7 +17,7 @@ from relet.store.cluster.log import REPLAY_FORMAT, SPLIT_FORMAT, Entry, LoggedEn
 from relet.store.cluster.recorder import ChangeRecorder
 from relet.store.cluster.replica import Damaged, Position, Replica
 from relet.store.cluster.writer import Writer
-from relet.store.connections.open_transactions import WRITE_LOCK_TIMEOUT_US
+from relet.store.connections.call_timer import WRITE_LOCK_TIMEOUT_US, current_timer
 from relet.store.db.db_connection import ENDED_EARLY, EnqueueGaveWay, Overtaken
 from relet.store.sqlite.db_connection import SqliteDbConnection
 from relet.store.sqlite.driver import Driver
@@ -114,7 +114,7 @@ class ClusterDbConnection(SqliteDbConnection):
         A read that returns None ("not found") may have seen stale data. It is retried once, after this node has caught
         up with the cluster.
         """
-        deadline = self._real.steady() + WRITE_LOCK_TIMEOUT_US
+        deadline = self._real.steady() + current_timer().left_us(WRITE_LOCK_TIMEOUT_US)
         with self._call_scope():
             while True:
                 try:

@@ -14,7 +14,7 @@ from relet.runtime.clock import MS, SECOND, SystemClock, pause, secret
 from relet.store.cluster.folder import STARTING, HealthyTimes, NodeState
 from relet.store.cluster.log import Log, LoggedEntry, NoAnswer, NotSent, Queued, Trimmed, WriterTicket
 from relet.store.cluster.replica import Position
-from relet.store.connections.open_transactions import WRITE_LOCK_TIMEOUT_US
+from relet.store.connections.call_timer import WRITE_LOCK_TIMEOUT_US, current_timer
 
 T = TypeVar("T")
 
@@ -148,7 +148,7 @@ class Writer:
         """Poll the node's state until `is_ready` returns true. Raises StoreUnavailable after `timeout_us`."""
         if not any(is_ready(self.state()) for _ in self._polls(timeout_us)):
             raise self.refusal(
-                f"Node {self.node.number} has waited {timeout_us // SECOND} s for other writers to finish, or for its "
+                f"Node {self.node.number} has waited too long for other writers to finish, or for its "
                 "replica to catch up."
             )
 
@@ -164,6 +164,7 @@ class Writer:
     def _polls(self, timeout_us: int, max_pause_us: int = 10 * MS) -> Iterator[None]:
         """Yield immediately, and then after pauses that grow with the time waited, until `timeout_us` has passed."""
         began = self._clock.steady()
+        timeout_us = min(timeout_us, current_timer().left_us(WRITE_LOCK_TIMEOUT_US))
         yield
         while (waited_us := self._clock.steady() - began) < timeout_us:
             pause(min(500 + waited_us / 16, max_pause_us))

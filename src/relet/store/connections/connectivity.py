@@ -49,7 +49,7 @@ class ReconnectWindow:
 
     def __init__(self, clock: Clock, max_wait_us: int = RECONNECT_WINDOW_US) -> None:
         self._clock = clock
-        self._max_wait_us = max_wait_us
+        self.max_wait_us = max_wait_us
         self._since: int | None = None
         self._was_reached = False
 
@@ -64,7 +64,7 @@ class ReconnectWindow:
             return 0
         now = self._clock.steady()
         since = self._since = now if self._since is None else self._since
-        return since + self._max_wait_us - now
+        return since + self.max_wait_us - now
 
 
 class Connectivity:

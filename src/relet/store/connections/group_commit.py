@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from threading import Lock, get_ident
+from threading import Lock
 from uuid import UUID
 
 from relet.errors import (
@@ -19,7 +18,19 @@ from relet.errors import (
     UniqueConflict,
 )
 from relet.job.job import NewBatch, NewJob
-from relet.runtime.clock import pause
+from relet.runtime.clock import FAR_PAST, MS, pause
+from relet.store.connections.call_timer import (
+    LOCK_TIMEOUT_US,
+    REPLY_TIMEOUT_US,
+    UNIQUE_KEY_WAIT_US,
+    WRITE_LOCK_TIMEOUT_US,
+    CallKind,
+    CallTimer,
+    current_timer,
+    steady,
+)
+from relet.store.connections.connectivity import RECONNECT_WINDOW_US
+from relet.store.connections.lender import ConnectionLender
 from relet.store.db.db_connection import SelfDeadlock
 from relet.store.port.store import Store
 from relet.store.port.values import Enqueued
@@ -31,11 +42,11 @@ These retries reuse the job ids, so they cannot create duplicates. A retry by th
 call creates new ids.
 """
 
-MAX_LOCK_TIMEOUTS = 3
-"""How many requests of one group may each time out while waiting for a unique key.
+RETRY_LIMIT_US = REPLY_TIMEOUT_US + RECONNECT_WINDOW_US
+"""How long after the start of an enqueue further retries may begin."""
 
-After that, the group's other requests with a unique key fail at once, so that the total wait is bounded.
-"""
+KEY_PROBE_US = 2 * MS
+"""The wait for a lock that only serves to find out whether a unique key is free."""
 
 
 class EnqueueTicket:
@@ -44,11 +55,36 @@ class EnqueueTicket:
     It later holds the result or error.
     """
 
-    __slots__ = ("_result", "batches", "done", "error", "jobs", "waiter")
+    __slots__ = (
+        "_result",
+        "awaits_group",
+        "batches",
+        "blocked_until",
+        "done",
+        "error",
+        "is_taken",
+        "is_withdrawn",
+        "jobs",
+        "kind",
+        "may_be_written",
+        "timer",
+        "waiter",
+    )
 
-    def __init__(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> None:
+    def __init__(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch], timer: CallTimer) -> None:
         self.jobs = jobs
         self.batches = batches
+        self.timer = timer
+        self.kind: CallKind = "enqueue"
+        self.awaits_group = True
+        """Whether a group commit has yet to deal with this request."""
+        self.is_taken = False
+        """Whether a thread has taken the request from the queue in order to write it."""
+        self.is_withdrawn = False
+        self.may_be_written = False
+        """Whether the reply to an earlier attempt was lost."""
+        self.blocked_until = FAR_PAST
+        """The time at which the request stops waiting for a unique key."""
         self.done = False
         self._result: list[Enqueued] = []
         self.error: Exception | None = None
@@ -67,13 +103,30 @@ class EnqueueTicket:
         """Record that the jobs were written, and wake the caller."""
         self._result = result
         self.done = True
+        self.awaits_group = False
         self.wake()
 
     def fail(self, error: Exception) -> None:
         """Wake the caller of this enqueue with an error: the write has failed, or its outcome is unknown."""
+        if self.may_be_written and not isinstance(error, Unconfirmed | UniqueConflict):
+            cause = error.__cause__ if isinstance(error, OutcomeUnknown) else error
+            error = _unknown_outcome_error(self.jobs, self.batches)
+            error.__cause__ = cause
         self.error = error
         self.done = True
+        self.awaits_group = False
         self.wake()
+
+    def block(self, until: int) -> None:
+        """Hand the request back to its caller, who goes on waiting for its unique key."""
+        self.blocked_until = until
+        self.kind = "blocked enqueue"
+        self.awaits_group = False
+        self.wake()
+
+    def unique_keys(self) -> frozenset[tuple[str, str]]:
+        """Return the task name and the key of each unique job."""
+        return frozenset((job.task, job.options.unique) for job in self.jobs if job.options.unique is not None)
 
     def result(self) -> list[Enqueued]:
         """Return one result per job, in order, or raise the recorded error."""
@@ -82,148 +135,115 @@ class EnqueueTicket:
         return self._result
 
 
-class CommitLeadership:
-    """Chooses one thread, the leader, to commit for all threads that are enqueuing jobs at the same time.
+class GroupCommit:
+    """One attempt to write several requests. It waits only as long as the oldest of them may."""
 
-    The other threads sleep until their jobs are written. If they competed for the connection's lock instead, each would
-    have to acquire it only to find its jobs already written. A newly arrived thread could also get the lock first, and
-    commit only its own jobs.
+    def __init__(self, store: Store, tickets: Sequence[EnqueueTicket], lender: ConnectionLender) -> None:
+        self._store = store
+        self._tickets = tickets
+        self._lender = lender
+        self._began_at = steady()
+        oldest = tickets[0].timer
+        for ticket in tickets:
+            lender.count_queued_time("enqueue", ticket.timer)
+            if ticket.timer.began_at < oldest.began_at:
+                oldest = ticket.timer
+        self._timer = oldest.copy()
 
-    This class is only an optimization, and the lock still protects the connection. If a sleeping thread is never woken,
-    it times out and tries to take the lock itself.
-    """
-
-    def __init__(self) -> None:
-        self._leader: tuple[EnqueueTicket, int] | None = None
-        """The (enqueue request, thread id) of the thread that is now committing for all threads, or None."""
-        self._asleep: deque[EnqueueTicket] = deque()
-
-    def wait_for_result_or_leadership(self, ticket: EnqueueTicket, seconds: float) -> None:
-        """Sleep while another thread commits the pending enqueues of all threads, including this one's (`ticket`).
-
-        If `ticket` is done when this returns, the caller has its result. Otherwise the caller must do the commit
-        itself. That happens if no other thread is committing, or if nothing has woken this thread within `seconds`.
-        """
-        while not ticket.done:
-            if (leader := self._leader) is None:
-                leader = self._leader = ticket, get_ident()
-            if leader[1] == get_ident() or not self._sleep(ticket, seconds):
-                return
-
-    def _sleep(self, ticket: EnqueueTicket, seconds: float) -> bool:
-        waiter = Lock()
-        waiter.acquire()
-        ticket.waiter = waiter
-        self._asleep.append(ticket)
-        # Check again before sleeping. If the committing thread has just finished, nothing would wake this one.
+    def write(self) -> None:
+        """Give each request its result, unless it is blocked or has time left for another attempt."""
         try:
-            return self._leader is None or ticket.done or waiter.acquire(timeout=seconds)
-        finally:
-            ticket.waiter = None
-
-    def step_down(self, ticket: EnqueueTicket) -> None:
-        """Give up the role of leader, the one thread that commits the enqueues of all threads.
-
-        The thread that has waited longest is woken to take over. `ticket` is the caller's enqueue request. Nothing
-        changes if another thread is the leader.
-        """
-        if (leader := self._leader) is not None and leader[0] is ticket:
-            self._leader = None
-        with suppress(IndexError):  # Another thread may have just emptied the deque.
-            while self._asleep and self._leader is None and not self._asleep.popleft().wake():
-                pass
-
-
-def commit_group(get_store: Callable[[], Store], tickets: Sequence[EnqueueTicket]) -> None:
-    """Open the store, write the jobs of all these enqueue requests, and give each request its result.
-
-    An error of the whole store, such as an outage, fails all of them.
-    """
-    try:
-        _write_together_or_separately(get_store(), tickets)
-    except SelfDeadlock:
-        raise
-    except ReletError as error:
-        unfinished = [ticket for ticket in tickets if not ticket.done]
-        for ticket in unfinished:
-            ticket.fail(_copy_error(error) if len(unfinished) > 1 else error)
-
-
-def _write_together_or_separately(store: Store, tickets: Sequence[EnqueueTicket]) -> None:
-    """Write all these enqueue requests in one transaction. Raises StoreError.
-
-    If one request is invalid, the requests are written one by one instead, so that only the invalid one fails.
-    """
-    if len(tickets) > 1 and _try_write_together(store, tickets):
-        return
-    lock_timeouts: list[StoreError] = []
-    for ticket in tickets:
-        if len(lock_timeouts) == MAX_LOCK_TIMEOUTS and _has_unique_key(ticket):
-            ticket.fail(_copy_error(lock_timeouts[-1]))
-            continue
-        try:
-            ticket.succeed(_enqueue_with_retries(store, ticket.jobs, ticket.batches))
+            with self._timer:
+                self._write(self._tickets, UNIQUE_KEY_WAIT_US)
         except StoreError as error:
-            if not _may_concern_one_key(store, error, [ticket]):
-                raise
-            lock_timeouts.append(error)
-            ticket.fail(error)
-        except Exception as error:  # noqa: BLE001  Any other error is raised to this ticket's caller.
-            ticket.fail(error)
+            self._lender.record_stall("enqueue")
+            self._fail(error)
 
-
-def _has_unique_key(ticket: EnqueueTicket) -> bool:
-    return any(job.options.unique is not None for job in ticket.jobs)
-
-
-def _may_concern_one_key(store: Store, error: StoreError, tickets: Sequence[EnqueueTicket]) -> bool:
-    """Return whether the write may have failed only because another open transaction holds one of its unique keys.
-
-    Requests without that key can then still succeed. On SQLite, an open transaction blocks all of them.
-    """
-    return isinstance(error, Contended) and not store.has_single_writer and any(map(_has_unique_key, tickets))
-
-
-def _try_write_together(store: Store, tickets: Sequence[EnqueueTicket]) -> bool:
-    """Try to write all these enqueue requests in one transaction.
-
-    Returns False if the jobs of one request were refused, or if they may have had to wait too long for a unique key.
-    """
-    try:
+    def _write(self, tickets: Sequence[EnqueueTicket], key_wait_us: int) -> None:
+        """Write the requests in one transaction. If one of them is invalid, write them one by one instead."""
         jobs = [job for ticket in tickets for job in ticket.jobs]
-        written = _enqueue_with_retries(store, jobs, [new for ticket in tickets for new in ticket.batches])
-    except SelfDeadlock:
-        raise
-    except StoreError as error:
-        if _may_concern_one_key(store, error, tickets):
-            return False
-        raise
-    except Exception:  # noqa: BLE001  Separate writes will show which ticket is at fault.
-        return False
-    results = iter(written)
-    for ticket in tickets:
-        ticket.succeed([next(results) for _ in ticket.jobs])
-    return True
+        may_block = (
+            not self._store.has_single_writer
+            and any(job.options.unique is not None for job in jobs)
+            and self._lender.allows_spares()
+        )
+        self._timer.lock_wait_us = key_wait_us if may_block else None
+        try:
+            written = enqueue_with_retries(self._store, jobs, [new for ticket in tickets for new in ticket.batches])
+        except SelfDeadlock:
+            raise
+        except StoreError as error:
+            if not (may_block and isinstance(error, Contended)):
+                for ticket in tickets:
+                    ticket.may_be_written |= isinstance(error, OutcomeUnknown)
+                raise
+            self._separate_blocked(tickets)
+        except Exception as error:  # noqa: BLE001  It is raised to the caller whose request is at fault.
+            if len(tickets) == 1:
+                tickets[0].fail(error)
+            else:
+                for ticket in tickets:
+                    self._write([ticket], max(KEY_PROBE_US, key_wait_us // len(tickets)))
+        else:
+            results = iter(written)
+            for ticket in tickets:
+                ticket.succeed([next(results) for _ in ticket.jobs])
+
+    def _separate_blocked(self, tickets: Sequence[EnqueueTicket]) -> None:
+        """Find the requests whose unique keys belong to an open transaction, and write the others."""
+        by_keys: dict[frozenset[tuple[str, str]], list[EnqueueTicket]] = {}
+        for ticket in tickets:
+            by_keys.setdefault(ticket.unique_keys(), []).append(ticket)
+        if len(by_keys) == 1:
+            for ticket in tickets:
+                ticket.block(self._deadline(ticket.timer, LOCK_TIMEOUT_US))
+        else:
+            for keys in sorted(by_keys, key=bool):  # Requests without a key go first.
+                self._write(by_keys[keys], KEY_PROBE_US)
+
+    def _fail(self, error: StoreError) -> None:
+        """Fail the unfinished requests. If the oldest has run out of time, spare those that have not."""
+        limit_us = self._limit_us(error)
+        now = steady()
+        has_timed_out = now >= self._deadline(self._timer, limit_us)
+        unfinished = [ticket for ticket in self._tickets if ticket.awaits_group]
+        for ticket in unfinished:
+            if not has_timed_out or now >= self._deadline(ticket.timer, limit_us):
+                ticket.fail(_copy_error(error) if len(unfinished) > 1 else error)
+
+    def _limit_us(self, error: StoreError) -> int:
+        """Return the usual limit of the wait that can end with this error."""
+        if self._store.has_single_writer:
+            return WRITE_LOCK_TIMEOUT_US
+        return LOCK_TIMEOUT_US if isinstance(error, Contended) else REPLY_TIMEOUT_US
+
+    def _deadline(self, timer: CallTimer, limit_us: int) -> int:
+        return min(self._began_at + limit_us - timer.queued_us, timer.ends_at)
 
 
-def _enqueue_with_retries(store: Store, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
+def enqueue_with_retries(store: Store, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
     """Write the jobs. If the store's reply is lost, retry with the same ids."""
+    began_at = steady()
     try:
         return store.enqueue(jobs, batches) if batches else store.enqueue(jobs)
     except Unconfirmed:
         raise
     except OutcomeUnknown as error:
-        return _retry_after_lost_reply(store, jobs, batches, error)
+        return _retry_after_lost_reply(store, jobs, batches, error, began_at)
 
 
 def _retry_after_lost_reply(
-    store: Store, jobs: Sequence[NewJob], batches: Sequence[NewBatch], unknown: OutcomeUnknown
+    store: Store, jobs: Sequence[NewJob], batches: Sequence[NewBatch], unknown: OutcomeUnknown, began_at: int
 ) -> list[Enqueued]:
     """Retry an enqueue whose reply was lost. Raises OutcomeUnknown if no retry gives a definite result.
 
     An error from a retry does not prove that nothing was written, because the first attempt may have succeeded.
     """
+    timer = current_timer()
+    timer.lock_wait_us = None  # The first attempt may still hold its locks.
     for wait_us in RETRY_DELAYS_US:
+        if timer.left_us() <= wait_us:
+            break
         pause(wait_us)
         try:
             return store.enqueue(jobs, batches) if batches else store.enqueue(jobs)
@@ -234,7 +254,8 @@ def _retry_after_lost_reply(
         except (Refused, NotFound) as error:
             raise _unknown_outcome_error(jobs, batches) from error
         except StoreError:
-            continue
+            if not timer.left_us(began_at + RETRY_LIMIT_US - steady()):
+                break
     raise _unknown_outcome_error(jobs, batches) from unknown
 
 

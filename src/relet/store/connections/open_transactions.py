@@ -21,12 +21,10 @@ from weakref import WeakSet
 
 from relet.runtime.clock import SECOND, SystemClock, pause
 from relet.runtime.platform.processes import register_at_fork
+from relet.store.connections.call_timer import WRITE_LOCK_TIMEOUT_US, current_timer
 from relet.store.connections.caller import in_async_task
 from relet.store.connections.current import in_transaction
 from relet.store.db.db_connection import EventLoopDeadlock, SelfDeadlock
-
-WRITE_LOCK_TIMEOUT_US = 30 * SECOND
-"""How long a transaction waits for SQLite's write lock before it raises Contended."""
 
 FORK_TIMEOUT_US = 5 * SECOND
 """How long a fork waits for the transactions of other threads."""
@@ -156,8 +154,10 @@ class OpenTransactions:
             else "If the calling code has a transaction open, pass it with task.options(tx=connection). Otherwise "
             "find the program that keeps a transaction open, then repeat the call"
         )
+        timer = current_timer()
+        waited_us = min(WRITE_LOCK_TIMEOUT_US, timer.ends_at - timer.began_at)
         return (
-            f"SQLite store {waiting.url}: another connection has been writing for {WRITE_LOCK_TIMEOUT_US // SECOND} s. "
+            f"SQLite store {waiting.url}: another connection has been writing for {waited_us / SECOND:g} s. "
             f"Nothing was written. {advice}."
         )
 

@@ -10,6 +10,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from relet.errors import Contended, StoreUnavailable
 from relet.runtime.clock import SECOND, Clock, jitter, pause
+from relet.store.connections.call_timer import current_timer
 from relet.store.db.db_connection import DbConnection, Deadlocked, Overtaken, Row, Tx
 from relet.store.port.isolation import NO_LIMIT, Isolation, Selection
 
@@ -62,8 +63,9 @@ def retry_transient(method: Callable[Concatenate[S, P], R]) -> Callable[Concaten
                 raise
             except (Contended, StoreUnavailable) as error:
                 is_disconnected = isinstance(error, StoreUnavailable)
-                waited = store.real_clock.steady() - began > SLOW_ATTEMPT_US and not isinstance(error, Deadlocked)
-                if waited or (has_reconnected and is_disconnected):
+                waited = _was_slow(store.real_clock, began) and not isinstance(error, Deadlocked)
+                caller_retries = not is_disconnected and current_timer().lock_wait_us is not None
+                if waited or caller_retries or (has_reconnected and is_disconnected):
                     raise
                 has_reconnected = has_reconnected or is_disconnected
             if not is_disconnected:
@@ -71,6 +73,10 @@ def retry_transient(method: Callable[Concatenate[S, P], R]) -> Callable[Concaten
         return method(store, *args, **kwargs)
 
     return call_with_retries
+
+
+def _was_slow(real: Clock, began: int) -> bool:
+    return real.steady() - began > current_timer().left_us(SLOW_ATTEMPT_US)
 
 
 def one_statement(name: str, /, **params: Any) -> BatchWork[int]:
@@ -149,6 +155,6 @@ def retry_after_disconnect(real: Clock, function: Callable[P, R], /, *args: P.ar
     except Deadlocked:
         pass
     except StoreUnavailable:
-        if real.steady() - began > SLOW_ATTEMPT_US:
+        if _was_slow(real, began):
             raise
     return function(*args, **kwargs)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
+from math import ceil
 from threading import Thread
 from typing import Any, Literal, NamedTuple, TypeVar
 
@@ -16,19 +18,25 @@ from psycopg.rows import tuple_row
 
 from relet.errors import SettingsError
 from relet.runtime.clock import MS, SECOND, SystemClock, pause, secret
+from relet.store.connections.blocking_calls import run_in_own_thread
+from relet.store.connections.call_timer import LOCK_TIMEOUT_US, REPLY_TIMEOUT_US, current_timer
 from relet.store.postgres.address import Address
 from relet.store.postgres.failures import DeadlinePassed
 
 T = TypeVar("T")
 
-DEADLINE_US = 15 * SECOND
+DEADLINE_US = REPLY_TIMEOUT_US
 """How long the client waits for the answer to one statement."""
 STATEMENT_MS = 14_000
 """The server's statement timeout.
 
 It is shorter than `DEADLINE_US`, so that the server reports a slow statement first.
 """
-LOCK_MS = 5_000
+LOCK_MS = LOCK_TIMEOUT_US // MS
+GRACE_US = 500 * MS
+"""How long the client waits beyond the end of a call's time, so that the server can report that nothing was written."""
+TIMEOUT_STEP_MS = 100
+"""Shortened timeouts are rounded up to a multiple of this, so that consecutive calls need not change them."""
 PROBE_US = 4 * SECOND
 
 MIN_POSTGRES_VERSION = 14
@@ -82,34 +90,74 @@ _RESET_SESSION = (
 _CLOCK = SystemClock()
 
 
+class Timeouts(NamedTuple):
+    """The server's timeouts for a lock and for a statement."""
+
+    lock_ms: int
+    statement_ms: int
+
+    def sql(self, scope: Literal["local", "session"]) -> str:
+        """Return the SQL that applies the timeouts to the current transaction or to the session."""
+        return f"set {scope} lock_timeout = {self.lock_ms}; set {scope} statement_timeout = {self.statement_ms}"
+
+
+USUAL_TIMEOUTS = Timeouts(LOCK_MS, STATEMENT_MS)
+
+
+def call_timeouts(lock_wait_us: int | None = None) -> Timeouts:
+    """Return the server's timeouts for the time that the current call has left."""
+    timer = current_timer()
+    statement_us = timer.left_us(STATEMENT_MS * MS)
+    if statement_us == STATEMENT_MS * MS and lock_wait_us is None:
+        return USUAL_TIMEOUTS
+    lock_ms = min(_round_up_to_ms(timer.left_us(LOCK_TIMEOUT_US)), (lock_wait_us or LOCK_TIMEOUT_US) // MS)
+    statement_ms = min(_round_up_to_ms(statement_us) + GRACE_US // MS // 2, STATEMENT_MS)
+    return Timeouts(max(1, lock_ms), statement_ms)  # 0 would turn the timeout off.
+
+
+def _round_up_to_ms(us: int) -> int:
+    return ceil(us / MS / TIMEOUT_STEP_MS) * TIMEOUT_STEP_MS
+
+
+def _with_deadline(gen: PQGen[T], limit_us: int) -> PQGen[T]:
+    """Wrap psycopg's I/O generator so that it checks the deadline whenever a poll times out."""
+    began = _CLOCK.steady()
+    try:
+        wait_for = next(gen)
+        while True:
+            ready = yield wait_for
+            if not ready:
+                _raise_if_overdue(began, limit_us)
+            wait_for = gen.send(ready)
+    except StopIteration as done:
+        result: T = done.value
+        return result
+
+
+def _raise_if_overdue(began: int, limit_us: int) -> None:
+    timer = current_timer()
+    left_us = max(0, min(limit_us - timer.queued_us, timer.ends_at - began))
+    if _CLOCK.steady() - began > min(limit_us, left_us + GRACE_US):
+        seconds = min(limit_us, timer.ends_at - timer.began_at) / SECOND
+        raise DeadlinePassed(f"no answer within {seconds:g} s from the PostgreSQL server")
+
+
 class DeadlineConnection(psycopg.Connection[tuple[Any, ...]]):
     """A connection that waits for the server no longer than the deadline."""
 
     deadline_us = DEADLINE_US
+    timeouts = USUAL_TIMEOUTS
+    """The timeouts that are set in the server session."""
 
     def wait(self, gen: PQGen[T], *args: Any, **kwargs: Any) -> T:
         """Wait like psycopg does, but close the connection and raise DeadlinePassed if the server does not answer in
         time.
         """
         try:
-            return super().wait(self._with_deadline(gen), *args, **kwargs)
+            return super().wait(_with_deadline(gen, self.deadline_us), *args, **kwargs)
         except DeadlinePassed:
             self.close()
             raise
-
-    def _with_deadline(self, gen: PQGen[T]) -> PQGen[T]:
-        """Wrap psycopg's I/O generator so that it checks the deadline whenever a poll times out."""
-        deadline = _CLOCK.steady() + self.deadline_us
-        try:
-            wait_for = next(gen)
-            while True:
-                ready = yield wait_for
-                if not ready and _CLOCK.steady() > deadline:
-                    raise DeadlinePassed(f"no answer within {self.deadline_us / SECOND:g} s from the PostgreSQL server")
-                wait_for = gen.send(ready)
-        except StopIteration as done:
-            result: T = done.value
-            return result
 
     def cancel_in_background(self) -> None:
         """Ask the server to cancel the running statement. This works even if the server accepts no new connections.
@@ -165,7 +213,7 @@ def connect(
     address: Address, on_notify: Callable[[Notify], None], on_notice: Callable[[Diagnostic], None]
 ) -> OpenedConnection:
     """Connect to a writable server. Raises psycopg.Error, or SettingsError if the server is too old."""
-    connection = DeadlineConnection.connect(address.conninfo, autocommit=True, prepare_threshold=None)
+    connection = _connect_in_time(address)
     try:
         _refuse_old_server(connection.info.server_version, address.shown)
         connection.add_notify_handler(on_notify)
@@ -187,6 +235,23 @@ def connect(
     return OpenedConnection(
         connection, pooled, keeps_statements, pooled and isolation != ISOLATION["default_transaction_isolation"]
     )
+
+
+def _connect_in_time(address: Address) -> DeadlineConnection:
+    """Open a connection, but give up when the current call's time is over.
+
+    That takes a thread, because `connect_timeout` counts whole seconds, at least two, and leaves out the name lookup.
+    """
+    open_connection = partial(DeadlineConnection.connect, address.conninfo, autocommit=True, prepare_threshold=None)
+    left_us = current_timer().left_us(REPLY_TIMEOUT_US)
+    if left_us == REPLY_TIMEOUT_US:
+        return open_connection()
+    opening = run_in_own_thread(open_connection)
+    try:
+        return opening.result(max(left_us, GRACE_US) / SECOND)
+    except TimeoutError:
+        opening.add_done_callback(lambda late: late.exception() or late.result().close())
+        raise DeadlinePassed("connection timeout expired") from None
 
 
 def probe(address: Address, wanted: Literal["any", "read-write"]) -> DeadlineConnection:

@@ -15,6 +15,7 @@ from psycopg.rows import tuple_row
 from relet.errors import NotFound, Refused, Unconfirmed, UsageError
 from relet.job.run_stats import COLUMNS
 from relet.runtime.clock import MS, SystemClock
+from relet.store.connections.call_timer import current_timer
 from relet.store.connections.connectivity import ReconnectWindow
 from relet.store.db.db_connection import ENDED_EARLY, Params, Row
 from relet.store.db.statements import LazyStatements, for_postgres, load, parameters, rename
@@ -26,6 +27,7 @@ from relet.store.postgres.connection import (
     TIMEOUTS,
     USE_RELET_SETTINGS,
     DeadlineConnection,
+    call_timeouts,
 )
 from relet.store.postgres.failures import READ_ONLY, STATEMENTS_LOST, DeadlinePassed, is_connection_lost, translate
 from relet.store.postgres.reconnect import ReconnectingConnection
@@ -265,8 +267,22 @@ class PostgresDbConnection(ReconnectingConnection):
     def _autocommit(self, *, writes: bool) -> Generator[PostgresTx]:
         with self.translating_errors():
             wire = self.ready(writes=writes)
-            self.committing = writes
-            yield PostgresTx(wire, self._statements, self.cipher, autocommit=True)
+            if self._set_session_timeouts(wire):
+                self.committing = writes
+                yield PostgresTx(wire, self._statements, self.cipher, autocommit=True)
+                return
+        with self._transaction(_BEGIN, writes=writes) as tx:
+            yield tx
+
+    def _set_session_timeouts(self, wire: Wire) -> bool:
+        """Apply the current call's timeouts. Return False if that takes a transaction, as it does behind a pooler."""
+        timeouts = call_timeouts()
+        if timeouts != wire.connection.timeouts:
+            if self.pooled:
+                return False
+            wire.command(timeouts.sql("session").encode())
+            wire.connection.timeouts = timeouts
+        return True
 
     @contextmanager
     def _transaction(self, begin: str, timeout_sql: str = "", *, writes: bool = True) -> Generator[PostgresTx]:
@@ -292,7 +308,7 @@ class PostgresDbConnection(ReconnectingConnection):
         wire = self.ready(writes=writes)
         was_read_only = wire.is_read_only
         try:
-            wire.begin(begin, timeout_sql)
+            _begin(wire, begin, timeout_sql)
             if was_read_only or not wire.is_read_only:
                 return wire
             wire.command(b"rollback")
@@ -301,7 +317,7 @@ class PostgresDbConnection(ReconnectingConnection):
                 raise
             self.close()
         wire = self.ready(writes=writes)
-        wire.begin(begin, timeout_sql)
+        _begin(wire, begin, timeout_sql)
         return wire
 
     @contextmanager
@@ -404,6 +420,14 @@ class PostgresDbConnection(ReconnectingConnection):
             wire.command(b"rollback")
         except psycopg.Error:
             wire.connection.close()
+
+
+def _begin(wire: Wire, begin: str, settings_sql: str) -> None:
+    """Begin a transaction with the current call's timeouts, which `settings_sql` may override."""
+    timeouts = call_timeouts(current_timer().lock_wait_us)
+    if timeouts != wire.connection.timeouts:
+        settings_sql = f"{timeouts.sql('local')}; {settings_sql}"
+    wire.begin(begin, settings_sql)
 
 
 _SETTINGS = tuple(TIMEOUTS | PLANNER_SETTINGS)

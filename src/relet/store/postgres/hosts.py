@@ -19,6 +19,7 @@ from typing import NoReturn
 import psycopg
 
 from relet.runtime.clock import MS, SECOND, Clock, SystemClock
+from relet.store.connections.call_timer import REPLY_TIMEOUT_US, current_timer, steady
 from relet.store.db.statements import folder, for_postgres, parse
 from relet.store.postgres.address import Address
 from relet.store.postgres.connection import DeadlineConnection, probe
@@ -76,11 +77,12 @@ class Hosts:
         """
         with self._changed:
             if self._clock.steady() >= self._refresh_at or self._known_primary() is None:
+                until = steady() + current_timer().left_us(REPLY_TIMEOUT_US)
                 self._query_all()
-                self._changed.wait_for(lambda: self._known_primary() or not self._pending)
+                self._wait_for_primary(until)
                 self._wait_for_other_hosts()
                 # Another thread may have just started a new search for the primary, so wait for that search too.
-                self._changed.wait_for(lambda: self._known_primary() or not self._pending)
+                self._wait_for_primary(until)
             return self._known_primary() or self._raise_no_primary()
 
     def is_superseded(self, timeline: int) -> bool:
@@ -97,6 +99,9 @@ class Hosts:
 
     def _known_primary(self) -> Address | None:
         return next((server for server in self._servers if self._answers.get(server) == self._highest_timeline), None)
+
+    def _wait_for_primary(self, until: int) -> None:
+        self._changed.wait_for(lambda: self._known_primary() or not self._pending, (until - steady()) / SECOND)
 
     def _wait_for_other_hosts(self) -> None:
         self._changed.wait_for(lambda: not self._pending, GRACE_US / SECOND)

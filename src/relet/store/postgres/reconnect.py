@@ -10,6 +10,7 @@ from psycopg.errors import Diagnostic
 from psycopg.pq import TransactionStatus
 
 from relet.runtime.clock import MS, SECOND, SystemClock, jitter, pause
+from relet.store.connections.call_timer import current_timer
 from relet.store.connections.connectivity import ReconnectWindow
 from relet.store.postgres.address import Address
 from relet.store.postgres.connection import (
@@ -145,12 +146,13 @@ class ReconnectingConnection:
         # A reconnect may be due to a failover, so recheck the hosts. On the first connect this does nothing.
         self.suspect_failover()
         self._hosts = hosts_of(self.address)
+        give_up_at = _CLOCK.steady() + current_timer().left_us(self._reconnect_window.max_wait_us)
         while True:
             try:
                 opened = self._open()
                 break
             except psycopg.Error as error:
-                if not wait_for_server or self._reconnect_window.left_us() <= 0:
+                if not wait_for_server or self._reconnect_window.left_us() <= 0 or _CLOCK.steady() > give_up_at:
                     raise translate(error, self.url, committing=False) from error
             pause(self._rng.uniform(*RECONNECT_PAUSE_US))
         self._reconnect_window.end()

@@ -18,6 +18,7 @@ from relet.job.health import Rules
 from relet.job.job import Claim, Flag, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.runtime.clock import SECOND
+from relet.store.connections.call_timer import UNIQUE_KEY_WAIT_US, current_timer
 from relet.store.db.contention import Reconnecting, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.db.script import run_script
@@ -184,7 +185,9 @@ class PostgresStore(RelationalStore):
         return cast("Insights", Reconnecting(PostgresInsights(self._db), self.real_clock))
 
     def _enqueue_encrypted(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
-        job = single_job(jobs, batches)
+        # The SQL function has a lock timeout of its own, which is too long for a caller that only probes a key.
+        is_probe = (current_timer().lock_wait_us or UNIQUE_KEY_WAIT_US) < UNIQUE_KEY_WAIT_US
+        job = None if is_probe else single_job(jobs, batches)
         external = self._db.in_long_transaction
         # Use the SQL function `enqueue_single` if a plain INSERT cannot do the job, for example with a unique key.
         # Use it in a user's transaction too, where a failed INSERT would abort the whole transaction.

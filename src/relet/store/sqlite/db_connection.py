@@ -12,7 +12,8 @@ from relet.errors import Contended, StoreError, UsageError
 from relet.runtime.clock import MS, SECOND, Clock, SystemClock, jitter, pause
 from relet.runtime.events import ignore
 from relet.runtime.platform.greenlets import threads_are_greenlets
-from relet.store.connections.open_transactions import WRITE_LOCK_TIMEOUT_US, open_transactions
+from relet.store.connections.call_timer import WRITE_LOCK_TIMEOUT_US, current_timer
+from relet.store.connections.open_transactions import open_transactions
 from relet.store.db.db_connection import ENDED_EARLY, EnqueueGaveWay
 from relet.store.db.moved import moved_error
 from relet.store.port.values import WhileWaiting
@@ -274,7 +275,7 @@ class SqliteDbConnection:
         """Begin a transaction, and check for deadlocks and timeouts while another connection holds the lock."""
         began = self._real.steady()
         deadlock_check_at = began + DEADLOCK_CHECK_AFTER_US
-        deadline = began + WRITE_LOCK_TIMEOUT_US
+        deadline = began + current_timer().left_us(WRITE_LOCK_TIMEOUT_US)
         waited_until = began
         while True:
             self._transactions.begin(self)

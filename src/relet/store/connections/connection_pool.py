@@ -1,4 +1,4 @@
-"""Reuse the connections of `app.transaction()`, because connecting costs far more than a short transaction."""
+"""Reuse connections, because connecting costs far more than a short transaction."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ MAX_IDLE = 4
 """The maximum number of idle connections that are kept open. Any number of them can be in use."""
 
 
-class TransactionPool:
+class ConnectionPool:
     """The idle connections of one process. Thread-safe."""
 
     def __init__(self, open_store: Callable[[], Store]) -> None:
@@ -22,15 +22,23 @@ class TransactionPool:
 
     @contextmanager
     def borrow(self) -> Generator[Store]:
-        """Lend a connection for the duration of the block. A connection that broke while idle reconnects by itself."""
-        store = self._pop_idle() or self._open_store()
+        """Lend a connection on which user code may run its own SQL, and reset it after the block."""
+        store = self.take()
         with ExitStack() as closing:
             closing.callback(store.close)
             yield store
             if store.reset_for_reuse():
                 closing.pop_all()
-                self._idle.append(store)
-                self._close_surplus()
+                self.put_back(store)
+
+    def take(self) -> Store:
+        """Return an idle connection or a new one. A connection that broke while idle reconnects by itself."""
+        return self._pop_idle() or self._open_store()
+
+    def put_back(self, store: Store) -> None:
+        """Keep a connection for reuse, or close it if enough are idle."""
+        self._idle.append(store)
+        self._close_surplus()
 
     def close(self) -> None:
         """Close the idle connections now, and the others when they are returned."""

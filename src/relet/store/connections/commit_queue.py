@@ -1,0 +1,215 @@
+"""Collect the enqueues of all threads, and let one of these threads, the leader, commit them together.
+
+The other threads sleep until their jobs are written. If they competed for the connection instead, each would have to
+acquire it only to find its jobs already written.
+
+An enqueue that would hold up the others is written by its own caller: a very large one, or one whose unique key belongs
+to an open transaction.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from contextlib import suppress
+from functools import partial
+from threading import Lock
+
+from relet.errors import Contended, StoreError, UsageError
+from relet.runtime.clock import FAR_FUTURE, MS, SECOND, pause
+from relet.store.connections.call_timer import CallKind, steady
+from relet.store.connections.group_commit import KEY_PROBE_US, EnqueueTicket, GroupCommit, enqueue_with_retries
+from relet.store.connections.lender import CHECK_INTERVAL_US, MAX_CONNECTIONS, ConnectionLender
+from relet.store.db.db_connection import EnqueueGaveWay
+from relet.store.port.store import Store
+
+MAX_JOBS_PER_COMMIT = 2_000
+"""The maximum number of jobs in one group commit. The jobs of one caller are never split."""
+
+SECOND_LEADER_AFTER_US = 400 * MS
+"""How long a commit may take, plus a millisecond for each job, before later enqueues go ahead on another connection."""
+
+BLOCKED_ROUND_US = 500 * MS
+"""Blocked enqueues take turns to wait for their unique keys on one connection. They divide this time among them."""
+
+
+class Withdrawn(Exception):
+    """An enqueue was cancelled while it waited for its commit, so its jobs were not written."""
+
+
+class CommitQueue:
+    """The enqueue requests that wait to be written. Thread-safe.
+
+    A request belongs to the thread that has removed it from `tickets`. Leadership is only an optimization, so it does
+    no harm if two threads take it at once.
+    """
+
+    def __init__(self, lender: ConnectionLender) -> None:
+        self.tickets: deque[EnqueueTicket] = deque()
+        self._lender = lender
+        self._leaders: dict[EnqueueTicket, int] = {}
+        """The own request of each leader, and the time from which that leader counts as stuck."""
+        self._asleep: deque[EnqueueTicket] = deque()
+        self._blocked: set[EnqueueTicket] = set()
+        self._give_way = False
+        """Tells the leader to stop waiting for SQLite's write lock, because one of its followers holds that lock."""
+
+    def submit(self, ticket: EnqueueTicket) -> EnqueueTicket:
+        """Accept a request without blocking. The caller must then call `advance` until it is done, or withdraw it."""
+        if len(ticket.jobs) > MAX_JOBS_PER_COMMIT and self._lender.allows_spares():
+            ticket.kind = "write"
+        else:
+            self.tickets.append(ticket)
+        return ticket
+
+    def withdraw(self, ticket: EnqueueTicket) -> bool:
+        """Cancel a request, and return whether it was still queued. A write that has begun may still succeed."""
+        ticket.is_withdrawn = True
+        self._blocked.discard(ticket)
+        return self._fail_if_queued(ticket, Withdrawn())
+
+    def _fail_if_queued(self, ticket: EnqueueTicket, error: Exception) -> bool:
+        try:
+            self.tickets.remove(ticket)
+        except ValueError:
+            return False
+        ticket.fail(error)
+        return True
+
+    def advance(self, ticket: EnqueueTicket, kind: CallKind) -> None:
+        """Block until the request is done, or has tried in vain to take a unique key.
+
+        `kind` is the request's kind at the time when this thread was chosen for it.
+        """
+        try:
+            if kind == "enqueue":
+                self._lead_or_follow(ticket)
+            elif not ticket.done:
+                self._write_alone(ticket)
+        except BaseException:
+            self.withdraw(ticket)  # Otherwise its jobs could be written after this error.
+            raise
+        finally:
+            if ticket.kind == "blocked enqueue":
+                self._blocked.add(ticket)
+                if ticket.done or ticket.is_withdrawn:
+                    self._blocked.discard(ticket)
+            self._wake_next_leader()
+
+    def _lead_or_follow(self, ticket: EnqueueTicket) -> None:
+        while ticket.awaits_group:
+            try:
+                if self._may_lead(ticket):
+                    self._lead(ticket)
+                else:
+                    self._lender.wait("enqueue", ticket.timer, partial(self._sleep, ticket))
+            except (StoreError, UsageError) as error:
+                self._give_up(ticket, error)
+
+    def _give_up(self, ticket: EnqueueTicket, error: Exception) -> None:
+        """Fail the request. If another thread is writing it, wait for that thread, which alone knows the outcome."""
+        while ticket.awaits_group and not self._fail_if_queued(ticket, error):
+            if isinstance(error, UsageError):
+                self._give_way = True
+                pause(MS)
+            else:
+                self._sleep(ticket, CHECK_INTERVAL_US / SECOND)
+
+    def _may_lead(self, ticket: EnqueueTicket) -> bool:
+        return not ticket.is_taken and self._needs_leader()
+
+    def _needs_leader(self) -> bool:
+        stuck_at = list(self._leaders.values())
+        return not stuck_at or (len(stuck_at) < MAX_CONNECTIONS["enqueue"] and max(stuck_at) < steady())
+
+    def _sleep(self, ticket: EnqueueTicket, seconds: float) -> bool:
+        """Sleep until the request has a result or its thread may lead. Return False if `seconds` pass first."""
+        waiter = Lock()
+        waiter.acquire()
+        ticket.waiter = waiter
+        self._asleep.append(ticket)
+        # Check again before sleeping. If the leader has just finished, nothing would wake this thread.
+        try:
+            return not ticket.awaits_group or self._may_lead(ticket) or waiter.acquire(timeout=seconds)
+        finally:
+            ticket.waiter = None
+
+    def _wake_next_leader(self) -> None:
+        while self._asleep and self._needs_leader():
+            with suppress(IndexError):  # Another thread may have just emptied the deque.
+                ticket = self._asleep.popleft()
+                if not ticket.is_taken and ticket.wake():
+                    return
+
+    def _lead(self, own: EnqueueTicket) -> None:
+        """Commit the oldest requests, in groups, until this thread's own request has left the queue."""
+        try:
+            self._leaders[own] = FAR_FUTURE
+            with self._lender.lend("enqueue", own.timer) as store:
+                while own.awaits_group and not own.is_taken:
+                    self._commit_next_group(store, own)
+        finally:
+            self._leaders.pop(own, None)
+
+    def _commit_next_group(self, store: Store, own: EnqueueTicket) -> None:
+        """Commit the oldest requests. Unfinished ones go back into the queue, because writing them again is safe."""
+        group = self._take_next_group()
+        if not group:
+            return
+        try:
+            if store.has_single_writer:
+                self._give_way = False
+                store.set_give_way_check(lambda: self._give_way)
+            else:
+                self._leaders[own] = steady() + SECOND_LEADER_AFTER_US + MS * sum(len(ticket.jobs) for ticket in group)
+            GroupCommit(store, group, self._lender).write()
+        except EnqueueGaveWay:
+            self._lender.record_stall("enqueue")
+        finally:
+            store.set_give_way_check(None)
+            for ticket in reversed(group):
+                if ticket.awaits_group:
+                    self._put_back(ticket)
+        if self._give_way:
+            pause(2 * MS)  # Let the follower remove its request.
+
+    def _put_back(self, ticket: EnqueueTicket) -> None:
+        ticket.is_taken = False
+        self.tickets.appendleft(ticket)
+        if ticket.is_withdrawn:
+            self.withdraw(ticket)
+        ticket.wake()
+
+    def _take_next_group(self) -> list[EnqueueTicket]:
+        """Remove and return the oldest requests, up to `MAX_JOBS_PER_COMMIT` jobs. The first one is always taken."""
+        group: list[EnqueueTicket] = []
+        count = 0
+        while self.tickets:
+            try:
+                ticket = self.tickets.popleft()
+            except IndexError:  # Another thread has removed the last request since the `while` check.
+                break
+            count += len(ticket.jobs)
+            if group and count > MAX_JOBS_PER_COMMIT:
+                self.tickets.appendleft(ticket)
+                break
+            ticket.is_taken = True
+            group.append(ticket)
+        return group
+
+    def _write_alone(self, ticket: EnqueueTicket) -> None:
+        """Try once to write a request that is not part of a group."""
+        try:
+            with self._lender.lend(ticket.kind, ticket.timer) as store, ticket.timer:
+                if ticket.is_withdrawn:
+                    raise Withdrawn
+                if ticket.kind == "blocked enqueue":
+                    share_us = BLOCKED_ROUND_US // max(1, len(self._blocked))
+                    ticket.timer.lock_wait_us = max(KEY_PROBE_US, share_us)
+                ticket.succeed(enqueue_with_retries(store, ticket.jobs, ticket.batches))
+        except Contended as error:
+            if steady() >= ticket.blocked_until:
+                ticket.fail(error)
+            else:
+                pause(KEY_PROBE_US)
+        except Exception as error:  # noqa: BLE001  The ticket passes it to the caller.
+            ticket.fail(error)
