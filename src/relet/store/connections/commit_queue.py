@@ -15,8 +15,8 @@ from functools import partial
 from threading import Lock
 
 from relet.errors import Contended, StoreError, UsageError
-from relet.runtime.clock import FAR_FUTURE, MS, SECOND, pause
-from relet.store.connections.call_timer import CallKind, steady
+from relet.runtime.clock import FAR_FUTURE, FAR_PAST, MS, SECOND, pause
+from relet.store.connections.call_timer import UNIQUE_KEY_WAIT_US, CallKind, steady
 from relet.store.connections.group_commit import KEY_PROBE_US, EnqueueTicket, GroupCommit, enqueue_with_retries
 from relet.store.connections.lender import CHECK_INTERVAL_US, MAX_CONNECTIONS, ConnectionLender
 from relet.store.db.db_connection import EnqueueGaveWay
@@ -50,6 +50,8 @@ class CommitQueue:
         """The own request of each leader, and the time from which that leader counts as stuck."""
         self._asleep: deque[EnqueueTicket] = deque()
         self._blocked: set[EnqueueTicket] = set()
+        self._probe_keys_until = FAR_PAST
+        """While an open transaction is known to hold unique keys, a group commit does not wait for any key."""
         self._give_way = False
         """Tells the leader to stop waiting for SQLite's write lock, because one of its followers holds that lock."""
 
@@ -115,7 +117,7 @@ class CommitQueue:
                 self._sleep(ticket, CHECK_INTERVAL_US / SECOND)
 
     def _may_lead(self, ticket: EnqueueTicket) -> bool:
-        return not ticket.is_taken and self._needs_leader()
+        return not ticket.is_taken and (not self._leaders or self._needs_leader())
 
     def _needs_leader(self) -> bool:
         stuck_at = list(self._leaders.values())
@@ -134,8 +136,10 @@ class CommitQueue:
             ticket.waiter = None
 
     def _wake_next_leader(self) -> None:
-        while self._asleep and self._needs_leader():
-            with suppress(IndexError):  # Another thread may have just emptied the deque.
+        if not (self._asleep and self._needs_leader()):
+            return
+        with suppress(IndexError):  # Another thread may have just emptied the deque.
+            while self._asleep:
                 ticket = self._asleep.popleft()
                 if not ticket.is_taken and ticket.wake():
                     return
@@ -152,7 +156,7 @@ class CommitQueue:
 
     def _commit_next_group(self, store: Store, own: EnqueueTicket) -> None:
         """Commit the oldest requests. Unfinished ones go back into the queue, because writing them again is safe."""
-        group = self._take_next_group()
+        group, job_count = self._take_next_group()
         if not group:
             return
         try:
@@ -160,8 +164,9 @@ class CommitQueue:
                 self._give_way = False
                 store.set_give_way_check(lambda: self._give_way)
             else:
-                self._leaders[own] = steady() + SECOND_LEADER_AFTER_US + MS * sum(len(ticket.jobs) for ticket in group)
-            GroupCommit(store, group, self._lender).write()
+                self._leaders[own] = steady() + SECOND_LEADER_AFTER_US + MS * job_count
+            key_wait_us = KEY_PROBE_US if steady() < self._probe_keys_until else UNIQUE_KEY_WAIT_US
+            GroupCommit(store, group, self._lender).write(key_wait_us)
         except EnqueueGaveWay:
             self._lender.record_stall("enqueue")
         finally:
@@ -179,8 +184,8 @@ class CommitQueue:
             self.withdraw(ticket)
         ticket.wake()
 
-    def _take_next_group(self) -> list[EnqueueTicket]:
-        """Remove and return the oldest requests, up to `MAX_JOBS_PER_COMMIT` jobs. The first one is always taken."""
+    def _take_next_group(self) -> tuple[list[EnqueueTicket], int]:
+        """Remove the oldest requests, as many as fit into one commit. Return them and the number of their jobs."""
         group: list[EnqueueTicket] = []
         count = 0
         while self.tickets:
@@ -188,13 +193,13 @@ class CommitQueue:
                 ticket = self.tickets.popleft()
             except IndexError:  # Another thread has removed the last request since the `while` check.
                 break
-            count += len(ticket.jobs)
-            if group and count > MAX_JOBS_PER_COMMIT:
+            if group and count + len(ticket.jobs) > MAX_JOBS_PER_COMMIT:
                 self.tickets.appendleft(ticket)
                 break
             ticket.is_taken = True
             group.append(ticket)
-        return group
+            count += len(ticket.jobs)
+        return group, count
 
     def _write_alone(self, ticket: EnqueueTicket) -> None:
         """Try once to write a request that is not part of a group."""
@@ -204,9 +209,11 @@ class CommitQueue:
                     raise Withdrawn
                 if ticket.kind == "blocked enqueue":
                     share_us = BLOCKED_ROUND_US // max(1, len(self._blocked))
-                    ticket.timer.lock_wait_us = max(KEY_PROBE_US, share_us)
+                    ticket.timer.lock_wait_us = max(KEY_PROBE_US, min(share_us, ticket.blocked_until - steady()))
                 ticket.succeed(enqueue_with_retries(store, ticket.jobs, ticket.batches))
         except Contended as error:
+            if steady() - ticket.timer.began_at > BLOCKED_ROUND_US:
+                self._probe_keys_until = steady() + 2 * BLOCKED_ROUND_US
             if steady() >= ticket.blocked_until:
                 ticket.fail(error)
             else:

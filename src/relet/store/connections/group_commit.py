@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import islice
+from operator import attrgetter
 from threading import Lock
 from uuid import UUID
 
@@ -22,7 +24,6 @@ from relet.runtime.clock import FAR_PAST, MS, pause
 from relet.store.connections.call_timer import (
     LOCK_TIMEOUT_US,
     REPLY_TIMEOUT_US,
-    UNIQUE_KEY_WAIT_US,
     WRITE_LOCK_TIMEOUT_US,
     CallKind,
     CallTimer,
@@ -47,6 +48,8 @@ RETRY_LIMIT_US = REPLY_TIMEOUT_US + RECONNECT_WINDOW_US
 
 KEY_PROBE_US = 2 * MS
 """The wait for a lock that only serves to find out whether a unique key is free."""
+
+_UNIQUE_KEY = attrgetter("options.unique")
 
 
 class EnqueueTicket:
@@ -150,26 +153,26 @@ class GroupCommit:
                 oldest = ticket.timer
         self._timer = oldest.copy()
 
-    def write(self) -> None:
+    def write(self, key_wait_us: int) -> None:
         """Give each request its result, unless it is blocked or has time left for another attempt."""
         try:
             with self._timer:
-                self._write(self._tickets, UNIQUE_KEY_WAIT_US)
+                self._write(self._tickets, key_wait_us)
         except StoreError as error:
             self._lender.record_stall("enqueue")
             self._fail(error)
 
     def _write(self, tickets: Sequence[EnqueueTicket], key_wait_us: int) -> None:
         """Write the requests in one transaction. If one of them is invalid, write them one by one instead."""
-        jobs = [job for ticket in tickets for job in ticket.jobs]
-        may_block = (
-            not self._store.has_single_writer
-            and any(job.options.unique is not None for job in jobs)
-            and self._lender.allows_spares()
-        )
+        jobs: list[NewJob] = []
+        batches: list[NewBatch] = []
+        for ticket in tickets:
+            jobs += ticket.jobs
+            batches += ticket.batches
+        may_block = not self._store.has_single_writer and any(map(_UNIQUE_KEY, jobs)) and self._lender.allows_spares()
         self._timer.lock_wait_us = key_wait_us if may_block else None
         try:
-            written = enqueue_with_retries(self._store, jobs, [new for ticket in tickets for new in ticket.batches])
+            written = enqueue_with_retries(self._store, jobs, batches)
         except SelfDeadlock:
             raise
         except StoreError as error:
@@ -179,15 +182,18 @@ class GroupCommit:
                 raise
             self._separate_blocked(tickets)
         except Exception as error:  # noqa: BLE001  It is raised to the caller whose request is at fault.
-            if len(tickets) == 1:
-                tickets[0].fail(error)
-            else:
-                for ticket in tickets:
-                    self._write([ticket], max(KEY_PROBE_US, key_wait_us // len(tickets)))
+            self._separate_invalid(tickets, error, key_wait_us)
         else:
             results = iter(written)
             for ticket in tickets:
-                ticket.succeed([next(results) for _ in ticket.jobs])
+                ticket.succeed(list(islice(results, len(ticket.jobs))))
+
+    def _separate_invalid(self, tickets: Sequence[EnqueueTicket], error: Exception, key_wait_us: int) -> None:
+        if len(tickets) == 1:
+            tickets[0].fail(error)
+            return
+        for ticket in tickets:
+            self._write([ticket], max(KEY_PROBE_US, key_wait_us // len(tickets)))
 
     def _separate_blocked(self, tickets: Sequence[EnqueueTicket]) -> None:
         """Find the requests whose unique keys belong to an open transaction, and write the others."""

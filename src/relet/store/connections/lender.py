@@ -62,7 +62,8 @@ class ConnectionLender:
             calls.append(wakeup)
             if wakeup not in calls[:limit]:
                 self.wait(kind, timer, lambda seconds: wakeup.acquire(timeout=seconds))
-            self._raise_if_out_of_time(kind, timer)
+            if kind in self._stalled_at or timer.ends_at != FAR_FUTURE:
+                self._raise_if_out_of_time(kind, timer)
             spares = self._spares
             spare = self._lock_or_take_spare(kind, timer)
             try:
@@ -79,9 +80,9 @@ class ConnectionLender:
             self.record_stall(kind)
             raise
         finally:
+            calls.remove(wakeup)
             if steady() - asked_at > STALL_US:
                 self.record_stall(kind)
-            calls.remove(wakeup)
             for next_call in calls[:limit]:
                 with suppress(RuntimeError):  # That call has already been woken.
                     next_call.release()
@@ -112,7 +113,8 @@ class ConnectionLender:
         return self._spares.take()
 
     def _shared_store(self, timer: CallTimer) -> Store:
-        self._wait_for_savepoint()
+        if self._savepoint is not None:
+            self._wait_for_savepoint()
         self._held_since = steady()
         if self._held_since > self._close_spares_at:
             self._close_spares()
@@ -154,7 +156,7 @@ class ConnectionLender:
         store = self.store
         is_local = store is not None and store.has_single_writer
         if not timer.left_us(WRITE_LOCK_TIMEOUT_US if is_local else REPLY_TIMEOUT_US):
-            raise (Contended if is_local else StoreUnavailable)(
+            raise (Contended if is_local or kind == "blocked enqueue" else StoreUnavailable)(
                 f"This call gave up after {(steady() - timer.began_at) / SECOND:.1f} s, because the store is locked or "
                 "does not answer. Nothing was written. Check the store (relet doctor); repeating the call is safe."
             )

@@ -74,7 +74,7 @@ class SharedConnection:
             with self.lender.lend(kind, timer) as store, timer:
                 yield store
         finally:
-            self._end_call(thread)
+            self._write_deferred(self._deferred.pop(thread))
 
     def try_commit(self, ticket: EnqueueTicket, kind: CallKind) -> list[Enqueued] | None:
         """Wait for the commit of a request, and return one result per job, or None if its unique key is still blocked.
@@ -90,7 +90,7 @@ class SharedConnection:
         try:
             self.commit_queue.advance(ticket, kind)
         finally:
-            self._end_call(thread)
+            self._write_deferred(self._deferred.pop(thread))
         if not ticket.done:
             return None
         results = ticket.result()
@@ -110,9 +110,8 @@ class SharedConnection:
             self.lender.store = None
             self.lender.end_savepoint()
 
-    def _end_call(self, thread: int) -> None:
+    def _write_deferred(self, deferred: deque[EnqueueTicket]) -> None:
         """Write the jobs whose enqueue has interrupted this thread's call, or interrupts this method."""
-        deferred = self._deferred.pop(thread)
         while self._failed_deferred:
             with suppress(IndexError):  # Another thread may have just emptied the deque.
                 deferred.append(self._failed_deferred.popleft())
@@ -120,11 +119,11 @@ class SharedConnection:
             ticket = deferred.popleft()
             ticket.timer = start_timer(0)  # Its caller has been told that it succeeded, so it gets the full time.
             try:
-                self._deferred[thread] = deferred
+                self._deferred[get_ident()] = deferred
                 while not ticket.done:
                     self.commit_queue.advance(ticket, ticket.kind)
             finally:
-                del self._deferred[thread]
+                del self._deferred[get_ident()]
             if ticket.error is not None:
                 self._handle_deferred_failure(ticket, ticket.error)
 

@@ -17,7 +17,7 @@ from psycopg.pq import ExecStatus, PGconn
 from psycopg.rows import tuple_row
 
 from relet.errors import SettingsError
-from relet.runtime.clock import MS, SECOND, SystemClock, pause, secret
+from relet.runtime.clock import FAR_FUTURE, MS, SECOND, SystemClock, pause, secret
 from relet.store.connections.blocking_calls import run_in_own_thread
 from relet.store.connections.call_timer import LOCK_TIMEOUT_US, REPLY_TIMEOUT_US, current_timer
 from relet.store.postgres.address import Address
@@ -107,9 +107,9 @@ USUAL_TIMEOUTS = Timeouts(LOCK_MS, STATEMENT_MS)
 def call_timeouts(lock_wait_us: int | None = None) -> Timeouts:
     """Return the server's timeouts for the time that the current call has left."""
     timer = current_timer()
-    statement_us = timer.left_us(STATEMENT_MS * MS)
-    if statement_us == STATEMENT_MS * MS and lock_wait_us is None:
+    if not timer.queued_us and timer.ends_at == FAR_FUTURE and lock_wait_us is None:
         return USUAL_TIMEOUTS
+    statement_us = timer.left_us(STATEMENT_MS * MS)
     lock_ms = min(_round_up_to_ms(timer.left_us(LOCK_TIMEOUT_US)), (lock_wait_us or LOCK_TIMEOUT_US) // MS)
     statement_ms = min(_round_up_to_ms(statement_us) + GRACE_US // MS // 2, STATEMENT_MS)
     return Timeouts(max(1, lock_ms), statement_ms)  # 0 would turn the timeout off.

@@ -185,13 +185,13 @@ class PostgresStore(RelationalStore):
         return cast("Insights", Reconnecting(PostgresInsights(self._db), self.real_clock))
 
     def _enqueue_encrypted(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
-        # The SQL function has a lock timeout of its own, which is too long for a caller that only probes a key.
-        is_probe = (current_timer().lock_wait_us or UNIQUE_KEY_WAIT_US) < UNIQUE_KEY_WAIT_US
-        job = None if is_probe else single_job(jobs, batches)
         external = self._db.in_long_transaction
         # Use the SQL function `enqueue_single` if a plain INSERT cannot do the job, for example with a unique key.
         # Use it in a user's transaction too, where a failed INSERT would abort the whole transaction.
-        answer = self._enqueue_single(job) if job is not None and (job.flags or external) else None
+        job = single_job(jobs, batches) if external or (jobs and jobs[0].flags) else None
+        # That function has a lock timeout of its own, which only suits the first wait for a unique key.
+        is_probe = current_timer().lock_wait_us not in (None, UNIQUE_KEY_WAIT_US)
+        answer = None if job is None or is_probe else self._enqueue_single(job)
         if answer is None:
             return super()._enqueue_encrypted(jobs, batches)
         if needs_resolving(answer) and not external:

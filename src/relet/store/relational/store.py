@@ -135,6 +135,8 @@ class RelationalStore(
 
     def _resolve_after_commit(self, jobs: Sequence[NewJob], answers: Sequence[Enqueued] = ()) -> None:
         unresolved = sum(1 for job in jobs if job.waits) + sum(map(needs_resolving, answers))
+        if not unresolved:
+            return
         # The jobs are already committed, so an error in checking their dependencies must not fail the enqueue.
         # A worker repeats the check later and reports any error.
         with suppress(Exception):
