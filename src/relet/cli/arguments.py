@@ -9,6 +9,7 @@ from typing import Any, TextIO, cast
 from relet.cli.parser import Parser
 from relet.errors import UsageError
 from relet.job.payload import parse_argument_text, parse_json
+from relet.job.redact import redact_signature
 from relet.job.textsafe import shown
 
 HELP = """\
@@ -82,7 +83,9 @@ def _positional_names(unnamed: Sequence[str], signature: Signature | None, argum
                 f"The argument {extra} has no name. Positional arguments need the task's signature, but the task's "
                 "code is not loaded. Write name=value."
             )
-        raise UsageError(f"The argument {extra} is one argument too many. The task's signature is {signature}.")
+        raise UsageError(
+            f"The argument {extra} is one argument too many. The task's signature is {redact_signature(signature)}."
+        )
     return names[: len(unnamed)]
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from inspect import Signature
 from itertools import pairwise
 from typing import Any, cast
 
@@ -67,6 +68,13 @@ _AUTHORITY = re.compile(r"""[^\s"'<>/?#]*""")
 _RUN = re.compile(r"""[^\s"'<>]*""")
 _WHOLE_AUTHORITY = re.compile(r"[^/?#]*")
 _WHOLE_RUN = re.compile(r".*", re.DOTALL)
+_REMOTE_URL = re.compile(
+    r"(?<![A-Za-z0-9+])(?!sqlite|postgres|cluster|file)([A-Za-z][A-Za-z0-9+]{0,30}://)"
+    r"""(?:[^\s/?#]*@)?([^\s"'<>/?#]*)([/?#][^\s"<>]*)?"""
+)
+"""Matches the scheme, the host and the rest of a URL that does not name a store or a file."""
+_REQUEST_PATH = re.compile(r"""\b(url[:=] ?['"]?)()(/[^\s"<>]*)""", re.IGNORECASE)
+"""Matches a URL without its host, as in urllib3's "Max retries exceeded with url: /path" message."""
 _ARRAYS: tuple[type[Any], ...] = (list, tuple, set, frozenset)
 _MAX_DEPTH = 100
 
@@ -189,6 +197,31 @@ class Redactor:
 def redact_url(url: str) -> str:
     """Hide the password in a URL, whether it is in the user info or in a query parameter."""
     return redact(_mask_passwords(url, _WHOLE_AUTHORITY, _WHOLE_RUN))
+
+
+def urls_to_hosts(text: str) -> str:
+    """Cut each URL in the text down to its host, because a path or a query can be a secret of any format."""
+
+    def shorten(url: re.Match[str]) -> str:
+        start, host, rest = url.groups("")
+        punctuation = rest[len(rest.rstrip("')]},.;:")) :]
+        return f"{start}{host}/…{punctuation}" if rest else f"{start}{host}"
+
+    return _REQUEST_PATH.sub(shorten, _REMOTE_URL.sub(shorten, _mask_passwords(text)))
+
+
+def redact_signature(signature: Signature) -> str:
+    """Format a function's signature with `…` for each default, which may be a secret from the environment."""
+    parameters = [
+        parameter if parameter.default is parameter.empty else parameter.replace(default=_HiddenDefault())
+        for parameter in signature.parameters.values()
+    ]
+    return str(signature.replace(parameters=parameters))
+
+
+class _HiddenDefault:
+    def __repr__(self) -> str:
+        return "…"
 
 
 def _words(name: str) -> list[str]:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from relet.job.moment import from_at
+from relet.job.redact import redact_signature
 from relet.job.state import State
 from relet.job.type_hints import schema_of
 from relet.operations.operation import Input, Invocation, query
@@ -68,6 +69,21 @@ def tasks(call: Invocation, _params: Input) -> TaskList:
     return TaskList([_task_info(task) for task in declared])
 
 
+def _without_text_defaults(schema: Any) -> Any:
+    """Remove the string defaults of fields from a JSON Schema, because they may be secrets from the environment."""
+    if isinstance(schema, list):
+        return [_without_text_defaults(item) for item in cast("list[Any]", schema)]
+    if not isinstance(schema, dict):
+        return schema
+    return {
+        key: _without_text_defaults(value)
+        for key, value in cast("dict[str, Any]", schema).items()
+        if not (key == "default" and isinstance(value, str))
+    }
+
+
 def _task_info(task: Any) -> TaskInfo:
-    args, result = map(schema_of, task.codec.types)
-    return TaskInfo(task.name, task.spec.queue, str(task.codec.signature), task.spec.executor == "remote", args, result)
+    args, result = (_without_text_defaults(schema_of(hint)) for hint in task.codec.types)
+    return TaskInfo(
+        task.name, task.spec.queue, redact_signature(task.codec.signature), task.spec.executor == "remote", args, result
+    )

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from msgspec.structs import replace
 
 from relet.job.moment import from_at
+from relet.job.redact import urls_to_hosts
 from relet.job.severity import RANKS
 from relet.job.textsafe import one_line
 from relet.operations.problems import deliveries, inbox, jobs, queues, schedules, store, workers
@@ -78,11 +79,11 @@ def undetectable_kinds(snapshot: Snapshot) -> set[Kind]:
 
 def describe_problem(problem: Problem) -> ProblemInfo:
     """Convert a problem to its public record, in which secrets are redacted and each text is one line."""
-    effects = [safe_text(effect.what) for effect in problem.effects[:MAX_EFFECTS]]
+    effects = [safe_text(urls_to_hosts(effect.what)) for effect in problem.effects[:MAX_EFFECTS]]
     if len(problem.effects) > MAX_EFFECTS:
         effects.append(f"and {len(problem.effects) - MAX_EFFECTS:,} more")
     return ProblemInfo(
-        what=safe_text(problem.what),
+        what=safe_text(urls_to_hosts(problem.what)),
         next=one_line(problem.next),
         key=problem.key,
         kind=problem.kind.value,

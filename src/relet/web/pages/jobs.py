@@ -9,6 +9,7 @@ from typing import Any, TypedDict
 from msgspec.structs import asdict, replace
 
 from relet.errors import UsageError
+from relet.job.redact import redact_signature
 from relet.job.search import FIELDS, format_search, format_view, parse_view, quoted
 from relet.job.state import ENDED, State
 from relet.operations.bulk_changes import BulkRequest, kind_of
@@ -130,7 +131,7 @@ def known_names(request: PageRequest) -> dict[str, set[str]]:
 def _task_choices(request: PageRequest) -> list[tuple[str, str, str]]:
     """Return (name, signature, JSON template of the required arguments) for each task, for the enqueue form."""
     signatures = sorted((name, task.codec.signature) for name, task in request.call.app.tasks.items())
-    return [(name, str(signature), _arguments_template(signature)) for name, signature in signatures]
+    return [(name, redact_signature(signature), _arguments_template(signature)) for name, signature in signatures]
 
 
 def _arguments_template(signature: Signature) -> str:
