@@ -464,3 +464,11 @@ def _unless_broken(path: str, flag: str) -> str:
     if Path(flag).exists():
         raise OSError("it is down")
     return "done"
+
+
+@app.task(executor="process", memory="512M", retry=1)
+def fail_with_pid(allocate: int) -> None:
+    try:
+        bytearray(allocate)
+    finally:
+        raise ValueError(os.getpid())

@@ -337,6 +337,13 @@ def test_child_process_with_leftover_subprocess_is_not_reused(sandbox: Sandbox) 
 
 
 @pytest.mark.slow
+def test_child_process_that_ran_out_of_memory_is_replaced(sandbox: Sandbox) -> None:
+    sandbox.worker(slots=1)
+    pids = [sandbox.ended(tasks.fail_with_pid.enqueue(size)).error for size in (1, 2**31, 1)]
+    assert pids[0] == pids[1] != pids[2]
+
+
+@pytest.mark.slow
 def test_memory_limit_is_enforced(sandbox: Sandbox) -> None:
     sandbox.worker()
     row = sandbox.ended(tasks.hoard.enqueue())

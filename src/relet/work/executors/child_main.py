@@ -14,13 +14,14 @@ import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context
+from errno import ENOMEM
 from functools import partial
 from math import ceil
 from queue import SimpleQueue
 from socket import socket
 from threading import Lock, Thread, get_ident
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from relet.app.awaitables import set_result_awaiter, with_awaited_result_async
 from relet.app.task import AnyTask
@@ -71,6 +72,19 @@ T = TypeVar("T")
 
 HALT_WAIT_US = 100_000
 """How long the SIGTERM handler waits for the worker's stop message (`Halt`), which may arrive after the signal."""
+
+
+def _is_out_of_memory(error: BaseException) -> bool:
+    """Return whether an allocation has failed, also if a library has wrapped that error in its own."""
+    errors = [error]
+    for each in errors:
+        if isinstance(each, MemoryError) or (isinstance(each, OSError) and each.errno == ENOMEM):
+            return True
+        related = [each.__cause__, each.__context__]
+        if isinstance(each, BaseExceptionGroup):
+            related += cast("BaseExceptionGroup[BaseException]", each).exceptions
+        errors += [other for other in related if other is not None and not any(other is seen for seen in errors)]
+    return False
 
 
 class Halted(BaseException):
@@ -231,6 +245,7 @@ class ChildJobServer:
             run.drop_references()
         except BaseException as error:  # noqa: BLE001  an import of the user's module may raise anything
             outcome = failure(error, retryable=True)
+            self._clean = False
             answer = None
             committed = ()
         self._run = None
@@ -256,14 +271,17 @@ class ChildJobServer:
     def _execute(self, run: Run) -> Outcome:
         self._loop.activate()
         self._process_state.begin()
+        is_full = False
         try:
             outcome = run.admit() or run.decode()
             return self._call(run) if outcome is None else outcome
         except BaseException as error:  # noqa: BLE001  any error of a task becomes its outcome
+            is_full = _is_out_of_memory(error)
             return run.raised(error)
         finally:
             run.begun = False
-            self._clean = self._process_state.restore()
+            # A process that has run out of memory may have a leak, which would fail its later jobs too.
+            self._clean = self._process_state.restore() and not is_full
 
     def _call(self, run: Run) -> Outcome:
         enter(run)
