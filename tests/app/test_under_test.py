@@ -443,3 +443,52 @@ def test_monkeypatch_chooses_a_store_for_its_test_in_any_order(
     (tmp_path / "test_shop.py").write_text(MONKEYPATCHED)
     run(tmp_path, "-m", "pytest", *(f"test_shop.py::{test}" for test in tests))
     assert {file.name for file in tmp_path.glob("*.db")} == stores
+
+
+NOT_A_TEST_RUN = """
+import io, threading, unittest
+from relet import App
+
+app = App("sqlite:///shop.db")
+
+class SelfCheck(unittest.TestCase):
+    def runTest(self):
+        app.enqueue_by_name("invoice", {}, queue="later")
+
+@app.task(executor="process")
+def check() -> None:
+    assert unittest.TextTestRunner(io.StringIO()).run(SelfCheck()).wasSuccessful()
+
+def main():
+    unittest.TestCase().assertRaises(ZeroDivisionError, lambda: [SelfCheck().runTest(), 1 / 0])
+
+    thread = threading.Thread(target=check)
+    thread.start()
+    thread.join()
+
+    with app.worker(queues={"default": 1}):
+        check()
+        check.enqueue().result("45s")
+    check()  # Without a worker, this is an ordinary test run.
+
+    import django.test
+    from django.conf import settings
+    from django.core.mail import send_mail
+    settings.configure(EMAIL_BACKEND="django.core.mail.backends.locmem.EmailBackend")
+    send_mail("Welcome", "Hello", "shop@example.com", ["ann@example.com"])
+    SelfCheck().runTest()
+"""
+
+
+@pytest.mark.slow
+def test_jobs_are_stored_beside_self_checks_and_locmem_mail(tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(NOT_A_TEST_RUN)
+    (tmp_path / "program.py").write_text("import shop\nif __name__ == '__main__': shop.main()")
+    run(tmp_path, "program.py")
+    with App(f"sqlite:///{tmp_path}/shop.db") as app:
+        assert len(app.jobs.list(task="invoice")) == 5
+
+
+def test_system_user_called_relet_is_not_taken_for_relet_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LOGNAME", "relet")
+    assert App("sqlite:///:memory:").who("").startswith("relet@")

@@ -24,6 +24,9 @@ class CrashingApp:
     def __getattr__(self, name: str) -> Any:
         return getattr(app, name)
 
+    def pin_store(self, worker: object) -> Any:
+        return app.pin_store(worker)
+
     def open_store(self) -> Any:
         return CrashingStore(app.open_store(), self._point)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, cast
 from uuid import UUID, uuid4
@@ -15,6 +16,7 @@ from relet.web.site import make_site
 from tests.app.work import work_off
 from tests.support.waiting import until
 from tests.web.conftest import ROOT, make_app
+from tests.web.pages.test_permissions import BASE
 
 API = "/api/v1"
 
@@ -408,3 +410,37 @@ def test_draining_server_is_alive_but_not_ready(app: App):
         assert client.get("/readyz").status_code == 200
         site.probes.drain()
         assert [client.get(path).status_code for path in ("/livez", "/readyz")] == [200, 503]
+
+
+@dataclass
+class Account:
+    key: str = "Zk3vQ9"
+
+
+def test_defaults_of_a_task_are_not_shown(app: App, open_site: TestClient):
+    @app.task(name="crm.sync")
+    def sync(account: Account, key: str = "Zk3vQ9", keys: tuple[str, ...] = ("Zk3vQ9",)) -> None: ...
+
+    for path in (f"{API}/tasks", f"{BASE}/jobs"):
+        text = open_site.get(path).text
+        assert "key: str = …" in text
+        assert "Zk3vQ9" not in text
+
+
+def test_oversized_arguments_are_refused_before_they_are_parsed(app: App, open_site: TestClient):
+    app.settings = app.settings.override({"max_payload": "1K"})
+    refused = open_site.post(f"{API}/jobs", json={"task": "mail.send", "args": {"to": [1.5] * 1000}})
+    assert refused.status_code == 422
+    assert "request's args" in refused.json()["detail"]
+
+    padded = '{"task": "mail.send", "args": {"to":' + " " * 3000 + '"' + r"\u003c" * 900 + '"}}'
+    assert open_site.post(f"{API}/jobs", content=padded, headers={"content-type": "application/json"}).is_success
+
+
+@pytest.mark.slow
+def test_raised_max_payload_applies_by_name_and_over_http(app: App, open_site: TestClient):
+    app.settings = app.settings.override({"max_payload": "5M"})
+    arguments = {"body": "x " * 150_000}
+    assert app.enqueue_by_name("other.send", arguments).created
+    app.schedules.upsert_by_name("daily", "other.send", arguments, every="1d")
+    enqueue(open_site, "x" * 4_500_000)

@@ -6,7 +6,7 @@ Settings are not read and the store is not opened until they are needed.
 from __future__ import annotations
 
 import weakref
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
@@ -26,6 +26,7 @@ from relet.logs import get_logger
 from relet.operations.visitor import user_name
 from relet.runtime.clock import Clock, Ids, SystemClock
 from relet.runtime.forksafe import ProcessLock, cached_property
+from relet.runtime.platform.host import node_name
 from relet.settings import Settings
 from relet.store.connections.connectivity import ReconnectWindow
 from relet.store.connections.open_transactions import open_transactions
@@ -198,7 +199,9 @@ class ConnectionMixin:
 
     @cached_property
     def _user(self) -> str:
-        return user_name()
+        name = user_name()
+        # The store records Relet's automatic actions under the name "relet".
+        return f"{name}@{node_name()}" if name == "relet" else name
 
 
 def _close_abandoned_app(shared: SharedStore, threads: Threads) -> None:
@@ -223,6 +226,8 @@ class StoreOverrideMixin(ConnectionMixin):
         self._override_url: str = ""
         self._program_url: str = ""
         """The URL of the program's real store while the app is switched to a test store. Empty otherwise."""
+        self._store_pins: set[object] = set()
+        """The running workers that keep the app on its store, even if one of their tasks runs tests."""
         self._override_lock = ProcessLock()
         self._memory_store_stack = ExitStack()
         """Keeps the in-memory test database open until the tests have finished.
@@ -244,6 +249,15 @@ class StoreOverrideMixin(ConnectionMixin):
             self.rehearse()
         return super().open_store()
 
+    def pin_store(self, worker: object) -> Callable[[], None]:
+        """Keep the app from switching to an in-memory store by itself, until the returned function is called.
+
+        This does nothing for a worker that a test starts.
+        """
+        if not (is_test_running() or is_unittest_on_stack()):
+            self._store_pins.add(worker)
+        return lambda: self._store_pins.discard(worker)
+
     def rehearse(self) -> None:
         """Switch to an in-memory database if the running test has not chosen a database for its jobs.
 
@@ -255,6 +269,7 @@ class StoreOverrideMixin(ConnectionMixin):
             if (
                 self._is_overridden
                 or self._store_chosen_by_test
+                or self._store_pins
                 or not is_program_store(settings.url, settings.source("url"), folder)
             ):
                 return

@@ -123,7 +123,9 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         _ = self.settings
         task = self.tasks.get(name)
         make_id = self.ids.job if job_id is None else lambda: job_id.bytes
-        jobs = [build_job_by_name(task, name, arguments, given, make_id, self.hash_key)]
+        jobs = [
+            build_job_by_name(task, name, arguments, given, make_id, self.hash_key, self.settings.max_payload_bytes)
+        ]
         tx = self._resolve_transaction(given.get("tx"))
         ((stored_id, created),) = self._write_jobs(jobs, tx)
         return Job(self, stored_id, task, created, self._is_in_transaction(tx))
@@ -246,6 +248,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
 
         Does nothing if the app's settings cannot be loaded.
         """
+        self._store_pins.add("the worker of this child process")
         with suppress(SettingsError):
             if self.settings.url != url:
                 self.settings = self.settings.override({"url": url})

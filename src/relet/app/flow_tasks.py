@@ -43,7 +43,7 @@ def declare_flow(task: AnyTask, context: type) -> list[AnyTask]:
     name = task_name(task.name + UNDO_SUFFIX)
     fn = _undo_function(task)
     spec = TaskSpec(queue=task.spec.queue, executor=task.spec.executor, flow="undo")
-    return [type(task)(task.app, fn, name, spec, Codec.for_function(fn, task=name))]
+    return [type(task)(task.app, fn, name, spec, Codec.for_function(fn, task=name, max_bytes=task.codec.max_bytes))]
 
 
 def _undo_function(flow: AnyTask) -> Callable[[], Any]:

@@ -21,6 +21,7 @@ from relet.job.chain_input import InputShape
 from relet.job.job import After, NewBatch, NewJob, Options
 from relet.job.keys import HashKey
 from relet.job.names import task_name
+from relet.job.payload import MAX_BYTES
 from relet.job.requirements import CURRENT_FLOWS
 from relet.job.shapes import Shape
 
@@ -148,17 +149,19 @@ def build_job_by_name(
     given: CallOptions,
     make_id: Callable[[], bytes],
     hash_key: HashKey,
+    max_bytes: int = MAX_BYTES,
 ) -> NewJob:
     """Build a job from a task's name and keyword arguments.
 
-    `task` is None if this process does not have the task's code. Raises PayloadError and UsageError.
+    `task` is None if this process does not have the task's code, and `max_bytes` then limits the arguments.
+    Raises PayloadError and UsageError.
     """
     if task is not None:
         encoded = task.codec.encode_named(arguments)
         task_with_options = task.options(**given)
         return task_with_options.job_of(make_id(), encoded, lambda: task.codec.arguments(encoded))
     name = task_name(name)
-    encoded = encode_by_name(arguments, task=name)
+    encoded = encode_by_name(arguments, task=name, max_bytes=max_bytes)
     keyword = inspect.Parameter.KEYWORD_ONLY
     signature = inspect.Signature([inspect.Parameter(argument, keyword) for argument in arguments])
     call_options = apply_call_options(CallSpec(), name, signature, given)

@@ -241,6 +241,7 @@ class Schedules(Handles[ScheduleHandle]):
                 "enqueued later, each time the schedule is due. Nothing was changed. Remove after() and tx= from the "
                 "call. To wait for other routines or schedules, use depends_on."
             )
+        _ = self._app.settings  # Loading the settings gives the task its `max_payload`.
         return self._put(self._build(name, call.task.new_job(bytes(16), call.args, call.kwargs), given), by)
 
     def upsert_by_name(
@@ -269,8 +270,15 @@ class Schedules(Handles[ScheduleHandle]):
     ) -> Definition:
         """Return the definition that `upsert_by_name` would store. Raises UsageError and PayloadError."""
         local_task = self._app.tasks.get(task)
+        settings = self._app.settings
         job = build_job_by_name(
-            local_task, task, arguments, options, lambda: bytes(16), lambda: self._app.settings.hash_key
+            local_task,
+            task,
+            arguments,
+            options,
+            lambda: bytes(16),
+            lambda: settings.hash_key,
+            settings.max_payload_bytes,
         )
         return self._build(name, job, given)
 

@@ -11,6 +11,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
+from threading import main_thread
+from traceback import walk_stack
 from types import FrameType
 from typing import Any, cast
 
@@ -31,6 +33,7 @@ _UNITTEST = ("unittest.case", "unittest.suite")
 
 `unittest.case` calls the tests. `unittest.suite` calls the setup and teardown of test classes and modules.
 """
+_UNITTEST_RUNS = frozenset((module, method) for module in _UNITTEST for method in ("run", "debug"))
 _LOADER = "unittest.loader"
 _TEST_CALLERS = (*_UNITTEST, "_pytest.python")
 _PLUGIN = "relet.contrib.pytest_plugin"
@@ -63,19 +66,26 @@ def are_tests_over() -> bool:
 
 def _is_django_in_tests() -> bool:
     """Return whether Django has set up its test environment."""
-    mail = sys.modules.get("django.core.mail")
-    return mail is not None and hasattr(mail, "outbox")
+    # `mail.outbox` proves nothing, because the locmem mail backend creates it in any process.
+    return hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data")
 
 
 def is_unittest_on_stack() -> bool:
-    """Return whether any thread is currently executing `unittest` code.
+    """Return whether `unittest` is loading or running tests in the main thread.
 
-    This inspects the call stacks, because the global state of `unittest` looks the same after a test run has ended.
+    This inspects the call stack, because the global state of `unittest` looks the same after a test run has ended.
+    Tests in another thread, such as a server's self-check, run beside real work, whose jobs must be stored.
     """
     if "unittest.case" not in sys.modules:
         return False
-    frames = sys._current_frames().values()  # pyright: ignore[reportPrivateUsage]  documented despite the underscore
-    return any(_stack_includes(frame, (*_UNITTEST, _LOADER)) for frame in frames)
+    frames = sys._current_frames()  # pyright: ignore[reportPrivateUsage]  documented despite the underscore
+    main = frames.get(main_thread().ident or 0)  # Under gevent, this is the id of a greenlet.
+    return any(
+        (frame.f_globals.get("__name__"), frame.f_code.co_name) in _UNITTEST_RUNS
+        or frame.f_globals.get("__name__") == _LOADER
+        for top in (frames.values() if main is None else [main])
+        for frame, _ in walk_stack(top)
+    )
 
 
 def _stack_includes(frame: FrameType | None, modules: Sequence[str]) -> bool:

@@ -185,7 +185,8 @@ def _arguments(celery: Any, entry: Mapping[str, Any]) -> Any:
             f"task {name!r} is not registered in the Celery app, so its positional args cannot be matched to parameter "
             "names; give them as kwargs"
         )
-    return msgspec.json.decode(encode_by_name(named, task=name))
+    # The size is checked against `max_payload` when the schedule is built.
+    return msgspec.json.decode(encode_by_name(named, task=name, max_bytes=sys.maxsize))
 
 
 def _options(celery: Any, entry: Mapping[str, Any]) -> dict[str, Any]:

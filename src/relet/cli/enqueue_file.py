@@ -93,7 +93,9 @@ class FileEnqueuer:
                 continue
             try:
                 arguments = _all_arguments(row, params)
-                job = build_job_by_name(task, params.task, arguments, options, app.ids.job, app.hash_key)
+                job = build_job_by_name(
+                    task, params.task, arguments, options, app.ids.job, app.hash_key, app.settings.max_payload_bytes
+                )
             except UsageError as error:
                 problems.append(f"line {row.line}: {str(error).removesuffix(NOTHING_WRITTEN).strip()}")
                 if len(problems) == MAX_REPORTED_ROWS:

@@ -49,7 +49,7 @@ def encode_arguments(call: Invocation, task: str, arguments: Mapping[str, Any]) 
     """
     declared = call.app.tasks.get(task)
     if declared is None:
-        return encode_by_name(arguments, task=task)
+        return encode_by_name(arguments, task=task, max_bytes=call.app.settings.max_payload_bytes)
     codec = declared.codec
     encoded = codec.encode_named(arguments)
     validated = stored_arguments(encoded)

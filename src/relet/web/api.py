@@ -22,6 +22,7 @@ from relet.operations.operation import AnyOperation, Input
 from relet.operations.perform import convert_input
 from relet.web.auth import Auth
 from relet.web.paths import decode_path_params
+from relet.web.payload_size import PAYLOAD_FIELDS, refuse_large_payload
 from relet.web.perform import perform
 from relet.web.problem import MEDIA_TYPE, HttpProblem, invalid
 from relet.web.request_pool import RequestPool
@@ -64,6 +65,7 @@ def _route(pool: RequestPool, auth: Auth, path: str, operations: list[AnyOperati
 async def handle_operation(request: Request, operation: AnyOperation, pool: RequestPool, auth: Auth) -> Response:
     """Authorize the request, run the operation and return its result as JSON. Raises HttpProblem."""
     visitor = await auth.authorize(request, operation)
+    await refuse_large_payload(request, pool.app.settings.max_payload_bytes, PAYLOAD_FIELDS)
     params = await parse_input(request, operation)
     reason = request.headers.get(REASON_HEADER, "")
     key = request.headers.get(KEY_HEADER, "")

@@ -35,6 +35,7 @@ from relet.store.port.store import Store
 from relet.web import perform
 from relet.web.api import JSON, KEY_HEADER, json_body, media_type_of
 from relet.web.auth import Auth
+from relet.web.payload_size import refuse_large_payload
 from relet.web.problem import invalid
 from relet.web.request_pool import RequestPool
 
@@ -153,6 +154,7 @@ class LegacyApi:
         """
         visitor = await self._authorize(request, "jobs.enqueue")
         if media_type_of(request) == JSON:
+            await refuse_large_payload(request, self._pool.app.settings.max_payload_bytes)
             body = await json_body(request)
         else:
             body = self._parse_form({name: str(value) for name, value in (await request.form()).items()})

@@ -48,7 +48,7 @@ class GuardMiddleware:
         *,
         hosts: Collection[str] = (),
         hosts_only_if_local: bool = False,
-        max_body_bytes: int = MAX_BODY_BYTES,
+        max_payload_bytes: Callable[[], int] = int,
         request_context: RequestContext = lambda _headers: nullcontext(),
         emit: Emitter = silent,
     ) -> None:
@@ -67,7 +67,7 @@ class GuardMiddleware:
         self._request_context = request_context
         self._hosts = frozenset(host.lower() for host in hosts)
         self._hosts_only_if_local = hosts_only_if_local
-        self._max_bytes = max_body_bytes
+        self._max_payload_bytes = max_payload_bytes
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
@@ -118,6 +118,11 @@ class GuardMiddleware:
             )
         length = headers.get("content-length", "0")
         return self._too_large(scope) if not length.isdecimal() or int(length) > self._max_bytes else None
+
+    @property
+    def _max_bytes(self) -> int:
+        """The size limit of a body. It leaves room for the largest payload, with whitespace and other fields."""
+        return max(MAX_BODY_BYTES, 2 * self._max_payload_bytes())
 
     def _size_limited(self, scope: Scope, receive: Receive) -> Receive:
         """Wrap `receive` so that it enforces the body size limit, regardless of the declared Content-Length."""

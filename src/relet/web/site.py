@@ -92,6 +92,7 @@ def make_site(
         CompressMiddleware(inner),
         hosts=hosts,
         hosts_only_if_local=open_to_local and not open_to_all,
+        max_payload_bytes=lambda: app.settings.max_payload_bytes,
         request_context=trace_request,
         emit=emit,
     )

@@ -20,7 +20,7 @@ from __future__ import annotations
 import copy
 import inspect
 import warnings
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from string import Formatter
 from typing import TYPE_CHECKING, Any, Self, Unpack, cast
@@ -222,6 +222,9 @@ class _SingleTaskApp:
 
     def open_store(self) -> Store:
         return self._app.open_store()
+
+    def pin_store(self, worker: object) -> Callable[[], None]:
+        return self._app.pin_store(worker)
 
 
 def _task_of(app: App, worker: ProcessingWorker) -> Task[..., Any]:

@@ -87,6 +87,10 @@ class WorkerApp(DeclaringApp, Protocol):
         """Open a new connection to the store."""
         ...
 
+    def pin_store(self, worker: object) -> Callable[[], None]:
+        """Keep the app on its store until the returned function is called."""
+        ...
+
 
 class Worker(WorkerContextManager):
     """A worker that runs the app's jobs inside the current process, as `app.worker()` returns it.
@@ -168,6 +172,7 @@ class Worker(WorkerContextManager):
             self._loop.close()
             return
         self._started = True
+        self._unpin_store = self._app.pin_store(self)
         self._started_at = self._clock.steady()
         self._watchdog.start()
         self._consumer_thread.start()
@@ -357,6 +362,7 @@ class Worker(WorkerContextManager):
             part.close()
         self._watchdog.finish()
         self._webhook_sender.wait(FLUSH_US / SECOND)
+        self._unpin_store()
         self._emit("worker.stopped", worker=self.settings.worker)
         self._stopped.set()
 

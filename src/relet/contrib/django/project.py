@@ -110,7 +110,7 @@ class ProjectApp(App):
     def rehearse(self) -> None:
         from relet.contrib.django.testing import ProjectHarness, at_end_of_test
 
-        if self._is_overridden or self._store_chosen_by_test:
+        if self._is_overridden or self._store_chosen_by_test or self._store_pins:
             return
         with self._override_lock.here():
             if self.harness is None:
