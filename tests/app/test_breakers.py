@@ -172,7 +172,7 @@ def test_breaker_keeps_counting_locally_while_store_is_unavailable(
 
 
 class _UnavailableConnection:
-    def use(self) -> Any:
+    def use(self, _kind: str) -> Any:
         raise StoreUnavailable("away")
 
 

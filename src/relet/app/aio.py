@@ -19,9 +19,9 @@ from typing import NamedTuple, TypeVar, get_args
 from relet.errors import StoreUnavailable
 from relet.runtime.clock import SECOND, pause
 from relet.store.connections.blocking_calls import run_for_caller, run_in_own_thread
-from relet.store.connections.call_timer import AWAITED_SINCE, CallKind, steady
 from relet.store.connections.caller import caller_id
 from relet.store.connections.current import in_transaction
+from relet.store.db.call_timer import AWAITED_SINCE, CallKind, steady
 
 T = TypeVar("T")
 Polled = TypeVar("Polled")

@@ -19,9 +19,9 @@ from typing import Any, Self, TypeVar, cast
 from relet.app.connect import ConnectionMixin
 from relet.errors import UsageError
 from relet.store.connections.blocking_calls import begin_in_own_thread, end_in_own_thread
-from relet.store.connections.call_timer import start_timer
 from relet.store.connections.current import using_connection
 from relet.store.connections.shared_connection import SharedConnection, transaction_connection
+from relet.store.db.call_timer import start_timer
 from relet.store.open import store_location
 from relet.store.port.store import StoreTransaction
 

@@ -16,7 +16,7 @@ from relet.operations.operation import AnyOperation, AuditDetails, Host, Invocat
 from relet.operations.pages import ListPage, paginate
 from relet.operations.perform import convert_input, perform
 from relet.operations.visitor import Role, Visitor
-from relet.store.connections.call_timer import CallKind
+from relet.store.db.call_timer import CallKind
 from relet.store.port.store import Store
 from relet.store.shared import SharedStore
 

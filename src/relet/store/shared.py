@@ -19,12 +19,12 @@ from typing import NamedTuple
 from relet.errors import UsageError
 from relet.job.job import NewBatch, NewJob
 from relet.runtime.clock import SystemClock
-from relet.store.connections.call_timer import CallKind, start_timer
 from relet.store.connections.connection_pool import ConnectionPool
 from relet.store.connections.current import scoped_connection, using_connection
 from relet.store.connections.end_watcher import EndWatcher
 from relet.store.connections.group_commit import EnqueueTicket
 from relet.store.connections.shared_connection import SharedConnection
+from relet.store.db.call_timer import CallKind, start_timer
 from relet.store.open import store_location
 from relet.store.port.store import Store
 from relet.store.port.values import Enqueued

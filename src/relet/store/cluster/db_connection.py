@@ -17,7 +17,7 @@ from relet.store.cluster.log import REPLAY_FORMAT, SPLIT_FORMAT, Entry, LoggedEn
 from relet.store.cluster.recorder import ChangeRecorder
 from relet.store.cluster.replica import Damaged, Position, Replica
 from relet.store.cluster.writer import Writer
-from relet.store.connections.call_timer import WRITE_LOCK_TIMEOUT_US, current_timer
+from relet.store.db.call_timer import WRITE_LOCK_TIMEOUT_US, current_timer
 from relet.store.db.db_connection import ENDED_EARLY, EnqueueGaveWay, Overtaken
 from relet.store.sqlite.db_connection import SqliteDbConnection
 from relet.store.sqlite.driver import Driver

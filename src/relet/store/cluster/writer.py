@@ -14,7 +14,7 @@ from relet.runtime.clock import MS, SECOND, SystemClock, pause, secret
 from relet.store.cluster.folder import STARTING, HealthyTimes, NodeState
 from relet.store.cluster.log import Log, LoggedEntry, NoAnswer, NotSent, Queued, Trimmed, WriterTicket
 from relet.store.cluster.replica import Position
-from relet.store.connections.call_timer import WRITE_LOCK_TIMEOUT_US, current_timer
+from relet.store.db.call_timer import WRITE_LOCK_TIMEOUT_US, current_timer
 
 T = TypeVar("T")
 

@@ -16,9 +16,9 @@ from threading import Lock
 
 from relet.errors import Contended, StoreError, UsageError
 from relet.runtime.clock import FAR_FUTURE, FAR_PAST, MS, SECOND, pause
-from relet.store.connections.call_timer import UNIQUE_KEY_WAIT_US, CallKind, steady
 from relet.store.connections.group_commit import KEY_PROBE_US, EnqueueTicket, GroupCommit, enqueue_with_retries
 from relet.store.connections.lender import CHECK_INTERVAL_US, MAX_CONNECTIONS, ConnectionLender
+from relet.store.db.call_timer import UNIQUE_KEY_WAIT_US, CallKind, steady
 from relet.store.db.db_connection import EnqueueGaveWay
 from relet.store.port.store import Store
 

@@ -21,7 +21,9 @@ from relet.errors import (
 )
 from relet.job.job import NewBatch, NewJob
 from relet.runtime.clock import FAR_PAST, MS, pause
-from relet.store.connections.call_timer import (
+from relet.store.connections.connectivity import RECONNECT_WINDOW_US
+from relet.store.connections.lender import ConnectionLender
+from relet.store.db.call_timer import (
     LOCK_TIMEOUT_US,
     REPLY_TIMEOUT_US,
     WRITE_LOCK_TIMEOUT_US,
@@ -30,8 +32,6 @@ from relet.store.connections.call_timer import (
     current_timer,
     steady,
 )
-from relet.store.connections.connectivity import RECONNECT_WINDOW_US
-from relet.store.connections.lender import ConnectionLender
 from relet.store.db.db_connection import SelfDeadlock
 from relet.store.port.store import Store
 from relet.store.port.values import Enqueued

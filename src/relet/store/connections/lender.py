@@ -9,9 +9,9 @@ from threading import Condition, Lock, RLock, get_ident
 
 from relet.errors import Contended, OutcomeUnknown, StoreUnavailable, UsageError
 from relet.runtime.clock import FAR_FUTURE, FAR_PAST, MS, SECOND
-from relet.store.connections.call_timer import REPLY_TIMEOUT_US, WRITE_LOCK_TIMEOUT_US, CallKind, CallTimer, steady
 from relet.store.connections.connection_pool import ConnectionPool
 from relet.store.connections.connectivity import fail_fast_in_this_thread
+from relet.store.db.call_timer import REPLY_TIMEOUT_US, WRITE_LOCK_TIMEOUT_US, CallKind, CallTimer, steady
 from relet.store.port.store import Store
 
 MAX_CONNECTIONS: dict[CallKind, int] = {"read": 2, "write": 3, "enqueue": 2, "blocked enqueue": 1}

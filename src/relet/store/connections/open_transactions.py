@@ -21,9 +21,9 @@ from weakref import WeakSet
 
 from relet.runtime.clock import SECOND, SystemClock, pause
 from relet.runtime.platform.processes import register_at_fork
-from relet.store.connections.call_timer import WRITE_LOCK_TIMEOUT_US, current_timer
 from relet.store.connections.caller import in_async_task
 from relet.store.connections.current import in_transaction
+from relet.store.db.call_timer import WRITE_LOCK_TIMEOUT_US, current_timer
 from relet.store.db.db_connection import EventLoopDeadlock, SelfDeadlock
 
 FORK_TIMEOUT_US = 5 * SECOND

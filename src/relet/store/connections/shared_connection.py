@@ -10,10 +10,10 @@ from uuid import UUID
 
 from relet.errors import Contended, OutcomeUnknown, StoreFull, StoreUnavailable, UsageError
 from relet.logs import get_logger
-from relet.store.connections.call_timer import CallKind, start_timer
 from relet.store.connections.commit_queue import CommitQueue
 from relet.store.connections.group_commit import EnqueueTicket
 from relet.store.connections.lender import ConnectionLender
+from relet.store.db.call_timer import CallKind, start_timer
 from relet.store.port.store import Store
 from relet.store.port.values import Enqueued
 

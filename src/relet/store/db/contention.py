@@ -10,7 +10,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from relet.errors import Contended, StoreUnavailable
 from relet.runtime.clock import SECOND, Clock, jitter, pause
-from relet.store.connections.call_timer import current_timer
+from relet.store.db.call_timer import current_timer
 from relet.store.db.db_connection import DbConnection, Deadlocked, Overtaken, Row, Tx
 from relet.store.port.isolation import NO_LIMIT, Isolation, Selection
 

@@ -19,7 +19,7 @@ from psycopg.rows import tuple_row
 from relet.errors import SettingsError
 from relet.runtime.clock import FAR_FUTURE, MS, SECOND, SystemClock, pause, secret
 from relet.store.connections.blocking_calls import run_in_own_thread
-from relet.store.connections.call_timer import LOCK_TIMEOUT_US, REPLY_TIMEOUT_US, current_timer
+from relet.store.db.call_timer import LOCK_TIMEOUT_US, REPLY_TIMEOUT_US, current_timer
 from relet.store.postgres.address import Address
 from relet.store.postgres.failures import DeadlinePassed
 

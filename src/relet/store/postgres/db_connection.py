@@ -15,8 +15,8 @@ from psycopg.rows import tuple_row
 from relet.errors import NotFound, Refused, Unconfirmed, UsageError
 from relet.job.run_stats import COLUMNS
 from relet.runtime.clock import MS, SystemClock
-from relet.store.connections.call_timer import current_timer
 from relet.store.connections.connectivity import ReconnectWindow
+from relet.store.db.call_timer import current_timer
 from relet.store.db.db_connection import ENDED_EARLY, Params, Row
 from relet.store.db.statements import LazyStatements, for_postgres, load, parameters, rename
 from relet.store.postgres.address import Address

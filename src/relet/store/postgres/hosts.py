@@ -19,7 +19,7 @@ from typing import NoReturn
 import psycopg
 
 from relet.runtime.clock import MS, SECOND, Clock, SystemClock
-from relet.store.connections.call_timer import REPLY_TIMEOUT_US, current_timer, steady
+from relet.store.db.call_timer import REPLY_TIMEOUT_US, current_timer, steady
 from relet.store.db.statements import folder, for_postgres, parse
 from relet.store.postgres.address import Address
 from relet.store.postgres.connection import DeadlineConnection, probe

@@ -10,8 +10,8 @@ from psycopg.errors import Diagnostic
 from psycopg.pq import TransactionStatus
 
 from relet.runtime.clock import MS, SECOND, SystemClock, jitter, pause
-from relet.store.connections.call_timer import current_timer
 from relet.store.connections.connectivity import ReconnectWindow
+from relet.store.db.call_timer import current_timer
 from relet.store.postgres.address import Address
 from relet.store.postgres.connection import (
     OpenedConnection,

@@ -18,7 +18,7 @@ from relet.job.health import Rules
 from relet.job.job import Claim, Flag, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.runtime.clock import SECOND
-from relet.store.connections.call_timer import UNIQUE_KEY_WAIT_US, current_timer
+from relet.store.db.call_timer import UNIQUE_KEY_WAIT_US, current_timer
 from relet.store.db.contention import Reconnecting, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.db.script import run_script

@@ -12,8 +12,8 @@ from relet.errors import Contended, StoreError, UsageError
 from relet.runtime.clock import MS, SECOND, Clock, SystemClock, jitter, pause
 from relet.runtime.events import ignore
 from relet.runtime.platform.greenlets import threads_are_greenlets
-from relet.store.connections.call_timer import WRITE_LOCK_TIMEOUT_US, current_timer
 from relet.store.connections.open_transactions import open_transactions
+from relet.store.db.call_timer import WRITE_LOCK_TIMEOUT_US, current_timer
 from relet.store.db.db_connection import ENDED_EARLY, EnqueueGaveWay
 from relet.store.db.moved import moved_error
 from relet.store.port.values import WhileWaiting
