@@ -105,6 +105,7 @@ bench-flow-peers: $(COMPLETE)
 
 soak: $(COMPLETE)
 	$(BIN)/python -m tests.soak $(ARGS)
+	$(if $(ARGS),,$(BIN)/python -m tests.soak.retention)
 	$(if $(ARGS),,$(BIN)/python -m tests.combinations)
 
 # Use the first Python >= 3.11 that really runs, because a version manager's shim may be on the path and still fail.

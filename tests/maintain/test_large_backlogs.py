@@ -4,13 +4,14 @@ from collections.abc import Iterator
 
 import pytest
 
-from relet import App, Flow
+from relet import App, Flow, Limit
 from relet.clock import DAY, HOUR, MINUTE, Ids
 from relet.maintain import admin, flows, schedules, tasks
 from relet.maintain.tasks import MaintenanceTask
 from relet.testing import Harness
 from tests.maintain.rig import Rig
 from tests.operations.shop import charges, make_shop, states
+from tests.store.helpers import put_new
 from tests.work.flows.conftest import BedHarness
 
 pytestmark = pytest.mark.usefixtures("t")
@@ -47,6 +48,29 @@ def test_all_expired_jobs_are_pruned(app: App, t: Harness, rig: Rig):
     t.run_until_idle()
     catch_up(rig, tasks.Prune(HOUR, HOUR))
     assert (states(app, "old"), states(app, "recent")) == ([], ["succeeded"])
+
+
+def test_unused_limit_keys_are_pruned_although_no_job_has_expired(app: App, t: Harness, rig: Rig):
+    @app.task(name="call", limits=[Limit("api", per="{customer}", rate="5/s")])
+    def call(customer: int) -> None: ...
+
+    for customer in range(7):
+        call.enqueue(customer)
+    t.run_until_idle()
+    t.advance("2h")
+    assert rig.count("gate") == 7
+    catch_up(rig, tasks.Prune(DAY, DAY))
+    assert (rig.count("gate"), rig.count("job")) == (0, 7)
+
+
+@pytest.mark.parametrize(("task", "kept"), [("charge", 0), ("unknown", 5)])
+def test_delayed_job_keeps_events_only_if_it_may_be_a_flow(app: App, t: Harness, rig: Rig, task: str, kept: int):
+    put_new(rig.store, task, run_at=t.clock.now() + 365 * DAY)
+    for n in range(5):
+        app.emit(f"paid:{n}")
+    t.advance("2d")
+    catch_up(rig, flows.SweepFlows(DAY, ["charge"]))
+    assert rig.count("event") == kept
 
 
 def test_all_expired_audit_entries_are_pruned(app: App, t: Harness, rig: Rig):

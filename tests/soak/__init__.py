@@ -11,4 +11,5 @@ faults.py      SIGKILL, SIGSTOP for longer than the lease, SIGTERM, server resta
 supervised.py  with --kills: workers under `relet up`, whose supervisor is killed at random moments
 runner.py      the phases of one run
 checker.py     turns the logs and rows into violations and statistics, without I/O
+retention.py   a separate scenario without faults, which checks that old history is deleted
 """

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from functools import partial
 
-from relet.maintain.tasks import BATCH, NotifyWork
+from relet.maintain.tasks import BATCH, BATCH_PAUSE_US, NotifyWork
 from relet.runtime.clock import HOUR, MS, SECOND
 from relet.store.port.flows import EventHorizon
 from relet.store.port.pending_work import PendingWork
@@ -44,9 +44,8 @@ class SweepFlows:
     def __init__(self, keep_us: int, plain_tasks: Collection[str] = ()) -> None:
         """Set up the deletion of flow events that are older than `keep_us`.
 
-        A failed flow may need old events when it is retried, so by default every failed job delays their deletion.
-        `plain_tasks` names the worker's tasks that are not flows. Their jobs never receive events, and so cause no
-        delay.
+        An unfinished or dead job delays their deletion, because it may be a flow that needs them. `plain_tasks` names
+        the tasks that are not flows. Their jobs never receive events, and so cause no delay.
         """
         self._keep_us = keep_us
         self._plain_tasks = plain_tasks
@@ -69,7 +68,7 @@ class SweepFlows:
             if pruned < BATCH and not store.isolation.has_skipped_items:
                 self._horizon = None
             elif pruned == BATCH:
-                return SECOND
+                return BATCH_PAUSE_US
         return SECOND if self._after else None
 
     def _new_horizon(self, store: Store) -> EventHorizon | None:
@@ -87,4 +86,4 @@ class SweepFlows:
         after = bytes(16) if self._plain_tasks else None
         while after is not None:
             after = store.mark_plain_dead(self._plain_tasks, after, BATCH)
-        return store.event_horizon()
+        return store.event_horizon(self._plain_tasks)

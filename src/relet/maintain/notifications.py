@@ -14,7 +14,7 @@ from relet.job.costs import decimal_of, money_text
 from relet.job.limits import QueueRule
 from relet.job.moment import time_text
 from relet.job.webhook import LIMIT, MAX_CONCURRENT_DELIVERIES
-from relet.maintain.tasks import MAX_BATCHES
+from relet.maintain.tasks import BATCH_PAUSE_US, MAX_BATCHES
 from relet.runtime.clock import MS, SECOND, Ids
 from relet.runtime.events import Emitter
 from relet.store.port.pending_work import PendingWork
@@ -69,7 +69,7 @@ class PruneDeliveries(msgspec.Struct):
     keep_us: int
 
     def run(self, store: Store) -> int | None:
-        return SECOND if store.prune_deliveries(self.keep_us, BATCH) == BATCH else None
+        return BATCH_PAUSE_US if store.prune_deliveries(self.keep_us, BATCH) == BATCH else None
 
 
 class ReportBudgets(msgspec.Struct):

@@ -339,7 +339,7 @@ class ResolveMuted(msgspec.Struct):
 
 
 class Prune(msgspec.Struct):
-    """Delete finished jobs and dead letters that are older than their retention period."""
+    """Delete finished jobs, dead letters and other history once their retention period has passed."""
 
     name = "prune"
     every_us = 60 * SECOND
@@ -349,10 +349,7 @@ class Prune(msgspec.Struct):
     keep_dead_us: int
 
     def run(self, store: Store) -> int | None:
-        for _ in range(MAX_BATCHES):
-            if store.prune(self.keep_finished_us, self.keep_dead_us, BATCH) < BATCH:
-                return None
-        return SECOND
+        return BATCH_PAUSE_US if store.prune(self.keep_finished_us, self.keep_dead_us, BATCH).has_more else None
 
 
 class PruneAccessRecords(msgspec.Struct):
@@ -365,7 +362,7 @@ class PruneAccessRecords(msgspec.Struct):
 
     def run(self, store: Store) -> int | None:
         before = id_at(store.now() - self.keep_us)
-        return SECOND if store.prune_access(before, IDEMPOTENCY_KEEP_US, BATCH) >= BATCH else None
+        return BATCH_PAUSE_US if store.prune_access(before, IDEMPOTENCY_KEEP_US, BATCH) >= BATCH else None
 
 
 class EnforceMaxBacklog:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, MutableMapping
 import msgspec
 
 from relet.app.inbox import InboxJobs
+from relet.job import webhook
 from relet.job.health import Rules
 from relet.maintain.admin import AdvanceBulk, MarkRelease, PruneAdminRecords, TrackCauses, WakeHeldJobs
 from relet.maintain.alerts import SendAlerts
@@ -108,7 +109,7 @@ def maintenance_tasks(parts: WorkerParts) -> list[MaintenanceTask]:
             parts.start_webhook_sender,
             emit,
             flows=parts.runner.prepared_tasks.has_flows,
-            plain_tasks=parts.runner.prepared_tasks.plain_tasks,
+            declared_tasks=parts.declared_tasks,
             fired_once=parts.fired_once,
         ),
         ProcessInbox(InboxJobs(parts.declared_tasks, Ids(parts.clock), parts.clock), notify_work, emit),
@@ -134,16 +135,17 @@ def sessionless_tasks(
     start_webhook_sender: Callable[[], None],
     emit: Emitter,
     *,
+    declared_tasks: Registry,
     flows: bool = False,
-    plain_tasks: frozenset[str] = frozenset(),
     fired_once: set[str] | None = None,
 ) -> list[MaintenanceTask]:
     """Return the periodic housekeeping, such as deleting old jobs, that can run without a registered worker.
 
     For example, the HTTP server runs it on behalf of remote workers.
 
-    Pass `flows=True` if this process runs flows. `plain_tasks` names the process's ordinary tasks, which are not flows.
+    Pass `flows=True` if this process runs flows. `declared_tasks` holds all tasks of the app, including remote ones.
     """
+    plain_tasks = {webhook.TASK, *(name for name, task in declared_tasks.items() if not task.spec.flow)}
     tasks: list[MaintenanceTask] = [
         Promote(settings.poll_us, notify_work, flows=flows),
         RenameWaitingRuns(notify_work),

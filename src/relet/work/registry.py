@@ -112,7 +112,6 @@ class PreparedTasks:
         self._prepared: dict[str, RegisteredTask] = {}
         self._libraries = RunLibraries()
         self.has_flows = any(task.spec.flow for task in registry.values())
-        self.plain_tasks = frozenset(name for name, task in registry.items() if not task.spec.flow)
 
     def refresh_wrappers(self) -> None:
         """Add database cleanup around every task if a job has newly imported Django or SQLAlchemy.

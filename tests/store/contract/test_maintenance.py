@@ -120,7 +120,7 @@ def test_prune_deletes_old_finished_job_with_related_rows(store: Store, bed: Bed
     worker.end(claim)
     bed.advance(DAY + 1)
 
-    assert store.prune(DAY, DAY, 10) == 1
+    assert store.prune(DAY, DAY, 10).jobs == 1
 
     for table in ("job", "finished", "attempt", "log_line", "usage", "control", "unique_key"):
         assert bed.rows(f"select count(*) from relet.{table}") == [(0,)], table
@@ -130,14 +130,14 @@ def test_prune_keeps_recently_finished_jobs(store: Store, bed: Bed):
     finish(store)
     bed.advance(DAY - 1)
 
-    assert store.prune(DAY, DAY, 10) == 0
+    assert store.prune(DAY, DAY, 10).jobs == 0
 
 
 def test_prune_deletes_at_most_the_given_number_of_jobs_per_call(store: Store, bed: Bed):
     finish(store, 5)
     bed.advance(DAY + 1)
 
-    assert [store.prune(DAY, DAY, 2) for _ in range(4)] == [2, 2, 1, 0]
+    assert [store.prune(DAY, DAY, 2).jobs for _ in range(4)] == [2, 2, 1, 0]
 
 
 def test_pruning_applies_one_combined_limit_to_finished_jobs_and_dead_letters(store: Store, bed: Bed):
@@ -146,14 +146,14 @@ def test_pruning_applies_one_combined_limit_to_finished_jobs_and_dead_letters(st
         store.resolve_dead(job_id, True, "ann", "")
     bed.advance(DAY + 1)
 
-    assert [store.prune(DAY, DAY, 3) for _ in range(3)] == [3, 1, 0]
+    assert [store.prune(DAY, DAY, 3).jobs for _ in range(3)] == [3, 1, 0]
 
 
 def test_prune_never_deletes_unresolved_dead_letters(store: Store, bed: Bed):
     (job_id,) = bury(store)
     bed.advance(10_000 * DAY)
 
-    assert store.prune(SECOND, SECOND, 10) == 0
+    assert store.prune(SECOND, SECOND, 10).jobs == 0
 
     assert store.insights.job(job_id) is not None
 
@@ -162,10 +162,10 @@ def test_prune_deletes_old_resolved_dead_letters(store: Store, bed: Bed):
     (job_id,) = bury(store)
     bed.advance(100 * DAY)
     store.resolve_dead(job_id, True, "ann", "fixed")
-    assert store.prune(DAY, DAY, 10) == 0
+    assert store.prune(DAY, DAY, 10).jobs == 0
     bed.advance(DAY + 1)
 
-    assert store.prune(DAY, DAY, 10) == 1
+    assert store.prune(DAY, DAY, 10).jobs == 1
 
     assert store.insights.job(job_id) is None
 
@@ -176,7 +176,7 @@ def test_finished_jobs_and_dead_letters_have_separate_retention(store: Store, be
     store.resolve_dead(dead, True, "ann", "")
     bed.advance(2 * DAY)
 
-    assert store.prune(DAY, 3 * DAY, 10) == 1
+    assert store.prune(DAY, 3 * DAY, 10).jobs == 1
 
     assert store.insights.job(dead) is not None
 
@@ -186,7 +186,7 @@ def test_prune_never_deletes_ready_or_scheduled_job(store: Store, bed: Bed, dela
     job_id = put_new(store, delay_us=delay_us)
     bed.advance(50 * DAY)
 
-    assert store.prune(SECOND, SECOND, 10) == 0
+    assert store.prune(SECOND, SECOND, 10).jobs == 0
 
     assert store.insights.job(job_id) is not None
 
@@ -250,7 +250,7 @@ def test_remaining_and_pruned_jobs_add_up_to_the_number_enqueued(store: Store, b
     finish(store, 3)
     bury(store, 2)
     bed.advance(2 * DAY)
-    forgotten = store.prune(DAY, DAY, 2)
+    forgotten = store.prune(DAY, DAY, 2).jobs
     put(store, *news(2), new(delay_us=SECOND))
     Worker(store).claim(1)
 

@@ -123,9 +123,9 @@ def test_dead_letter_is_not_pruned_while_another_job_waits_for_it(bed: Bed, stor
     worker.bury(worker.take())
     store.resolve_dead(parent, True, "ann", "")
     bed.advance(2 * DAY)
-    assert store.prune(FOREVER, DAY, 100) == 0
+    assert store.prune(FOREVER, DAY, 100).jobs == 0
     store.cancel(child, "", "ann", 0)
-    assert store.prune(FOREVER, DAY, 100) == 1
+    assert store.prune(FOREVER, DAY, 100).jobs == 1
 
 
 def test_prune_keeps_an_event_until_its_retention_period_is_over(bed: Bed, store: Store):

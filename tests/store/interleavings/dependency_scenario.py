@@ -142,7 +142,7 @@ OPERATIONS: dict[str, Operation] = {
     "replace": lambda bonds, store: store.enqueue([_replacement(bonds)])[0].created,
     "repair": lambda _bonds, store: store.verify_waiting(bytes(16), 100).repaired,
     "repair batch": lambda _bonds, store: store.verify_batch(bytes(16)).repaired,
-    "prune": lambda _bonds, store: store.prune(0, 0, 100) >= 0,
+    "prune": lambda _bonds, store: store.prune(0, 0, 100).jobs >= 0,
 }
 
 

@@ -162,7 +162,7 @@ OPERATIONS: dict[str, Operation] = {
     "retry the dead": lambda stage, store: store.retry_dead(stage.dead.id, None, "bob"),
     "delete the dead": lambda stage, store: store.delete_dead(stage.dead.id),
     "purge": lambda stage, store: store.purge_queue("default", "bob", 10),
-    "prune": lambda stage, store: store.prune(0, 0, 10),
+    "prune": lambda stage, store: store.prune(0, 0, 10).jobs,
     **{f"cancel the {name}": _cancel(name) for name in ("running", "held", "asked", "ready", "scheduled", "dead")},
     **{f"snooze the {name}": _snooze(name, 0) for name in ("ready", "scheduled")},
     "hurry the scheduled": _snooze("scheduled", None),

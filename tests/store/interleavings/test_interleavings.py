@@ -159,8 +159,8 @@ def test_two_workers_can_rotate_the_daily_table_partitions_concurrently(pg: Data
     answers: list[object] = []
     for place in range(12):
         bed.advance(86_400_000_000)
-        happening = Interruption(place, theirs, lambda store: store.prune(0, 0, 10))
-        answers += interleave(bed, stepper, mine, lambda store: store.prune(0, 0, 10), [happening]) or []
+        happening = Interruption(place, theirs, lambda store: store.prune(0, 0, 10).jobs)
+        answers += interleave(bed, stepper, mine, lambda store: store.prune(0, 0, 10).jobs, [happening]) or []
     bed.drop()
 
     assert [answer for answer in answers if answer != 0] == []

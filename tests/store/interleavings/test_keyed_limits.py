@@ -93,7 +93,7 @@ OPERATIONS: dict[str, Callable[[KeyedLimitScenario, Store], object]] = {
         store, scene.other, Ended.SUCCESS, JobUpdates(limit_pauses=(LimitPause("b", "x", SECOND, None),))
     ),
     "repair": lambda _, store: store.verify_waiting(bytes(16), 100),
-    "prune": lambda _, store: store.prune(10**15, 10**15, 100),
+    "prune": lambda _, store: store.prune(10**15, 10**15, 100).jobs,
 }
 
 CORE = ("mine succeed", "theirs succeed", "reclaim", "enqueue", "promote", "raise limit")

@@ -64,7 +64,7 @@ def bury(store: Store, *, cancel: bool = False) -> bytes:
 
 
 def prune(store: Store) -> int:
-    return store.prune(0, 0, 100)
+    return store.prune(0, 0, 100).jobs
 
 
 @pytest.mark.parametrize("first", ["prune", "retry"])

@@ -42,7 +42,7 @@ def end_and(erase: Callable[[Store, bytes], object], ended: Ended) -> Callable[[
 ERASE = {
     "deleted by a person": end_and(lambda on, job_id: on.delete_job(job_id), Ended.SUCCESS),
     "deleted from the dead letters": end_and(lambda on, job_id: on.delete_dead(job_id), Ended.REJECT),
-    "pruned": end_and(lambda on, _: on.prune(-1, 0, 100), Ended.SUCCESS),
+    "pruned": end_and(lambda on, _: on.prune(-1, 0, 100).jobs, Ended.SUCCESS),
 }
 
 
@@ -83,9 +83,9 @@ def test_prune_skips_job_whose_log_lines_are_being_written(bed: PostgresBed, sto
     lines = JobUpdates(logs=[LogLine(claim.job_id, 1, 1, BEGINNING, "info", "said", None)])
     pruned: list[int] = []
 
-    Stepper(store).at(3, lambda: pruned.append(other.prune(-1, 0, 100)))
+    Stepper(store).at(3, lambda: pruned.append(other.prune(-1, 0, 100).jobs))
     store.turn(worker.id, (), lines, None)
 
     assert pruned == [0], "the lines are written, and not yet committed"
-    assert other.prune(-1, 0, 100) == 1
+    assert other.prune(-1, 0, 100).jobs == 1
     assert bed.rows("select 1 from relet.log_line") == []

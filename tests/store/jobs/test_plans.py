@@ -14,12 +14,13 @@ from tests.store.beds import memory_bed
 
 SQL = files("relet.store").joinpath("sql")
 LOADED = load("sqlite")
+RETENTION = "prune_finished prune_dead undo_idle prune_batches prune_deliveries event_any_old event_unneeded"
 STATEMENTS = {
     name: LOADED[name]
     for file in ("control.sql", "dead.sql", "insights.sql", "metrics.sql", "breakers.sql", "costs.sql", "budgets.sql")
     for name in parse(SQL.joinpath(file).read_text())
     if name in LOADED
-} | {name: LOADED[name] for name in ("schedule_row", "prune_finished", "prune_dead", "undo_idle")}
+} | {name: LOADED[name] for name in ("schedule_row", *RETENTION.split())}
 
 FEATURE_TABLES = (
     "flow batch order_line order_arrival schedule breaker gate limit_rule"

@@ -263,7 +263,7 @@ class StoreMachine(RuleBasedStateMachine):
 
     @rule(limit=st.sampled_from([1, 100]))
     def prune(self, limit: int) -> None:
-        count = self.store.prune(100 * SECOND, 100 * SECOND, limit)
+        count = self.store.prune(100 * SECOND, 100 * SECOND, limit).jobs
         gone = self.oracle.jobs.keys() - {job_id for (job_id,) in self.bed.rows("select id from relet.job")}
         batches = self.oracle.batches.keys() - {batch for (batch,) in self.bed.rows("select id from relet.batch")}
         self.oracle.forget_batches(100 * SECOND, batches)

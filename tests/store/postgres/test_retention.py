@@ -90,6 +90,22 @@ def test_partitions_and_logs_of_a_day_are_dropped_once_its_retention_period_has_
     assert worker.settle(decide(claims[0], Ended.SUCCESS)) == (SettleAnswer.EXPIRED,)
 
 
+def test_pruning_has_more_to_do_until_the_log_lines_of_a_dropped_day_are_gone(
+    calendar: Calendar, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr("relet.store.postgres.store.SWEEP_ROWS", 2)
+    worker = Worker(calendar.store, lease_us=100 * DAY)
+    put(calendar.store, calendar.new())
+    claim = worker.take()
+    lines = [LogLine(claim.job_id, 1, n, 0, "info", "said", None) for n in range(9)]
+    worker.turn([decide(claim, Ended.SUCCESS)], JobUpdates(logs=lines))
+    calendar.clock.advance(WEEK + DAY)
+    calendar.set_clock()
+
+    assert not all(calendar.store.prune(WEEK, WEEK, 100).has_more for _ in range(20))
+    assert calendar.rows("log_line") == 0
+
+
 def test_partitions_exist_for_upcoming_days(calendar: Calendar):
     calendar.advance(5 * DAY)
 
@@ -189,7 +205,7 @@ def test_concurrent_cleanups_drop_only_one_day_of_old_jobs_at_a_time(
     with other._db.write() as tx:
         assert tx.all("retire", older_us=WEEK) == [(0,)]
 
-        assert drop_oldest_day(calendar.store._db, WEEK) == 0
+        assert drop_oldest_day(calendar.store._db, WEEK) is None
 
     assert oldest not in calendar.partitions()
     assert len(calendar.partitions()) == 4, "one day at a time"
@@ -315,5 +331,5 @@ def test_retention_period_shorter_than_a_day_deletes_jobs_without_waiting_for_th
         calendar.clock.advance(DAY // 24)
         calendar.set_clock()
 
-    assert calendar.store.prune(DAY // 24, WEEK, 1000) == 1
+    assert calendar.store.prune(DAY // 24, WEEK, 1000).jobs == 1
     assert calendar.rows("job") == 1

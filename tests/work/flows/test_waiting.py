@@ -265,7 +265,7 @@ def test_events_and_steps_are_pruned_once_no_flow_can_need_them(app: App, t: Har
     t.advance("20d")
     assert store.prune_events(DAY, 10) == 0
     t.play("20d")
-    assert (job.result(0), store.prune_events(DAY, 10), store.prune(DAY, DAY, 10)) == ("ann", 1, 1)
+    assert (job.result(0), store.prune_events(DAY, 10), store.prune(DAY, DAY, 10).jobs) == ("ann", 1, 1)
     assert bed.rows("select 1 from relet.step union all select 1 from relet.flow") == []
 
 

@@ -1,7 +1,7 @@
 """Delete old events (from `app.emit`) that no flow can receive any more.
 
-A dead flow may be retried, so events are kept for it. A dead job counts as a possible flow until this module has marked
-it as an ordinary job, which needs no events.
+Events are kept for every unfinished or dead job that may be a flow. Only the code can tell that a task is not a flow.
+For a dead job that fact is stored, because a dead letter can outlive the code of its task.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from functools import partial
 
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Params, Row, Tx
+from relet.store.db.retention import retention_params
 from relet.store.port.flows import EventHorizon
 from relet.store.port.isolation import Selection
 
@@ -19,15 +20,21 @@ class EventRetentionMethods(StoreMethods):
     """The store methods that delete old events. See `relet.store.port.flows.FlowPort`."""
 
     def has_old_events(self, older_us: int) -> bool:
-        return bool(self._read_rows("event_any_old", older_us=older_us))
+        with self._db.read() as tx:
+            return bool(tx.all("event_any_old", **retention_params(tx, older_us)))
 
-    def event_horizon(self) -> EventHorizon:
-        return EventHorizon(*self._read_rows("event_horizon")[0])
+    def event_horizon(self, plain_tasks: Collection[str] = ()) -> EventHorizon:
+        rows = [(mark, at) for task, mark, at in self._read_rows("event_horizon") if task not in plain_tasks]
+        return EventHorizon(
+            event_mark=min(mark for mark, _ in rows if mark is not None),
+            since_at=min(at for _, at in rows if at is not None),
+        )
 
     def prune_events(self, older_us: int, limit: int, horizon: EventHorizon | None = None) -> int:
         horizon = horizon or self.event_horizon()
         # Find the events to delete before opening the write transaction, because the search can be slow.
-        events = self._read_rows("event_unneeded", older_us=older_us, limit=2 * limit, **horizon._asdict())
+        with self._db.read() as tx:
+            events = tx.all("event_unneeded", **retention_params(tx, older_us), limit=2 * limit, **horizon._asdict())
         return min(limit, sum(self._write_batch("old events", partial(_erase_events, events), limit))) if events else 0
 
     def mark_plain_dead(self, plain_tasks: Collection[str], after: bytes, limit: int) -> bytes | None:

@@ -11,9 +11,10 @@ import msgspec
 from relet.job.job import Flag
 from relet.job.state import State
 from relet.job.webhook import QUEUE
-from relet.runtime.clock import MS, SECOND, id_at
+from relet.runtime.clock import SECOND
 from relet.store.db.contention import BatchWork, StoreMethods, one_statement
-from relet.store.db.db_connection import Row, Tx, now_in
+from relet.store.db.db_connection import Row, Tx
+from relet.store.db.retention import retention_params
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import Moved, consequences
 from relet.store.jobs.deletion import abandon_batches, erase
@@ -22,6 +23,7 @@ from relet.store.metrics.costs import cost_pruning_work
 from relet.store.metrics.run_stats import metrics_pruning_work
 from relet.store.port.isolation import Selection
 from relet.store.port.pending_work import PendingWork
+from relet.store.port.values import Pruned
 
 IDLE_TENANT_US = 3600 * SECOND
 """How long after its last enqueue a tenant (such as a customer) is removed from a queue, if it has no jobs left."""
@@ -90,7 +92,7 @@ class MaintenanceMethods(StoreMethods):
             due: int | None = tx.all("promote_next")[0][0]
             return due
 
-    def prune(self, finished_older_us: int, dead_older_us: int, limit: int) -> int:
+    def prune(self, finished_older_us: int, dead_older_us: int, limit: int) -> Pruned:
         pieces: dict[str, BatchWork[int]] = {
             "unused undo jobs": partial(_prune_undo_jobs, dead_older_us),
             "old jobs": partial(self._prune_jobs, finished_older_us, dead_older_us),
@@ -105,12 +107,11 @@ class MaintenanceMethods(StoreMethods):
             **cost_pruning_work(),
             **metrics_pruning_work(),
         }
-        return self._write_independent("prune", pieces, limit)["old jobs"]
+        counts = self._write_independent("prune", pieces, limit)
+        return Pruned(counts["old jobs"], has_more=max(counts.values()) >= limit)
 
     def _prune_jobs(self, finished_older_us: int, dead_older_us: int, tx: Tx, selection: Selection) -> int:
-        now = now_in(tx)
-        recent_ids = {"before": id_at(now - finished_older_us + MS), "past": id_at(now + MS)}
-        old = tx.all("prune_finished", **recent_ids, older_us=finished_older_us, limit=selection.read_limit)
+        old = tx.all("prune_finished", **retention_params(tx, finished_older_us), limit=selection.read_limit)
         dead = tx.all("prune_dead", older_us=dead_older_us, limit=selection.read_limit - len(old))
         chosen = selection.take(old + dead, "job")
         abandon_batches(tx, sorted(job_id for (job_id,) in set(chosen).intersection(dead)))
@@ -151,8 +152,8 @@ def _admit_at_due_limits(tx: Tx, selection: Selection) -> Counter[str]:
 
 
 def _prune_batches(older_us: int, tx: Tx, selection: Selection) -> int:
-    old = selection.take(tx.all("prune_batches", older_us=older_us, limit=selection.read_limit), "batch")
-    batches = [{"batch_id": batch} for (batch,) in old]
+    old = tx.all("prune_batches", **retention_params(tx, older_us), limit=selection.read_limit)
+    batches = [{"batch_id": batch} for (batch,) in selection.take(old, "batch")]
     tx.many("erase_members", batches)
     tx.many("erase_batch", batches)
     return len(batches)

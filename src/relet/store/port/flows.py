@@ -305,10 +305,10 @@ class FlowPort(Protocol):
         """
         ...
 
-    def event_horizon(self) -> EventHorizon:
+    def event_horizon(self, plain_tasks: Collection[str] = ()) -> EventHorizon:
         """Return the cutoff before which flow events can be deleted, because no job can receive them any more.
 
-        Computing it reads every unfinished and dead job.
+        Computing it reads every unfinished and dead job. The jobs of `plain_tasks`, which are not flows, need no events.
         """
         ...
 

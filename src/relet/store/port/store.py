@@ -42,6 +42,7 @@ from relet.store.port.values import (
     Enqueued,
     JobUpdates,
     Lane,
+    Pruned,
     ReadyPosition,
     Reclaimed,
     SessionInfo,
@@ -408,10 +409,10 @@ class Store(
         """Return the time at which the next scheduled job is due, or None if there is none."""
         ...
 
-    def prune(self, finished_older_us: int, dead_older_us: int, limit: int) -> int:
+    def prune(self, finished_older_us: int, dead_older_us: int, limit: int) -> Pruned:
         """Delete up to `limit` finished jobs and resolved dead letters older than the given ages.
 
-        Returns the number deleted.
+        The same call deletes a batch of each other kind of expired data, such as unused limit keys and old metrics.
         """
         ...
 

@@ -391,6 +391,14 @@ class FiringRound(NamedTuple):
     """The schedules that were enabled again because a run has succeeded. Repeated failures had disabled them."""
 
 
+class Pruned(NamedTuple):
+    """The result of deleting one batch of expired data."""
+
+    jobs: int
+    has_more: bool
+    """Whether expired rows of any kind may be left, so that the next batch should follow at once."""
+
+
 class RenamedRuns(NamedTuple):
     """The result of giving the waiting runs of routines their routine's new task name."""
 

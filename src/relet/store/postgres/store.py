@@ -32,7 +32,7 @@ from relet.store.metrics.costs import write_spend
 from relet.store.metrics.health import confirm_last_check
 from relet.store.metrics.run_stats import count_runs
 from relet.store.port.insights import Insights
-from relet.store.port.isolation import is_item_error
+from relet.store.port.isolation import Selection, is_item_error
 from relet.store.port.store import EffectsTransaction, KnownClaims, Notifier, StoreTransaction
 from relet.store.port.values import (
     ClaimRequest,
@@ -40,6 +40,7 @@ from relet.store.port.values import (
     JobUpdates,
     Lane,
     LimitedQueue,
+    Pruned,
     SessionStats,
     SessionStatus,
     TurnResult,
@@ -77,6 +78,11 @@ _FAIR = int(Flag.FAIR)
 _ORDERED = int(Flag.ORDERED)
 
 
+SWEEP_ROWS = 10_000
+"""How many rows of a dropped day one transaction deletes from each table.
+
+No other transaction waits for these rows, and each batch must first skip the rows of the day's jobs that were kept.
+"""
 DROP_DAY_TIMEOUT_US = 600 * SECOND
 """The timeout for counting and dropping the table partitions of one day's finished jobs.
 
@@ -131,15 +137,16 @@ class PostgresStore(RelationalStore):
     def _promote(self, tx: Tx, limit: int) -> list[Row]:
         return tx.all("promote_due", limit=limit)
 
-    def prune(self, finished_older_us: int, dead_older_us: int, limit: int) -> int:
+    def prune(self, finished_older_us: int, dead_older_us: int, limit: int) -> Pruned:
         """Delete old finished jobs and resolved dead letters.
 
         Daily partitions are dropped whole, regardless of `limit`.
         """
         self.isolation.run_one("new partitions", partial(_create_partitions, self._db, finished_older_us))
-        dropped = self.isolation.run_one("old partitions", partial(drop_oldest_day, self._db, finished_older_us)) or 0
-        self._write_batch("history of dropped partitions", lambda tx, _selection: tx.all("sweep_retired", limit=limit))
-        return dropped + super().prune(finished_older_us, dead_older_us, limit)
+        dropped = self.isolation.run_one("old partitions", partial(drop_oldest_day, self._db, finished_older_us))
+        swept = sum(self._write_batch("history of dropped partitions", _sweep_dropped_day))
+        pruned = super().prune(finished_older_us, dead_older_us, limit)
+        return Pruned(pruned.jobs + (dropped or 0), has_more=pruned.has_more or dropped is not None or swept > 0)
 
     def _erase(self, tx: Tx, job_ids: Sequence[bytes]) -> int:
         if job_ids:
@@ -408,13 +415,18 @@ def _create_partitions(db: PostgresDbConnection, older_us: int) -> None:
         tx.all("ensure_partitions", older_us=older_us)
 
 
-def drop_oldest_day(db: PostgresDbConnection, older_us: int) -> int:
+def _sweep_dropped_day(tx: Tx, _selection: Selection) -> int:
+    """Delete a batch of the log lines and other rows that the jobs of a dropped day have left. Return their number."""
+    return tx.all("sweep_retired", limit=SWEEP_ROWS)[0][0]
+
+
+def drop_oldest_day(db: PostgresDbConnection, older_us: int) -> int | None:
     """Delete the oldest day's jobs by dropping that day's table partitions. Return the number of jobs deleted.
 
-    The day must have ended at least `older_us` ago. Returns 0 if the tables are busy. The next call tries again.
+    The day must have ended at least `older_us` ago. Returns None if there is no such day, or the tables are busy.
     """
     with suppress(Contended), db.write() as tx, tx.connection.extended_deadline(DROP_DAY_TIMEOUT_US):
         tx.connection.execute(b"set local statement_timeout = 0")
         dropped: int | None = tx.all("retire", older_us=older_us)[0][0]
-        return dropped or 0
-    return 0
+        return dropped
+    return None

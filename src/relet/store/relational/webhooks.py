@@ -22,6 +22,7 @@ from relet.job.webhook import ALL, GIVE_UP_US, LIMIT, QUEUE, TASK, Format, Secre
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.db.options import options_of
+from relet.store.db.retention import retention_params
 from relet.store.dependencies.notify_events import recorded_notify_url
 from relet.store.jobs.enqueue import enqueue_in
 from relet.store.port.isolation import Selection
@@ -225,8 +226,8 @@ def _deliveries_from_outbox(
 
 
 def _delete_old_deliveries(older_us: int, tx: Tx, selection: Selection) -> int:
-    old = selection.take(tx.all("prune_deliveries", older_us=older_us, limit=selection.read_limit), "delivery")
-    rows = [{"id": delivery} for (delivery,) in old]
+    old = tx.all("prune_deliveries", **retention_params(tx, older_us), limit=selection.read_limit)
+    rows = [{"id": delivery} for (delivery,) in selection.take(old, "delivery")]
     for name in ("erase_delivery_attempts", "erase_delivery"):
         tx.many(name, rows)
     return len(rows)

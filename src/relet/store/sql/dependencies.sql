@@ -378,9 +378,12 @@ where id = :batch_id;
 
 -- name: prune_batches
 -- Return the batches that ended long enough ago, that no job needs, and in which no retried job is open.
-select b.id from relet.batch b
+select b.id from (
+    select id, ended_at, open from relet.batch where id < :before
+    union all
+    select id, ended_at, open from relet.batch where id > :past) b
 where b.ended_at < relet.now_us() - :older_us and b.open <= 0 and not exists (relet.needed_by(b.id))
-order by b.id limit :limit;
+limit :limit;
 
 -- name: erase_members
 delete from relet.member where batch_id = :batch_id;

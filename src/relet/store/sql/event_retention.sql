@@ -1,14 +1,21 @@
 -- Delete the events that no flow can ask for any more. See `flows/event_retention.py`.
 
 -- name: event_any_old
-select 1 from relet.event e where e.said_at < relet.now_us() - :older_us limit 1;
+select 1 from (
+    select said_at from relet.event where id < :before
+    union all
+    select said_at from relet.event where id > :past) e
+where e.said_at < relet.now_us() - :older_us limit 1;
 
 -- name: event_horizon
--- Return the lowest mark of the jobs that may still wait for events, and the earliest start among those without a mark.
--- The current number and time take their place if there are no such jobs. An undo job waits for no events, and an
--- undone flow takes a new mark if it is retried.
-select coalesce(min(m.mark), relet.event_mark()), coalesce(min(case when m.mark is null then m.since_at end), relet.now_us())
-from (select relet.flow_mark() as mark, coalesce(f.since_at, j.created_at) as since_at
+-- Return for each task the lowest mark of its jobs that may still wait for events, and the earliest start among those
+-- without a mark. The task is null for jobs that are known to be flows, and in the row with the current number and
+-- time. An undo job waits for no events, and an undone flow takes a new mark if it is retried.
+select null, relet.event_mark(), relet.now_us()
+union all
+select m.task, min(m.mark), min(case when m.mark is null then m.since_at end)
+from (select case when f.job_id is null then j.task end as task,
+             relet.flow_mark() as mark, coalesce(f.since_at, j.created_at) as since_at
       from (select p.job_id from relet.waiting p
             union all select p.job_id from relet.scheduled p
             union all select p.job_id from relet.ready p
@@ -16,17 +23,21 @@ from (select relet.flow_mark() as mark, coalesce(f.since_at, j.created_at) as si
             union all select p.job_id from relet.dead p where p.plain is null) o
       join relet.job j on j.id = o.job_id
       left join relet.flow f on f.job_id = o.job_id
-      where f.undoes is null and coalesce(f.released, 0) = 0) m;
+      where f.undoes is null and coalesce(f.released, 0) = 0) m
+group by m.task;
 
 -- name: event_unneeded
 -- Return old events that are behind the horizon, except those that a mailbox has not read yet (index step_cursors).
-select e.id from relet.event e
+select e.id from (
+    select id, name, said_at, number, position from relet.event where id < :before
+    union all
+    select id, name, said_at, number, position from relet.event where id > :past) e
 where e.said_at < relet.now_us() - :older_us and e.said_at < :since_at and e.number <= :event_mark
   and not exists (
       select 1 from relet.step c
       where c.round = 0 and c.name = '$each:' || e.name and (e.position is null or e.position > c.event_position)
         and (select x.job_id from relet.finished x where x.job_id = c.job_id) is null)
-order by e.id limit :limit;
+limit :limit;
 
 -- name: erase_event
 delete from relet.event where id = :id;

@@ -49,9 +49,8 @@ update relet.queue set closed_at = null, closed_by = null, close_reason = null, 
 where reopen_at is not null and reopen_at <= relet.now_us();
 
 -- name: prune_finished
--- Return the jobs that finished long enough ago, oldest id first. A job that another job still needs is kept. The ids
--- from `:before` to `:past` were made within the retention period, so their jobs are not read. Later ids were chosen by
--- the application, or made by a wrong clock.
+-- Return the jobs that finished long enough ago, oldest id first. A job that another job still needs is kept.
+-- `db/retention.py` explains the two ranges of ids.
 select f.job_id from (
     select job_id, finished_at from relet.finished where job_id < :before
     union all

@@ -139,14 +139,17 @@ from relet.delivery_attempt a where a.delivery_id = :id order by a.n;
 
 -- name: prune_deliveries
 -- Return the deliveries that were sent or given up, if both their event and their last attempt are old.
-select d.id from relet.delivery d
+select d.id from (
+    select id, at, sender_id from relet.delivery where id < :before
+    union all
+    select id, at, sender_id from relet.delivery where id > :past) d
 where d.at < relet.now_us() - :older_us
   and not exists (select 1 from relet.delivery_attempt a
                   where a.delivery_id = d.id and a.at >= relet.now_us() - :older_us)
   and not exists (select 1 from relet.job j where j.id = d.sender_id
                   and not exists (select 1 from relet.finished f where f.job_id = j.id)
                   and not exists (select 1 from relet.dead x where x.job_id = j.id))
-order by d.id limit :limit;
+limit :limit;
 
 -- name: erase_delivery
 delete from relet.delivery where id = :id;

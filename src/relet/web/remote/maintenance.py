@@ -44,7 +44,12 @@ class RemoteMaintenance:
             pending_check,
             ReclaimWhenReachable(settings.heartbeat_us, clock, self.waiters.notify, emit),
             *sessionless_tasks(
-                _without_default_retention(settings), app.clock, self.waiters.notify, self._webhooks.start, emit
+                _without_default_retention(settings),
+                app.clock,
+                self.waiters.notify,
+                self._webhooks.start,
+                emit,
+                declared_tasks=app.tasks,
             ),
             ProcessInbox(InboxJobs(app.tasks, Ids(app.clock), app.clock), self.waiters.notify, emit),
             WriteMetrics(
