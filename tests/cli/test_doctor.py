@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 from pathlib import Path
 from typing import Any
 
@@ -300,3 +302,16 @@ def test_doctor_reports_jobs_inserted_by_sql_that_no_worker_has_picked_up(shop: 
 
     assert "no live worker knows this task" in finding.found
     assert "if you meant mail" in finding.next
+
+
+@pytest.mark.parametrize(("code", "advice"), [(errno.ENOSPC, "free some space"), (errno.EACCES, "write permission")])
+@pytest.mark.usefixtures("shop")
+def test_advice_for_an_unwritable_folder_fits_the_cause(
+    cli: Cli, monkeypatch: pytest.MonkeyPatch, code: int, advice: str
+) -> None:
+    def refuse(_file: int) -> None:
+        raise OSError(code, os.strerror(code))
+
+    monkeypatch.setattr(os, "fsync", refuse)
+    (finding,) = [one for one in cli("doctor", "--json").json["findings"] if one["check"] == "fsync"]
+    assert advice in finding["next"]

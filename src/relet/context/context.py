@@ -109,8 +109,8 @@ class Lease:
 
         Suppose that a worker freezes, and another takes over the job. The new run gets a higher `ctx.lease.token` than
         the old one. Send this number with your writes to an external system, and make that system reject any number
-        lower than the highest that it has seen. If the old run wakes up, it then cannot overwrite the data of the new
-        run.
+        lower than the highest that it has seen for this `ctx.job_id`. If the old run wakes up, it then cannot overwrite
+        the data of the new run. Never compare the tokens of different jobs, because each job counts from 1.
         """
         self.worker_id = worker_id
         """The name of the worker that holds the lease."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import platform
 import sqlite3
@@ -20,6 +21,11 @@ from relet.store.sqlite.driver import has_wal_reset_bug
 from relet.store.sqlite.open import NETWORK_FILE_SYSTEMS
 
 MIN_OPEN_FILES = 1024
+_WRITE_ADVICE: dict[int | None, str] = {
+    **dict.fromkeys((errno.EACCES, errno.EPERM), "give this user write permission there"),
+    **dict.fromkeys((errno.ENOSPC, errno.EDQUOT), "free some space; running workers then continue by themselves"),
+    errno.EROFS: "mount that file system for writing",
+}
 MIN_FREE_BYTES = 1_000_000_000
 MIN_FREE_MEMORY_FRACTION = 0.05
 PROBES = 10
@@ -150,7 +156,8 @@ def _check_sync(folder: Path, clock: Clock) -> Findings:
         with TemporaryFile(dir=folder) as stream:
             times = sorted(_time_one_fsync(stream.fileno(), clock) for _ in range(PROBES))
     except OSError as error:
-        yield bad("fsync", f"{folder} cannot be written: {error.strerror}", "give this user write permission there")
+        advice = _WRITE_ADVICE.get(error.errno, "check that disk")
+        yield bad("fsync", f"{folder} cannot be written: {error.strerror}", advice)
         return
     median = times[len(times) // 2]
     if median > SLOW_SYNC_US:

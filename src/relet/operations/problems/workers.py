@@ -96,8 +96,15 @@ def hung_workers(snapshot: Snapshot) -> Problems:
         silent_us = to_epoch_us(worker.renewed_at) - polled_at
         if worker.state == "live" and silent_us > STALE_TURNS * worker.lease_seconds * SECOND:
             name = worker.name
-            what = f"worker {name} is alive but has not polled for jobs for {format_us(silent_us)}"
-            advice = f"relet workers stop {quote(name)}"
+            what = (
+                f"worker {name} is alive but has not polled for jobs for {format_us(silent_us)}: "
+                "it hangs, or it cannot write to the store"
+            )
+            # A heartbeat can succeed on a full disk while results cannot be saved, and a stop would discard them.
+            advice = (
+                "check the database's disk and the worker's log, because the worker may hold unsaved results; "
+                f"if the store accepts writes: relet workers stop {quote(name)}"
+            )
             yield Problem(Kind.WORKER_HUNG, name, "warning", what, advice, polled_at, page_of("workers", name))
 
 
