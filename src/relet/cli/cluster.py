@@ -96,7 +96,7 @@ def _add_node_subcommands(subcommands: Subcommands) -> None:
     compare = subcommands.add("compare", "check that all three replicas are equal; exit status 6 if not").set_handler(
         run_compare
     )
-    logs = subcommands.add("logs", "show the latest messages of all nodes and their etcd, in order of time")
+    logs = subcommands.add("logs", "show the latest messages of all nodes, their etcd and their workers, by time")
     _configure_logs(logs)
     for subparser in (init, node):
         subparser.add_argument(
@@ -116,7 +116,7 @@ def _configure_logs(parser: Parser) -> None:
         "-n", "--lines", type=positive_int, default=20, metavar="N", help="the number of lines from each log file (20)"
     )
     parser.add_argument("--node", type=int, choices=_NODE_NUMBERS, help="show only this node")
-    parser.add_argument("--source", choices=("node", "etcd"), help="show only the node's own messages, or only etcd's")
+    parser.add_argument("--source", choices=("node", "etcd", "worker"), help="show only the messages of this source")
     parser.set_handler(run_logs)
 
 
@@ -244,12 +244,12 @@ def run_compare(args: Namespace, out: Output) -> int:
 def run_logs(args: Namespace, out: Output) -> None:
     from relet.store.cluster.certificates import client_tls_context
     from relet.store.cluster.log import NoAnswer
-    from relet.store.cluster.log_files import SOURCES, LogLine, LogQuery
+    from relet.store.cluster.log_files import LogLine, LogQuery
     from relet.store.cluster.peers import fetch_logs
 
     cluster = _load_cluster(args)
     context = client_tls_context(cluster)
-    query = LogQuery(args.lines, (args.source,) if args.source else SOURCES)
+    query = LogQuery.of(args.lines, args.source)
     nodes = (args.node,) if args.node else _NODE_NUMBERS
     lines: list[LogLine] = []
     missing: list[int] = []

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 
 from relet.cli.output import Output
+from relet.logs import get_logger
 from relet.logs.events import EventLogger
-from relet.logs.output import set_up
+from relet.logs.formatters import WorkerFormatter
+from relet.logs.output import LineHandler, set_up
 from relet.runtime.clock import SystemClock
 from relet.runtime.events import Emitter
 from relet.settings import Settings
 from relet.store.connections.current import unless_replayed
+from relet.store.open import is_cluster
 
 
 @contextmanager
@@ -36,6 +40,31 @@ def logging_to(settings: Settings, out: Output, worker: str = "") -> Generator[E
     finally:
         if writer is not None:
             writer.close()
+
+
+@contextmanager
+def copying_to_node_log(settings: Settings) -> Generator[None]:
+    """In a cluster, also write a worker's log lines to its node's folder, for `relet cluster logs`.
+
+    Enter this block after `logging_to`, which would take this handler for one of the application's.
+    """
+    if not is_cluster(settings.url):
+        yield
+        return
+    from relet.store.cluster.config import locate
+    from relet.store.cluster.log_files import LogFile
+
+    file = LogFile(locate(settings.url).local_folder(), "worker")
+    handler = LineHandler(file, WorkerFormatter(_job_log_fields, settings.worker), unless_replayed)
+    loggers = [logging.root] if get_logger().propagate else [logging.root, get_logger()]
+    for logger in loggers:
+        logger.addHandler(handler)
+    try:
+        yield
+    finally:
+        for logger in loggers:
+            logger.removeHandler(handler)
+        handler.close()
 
 
 def _job_log_fields() -> Mapping[str, object]:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from relet.cli.exits import Exit
 from relet.cli.output import Output
 from relet.cli.parser import Parser, add_message_flags
-from relet.cli.process_log import logging_to
+from relet.cli.process_log import copying_to_node_log, logging_to
 from relet.cli.target import warn_about_sqlite_library
 from relet.errors import StoreUnavailable, UsageError
 from relet.job.duration import format_us, to_us
@@ -169,7 +169,7 @@ def _run_worker(app: App, app_label: str, supervision: SupervisedWorker, burst: 
     started_at = clock.steady()
     # Print directly only before the logging thread starts and after it stops, or lines could appear out of order.
     print_at_once()
-    with logging_to(app.settings, out, app.settings.worker) as emit:
+    with logging_to(app.settings, out, app.settings.worker) as emit, copying_to_node_log(app.settings):
         tune_interpreter(app)
         if app.settings.mock != "0":
             os.environ["RELET_MOCK"] = app.settings.mock  # Pass mock mode on to the child processes that run tasks.

@@ -45,13 +45,26 @@ class PrettyFormatter(logging.Formatter):
         fields = {name: value for name, value in _fields_of(record, self._context).items() if name not in event_fields}
         fields.pop("event", None)
         message = record.getMessage() if event_fields else f"{record.name}: {record.getMessage()}"
-        moment = f"{self.formatTime(record, '%H:%M:%S')}.{int(record.msecs):03d}"
-        line = f"{moment} {self._level(record)} {_safe(message + format_fields(fields))}"
+        line = f"{self._prefix(record)} {self._level(record)} {_safe(message + format_fields(fields))}"
         return "\n    ".join([line, *_traceback_lines(self, record)])
+
+    def _prefix(self, record: logging.LogRecord) -> str:
+        return f"{self.formatTime(record, '%H:%M:%S')}.{int(record.msecs):03d}"
 
     def _level(self, record: logging.LogRecord) -> str:
         text = f"{record.levelname:<8}"
         return f"\x1b[{_COLOURS.get(record.levelno, '0')}m{text}\x1b[0m" if self._colour else text
+
+
+class WorkerFormatter(PrettyFormatter):
+    """Starts each line with the worker's name instead of the time, for a shared file that adds the time itself."""
+
+    def __init__(self, context: JobContext, worker: str) -> None:
+        super().__init__(context, colour=False)
+        self._worker = one_line(worker)
+
+    def _prefix(self, record: logging.LogRecord) -> str:  # noqa: ARG002  the base class uses it
+        return self._worker
 
 
 class JsonFormatter(logging.Formatter):

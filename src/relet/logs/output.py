@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 from io import TextIOWrapper
 from operator import call
-from typing import Any, Generic, TextIO, TypeVar, cast
+from typing import Any, Generic, Protocol, TextIO, TypeVar, cast
 
 from relet.logs import get_logger
 from relet.logs.formatters import JobContext, JsonFormatter, PrettyFormatter
@@ -28,6 +28,13 @@ Gate = Callable[[Callable[[], object]], object]
 """A wrapper around the writing of one log line. It gets a function that writes the line, and may call, delay or skip
 it.
 """
+
+
+class TextOutput(Protocol):
+    """The methods of a text stream that `LineHandler` uses."""
+
+    def write(self, text: str, /) -> object: ...
+    def flush(self) -> None: ...
 
 
 def set_up(
@@ -142,7 +149,7 @@ class LineWriter(Generic[Line]):
 class LineHandler(logging.Handler):
     """Formats records in the calling thread, and writes them to `stream` in a background thread."""
 
-    def __init__(self, stream: TextIO, formatter: logging.Formatter, gate: Gate = call) -> None:
+    def __init__(self, stream: TextOutput, formatter: logging.Formatter, gate: Gate = call) -> None:
         super().__init__()
         self._gate = gate
         self.setFormatter(formatter)

@@ -25,3 +25,14 @@ def test_etcd_log_lines_are_reformatted_and_those_without_a_timestamp_are_skippe
 
     messages = [line.message for line in read_logs(folder, LogQuery(10))]
     assert messages == ["warn: slow fdatasync took=2s", "panic: not implemented"]
+
+
+def test_workers_are_requested_without_a_source_that_older_nodes_refuse(tmp_path: Path):
+    folder = NodeFolder(tmp_path, 2)
+    LogFile(folder, "node").write("elected")
+    LogFile(folder, "worker").write("started")
+
+    assert LogQuery.of(5, None).sources == ("node", "etcd")
+    assert [line.message for line in read_logs(folder, LogQuery.of(5, None))] == ["elected", "started"]
+    assert [line.message for line in read_logs(folder, LogQuery.of(5, "worker"))] == ["started"]
+    assert [line.message for line in read_logs(folder, LogQuery.of(5, "node"))] == ["elected"]

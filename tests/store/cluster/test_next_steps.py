@@ -218,6 +218,34 @@ def test_cluster_logs_can_be_read_from_a_machine_outside_the_cluster(nodes: Loca
     assert shown["missing_nodes"] == [3]
 
 
+NOISY_TASKS = """
+import logging
+from relet import App
+
+app = App()
+
+@app.routine(every="1d")
+def report() -> None:
+    logging.getLogger("shop").warning("signed in with password=hunter2secret")
+"""
+
+
+def test_cluster_logs_show_the_redacted_lines_of_workers(nodes: LocalCluster, tmp_path: Path):
+    elsewhere = Cluster(tmp_path / "cluster.toml", nodes.cluster.config)
+    elsewhere.write()
+    (tmp_path / "noisy.py").write_text(NOISY_TASKS)
+    relet = [sys.executable, "-m", "relet"]
+    worker = [*relet, "worker", "-A", "noisy", "--burst", "--url", nodes.cluster.url(2)]
+    subprocess.run(worker, cwd=tmp_path, check=True)
+
+    shown = subprocess.check_output([*relet, "cluster", "logs", "--url", elsewhere.url(1), "--json"], text=True)
+
+    lines = json.loads(shown)["lines"]
+    for text in ("shop: signed in", "noisy.report succeeded"):
+        assert [(line["node"], line["source"]) for line in lines if text in line["message"]] == [(2, "worker")]
+    assert "hunter2secret" not in shown
+
+
 def test_joining_node_reports_each_setup_problem_until_it_is_fixed(unstarted: LocalCluster, tmp_path: Path):
     nodes, addresses = unstarted, unstarted.cluster.addresses
     with socket.socket() as other_program:

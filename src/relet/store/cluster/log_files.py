@@ -1,7 +1,9 @@
-"""The files `node.log` and `etcd.log` in a node's folder, which keep the messages of the node and of its etcd."""
+"""The files `node.log`, `etcd.log` and `worker.log` in a node's folder, which `relet cluster logs` shows."""
 
 from __future__ import annotations
 
+import fcntl
+import os
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -16,8 +18,8 @@ from relet.job.moment import from_at
 from relet.runtime.clock import SystemClock
 from relet.store.cluster.folder import NodeFolder
 
-Source = Literal["node", "etcd"]
-SOURCES: tuple[Source, ...] = ("node", "etcd")
+Source = Literal["node", "etcd", "worker"]
+NODE_SOURCES: tuple[Source, ...] = ("node", "etcd")
 MAX_FILE_BYTES = 5_000_000
 """The size at which a file is renamed to `NAME.log.1`, which replaces the previous file of that name."""
 
@@ -35,11 +37,18 @@ class LogQuery(msgspec.Struct, frozen=True):
     """A request for the last `lines` lines of each of these files."""
 
     lines: Annotated[int, msgspec.Meta(ge=0)]
-    sources: tuple[Source, ...] = SOURCES
+    sources: tuple[Source, ...] = NODE_SOURCES
+    workers: bool = False
+    """Whether to add the workers' file. A node of Relet 0.2 ignores this field, but would refuse an unknown source."""
+
+    @classmethod
+    def of(cls, lines: int, source: Source | None) -> LogQuery:
+        """Build the request for one source, or for all sources if `source` is None."""
+        return cls(lines, tuple(one for one in NODE_SOURCES if source in (one, None)), source in ("worker", None))
 
 
 class LogFile:
-    """Appends lines to one of a node's log files. Safe to use from any thread."""
+    """Appends lines to one of a node's log files. Safe to use from any thread or process."""
 
     def __init__(self, folder: NodeFolder, source: Source, max_bytes: int = MAX_FILE_BYTES) -> None:
         self._previous, self._current = _paths(folder, source)
@@ -51,23 +60,34 @@ class LogFile:
         """Append a message with the current time. On a full disk it is dropped, so that the node keeps running."""
         with self._lock, suppress(OSError):
             at = from_at(self._clock.now()).isoformat(timespec="microseconds")
-            with self._current.open("a", encoding="utf-8", errors="replace") as file:
-                file.writelines(f"{at} {line}\n" for line in message.splitlines() if line)
-                size = file.tell()
-            if size > self._max_bytes:
-                self._current.replace(self._previous)
+            text = "".join(f"{at} {line}\n" for line in message.splitlines() if line)
+            # A single write keeps the lines of several processes from being mixed.
+            with self._current.open("ab", buffering=0) as file:
+                file.write(text.encode(errors="replace"))
+                if file.tell() > self._max_bytes:
+                    self._rotate(file.fileno())
+
+    def flush(self) -> None:
+        """Do nothing, because `write` keeps no buffer."""
+
+    def _rotate(self, descriptor: int) -> None:
+        """Rename the full file, unless another process has done so. Raises OSError if one is doing so now."""
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if os.path.samestat(os.fstat(descriptor), self._current.stat()):
+            self._current.replace(self._previous)
 
 
 def read_logs(folder: NodeFolder, query: LogQuery) -> list[LogLine]:
     """Return the last lines of a node's log files. A missing file counts as empty."""
     found: list[LogLine] = []
-    for source in query.sources:
+    sources: tuple[Source, ...] = (*query.sources, "worker") if query.workers else query.sources
+    for source in sources:
         for line in deque(_lines_of(_paths(folder, source)), min(query.lines, MAX_FILE_BYTES)):
             stamp, _, message = line.rstrip().partition(" ")
             # Skip a line without a valid timestamp. It was cut off, or was written by an earlier version of Relet.
             with suppress(ValueError):
                 if (at := datetime.fromisoformat(stamp)).tzinfo:
-                    found.append(LogLine(at, folder.number, source, readable(message)))
+                    found.append(LogLine(at, folder.number, source, readable(message) if source == "etcd" else message))
     return found
 
 
