@@ -29,7 +29,7 @@ ROUNDS_PER_SECOND = 5
 FINISH_SECONDS = 120
 
 PERMANENT = {
-    *("schema_version", "origin", "common_secret", "queue", "limit_rule", "webhook", "schedule"),
+    *("schema_version", "origin", "common_secret", "queue", "limit_rule", "webhook", "schedule", "task_fingerprint"),
     *("counter", "event_count", "done_last", "health", "watched", "breaker"),
     "health_change",  # The last change of each subject is kept.
 }
