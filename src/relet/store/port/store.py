@@ -33,16 +33,15 @@ from relet.store.port.insights import Insights
 from relet.store.port.isolation import Isolation
 from relet.store.port.leadership import LeadershipPort
 from relet.store.port.limits import LimitPort
+from relet.store.port.maintenance import MaintenancePort
 from relet.store.port.metrics import MetricsPort
 from relet.store.port.order import OrderPort
-from relet.store.port.pending_work import PendingWork
 from relet.store.port.schedules import SchedulePort
 from relet.store.port.values import (
     ClaimRequest,
     Enqueued,
     JobUpdates,
     Lane,
-    Pruned,
     ReadyPosition,
     Reclaimed,
     SessionInfo,
@@ -170,6 +169,7 @@ class Store(
     AccessPort,
     AdminPort,
     MetricsPort,
+    MaintenancePort,
     Protocol,
 ):
     """One connection to the database that holds the jobs."""
@@ -379,40 +379,6 @@ class Store(
     def reclaim(self, session_id: bytes, cause: str) -> Reclaimed | None:
         """Deregister a worker that the caller knows to be dead, and take back its jobs, even if its lease is still
         valid.
-        """
-        ...
-
-    def promote(self, limit: int) -> list[tuple[str, int]]:
-        """Move up to `limit` scheduled jobs that are due to `ready`, and return (queue, count) pairs.
-
-        If a circuit breaker has closed, up to `limit` of the jobs that it had postponed are also rescheduled to run
-        soon.
-        """
-        ...
-
-    def newer_peers(self, session_id: bytes, most: int) -> int:
-        """Count the live workers that started after this one and have the same tasks, queues and version, up to `most`."""
-        ...
-
-    def pending_work(
-        self, soon_us: int, depth_us: int, session_id: bytes | None = None, tasks: Sequence[str] = ()
-    ) -> frozenset[PendingWork]:
-        """Return the kinds of background work that are due now or within `soon_us`, using one query.
-
-        - `depth_us`: how often the queue lengths must be recorded.
-        - `tasks`: the tasks whose jobs the caller can import from the table `inbox`, where other programs insert jobs
-          with plain SQL.
-        """
-        ...
-
-    def next_due(self) -> int | None:
-        """Return the time at which the next scheduled job is due, or None if there is none."""
-        ...
-
-    def prune(self, finished_older_us: int, dead_older_us: int, limit: int) -> Pruned:
-        """Delete up to `limit` finished jobs and resolved dead letters older than the given ages.
-
-        The same call deletes a batch of each other kind of expired data, such as unused limit keys and old metrics.
         """
         ...
 
