@@ -82,6 +82,7 @@ def test_overdue_dormant_routine_with_a_waiting_run_is_one_warning(store: Store,
     fire(store)
     bed.advance(HOUR)
     manual_worker(store, tasks=["other"], routines=())
+    assert row(store).state == "dormant"
     (problem,) = find_problems(read_snapshot(store))
     assert (problem.kind, problem.severity) == ("schedule_unrunnable", "warning")
     assert {effect.kind for effect in problem.effects} == {"no_capable_worker", "backlog"}

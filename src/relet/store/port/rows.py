@@ -312,8 +312,10 @@ class ScheduleRow(NamedTuple):
         "queued" means that a run is waiting to start, and "unreadable" that a newer Relet wrote the definition.
         "waiting" means that the schedule is due but a schedule that it depends on has not succeeded.
         """
-        if self.live:
-            return "running" if self.running else "queued"
+        if self.running:
+            return "running"
+        if self.live and not self.dormant:
+            return "queued"
         if self.unreadable:
             return "unreadable"
         if self.disabled_at is not None:
