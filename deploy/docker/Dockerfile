@@ -2,6 +2,10 @@
 #     docker build -f deploy/docker/Dockerfile -t relet .
 # Then add your app, its dependencies and a relet.toml in your own Dockerfile:
 #     FROM relet
+#     USER root
+#     COPY requirements.txt .
+#     RUN pip install --no-cache-dir -r requirements.txt
+#     USER 10001
 #     COPY . /app
 FROM python:3.13-slim-bookworm AS build
 WORKDIR /build

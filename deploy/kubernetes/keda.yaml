@@ -28,7 +28,8 @@ spec:
   triggers:
     - type: metrics-api
       metadata:
-        url: http://relet-web:8700/api/v1/scale?queue=default
+        # Replace NAMESPACE by that of Relet's pods. KEDA sends this request from its own namespace.
+        url: http://relet-web.NAMESPACE.svc:8700/api/v1/scale?queue=default
         valueLocation: wanted
         targetValue: "1"
         authMode: bearer

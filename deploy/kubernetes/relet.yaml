@@ -23,21 +23,22 @@ spec:
         app.kubernetes.io/instance: relet
         app.kubernetes.io/component: web
     spec:
-      terminationGracePeriodSeconds: 30
       automountServiceAccountToken: false
       securityContext:
+        fsGroup: 10001
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
+      terminationGracePeriodSeconds: 30
       volumes:
         - name: tmp
           emptyDir: {}
         - name: run
           emptyDir: {}
-      initContainers: # Migrates the schema while workers keep running. If several pods start, only one migrates.
-        - name: migrate
+      initContainers:
+        - name: migrate # Migrates the schema while workers keep running. If several pods start, only one migrates.
           args: [migrate]
           image: relet:latest
           imagePullPolicy: IfNotPresent
@@ -134,21 +135,22 @@ spec:
         app.kubernetes.io/instance: relet
         app.kubernetes.io/component: worker
     spec:
-      terminationGracePeriodSeconds: 75
       automountServiceAccountToken: false
       securityContext:
+        fsGroup: 10001
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
+      terminationGracePeriodSeconds: 75
       volumes:
         - name: tmp
           emptyDir: {}
         - name: run
           emptyDir: {}
-      initContainers: # Migrates the schema while workers keep running. If several pods start, only one migrates.
-        - name: migrate
+      initContainers:
+        - name: migrate # Migrates the schema while workers keep running. If several pods start, only one migrates.
           args: [migrate]
           image: relet:latest
           imagePullPolicy: IfNotPresent

@@ -219,6 +219,61 @@ def test_documented_helm_values_route_the_ingress_and_service_monitor_to_the_web
     assert monitor["selector"]["matchLabels"] == made["Service"]["metadata"]["labels"]
     assert monitor["endpoints"][0]["port"] == port["name"]
     assert monitor["endpoints"][0]["authorization"]["credentials"] == {"name": "relet-metrics", "key": "token"}
-    command = " ".join(made["Deployment"]["spec"]["template"]["spec"]["containers"][0]["args"])
+
+
+def deployments(values: str, folder: Path) -> dict[str, dict[str, Any]]:
+    """Render the chart with these values, and return the spec of each Deployment."""
+    (folder / "values.yaml").write_text(values, "utf-8")
+    made = rendered("-f", folder / "values.yaml")
+    return {one["metadata"]["name"]: one["spec"] for one in made if one["kind"] == "Deployment"}
+
+
+@pytest.mark.system
+def test_documented_helm_values_turn_on_single_sign_on(tmp_path: Path) -> None:
+    (values,) = [one.text for one in blocks_of(ROOT / "docs/how-to/single-sign-on.md") if "rootPath:" in one.text]
+    command = " ".join(deployments(values, tmp_path)["relet-web"]["template"]["spec"]["containers"][0]["args"])
     assert "--auth on --root-path /relet --sso-proxy 10.8.0.0/28" in command
     assert command.endswith("--sso-role *=viewer --sso-role ops=operator")
+
+
+@pytest.mark.system
+def test_documented_helm_values_add_pod_settings_volumes_and_a_group_of_workers(tmp_path: Path) -> None:
+    (values,) = [one.text for one in blocks_of(ROOT / "docs/how-to/deploy.md") if "workerGroups:" in one.text]
+    made = deployments(values, tmp_path)
+    assert len({str(one["selector"]) for one in made.values()}) == 3
+    for name, one in made.items():
+        pod = one["template"]["spec"]
+        assert one["selector"]["matchLabels"] == one["template"]["metadata"]["labels"]
+        assert pod["serviceAccountName"] == "shop"
+        assert ("nodeSelector" in pod) == ("tolerations" in pod) == (name == "relet-worker-video")
+        for volumes in (pod["volumes"], *found(pod, "volumeMounts")):
+            assert [volume["name"] for volume in volumes] == ["tmp", "run", "media"]
+    (video,) = made["relet-worker-video"]["template"]["spec"]["containers"]
+    assert video["args"][:3] == ["up", "--only", "video"]
+    assert {"name": "RELET_SLOTS", "value": "2"} in video["env"]
+    assert video["resources"] == {"limits": {"memory": "8Gi"}, "requests": {"cpu": "100m", "memory": "256Mi"}}
+
+
+@pytest.mark.system
+def test_pod_settings_are_merged_with_those_of_the_chart(tmp_path: Path) -> None:
+    values = """
+    podSpec: {automountServiceAccountToken: true, initContainers: [{name: sidecar}], securityContext: {fsGroup: 1000680000}}
+    workerGroups:
+      idle: {replicas: 0, podSpec: {automountServiceAccountToken: false, volumes: [{name: own}]}}
+    """
+    made = deployments(values, tmp_path)
+    idle, worker = (made[name]["template"]["spec"] for name in ("relet-worker-idle", "relet-worker"))
+    assert (made["relet-worker-idle"]["replicas"], made["relet-worker"]["replicas"]) == (0, 2)
+    assert (idle["automountServiceAccountToken"], worker["automountServiceAccountToken"]) == (False, True)
+    assert (idle["securityContext"]["fsGroup"], idle["securityContext"]["runAsNonRoot"]) == (1000680000, True)
+    assert [one["name"] for one in idle["initContainers"]] == ["sidecar", "migrate"]
+    assert [one["name"] for one in idle["volumes"]] == ["tmp", "run", "own"]
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    "value", ["workerGroups.Mail.slots=1", "workerGroups.mail.slot=1", "podSpec.containers[0].name=a"]
+)
+def test_helm_chart_refuses_values_that_cannot_work(value: str) -> None:
+    with pytest.raises(subprocess.CalledProcessError):
+        rendered("--set", value)

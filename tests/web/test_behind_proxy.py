@@ -61,11 +61,15 @@ def relet_web(app: App, folder: Path, *flags: str) -> Generator[str]:
             server.terminate()
 
 
+def free_address() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return f"127.0.0.1:{free.getsockname()[1]}"
+
+
 @contextmanager
 def proxied(nginx: str, server_block: str, upstream: str, folder: Path) -> Generator[httpx2.Client]:
     """Start nginx on a free loopback port and yield a client of it."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    address = free_address()
     server_block = server_block.replace("listen 80", f"listen {address}").replace("http://127.0.0.1:8700", upstream)
     (folder / "nginx.conf").write_text(NGINX_CONFIG.replace("SERVER", server_block))
     with subprocess.Popen([nginx, "-p", str(folder), "-c", "nginx.conf", "-e", "stderr"]) as process:

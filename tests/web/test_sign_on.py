@@ -1,10 +1,5 @@
-"""Test `--root-path` and single sign-on, in this process and behind a real nginx."""
+"""Test `--root-path` and single sign-on in this process."""
 
-import re
-import socket
-from pathlib import Path
-
-import httpx2
 import pytest
 from starlette.testclient import TestClient
 
@@ -14,10 +9,7 @@ from relet.web.proxy import ProxyMiddleware, parse_root_path
 from relet.web.serve import server_options
 from relet.web.sign_on import parse_sign_on
 from relet.web.site import make_site
-from tests.docs.pages import ROOT, blocks_of
-from tests.support.programs import require_program
-from tests.support.receiver import Receiver, status
-from tests.web.test_behind_proxy import PAGES, WHOAMI, proxied, relet_web
+from tests.web.test_behind_proxy import PAGES, WHOAMI
 
 PROXY = "10.1.0.7"
 USER = "x-forwarded-user"
@@ -45,6 +37,12 @@ def test_single_sign_on_user_gets_the_highest_role_of_their_groups(app: App):
         refused = client.get(PAGES, headers={USER: "bob", GROUPS: "sales"})
         assert (refused.status_code, refused.headers["content-type"][:9]) == (403, "text/html")
         assert "none of your groups has a role" in refused.text
+        for groups, listed in {
+            "": "no group.",
+            "/ops,hr": "'/ops', 'hr'.",
+            ",".join(map(str, range(32))): "2 more.",
+        }.items():
+            assert listed in client.get(WHOAMI, headers={USER: "bob", GROUPS: groups}).json()["detail"]
     with client_of(app, PROXY, "", "*=viewer") as client:
         assert client.get(WHOAMI, headers={USER: "bob"}).json()["role"] == "viewer"
 
@@ -104,54 +102,6 @@ def test_root_path_option_is_normalized_and_invalid_values_are_refused():
     for text in ("https://tools.example/relet", "/a/../b", "/a b"):
         with pytest.raises(UsageError):
             parse_root_path(text)
-
-
-def oauth2_proxy() -> Receiver:
-    """Imitate the endpoint /oauth2/auth of oauth2-proxy. Ann is in the group ops, and Bob is in no group."""
-    sessions = {
-        "session=ann": status(202, "X-Auth-Request-Email: ann@example.com", "X-Auth-Request-Groups: staff,ops"),
-        "session=bob": status(202, "X-Auth-Request-Email: bob@example.com"),
-    }
-
-    def reply(connection: socket.socket, index: int) -> None:
-        sessions.get(server.received[index].headers.get("cookie", ""), status(401))(connection, index)
-
-    server = Receiver(reply)
-    return server
-
-
-@pytest.mark.system
-@pytest.mark.parametrize("shared_url", ["sqlite"], indirect=True)
-@pytest.mark.parametrize("suffix", ["", "/"], ids=["prefix kept", "prefix removed"])
-def test_single_sign_on_works_under_a_url_prefix_with_the_documented_nginx_config(
-    app: App, tmp_path: Path, suffix: str
-):
-    (config,) = [one.text for one in blocks_of(ROOT / "docs/how-to/single-sign-on.md") if "auth_request" in one.text]
-    flags = ["--root-path", "/relet", "--sso-proxy", "127.0.0.1", "--sso-role", "ops=operator"]
-    pages = f"/relet{PAGES}"
-    app.tasks["mail.send"].enqueue("ann")
-    with (
-        oauth2_proxy() as sign_on,
-        relet_web(app, tmp_path, *flags) as address,
-        proxied(
-            require_program("nginx"), config.replace(":4180", f":{sign_on.port}"), address + suffix, tmp_path
-        ) as browser,
-    ):
-        assert httpx2.get(address + WHOAMI, timeout=120, trust_env=False).status_code == 401
-        assert "/oauth2/start" in browser.get(pages, headers=ANN).headers["location"]
-        assert browser.get(pages, headers={**ANN, "cookie": "session=bob"}).status_code == 403
-
-        browser.headers.update({"cookie": "session=ann", "origin": str(browser.base_url), **ID_TOKEN})
-        page = browser.get(browser.get("/relet/").headers["location"]).text
-        links = set(re.findall(r'(?:href|src|action)="(/[^"]*)"', page))
-        assert [link for link in links if not link.startswith("/relet/")] == []
-        assert {browser.get(link).status_code for link in links if ".css" in link or ".js" in link} == {200}
-        form = dict(re.findall(r'name="(csrf|back)" value="([^"]+)"', browser.get(f"{pages}/queues/email").text))
-        paused = browser.post(f"{pages}/do/queues.pause", data={**form, "name": "email"})
-        assert paused.headers["location"].startswith(f"{pages}/queues/email")
-        with browser.stream("GET", re.findall(r'data-events="([^"]+)"', page)[0]) as stream:
-            assert "event: patch" in stream.iter_lines()
-    assert app.queues["email"].status().paused_by == "ann@example.com"
 
 
 def test_single_sign_on_requires_sign_in_even_on_loopback():

@@ -17,6 +17,12 @@ graceSeconds: 30
 env: []
 envFrom: []
 
+# The next three values apply to all pods. `worker`, `web` and each of `workerGroups` take them too, for their own pods.
+# Fields of a Kubernetes PodSpec, merged over the chart's: {serviceAccountName: shop, nodeSelector: {pool: jobs}}
+podSpec: {}
+volumes: [] # [{name: media, persistentVolumeClaim: {claimName: media}}]
+volumeMounts: [] # [{name: media, mountPath: /app/media}]
+
 worker:
   # The `relet up` worker program that each pod runs. If your relet.toml defines programs, name one of them.
   program: primary
@@ -26,6 +32,10 @@ worker:
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 1Gi}
+
+# Further Deployments of workers, by name. Each takes the keys of `worker`, and inherits the values that it leaves out.
+# Its `program` is its name by default: {mailer: {replicas: 1, slots: 50}}
+workerGroups: {}
 
 web:
   replicas: 1

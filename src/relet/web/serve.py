@@ -35,6 +35,8 @@ from relet.work.supervised.protocol import Died, Drain, Order, Phase, Report
 from relet.work.system.server_socket import inherited_listener, listen
 
 LOOPBACK = ("localhost", "127.0.0.1", "::1")
+MAX_HEADER_BYTES = 64 * 1024
+"""The cookies and groups that a single sign-on proxy passes on can exceed h11's default of 16 kB."""
 DRAIN_S = 10
 SHUTDOWN_CHECK_INTERVAL_S = 0.01
 SHUTDOWN_CHECKS = 50
@@ -134,6 +136,7 @@ def serve(
         timeout_graceful_shutdown=DRAIN_S,
         server_header=False,
         http=H11Protocol,
+        h11_max_incomplete_event_size=MAX_HEADER_BYTES,
         ws="none",
     )
     server = Server(config, site.probes.drain, app.settings.orphan_grace_us)

@@ -18,6 +18,7 @@ from relet.web.proxy import PEER_ADDRESS
 
 EVERYONE = "*"
 MAX_NAME_CHARS = 200
+MAX_LISTED_GROUPS = 30
 _HEADER_NAME = re.compile(r"[A-Za-z0-9-]+")
 
 
@@ -49,6 +50,7 @@ class ProxySignOn:
         if role is None:
             raise forbidden(
                 f"You are signed in as {name}, but none of your groups has a role here. "
+                f"The proxy's header {self.groups_header} names {_list_groups(groups)}. "
                 "An administrator can grant one with: relet web --sso-role GROUP=viewer"
             )
         return Visitor(name, role, "browser")
@@ -59,6 +61,12 @@ class ProxySignOn:
         except ValueError:
             return False
         return any(address in network for network in self.proxies)
+
+
+def _list_groups(groups: set[str]) -> str:
+    names = sorted(groups - {""})
+    listed = ", ".join(map(shown, names[:MAX_LISTED_GROUPS])) or "no group"
+    return listed if len(names) <= MAX_LISTED_GROUPS else f"{listed} and {len(names) - MAX_LISTED_GROUPS} more"
 
 
 def _header_values(request: Request, name: str) -> list[str]:

@@ -16,8 +16,8 @@ spec:
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      terminationGracePeriodSeconds: 30
-      {{- include "relet.pod" . | nindent 6 }}
+      {{- $pod := dict "Values" .Values "group" .Values.web "stopSeconds" 30 }}
+      {{- include "relet.pod" $pod | nindent 6 }}
       containers:
         - name: web
           {{- $args := splitList " " "web --host 0.0.0.0 --auth on" }}
@@ -37,7 +37,7 @@ spec:
           {{- end }}
           {{- end }}
           args: {{ toJson $args }}
-          {{- include "relet.container" . | nindent 10 }}
+          {{- include "relet.container" $pod | nindent 10 }}
           resources: {{- toYaml .Values.web.resources | nindent 12 }}
           ports:
             - {name: http, containerPort: 8700}

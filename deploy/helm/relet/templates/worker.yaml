@@ -1,36 +1,42 @@
+{{- $groups := dict "worker" .Values.worker }}
+{{- range $name, $own := .Values.workerGroups }}
+{{- $_ := set $groups (print "worker-" $name) (mergeOverwrite (deepCopy $.Values.worker) (dict "program" $name) $own) }}
+{{- end }}
+{{- range $component, $group := $groups }}
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ .Release.Name }}-worker
-  labels: {{- include "relet.labels" . | nindent 4 }}
+  name: {{ $.Release.Name }}-{{ $component }}
+  labels: {{- include "relet.labels" $ | nindent 4 }}
 spec:
-  replicas: {{ .Values.worker.replicas }}
+  replicas: {{ $group.replicas }}
   selector:
-    matchLabels: {{- include "relet.labels" . | nindent 6 }}
-      app.kubernetes.io/component: worker
+    matchLabels: {{- include "relet.labels" $ | nindent 6 }}
+      app.kubernetes.io/component: {{ $component }}
   strategy:
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   template:
     metadata:
-      labels: {{- include "relet.labels" . | nindent 8 }}
-        app.kubernetes.io/component: worker
-      {{- with .Values.worker.podAnnotations }}
+      labels: {{- include "relet.labels" $ | nindent 8 }}
+        app.kubernetes.io/component: {{ $component }}
+      {{- with $group.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      terminationGracePeriodSeconds: {{ add .Values.graceSeconds 45 }}
-      {{- include "relet.pod" . | nindent 6 }}
+      {{- $pod := dict "Values" $.Values "group" $group "stopSeconds" (add $.Values.graceSeconds 45) }}
+      {{- include "relet.pod" $pod | nindent 6 }}
       containers:
         - name: worker
           # Runs one worker under a supervisor, which replaces the worker if it hangs.
-          args: [up, --only, {{ .Values.worker.program }}, --folder, /run/relet/up]
+          args: [up, --only, {{ $group.program }}, --folder, /run/relet/up]
           lifecycle:
             # Drains the worker: running jobs get the grace period to finish, and unfinished jobs are requeued.
             # SIGTERM alone has the same effect if it reaches the supervisor.
             preStop:
               exec: {command: [relet, up, stop, --folder, /run/relet/up]}
-          {{- include "relet.container" . | nindent 10 }}
-          resources: {{- toYaml .Values.worker.resources | nindent 12 }}
+          {{- include "relet.container" $pod | nindent 10 }}
+          resources: {{- toYaml $group.resources | nindent 12 }}
           startupProbe:
             exec: {command: [relet, up, status, --ready, --folder, /run/relet/up]}
             periodSeconds: 5
@@ -48,10 +54,11 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}-worker
-  labels: {{- include "relet.labels" . | nindent 4 }}
+  name: {{ $.Release.Name }}-{{ $component }}
+  labels: {{- include "relet.labels" $ | nindent 4 }}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {{- include "relet.labels" . | nindent 6 }}
-      app.kubernetes.io/component: worker
+    matchLabels: {{- include "relet.labels" $ | nindent 6 }}
+      app.kubernetes.io/component: {{ $component }}
+{{- end }}
