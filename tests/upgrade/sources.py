@@ -5,6 +5,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 
+RELEASES = {11: "216eb93c", 16: "f7ab320", 21: "2ea93a75", 33: "dd11c244"}
+"""The released commits, by the version of their schema."""
+
 
 def sources_of(commit: str, place: Path) -> Path | None:
     """Extract the package of that commit below `place` and return its path, or None if this clone lacks the commit."""

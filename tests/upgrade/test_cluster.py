@@ -1,4 +1,4 @@
-"""Upgrade a cluster whose folders the release with schema 21 wrote, one node at a time."""
+"""Upgrade a cluster whose folders an earlier release wrote, one node at a time."""
 
 import subprocess
 import sys
@@ -27,7 +27,7 @@ from tests.store.cluster.helpers import (
     wrapped_etcd,
 )
 from tests.support.waiting import until
-from tests.upgrade.sources import sources_of
+from tests.upgrade.sources import RELEASES, sources_of
 
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures("etcd")]
 
@@ -47,16 +47,57 @@ insert or replace into scan values (1, randomblob({PART_BYTES + 1}))
 """
 
 
-def test_cluster_can_be_upgraded_from_an_older_release_one_node_at_a_time(tmp_path: Path):
-    sources = sources_of("2ea93a75", tmp_path) or pytest.skip("this clone has no history down to that release")
-    old = ["env", "-u", "PYTHONDONTWRITEBYTECODE", f"PYTHONPATH={sources}"]
+class Release:
+    """Runs an earlier release on a local cluster."""
 
-    def run_old(*words: str) -> str:
-        command = [*old, sys.executable, *words]
-        return subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True, check=False).stdout.strip()
+    def __init__(self, schema: int, folder: Path) -> None:
+        sources = sources_of(RELEASES[schema], folder) or pytest.skip("this clone has no history down to that release")
+        self.prefix = ["env", "-u", "PYTHONDONTWRITEBYTECODE", f"PYTHONPATH={sources}"]
+        self._schema = schema
+        self._folder = folder
 
-    def enqueue_with_old_code(node: int) -> bytes:
-        return UUID(until(lambda: run_old("-c", ENQUEUE, nodes.url(node)), 100)).bytes
+    def create(self, nodes: LocalCluster) -> bytes:
+        """Create and start the cluster, and return the id of its first job."""
+        assert self._run("-m", "relet", "cluster", "init", "--yes", *nodes.cluster.config.nodes)
+        nodes.reload()
+        for node in NODES:
+            nodes.start(node, self.prefix)
+        nodes.wait()
+        job = self.enqueue(nodes, 1)
+        assert rows(nodes.folder(1).replica, "select max(version) from relet_schema_version") == [self._schema]
+        return job
+
+    def enqueue(self, nodes: LocalCluster, node: int) -> bytes:
+        return UUID(until(lambda: self._run("-c", ENQUEUE, nodes.url(node)), 100)).bytes
+
+    def _run(self, *words: str) -> str:
+        command = [*self.prefix, sys.executable, *words]
+        return subprocess.run(command, cwd=self._folder, stdout=subprocess.PIPE, text=True, check=False).stdout.strip()
+
+
+def migrate_and_check(nodes: LocalCluster, old: Release, first_job: bytes) -> None:
+    eventually(lambda: [migrate(nodes.cluster)])
+    jobs = [first_job, enqueue(nodes, 2), old.enqueue(nodes, 3)]
+    assert are_equal(nodes)
+    assert all(has_job(nodes, node, job) for node in NODES for job in jobs)
+    assert rows(nodes.folder(3).replica, "select max(version) from relet_schema_version") == [newest("sqlite")]
+
+
+@pytest.mark.parametrize("schema", [version for version in RELEASES if version > 21])
+def test_nodes_start_on_the_folders_of_an_earlier_release(tmp_path: Path, schema: int):
+    old = Release(schema, tmp_path)
+    with closing(LocalCluster(tmp_path, print)) as nodes:
+        first_job = old.create(nodes)
+        for node in NODES:
+            nodes.kill(node)
+            nodes.start(node)
+            nodes.wait()
+
+        migrate_and_check(nodes, old, first_job)
+
+
+def test_cluster_can_be_upgraded_from_its_first_log_format_one_node_at_a_time(tmp_path: Path):
+    old = Release(21, tmp_path)
 
     def write(sql: str) -> bool:
         with local_connection(nodes.cluster) as db, db.long_transaction() as tx:
@@ -64,13 +105,7 @@ def test_cluster_can_be_upgraded_from_an_older_release_one_node_at_a_time(tmp_pa
         return True
 
     with closing(LocalCluster(tmp_path, print)) as nodes:
-        assert run_old("-m", "relet", "cluster", "init", "--yes", *nodes.cluster.config.nodes)
-        nodes.reload()
-        for node in NODES:
-            nodes.start(node, old)
-        nodes.wait()
-        jobs = [enqueue_with_old_code(1)]
-        assert rows(nodes.folder(1).replica, "select max(version) from relet_schema_version") == [21]
+        first_job = old.create(nodes)
 
         # The old release did not record etcd's version, so it has to be read from etcd's data.
         eventually(lambda: stored_versions(nodes.folder(1)).cluster)
@@ -92,14 +127,10 @@ def test_cluster_can_be_upgraded_from_an_older_release_one_node_at_a_time(tmp_pa
         # The old release cannot read a transaction that was written in parts.
         nodes.kill(3)
         eventually(lambda: write(LARGE_WRITE))
-        nodes.start(3, old)
+        nodes.start(3, old.prefix)
         advice(nodes, Advice.OLDER_RELEASE, 3, "an entry of a newer Relet")
         nodes.kill(3)
         nodes.start(3)
         nodes.wait()
 
-        eventually(lambda: [migrate(nodes.cluster)])
-        jobs += [enqueue(nodes, 2), enqueue_with_old_code(3)]
-        assert are_equal(nodes)
-        assert all(has_job(nodes, node, job) for node in NODES for job in jobs)
-        assert rows(nodes.folder(3).replica, "select max(version) from relet_schema_version") == [newest("sqlite")]
+        migrate_and_check(nodes, old, first_job)

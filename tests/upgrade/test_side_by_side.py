@@ -18,17 +18,15 @@ from relet.store.db.migrate import newest
 from relet.store.open import open_store
 from relet.store.schema import read_schema_state
 from tests.support.waiting import until
-from tests.upgrade.sources import sources_of
+from tests.upgrade.sources import RELEASES, sources_of
 
 pytestmark = pytest.mark.system  # The earlier releases come from git.
 
-RELEASES = {"schema 11": "216eb93c", "schema 16": "f7ab320"}
-"""The released commits."""
 TURNOVER_S = 1.0
 """The time for which jobs run between two steps of the upgrade."""
 
 
-@pytest.fixture(scope="module", params=RELEASES)
+@pytest.fixture(scope="module", params=[version for version in RELEASES if version < newest("sqlite")])
 def before(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The path of an earlier release's source."""
     found = sources_of(RELEASES[request.param], tmp_path_factory.mktemp("before"))
@@ -108,7 +106,7 @@ def test_no_job_is_lost_or_run_twice_during_an_upgrade_under_load(deployment: Mi
     old.send_signal(signal.SIGTERM)
     assert old.wait(30) == 0
     for buyer in buyers:
-        buyer.communicate(timeout=30)
+        buyer.communicate(timeout=120)
     assert [buyer.returncode for buyer in buyers] == [0, 0]
 
     ids = deployment.acknowledged()

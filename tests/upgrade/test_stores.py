@@ -16,6 +16,7 @@ from relet.store.db.migrate import newest
 from relet.store.schema import bring_up_to_date, read_schema_state
 from tests.app.work import work_off
 from tests.upgrade.fill import deliver, sell
+from tests.upgrade.sources import RELEASES
 
 STORES = sorted((Path(__file__).parent / "stores").glob("*.gz"))
 
@@ -99,3 +100,8 @@ def test_flow_started_by_an_earlier_release_resumes_without_repeating_its_comple
 def test_every_earlier_release_can_start_on_newest_schema(shared_url: str) -> None:
     """A process of an earlier release may restart during a rolling upgrade."""
     assert read_schema_state(shared_url).floor <= min(int(file.name[:4]) for file in STORES)
+
+
+def test_a_store_of_every_release_is_kept() -> None:
+    wanted = {f"{version:04}.{engine}.sql.gz" for version in RELEASES for engine in ("sqlite", "postgres")}
+    assert wanted <= {file.name for file in STORES}
