@@ -2,18 +2,22 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
 import pytest
 
-from relet.errors import Contended, NotFound, OutcomeUnknown, StoreError
+from relet.errors import Contended, NotFound, OutcomeUnknown
 from relet.store.port.store import Store
 from tests.store.beds import Bed, PostgresBed, memory_bed
 from tests.store.interleavings.stepping import Interruption, Stepper, attempt, interleave
 from tests.store.invariants import check_invariants
 
 MAX_STATEMENTS = 200
+MAX_RETRIES = 1_000
+REFUSALS = (NotFound,)
+"""One operation may delete what the other needs."""
 
 
 class Scenario(ABC):
@@ -87,13 +91,14 @@ def faults(
     for acts in ((first, second), (second, first)):
         scene.again()
         for act in acts:
-            act(scene.mine)
+            attempt(act, scene.mine, REFUSALS)
         wanted.append(scene.picture())
         check_invariants(scene.bed)
     found: list[str] = []
     for place in range(MAX_STATEMENTS):
         scene.again()
-        if interleave(scene.bed, stepper, scene.mine, first, [Interruption(place, scene.theirs, second)]) is None:
+        interruption = Interruption(place, scene.theirs, second)
+        if interleave(scene.bed, stepper, scene.mine, first, [interruption], REFUSALS) is None:
             return found
         name = f"{theirs[0]!r} before statement {place} of {mine[0]!r}"
         try:
@@ -111,11 +116,7 @@ def faults(
 
 def _act(scene: S, operation: Operation[S], store: Store) -> object:
     """Run the operation, and retry it while it raises a retryable error."""
-    answer = attempt(partial(operation, scene), store)
-    retries = 0
-    while isinstance(answer, Contended | OutcomeUnknown):
-        retries += 1
-        assert retries <= 1_000, f"the call keeps failing: {answer!r}"
-        answer = attempt(partial(operation, scene), store)
-    assert not isinstance(answer, Exception) or isinstance(answer, StoreError | NotFound), repr(answer)
-    return answer
+    for _ in range(MAX_RETRIES):
+        with suppress(Contended, OutcomeUnknown):
+            return operation(scene, store)
+    return operation(scene, store)

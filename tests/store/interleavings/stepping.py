@@ -16,6 +16,7 @@ from relet.store.sqlite.driver import ERRORS, is_busy
 from tests.store.beds import Bed, PostgresBed
 
 Act = Callable[[Store], object]
+ErrorTypes = tuple[type[Exception], ...]
 
 
 class CompetingAction(ABC):
@@ -34,23 +35,25 @@ class CompetingAction(ABC):
         while self._thread.is_alive() and not self._waits():
             self._thread.join(0.001)
 
-    def finish(self) -> None:
-        """Wait for the action to finish."""
+    def finish(self, expected: ErrorTypes = ()) -> None:
+        """Wait for the action to finish, and raise its exception unless that is `expected`."""
         self._thread.join(30)
         assert not self._thread.is_alive(), "the action is still blocked after all locks were released"
+        if isinstance(self.result, Exception) and not isinstance(self.result, expected):
+            raise self.result
 
     def _run(self) -> None:
-        self.result = attempt(self._act, self._store)
+        self.result = attempt(self._act, self._store, (Exception,))
 
     @abstractmethod
     def _waits(self) -> bool: ...
 
 
-def attempt(act: Act, store: Store) -> object:
-    """Run the action, and return its result or the exception that it raised."""
+def attempt(act: Act, store: Store, expected: ErrorTypes) -> object:
+    """Run the action, and return its result or the `expected` exception that it raised."""
     try:
         return act(store)
-    except Exception as error:
+    except expected as error:
         return error
 
 
@@ -172,12 +175,17 @@ class Interruption(NamedTuple):
 
 
 def interleave(
-    bed: Bed, stepper: Stepper, mine: Store, method: Act, interruptions: Sequence[Interruption]
+    bed: Bed,
+    stepper: Stepper,
+    mine: Store,
+    method: Act,
+    interruptions: Sequence[Interruption],
+    expected: ErrorTypes = (),
 ) -> list[object] | None:
     """Run `method` on `mine` with the given interruptions.
 
     Return the method's result followed by those of the actions, or None if the method has too few statements to reach
-    every interruption.
+    every interruption. An `expected` exception counts as a result, and any other is raised.
     """
     stepper.reset()
     others = [other(bed, happening.store, happening.act) for happening in interruptions]
@@ -192,9 +200,9 @@ def interleave(
     for place in {happening.place for happening in interruptions}:
         stepper.at(place, partial(start, place))
     try:
-        answer = attempt(method, mine)
+        answer = attempt(method, mine, expected)
     finally:
         stepper.reset()
         for one in started:
-            one.finish()
+            one.finish(expected)
     return [answer, *(one.result for one in others)] if len(started) == len(others) else None

@@ -83,7 +83,6 @@ def race(scene: ProbeScenario | SnoozeScenario, mine: Act, theirs: Act) -> Itera
         if answers is None:
             assert place > 1
             return
-        assert [answer for answer in answers if isinstance(answer, Exception)] == []
         check_invariants(scene.bed)
         yield
 

@@ -48,7 +48,8 @@ def serial(scene: LifecycleScenario, first: str, second: str) -> tuple[object, o
     """Run the two operations one after the other, and return their results and the final rows."""
     scene.again()
     answers = [
-        _canonical(attempt(partial(OPERATIONS[operation], scene.stage), scene.mine)) for operation in (first, second)
+        _canonical(attempt(partial(OPERATIONS[operation], scene.stage), scene.mine, REFUSALS))
+        for operation in (first, second)
     ]
     return answers[0], answers[1], scene.picture()
 
@@ -58,7 +59,6 @@ REFUSALS = (UniqueConflict, Contended)
 
 
 def _canonical(answer: object) -> object:
-    assert not isinstance(answer, Exception) or isinstance(answer, REFUSALS), repr(answer)
     return type(answer).__name__ if isinstance(answer, Exception) else answer
 
 
@@ -71,6 +71,7 @@ def play(scene: LifecycleScenario, stepper: Stepper, mine: str, theirs: str, pla
         scene.mine,
         partial(OPERATIONS[mine], scene.stage),
         [Interruption(place, scene.theirs, partial(OPERATIONS[theirs], scene.stage))],
+        REFUSALS,
     )
     if answers is None:
         return None
@@ -134,7 +135,7 @@ def triple_faults(scene: LifecycleScenario, stepper: Stepper, operations: tuple[
     for place in range(60):
         happenings = [Interruption(place, scene.theirs, others[0]), Interruption(place + gap, scene.third, others[1])]
         scene.again()
-        if interleave(scene.bed, stepper, scene.mine, mine, happenings) is None:
+        if interleave(scene.bed, stepper, scene.mine, mine, happenings, REFUSALS) is None:
             break
         try:
             check_invariants(scene.bed)

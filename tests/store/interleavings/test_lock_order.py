@@ -36,7 +36,6 @@ def race_from_snapshot(bed: PostgresBed, mine: Store, my_act: Act, theirs: Store
         if answers is None:
             assert place > 1
             return
-        assert [answer for answer in answers if isinstance(answer, Exception)] == []
 
 
 @pytest.mark.slow

@@ -80,8 +80,6 @@ def race(
         if answers is None:
             assert place > 1
             return
-        errors = [answer for answer in answers if isinstance(answer, Exception)]
-        assert errors == []
         check_invariants(scene.bed)
         yield answers
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from relet.clock import DAY, HOUR
+from relet.errors import OutcomeUnknown, StoreUnavailable
 from relet.job.job import Claim
 from relet.job.outcome import Ended
 from relet.job.recurrence import Recurrence
@@ -123,7 +124,7 @@ def faults(scene: KillScenario, stepper: Stepper, act: Callable[[Store], object]
         scene.again()
         stepper.reset()
         stepper.at(place, scene.kill)
-        answer = attempt(act, scene.mine)
+        answer = attempt(act, scene.mine, (Killed, StoreUnavailable, OutcomeUnknown))
         names = list(stepper.statements)
         stepper.reset()
         if len(names) <= place:

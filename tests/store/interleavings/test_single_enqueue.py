@@ -56,6 +56,5 @@ def test_concurrency_limit_holds_when_another_job_is_enqueued_concurrently(
         results = interleave(scene.bed, stepper, scene.mine, prepare(scene.worker, key), [enqueue])
         if results is None:
             break
-        assert not [result for result in results if isinstance(result, Exception)]
         assert len(scene.worker.claim()) == 1, f"before statement {place}"
     assert place > 2
