@@ -7,10 +7,11 @@
 #   make agency   leads get a site, a mail and a delivery, a worker is killed, and a proof (about 20 s)   ARGS="--stay" to look around
 #   make cluster  an order workflow on three nodes, two kills, and a proof (needs etcd; about a minute)   ARGS="--stay"
 #   make flow-order, flow-approval, flow-documents, flow-agent   four durable flows (seconds each)   ARGS="--url postgresql://…"
-#   make test     the quick tests: every feature, on SQLite and PostgreSQL   ARGS="-k lease" to choose, TEST_JOBS=0 for one process
+#   make test     the quick tests: every feature on SQLite, the store also on PostgreSQL   ARGS="-k lease" to choose, TEST_JOBS=0 for one process
 #   make test-full     every test that needs only Python packages
 #   make test-system   the tests that need outside programs: browsers, etcd, Patroni, compilers
 #   make check    lint, format, types, layers, size limits
+#   make constraints   renews constraints.txt, which pins what these targets install (needs uv)   ARGS="--upgrade"
 #   make docs     the documentation site, in build/site      make docs-serve shows it at http://127.0.0.1:8000
 #   make bench    benchmarks of this machine       ARGS is passed on
 #   make bench-peers   the same work by other job queues, side by side (15 min)   ARGS is passed on
@@ -61,7 +62,8 @@ cluster: $(COMPLETE)
 flow-order flow-approval flow-documents flow-agent: $(COMPLETE)
 	$(BIN)/python -m examples.flows $(@:flow-%=%) $(ARGS)
 
-PYTEST = $(BIN)/python -m pytest -n $(TEST_JOBS) --dist worksteal
+TEST_RUNNER = -m pytest
+PYTEST = $(BIN)/python $(TEST_RUNNER) -n $(TEST_JOBS) --dist worksteal
 
 # The quick tests wait less, and each process pays for collecting all tests, so fewer processes finish sooner.
 test: TEST_JOBS = $(shell echo $$(($(CORES) < 8 ? $(CORES) + 1 : 9)))
@@ -108,6 +110,16 @@ soak: $(COMPLETE)
 	$(if $(ARGS),,$(BIN)/python -m tests.soak.retention)
 	$(if $(ARGS),,$(BIN)/python -m tests.combinations)
 
+.PHONY: environment other-versions constraints
+environment: $(COMPLETE)
+
+other-versions:
+	MAKEFLAGS= .ci/install-other-versions .ci/programs
+
+constraints:
+	uv pip compile pyproject.toml --quiet --extra test --universal --python-version 3.11 --no-annotate \
+	  --custom-compile-command "make constraints" --output-file constraints.txt $(ARGS)
+
 # Use the first Python >= 3.11 that really runs, because a version manager's shim may be on the path and still fail.
 # Prefer the system's Python if it can create environments. It is built with optimizations, unlike most others.
 SYSTEM = $(shell /usr/bin/python3 -c 'import ensurepip' 2>/dev/null && echo /usr/bin/python3)
@@ -140,16 +152,16 @@ $(MADE):
 # The source is compiled here, because with PYTHONDONTWRITEBYTECODE set every command would compile it again.
 define install
 	@echo "Installing relet$(1) into $(VENV)"
-	@if [ -n "$(UV)" ]; then uv pip install --quiet --python $(BIN)/python -e ".$(1)"; \
-	else $(BIN)/python -m pip install --quiet --disable-pip-version-check -e ".$(1)"; fi
+	@if [ -n "$(UV)" ]; then uv pip install --quiet --python $(BIN)/python -c constraints.txt -e ".$(1)"; \
+	else $(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e ".$(1)"; fi
 	@$(BIN)/python -m compileall -q src
 endef
 
-$(RUNTIME): $(MADE) pyproject.toml
+$(RUNTIME): $(MADE) pyproject.toml constraints.txt
 	$(call install,[web])
 	@touch $@
 
-$(COMPLETE): $(MADE) pyproject.toml
+$(COMPLETE): $(MADE) pyproject.toml constraints.txt
 	$(call install,[test])
 	@env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest --collect-only >/dev/null || true  # else each test process compiles them
 	@touch $(RUNTIME) $@

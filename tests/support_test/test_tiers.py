@@ -11,11 +11,12 @@ from tests.support import programs
 ROOT = Path(__file__).parents[2]
 CONFTEST = """
 import pytest
-from tests.support.tiers import mark_unsampled_variants_slow
+from tests.support.tiers import mark_postgres_repeats_slow, mark_unsampled_variants_slow
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
     mark_unsampled_variants_slow(items)
+    mark_postgres_repeats_slow(items)
 """
 TESTS = """
 import pytest
@@ -26,6 +27,13 @@ def test_sampled(n): ...
 
 @pytest.mark.parametrize("n", range(2))
 def test_plain(n): ...
+
+@pytest.mark.parametrize("engine", ["sqlite", "postgres"])
+@pytest.mark.parametrize("n", range(2))
+def test_both(n, engine): ...
+
+@pytest.mark.parametrize("engine", ["postgres"])
+def test_only(engine): ...
 """
 
 
@@ -38,7 +46,16 @@ def test_quick_test_run_selects_only_a_sample_of_the_parametrized_cases(tmp_path
     output = subprocess.check_output([*collect, tmp_path], cwd=ROOT, text=True)
 
     selected = [line.partition("::")[2] for line in output.splitlines() if line.endswith("]") and "::" in line]
-    assert selected == ["test_sampled[1]", "test_sampled[4]", "test_plain[0]", "test_plain[1]"]
+    assert selected == [
+        "test_sampled[1]",
+        "test_sampled[4]",
+        "test_plain[0]",
+        "test_plain[1]",
+        "test_both[0-sqlite]",
+        "test_both[0-postgres]",
+        "test_both[1-sqlite]",
+        "test_only[postgres]",
+    ]
 
 
 @pytest.mark.parametrize(("in_ci", "outcome"), [(True, pytest.fail.Exception), (False, pytest.skip.Exception)])

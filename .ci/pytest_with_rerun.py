@@ -1,0 +1,41 @@
+"""Run pytest with the given arguments. If only a few tests fail, run those a second time.
+
+A test that passes then is printed as FLAKY. It does not fail the run, but it is still a bug to find.
+"""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+MAX_RERUNS = 5
+
+
+def run_pytest(cache: str, *options: str) -> tuple[int, set[str]]:
+    """Return pytest's exit status and the ids of the failed tests."""
+    command = [sys.executable, "-m", "pytest", *sys.argv[1:], "-o", f"cache_dir={cache}", *options]
+    with subprocess.Popen(command) as process:
+        try:
+            process.wait()
+        except KeyboardInterrupt:  # pytest got the signal too, and still has to print its failures.
+            process.wait()
+    failed = Path(cache, "v", "cache", "lastfailed")
+    return process.returncode, set(json.loads(failed.read_bytes()) if failed.exists() else ())
+
+
+def main() -> int:
+    with TemporaryDirectory() as cache:
+        status, failed = run_pytest(cache, "-rsfE", "--durations=25")
+        all_were_collected = all("::" in test for test in failed)
+        if status != pytest.ExitCode.TESTS_FAILED or not all_were_collected or not 0 < len(failed) <= MAX_RERUNS:
+            return status
+        status, failed_again = run_pytest(cache, "-rsfE", "--last-failed", "-n0")
+    sys.stdout.writelines(f"FLAKY {test}\n" for test in sorted(failed - failed_again))
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())
