@@ -238,6 +238,7 @@ def test_timeout_of_an_always_running_task_applies_to_each_iteration_separately(
         assert sorted(row.outcome for row in store.insights.attempts(run.bytes)) == ["release", "timeout"]
 
 
+@pytest.mark.slow
 def test_pause_between_iterations_does_not_count_toward_the_timeout(lite: App, tmp_path: Path) -> None:
     clock = SkippingClock()
 
@@ -253,6 +254,7 @@ def test_pause_between_iterations_does_not_count_toward_the_timeout(lite: App, t
         assert [row.outcome for row in store.insights.attempts(run.bytes)] == ["release"]
 
 
+@pytest.mark.slow
 def test_status_of_a_continuous_task_counts_its_standby_workers(app: App, tmp_path: Path) -> None:
     @app.routine(continuous=True, standby=1)
     def keep() -> None: ...

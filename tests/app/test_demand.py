@@ -46,6 +46,7 @@ def test_number_of_workers_needed_is_calculated_for_each_queue(store: Store) -> 
     assert list(snapshot.hints()) == [snapshot.hint("ai"), snapshot.hint("mail")]
 
 
+@pytest.mark.slow
 def test_autoscaling_accounts_for_other_workers_that_serve_the_same_queue(store: Store) -> None:
     """The workers outside the group may run on other hosts."""
     for number, queues in enumerate([("mail",), ("mail", "*"), (), ("ai",)]):

@@ -149,6 +149,7 @@ def test_atomic_block_does_not_roll_back_a_job_that_is_stored_in_a_different_dat
         assert work_off(elsewhere) == 2
 
 
+@pytest.mark.slow
 def test_enqueue_warns_when_it_cannot_join_the_open_django_transaction(
     app: App, tmp_path: Path, recwarn: pytest.WarningsRecorder
 ) -> None:
@@ -360,6 +361,7 @@ def test_enqueue_on_a_separate_connection_does_not_wait_for_django_to_commit(app
     assert work_off(app) == 1
 
 
+@pytest.mark.slow
 def test_uncommitted_writes_of_task_or_hook_are_rolled_back_with_warning(
     app: App, add: Task[[int], int], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -450,6 +452,7 @@ def test_sync_view_can_block_on_async_enqueue_without_deadlock(app: App, add: Ta
     assert work_off(app) == 6
 
 
+@pytest.mark.slow
 def test_async_enqueue_joins_the_atomic_block_even_during_a_slow_query(app: App, add: Task[[int], int]) -> None:
     def slow_query() -> None:
         with default_connection.cursor() as cursor:
@@ -488,6 +491,7 @@ def test_enqueue_joins_the_atomic_block_even_if_django_spells_the_database_addre
             assert len(app.jobs.list()) == jobs_left
 
 
+@pytest.mark.slow
 def test_async_enqueue_outside_a_django_transaction_does_not_switch_threads(
     app: App, add: Task[[int], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -234,6 +234,7 @@ def test_invalid_keys_are_rejected_without_appearing_in_error(keys: str):
     assert OLD[:20] not in str(raised.value)
 
 
+@pytest.mark.slow
 @both_engines
 def test_bulk_actions_do_not_leak_encrypted_arguments(app: App, url: str, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(bulk_actions, "FOREGROUND_TIME_US", 0)

@@ -103,6 +103,7 @@ def test_failing_scheduled_task_is_no_longer_retried_after_an_operator_disables_
     assert len(partner.calls) == 5
 
 
+@pytest.mark.slow
 def test_failing_scheduled_task_is_not_retried_while_it_is_paused(app: App, bed: Bed) -> None:
     partner = Partner(app, cron="0 3 * * *")
     with BedHarness(app, bed) as t:
@@ -144,6 +145,7 @@ def test_manually_triggered_task_is_disabled_for_a_while_after_repeated_failures
         assert partner.routine.status().enabled
 
 
+@pytest.mark.slow
 def test_all_replicas_of_a_continuous_task_restart_when_it_recovers_from_failures(app: App, bed: Bed) -> None:
     partner = Partner(app, continuous=True, replicas=2, idle="10s")
     with BedHarness(app, bed) as t:

@@ -135,6 +135,7 @@ def test_sqlalchemy_connection_returns_to_its_pool_after_each_job(app: App, tmp_
     engine.dispose()
 
 
+@pytest.mark.slow
 def test_sqlalchemy_sessions_are_cleaned_up_after_async_jobs(app: App, engine: Engine, tmp_path: Path) -> None:
     aengine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/users.db")
     asession = AsyncSession(aengine)

@@ -229,6 +229,7 @@ def test_passing_an_unsupported_object_as_the_transaction_is_rejected(
         add.options(tx=tx).enqueue(1)
 
 
+@pytest.mark.slow
 def test_enqueue_in_an_open_transaction_is_refused_if_relet_tables_are_missing(tmp_path: Path) -> None:
     fresh = App(f"sqlite+stdlib:///{tmp_path}/fresh.db")
 

@@ -37,6 +37,7 @@ def test_import_paths_from_earlier_releases_still_work(path):
     assert hasattr(import_module(module), name)
 
 
+@pytest.mark.slow
 def test_every_source_file_mentioned_in_the_contributor_guides_exists():
     existing = [
         f"/{file.relative_to(ROOT)}"

@@ -87,6 +87,7 @@ def test_no_file_is_longer_than_600_lines() -> None:
     assert {location: length for location, length in lengths.items() if length > FILE_LINES} == {}
 
 
+@pytest.mark.slow
 def test_no_function_has_more_than_60_lines_of_code() -> None:
     lengths = {_location(path, each.lineno) + f" {each.name}": _length_of_code(each) for path, each in _functions()}
     assert {location: length for location, length in lengths.items() if length > FUNCTION_LINES} == {}
@@ -96,6 +97,7 @@ def test_half_of_the_functions_have_at_most_8_lines_of_code() -> None:
     assert statistics.median(_length_of_code(function) for _, function in _functions()) <= MEDIAN_LINES
 
 
+@pytest.mark.slow
 def test_source_has_no_todo_markers() -> None:
     found = [
         _location(path, number)

@@ -44,6 +44,7 @@ def test_importing_relet_imports_no_subpackage(tmp_path: Path):
     assert packages(loaded("import relet", tmp_path)) == set()
 
 
+@pytest.mark.slow
 def test_importing_the_app_class_does_not_import_the_worker_or_asyncio(tmp_path: Path):
     found = loaded("import relet; relet.App", tmp_path)
 

@@ -83,6 +83,7 @@ def test_each_row_of_an_argument_file_becomes_a_job_in_the_queue_of_its_task(
     assert {job.queue for job in project.app.jobs.list()} == {"billing"}
 
 
+@pytest.mark.slow
 def test_invalid_argument_file_is_rejected_with_the_reason_and_nothing_is_enqueued(project: Project) -> None:
     for content, message in (
         (PLAIN + '3,"a\nb",,\nfour,,,\n', "line 6: order_id is not a plain number"),

@@ -273,6 +273,7 @@ def test_run_command_with_the_once_flag_runs_the_ready_jobs_and_exits(project: P
     assert project.run("run", "--once").returncode == 1
 
 
+@pytest.mark.slow
 def test_burst_worker_prints_a_summary_and_exits_with_status_1_if_a_job_failed_permanently(project: Project) -> None:
     project.run("migrate")
     project.run("enqueue", "greet", "Ada")
@@ -287,6 +288,7 @@ def test_burst_worker_prints_a_summary_and_exits_with_status_1_if_a_job_failed_p
     assert "jobs left: none\nnext due in any queue: " in project.run("worker", "--burst", "-q", "labels").stdout
 
 
+@pytest.mark.slow
 def test_burst_worker_exits_with_status_75_when_a_signal_interrupts_it(project: Project) -> None:
     project.run("migrate")
     project.run("enqueue", "slow", "60")
@@ -314,6 +316,7 @@ def test_commands_exit_with_status_5_when_the_database_is_unreachable(project: P
         assert "Traceback" not in done.stderr
 
 
+@pytest.mark.slow
 def test_every_worker_log_line_is_valid_json_when_the_log_format_is_json(project: Project) -> None:
     worker = project.start("worker", "--log-format", "json", "--quiet", "--worker", "w-1")
     worker.send_signal(signal.SIGTERM)
@@ -383,6 +386,7 @@ def test_invalid_utf8_name_is_rejected_without_traceback(project: Project) -> No
     assert project.run("worker", "-A", "a\x1b[2J").returncode in (2, 3)
 
 
+@pytest.mark.slow
 def test_summary_of_a_burst_worker_covers_only_its_own_queues(project: Project, shop: SampleStore) -> None:
     for queue in ("mine", "paused", "other"):
         shop.add(task="tasks.greet", args='{"name":"Ada"}', queue=queue)
@@ -393,6 +397,7 @@ def test_summary_of_a_burst_worker_covers_only_its_own_queues(project: Project, 
     assert (summary["succeeded"], summary["ready"], summary["paused_queues"]) == (1, 1, ["paused"])
 
 
+@pytest.mark.slow
 def test_run_once_leaves_the_jobs_of_other_queues(project: Project, shop: SampleStore) -> None:
     jobs = [shop.add(task="tasks.greet", args='{"name":"Ada"}', queue=queue)[0] for queue in ("mine", "other")]
     assert project.run("run", "--once", "-q", "mine").returncode == 0

@@ -26,6 +26,7 @@ def test_cli_suggests_starting_a_remote_worker_for_a_remote_task(cli: Cli, tmp_p
     assert ADVICE in cli("status").out
 
 
+@pytest.mark.slow
 def test_status_suggests_a_remote_worker_when_the_last_worker_of_the_queue_was_remote(cli: Cli, tmp_path: Path):
     (tmp_path / "tasks.py").write_text("open('imported', 'w').close()")
     with App(f"sqlite:///{tmp_path}/jobs.db") as app, closing(app.open_store()) as store:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
+import pytest
+
 from relet.cli.table import Style
 from relet.cli.top import BY_LETTER
 from relet.clock import HOUR, SECOND
@@ -65,6 +67,7 @@ def test_schedules_ls_does_not_list_scheduled_tasks_that_are_declared_in_code(cl
     assert (wrong.status, "'fetch' is a routine, not a schedule" in wrong.err) == (3, True)
 
 
+@pytest.mark.slow
 def test_schedule_can_be_triggered_by_hand_paused_resumed_and_deleted(cli: Cli, shop: SampleStore) -> None:
     put(cli)
     job = cli("schedules", "trigger", "hourly", "--json").json["job_id"]
@@ -86,6 +89,7 @@ def test_schedule_can_be_triggered_by_hand_paused_resumed_and_deleted(cli: Cli, 
     assert shop.store.insights.schedules() == []
 
 
+@pytest.mark.slow
 def test_backfill_creates_one_run_for_each_past_due_time_and_never_a_duplicate(cli: Cli, shop: SampleStore) -> None:
     rule = ("--cron", "* * * * *", "--overlap", "allow", "--by-name")
     assert cli("schedules", "upsert", "often", "mail", *rule).status == 0

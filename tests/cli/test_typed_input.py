@@ -50,6 +50,7 @@ def test_past_time_is_accepted_as_the_run_time_of_an_enqueue_and_in_job_filters(
     assert "no job matches" in cli("jobs", "snooze", "--until", "2020-01-01", "--due", "1h", "--dry-run").err
 
 
+@pytest.mark.slow
 def test_why_command_accepts_a_queue_name_or_a_task_name(cli: Cli, shop: SampleStore) -> None:
     shop.add(queue="slow")
     cli("queues", "pause", "slow")

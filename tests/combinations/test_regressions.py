@@ -44,6 +44,7 @@ def test_job_reassigned_to_another_customer_uses_the_limit_of_that_customer(stag
         assert [job.info.state for job in play.model.known_jobs()] == ["ready", "waiting"]
 
 
+@pytest.mark.slow
 def test_deadlock_between_two_flows_is_broken_by_failing_one_job(stage: Stage):
     """The child of each flow needs the unique key of the other flow."""
     with stage.players() as (play,):
@@ -68,6 +69,7 @@ def test_retrying_a_dead_job_is_refused_if_it_would_deadlock_with_a_flow(stage: 
         assert "relet lines release line1" in str(play.refusal)
 
 
+@pytest.mark.slow
 def test_bulk_retry_does_not_create_a_deadlock_between_two_flows(stage: Stage):
     with stage.players() as (play,):
         play.enqueue(*(call(key, does="reject", order=key, order_on_dead="continue") for key in ("line1", "line2")))

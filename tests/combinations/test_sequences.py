@@ -33,6 +33,7 @@ def test_random_test_scenarios_can_include_every_kind_of_action():
     assert set(get_args(BulkKindName)) == BULK_VERBS.keys()
 
 
+@pytest.mark.slow
 def test_random_operation_sequences_break_no_invariant_on_sqlite(sqlite_stage: Stage):
     for seed in range(20):
         sqlite_stage.run(seed)
@@ -41,6 +42,7 @@ def test_random_operation_sequences_break_no_invariant_on_sqlite(sqlite_stage: S
     assert {f"{task} succeeded" for task in TASKS} - sqlite_stage.effects.keys() == set()
 
 
+@pytest.mark.slow
 def test_random_operation_sequences_break_no_invariant_on_postgres(postgres_stage: Stage):
     for seed in range(3):
         postgres_stage.run(seed)

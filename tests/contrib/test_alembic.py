@@ -192,6 +192,7 @@ def test_relet_table_filter_can_be_combined_with_the_applications_own_alembic_fi
     assert found == {("remove_table", "obsolete")}
 
 
+@pytest.mark.slow
 def test_alembic_name_filter_needs_a_connection_argument_when_used_outside_env_py(database: SharedDatabase) -> None:
     with database.engine.connect() as connection:
 

@@ -7,9 +7,12 @@ import re
 import shutil
 from pathlib import Path
 
+import pytest
+
 from tests.contrib.programs import Folder
 
 
+@pytest.mark.slow
 def test_django_project_with_two_backends_passes_its_tests(tmp_path: Path) -> None:
     project = shutil.copytree(Path(__file__).with_name("two_backends"), tmp_path / "two_backends")
     (project / "__init__.py").touch()

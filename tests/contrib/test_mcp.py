@@ -45,6 +45,7 @@ def use(target: Any, *calls: tuple[str, dict[str, Any]], **options: Any) -> list
     return asyncio.run(talk())
 
 
+@pytest.mark.slow
 def test_mcp_viewer_gets_only_read_only_tools_and_sees_no_secrets(app: App):
     job = app.enqueue_by_name("other", {"password": "hunter2"})
     named = {"id": str(job.id)}
@@ -86,6 +87,7 @@ def test_token_limits_the_available_tools_to_its_scopes_and_stops_working_once_r
         server(app, token=made.text)
 
 
+@pytest.mark.slow
 def test_every_admin_operation_is_offered_as_an_mcp_tool_with_a_valid_name_and_schema(app: App):
     from jsonschema_rs import validator_for
 

@@ -289,6 +289,7 @@ BAD_NUMBERS = (
 )
 
 
+@pytest.mark.slow
 def test_job_with_an_out_of_range_number_in_the_database_does_not_block_other_jobs(harness: Harness) -> None:
     made = tasks.app.enqueue_many([tasks.add.call(1, 2) for _ in BAD_NUMBERS])
     for job, change in zip(made, BAD_NUMBERS, strict=True):

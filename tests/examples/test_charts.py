@@ -173,6 +173,7 @@ def test_unparsable_expression_in_a_chart_spec_is_reported_with_its_json_path() 
     assert [fault.at for fault in caught.value.faults] == ["/transform/1/filter"]
 
 
+@pytest.mark.slow
 def test_renderer_failure_is_raised_as_an_invalid_chart_error() -> None:
     with pytest.raises(InvalidChart, match="pixels"):
         draw(Order(spec(width=1, height=1, padding=-500), "png", 1))
@@ -331,6 +332,7 @@ def test_closed_queue_rejects_render_request_with_503(web: TestClient) -> None:
     assert "closed" in refused.json()["detail"]
 
 
+@pytest.mark.slow
 def test_opening_the_gallery_page_enqueues_a_job_for_every_chart_not_yet_drawn(t: Harness, web: TestClient) -> None:
     page = web.get("/").text
     assert "15 of 15 are still to be drawn" in page

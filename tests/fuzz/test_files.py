@@ -77,6 +77,7 @@ def test_programs_imported_from_a_procfile_or_pm2_config_survive_a_round_trip_th
             assert [program.name for program in programs(tmp_path)] == [*sections], text
 
 
+@pytest.mark.slow
 def test_accepted_supervisor_config_has_no_nul_characters_or_invalid_ports(tmp_path: Path) -> None:
     def parse(text: str):
         (tmp_path / "relet.toml").write_bytes(text.encode(errors="surrogateescape"))

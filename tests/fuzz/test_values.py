@@ -57,6 +57,7 @@ def test_budget_is_unchanged_after_being_formatted_and_parsed() -> None:
         assert parse_amount(f"{amount} {unit}/{window}") == (amount, unit, window)
 
 
+@pytest.mark.slow
 def test_cron_expression_round_trips_and_can_be_described() -> None:
     for rule in fuzz(lambda text: Recurrence.of(cron=text), CRON_EXPRESSIONS):
         assert Recurrence.of(cron=cron.parse(rule.cron).fields).has_same_times_as(rule)

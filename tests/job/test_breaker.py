@@ -134,6 +134,7 @@ def test_circuit_breaker_forgets_failures_only_if_the_clock_jumps_far_back():
     )
 
 
+@pytest.mark.slow
 @given(RULES, RUNS)
 def test_open_breaker_is_not_changed_by_late_job_results(rule: BreakerRule, runs: list[tuple[int, int]]):
     before = opened(rule)

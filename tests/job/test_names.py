@@ -95,6 +95,7 @@ def test_asterisk_is_refused_as_queue_name() -> None:
         names.queue_name("*")
 
 
+@pytest.mark.slow
 @given(st.text(max_size=140))
 def test_valid_name_is_safe_to_store_and_print(name: str) -> None:
     try:

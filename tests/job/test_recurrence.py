@@ -145,6 +145,7 @@ RULES = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(RULES)
 def test_recurrence_rule_is_unchanged_after_being_formatted_and_parsed(rule: Recurrence) -> None:
     assert Recurrence.from_text(rule.to_text()) == rule

@@ -236,6 +236,7 @@ class Hostile(Mapping[str, str]):
         raise ValueError
 
 
+@pytest.mark.slow
 def test_value_that_cannot_be_inspected_is_redacted_entirely() -> None:
     endless: list[Any] = []
     endless.append(endless)

@@ -34,6 +34,7 @@ def test_sanitizing_text_for_storage_replaces_only_nul_characters_and_lone_surro
     assert storable("a\0b\ud83dc\n\x1b👍") == "a\ufffdb\ufffdc\n\x1b👍"
 
 
+@pytest.mark.slow
 @given(ANY_TEXT, st.integers(0, 200))
 def test_truncated_text_fits_the_limit_and_text_that_already_fits_is_unchanged(text: str, limit: int) -> None:
     clipped = clip(text, limit)

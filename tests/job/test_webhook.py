@@ -171,6 +171,7 @@ def test_private_address_embedded_in_ipv6_is_blocked(inner: IPv4Address) -> None
         assert not any(is_allowed_address(text) for text in carried)
 
 
+@pytest.mark.slow
 @given(st.ip_addresses())
 def test_every_allowed_webhook_address_is_a_public_ip_address(
     address: IPv4Address | IPv6Address,

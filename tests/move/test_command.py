@@ -33,6 +33,7 @@ def test_dry_run_of_a_move_shows_the_plan_and_changes_nothing(cli: Cli, source: 
     with_jobs(source)
 
 
+@pytest.mark.slow
 def test_move_copies_relet_tables_but_not_application_tables(cli: Cli, source: str):
     target = "sqlite:///ann's relet.db"
     moved = cli("move", source, target, "--yes")
@@ -44,6 +45,7 @@ def test_move_copies_relet_tables_but_not_application_tables(cli: Cli, source: s
     assert "ann's relet.db replaces it" in cli("status", "--url", source).err
 
 
+@pytest.mark.slow
 def test_move_replaces_the_alert_channels_of_the_target_database_and_says_so_in_its_plan(
     cli: Cli, source: str, new_store: NewStore, monkeypatch: pytest.MonkeyPatch
 ):
@@ -57,6 +59,7 @@ def test_move_replaces_the_alert_channels_of_the_target_database_and_says_so_in_
     assert run_sql(target, "select name from relet.alert_channel") == [("kept",)]
 
 
+@pytest.mark.slow
 def test_rolling_back_a_move_reopens_the_source_database_except_in_a_dry_run(cli: Cli, source: str):
     move_until("copying", source, NEW)
     assert cli("move", source, NEW, "--rollback", "--dry-run").status == Exit.OK
@@ -120,6 +123,7 @@ def problems(cli: Cli, url: str, kind: str) -> list[tuple[str, datetime]]:
     return [(what, datetime.fromisoformat(since)) for what, since in checked]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["sqlite", POSTGRES])
 def test_unfinished_jobs_left_in_an_old_database_are_reported_as_a_problem(
     cli: Cli, source: str, new_store: NewStore, engine: str
@@ -138,6 +142,7 @@ def test_unfinished_jobs_left_in_an_old_database_are_reported_as_a_problem(
     assert problems(cli, target, "old_store") == problems(cli, target, "move_unfinished") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stage", ["copying", "opened"])
 def test_interrupted_database_move_resumes_without_asking_for_confirmation(cli: Cli, source: str, stage: str):
     move_until(stage, source, NEW)
@@ -166,6 +171,7 @@ def test_database_move_can_be_aborted_even_if_the_new_database_is_damaged(cli: C
     with_jobs(source)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("milestone", "advice", "rollback_status"),
     [("old store is closed", "add --rollback", Exit.OK), ("new store is open", "cannot be rolled back", Exit.REFUSED)],

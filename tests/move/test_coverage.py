@@ -2,6 +2,8 @@
 
 from contextlib import closing
 
+import pytest
+
 from relet.store.db.tables import table_names
 from relet.store.move.postgres import DERIVED_SEQUENCES, SUSPENDED_TRIGGERS
 from relet.store.move.protocol import open_database
@@ -24,6 +26,7 @@ def test_every_table_is_listed_as_either_copied_or_not_copied_by_a_move():
     assert sorted([*COPIED, *NOT_COPIED]) == sorted(ours)
 
 
+@pytest.mark.slow
 def test_every_copied_table_has_a_key_and_matching_columns_in_sqlite_and_postgres(
     new_store: NewStore, migrated_pg_url: str
 ):

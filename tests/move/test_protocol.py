@@ -66,6 +66,7 @@ def test_move_can_be_resumed_after_an_interruption_at_any_stage(new_store: NewSt
     assert dump(target) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["sqlite", POSTGRES])
 def test_move_can_be_rolled_back_at_any_stage_before_the_switch_to_the_new_database(new_store: NewStore, engine: str):
     source, target = with_jobs(new_store(engine)), new_store(engine)
@@ -79,6 +80,7 @@ def test_move_can_be_rolled_back_at_any_stage_before_the_switch_to_the_new_datab
     assert dump(target) == before
 
 
+@pytest.mark.slow
 def test_database_move_can_be_rolled_back_while_the_target_is_unreachable(source: str, target: str, tmp_path: Path):
     move_until("verified", source, target)
     assert roll_back(source, f"postgresql:///gone?host={tmp_path}")
@@ -87,6 +89,7 @@ def test_database_move_can_be_rolled_back_while_the_target_is_unreachable(source
     assert dump(target) == before
 
 
+@pytest.mark.slow
 def test_database_move_can_be_rolled_back_while_copying_finished_jobs(source: str, target: str):
     move_until("history", source, target, wait_for_history=True)
     assert not is_open(target)
@@ -131,6 +134,7 @@ def test_databases_in_an_unfinished_move_cannot_take_part_in_another_move(
                 move(*pair)
 
 
+@pytest.mark.slow
 def test_moving_back_to_the_old_database_replaces_its_outdated_jobs(source: str, target: str):
     move(source, target)
     with closing(App(target)) as app:

@@ -218,6 +218,7 @@ def test_bulk_action_with_an_empty_or_invalid_filter_is_refused(app: App):
     assert app.bulk.list() == []
 
 
+@pytest.mark.slow
 def test_filtering_jobs_by_duration_considers_every_attempt(tmp_path: Path):
     clock = ManualClock(SystemClock().now())
     with make_shop(f"sqlite:///{tmp_path}/jobs.db", clock) as app:

@@ -152,6 +152,7 @@ def test_flow_rejects_an_invalid_event_value_and_keeps_waiting(app, site, cli):
     assert "The last event was rejected" in site.get(f"{PAGES}/jobs/{job.id}").text
 
 
+@pytest.mark.slow
 def test_failed_flow_can_be_undone_once_from_the_python_api_cli_or_http_api(app, site, cli):
     jobs = [started(app, bug=True) for _ in range(3)]
     assert "Not undone: pay" in app.why(jobs[0].id)[-1]
@@ -170,6 +171,7 @@ def test_failed_flow_can_be_undone_once_from_the_python_api_cli_or_http_api(app,
         app.dead.undo(started(app).id)
 
 
+@pytest.mark.slow
 def test_operator_can_wake_a_waiting_flow_via_python_cli_http_and_dashboard(app, site, cli, capsys):
     jobs = [started(app) for _ in range(4)]
     assert main(["jobs", "snooze", str(jobs[0].id), "--due", "now", "--url", app.url]) == 0
@@ -188,6 +190,7 @@ def hidden_fields(page: str, operation: str) -> dict[str, str]:
     return dict(re.findall(r'<input type="hidden" name="(\w+)" value="([^"]*)"', form))
 
 
+@pytest.mark.slow
 def test_dead_flow_can_be_retried_from_a_given_step_via_python_cli_http_and_dashboard(app, site, cli):
     links = ["old"]
 
@@ -224,6 +227,7 @@ def test_cancelling_a_flow_changes_its_step_from_retrying_to_stopped(app):
     assert (app.flows.show(job.id).steps[0].state, app.flows.list()) == ("stopped", [])
 
 
+@pytest.mark.slow
 def test_a_step_with_many_child_jobs_is_shown_as_one_row_plus_a_row_for_each_failed_job(app, site, cli):
     job = app.tasks["book"].enqueue()
     with app.worker():
@@ -306,6 +310,7 @@ def test_a_flow_that_waits_for_an_event_without_a_timeout_shows_no_next_run_time
     assert ("Emit event" in page, ">Run now<" in page) == (True, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("role", "seen"), [("admin", True), ("nobody", False)])
 def test_encrypted_results_are_shown_only_to_role_allowed_to_decrypt(tmp_path, monkeypatch, role, seen):
     monkeypatch.setenv("RELET_KEYS", "A" * 43)

@@ -63,6 +63,7 @@ def test_alerts_over_the_hourly_limit_are_delayed_unless_they_are_critical():
     assert [alert.key for alert in state.unsent] == [*(alert.key for alert in flood[-5:]), FLOOD_KEY]
 
 
+@pytest.mark.slow
 def test_escalation_from_warning_to_critical_alerts_each_channel_once(shop: Shop, chat: Receiver):
     with Receiver() as urgent, Receiver(status(202)) as pagerduty:
         shop.app.alerts.add("slack", urgent.url, name="urgent", severity="critical")
@@ -96,6 +97,7 @@ def test_brief_rise_in_severity_does_not_send_a_second_alert():
     assert [alert.severity for alert in state.unsent] == ["warning"]
 
 
+@pytest.mark.slow
 def test_critical_only_channel_is_alerted_each_time_a_problem_becomes_critical(shop: Shop, chat: Receiver):
     shop.app.alerts.add("slack", chat.url, severity="critical")
     shop.stop_worker()
@@ -109,6 +111,7 @@ def test_critical_only_channel_is_alerted_each_time_a_problem_becomes_critical(s
     assert "still listed, with the lower severity warning" in chat_entries(chat)[1]
 
 
+@pytest.mark.slow
 def test_problem_hidden_by_a_bigger_one_is_not_reported_as_resolved(shop: Shop, chat: Receiver):
     incidents.gpu_is_missing(shop)
     incidents.worker_is_killed(shop)
@@ -118,6 +121,7 @@ def test_problem_hidden_by_a_bigger_one_is_not_reported_as_resolved(shop: Shop, 
     assert labels(chat) == ["Critical", "Warning", "Critical"]
 
 
+@pytest.mark.slow
 def test_alert_and_recovery_message_arrive_in_order_after_the_chat_service_was_down(shop: Shop, chat: Receiver):
     shop.app.alerts.add("slack", chat.url, severity="critical")
     chat.reply = status(500, text="rollup_error")
@@ -202,6 +206,7 @@ def test_encryption_keeps_job_errors_out_of_alerts_and_protects_channel_urls(bed
     assert chat.url not in stored
 
 
+@pytest.mark.slow
 def test_backlog_left_by_an_outage_triggers_an_alert_only_if_it_persists(shop: Shop, chat: Receiver):
     incidents.worker_is_killed(shop)
     incidents.breaker_opens(shop, "task:work")

@@ -46,6 +46,7 @@ def run_without_posix(code: str, folder: Path) -> str:
     return ran.stdout
 
 
+@pytest.mark.slow
 def test_core_features_work_without_posix_modules_and_unsupported_features_are_refused(tmp_path: Path):
     shutil.copytree(PROJECT, tmp_path, dirs_exist_ok=True)
 

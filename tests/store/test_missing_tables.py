@@ -145,6 +145,7 @@ def test_async_enqueue_explains_missing_tables_without_showing_the_password(data
     assert "s3cret" not in str(raised.value)
 
 
+@pytest.mark.slow
 def test_running_worker_logs_missing_tables_and_does_not_recreate_them(
     database: SharedDatabase, caplog: pytest.LogCaptureFixture
 ) -> None:

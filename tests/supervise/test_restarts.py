@@ -108,6 +108,7 @@ def test_restart_delay_grows_by_half_after_each_crash_and_resets_after_a_healthy
     assert waits == [100, 150, 225, 0, 100]
 
 
+@pytest.mark.slow
 @given(st.integers(1, 500), st.integers(0, 2**32))
 def test_backoff_never_exceeds_maximum_plus_jitter(unstable: int, seed: int) -> None:
     history = ExitHistory(unstable=unstable)

@@ -189,6 +189,7 @@ def test_sigusr2_logs_status_and_stack_traces(tmp_path: Path) -> None:
         until(lambda: "most recent call first" in up.said)
 
 
+@pytest.mark.slow
 def test_sigusr1_recreates_moved_log_files(tmp_path: Path) -> None:
     with Up(tmp_path, {"one": {"command": python(CHATTY)}}, "--quiet") as up:
         log = up.place.logs / "one.log"

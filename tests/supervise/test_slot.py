@@ -426,7 +426,7 @@ class SlotMachine(RuleBasedStateMachine):
         assert all(process.due_at is not None for process in processes if process.stop_stage)
 
 
-TestSlotInvariants = SlotMachine.TestCase
+TestSlotInvariants = pytest.mark.slow(SlotMachine.TestCase)
 TestSlotInvariants.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
 
 

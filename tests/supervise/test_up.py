@@ -246,6 +246,7 @@ def test_port_is_released_when_program_is_stopped(up: Up, port: int) -> None:
         up.ask(Start(("serves",)))  # Another test of this module uses the program.
 
 
+@pytest.mark.slow
 def test_error_for_a_misspelled_program_name_suggests_the_correct_name(up: Up) -> None:
     answer = up.ask(Stop(("stuborn",)))
     assert not answer.good

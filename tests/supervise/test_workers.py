@@ -196,6 +196,7 @@ def test_reload_with_invalid_config_changes_nothing(up: Up, programs: dict[str, 
     assert {name: slot.pid for name, slot in up.slots().items()} == before
 
 
+@pytest.mark.slow
 def test_sigttin_adds_worker_and_sigttou_removes_worker(up: Up) -> None:
     up.signal(signal.SIGTTIN)
     until(lambda: "primary-2" in up.slots())

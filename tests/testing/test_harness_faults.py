@@ -33,6 +33,7 @@ def test_crash_simulation_accepts_a_flow_that_fails_on_purpose(t: Harness) -> No
     assert t.crash_everywhere(order) > 1
 
 
+@pytest.mark.slow
 def test_crash_test_of_a_flow_fails_when_an_undo_action_fails(t: Harness) -> None:
     charge = t.app.task(name="charge")(lambda: 100)
 

@@ -113,6 +113,7 @@ def test_request_with_a_revoked_bearer_token_is_rejected_even_if_it_has_a_valid_
     assert (is_accepted(site, headers_of(revoked)), is_accepted(site)) == (False, True)
 
 
+@pytest.mark.slow
 def test_rate_limiting_after_too_many_invalid_tokens_ends_after_a_minute(clock: ManualClock, site: TestClient):
     def status() -> int:
         return site.get(f"{API}/jobs", headers={"authorization": "Bearer relet_wrong"}).status_code

@@ -2,6 +2,7 @@
 
 from uuid import uuid4
 
+import pytest
 from starlette.testclient import TestClient
 
 from relet import App, Flow
@@ -108,6 +109,7 @@ def test_stats_endpoints_report_running_worker(app: App, open_site: TestClient):
     assert open_site.post("/distributed/recover-orphans").json()["recovered"] == 0
 
 
+@pytest.mark.slow
 def test_legacy_stats_endpoint_counts_the_completed_and_failed_jobs_of_workers(app: App, open_site: TestClient):
     def finished() -> tuple[int, int]:
         shares = open_site.get("/distributed/stats").json()["distribution"]

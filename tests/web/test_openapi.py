@@ -40,6 +40,7 @@ def test_every_endpoint_is_in_openapi_document_with_description():
         assert operation.description, f"{operation.name} has no docstring"
 
 
+@pytest.mark.slow
 def test_openapi_objects_without_declared_properties_allow_additional_properties():
     objects: list[dict[str, Any]] = []
     json.loads(json.dumps(describe(OPERATIONS)), object_hook=lambda node: objects.append(node) or node)

@@ -68,6 +68,7 @@ def served(app: App) -> Generator[tuple[serve.Server, Address]]:
             thread.join()
 
 
+@pytest.mark.slow
 def test_client_that_never_finishes_sending_its_request_is_disconnected(app: App, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(serve, "REQUEST_READ_TIMEOUT_S", 0.1)
     with served(app) as (_, place):

@@ -1,5 +1,6 @@
 """Test queue uptime (the share of time with an available worker) in the API and on the health page."""
 
+import pytest
 from starlette.testclient import TestClient
 
 from relet import App
@@ -24,6 +25,7 @@ def test_uptime_report_flags_a_queue_that_has_no_worker(app: App, open_site: Tes
     assert app.uptime()[0].name == "mail"
 
 
+@pytest.mark.slow
 def test_health_page_and_api_report_same_uptime_and_start_time(app: App, open_site: TestClient) -> None:
     app.task(name="one", queue="mail")(print).enqueue()
     with app.worker(), app.shared.use() as store:

@@ -227,6 +227,7 @@ def test_burst_worker_sends_webhooks_unless_webhook_concurrency_is_zero(
         assert (job.state, len(receiver.received)) == (State.SUCCEEDED, sent)
 
 
+@pytest.mark.slow
 def test_burst_worker_exits_once_its_rate_limited_queue_is_empty(app: App) -> None:
     app.queue("default", rate="1/min")
     job = app.task(nothing).enqueue()

@@ -130,6 +130,7 @@ def test_wasm_component_raises_an_error_when_it_fails_or_exceeds_a_limit(
         app.wasm(component(tmp_path, body), fuel=10**7, memory=16 * 65536)(anything)()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("body", [SPIN, SLEEP], ids=["spin", "sleep"])
 def test_running_wasm_component_is_stopped_by_a_timeout_or_a_cancel(app, tmp_path, body):
     endless = app.wasm(component(tmp_path, body), retry=1)(anything)

@@ -40,6 +40,7 @@ def test_wasm_module_receives_named_arguments_and_returns_a_typed_result(shared_
         assert [line.message for line in job.logs] == ["one", "twö"]
 
 
+@pytest.mark.slow
 def test_child_process_finds_the_wasm_file_relative_to_the_python_file_that_declares_the_task(tmp_path, monkeypatch):
     module(tmp_path, ECHO)
     (tmp_path / "wasm_in_child.py").write_text(
@@ -99,6 +100,7 @@ def test_wasm_result_of_the_wrong_type_is_rejected(app, tmp_path):
         app.wasm(module(tmp_path, out('{"path":"a","width":"x"}')))(resize)("a")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("body", [SPIN, SLEEP], ids=["spin", "sleep"])
 def test_endless_wasm_task_stops_when_it_times_out_or_is_cancelled(app, task, body):
     endless = task(err("started\n") + body, retry=1)
@@ -149,6 +151,7 @@ def test_wasm_module_has_no_access_to_directories_or_environment_variables(task)
     assert task(count, wasi.format("environ_sizes_get"))() is None
 
 
+@pytest.mark.slow
 def test_crashing_wasm_run_does_not_affect_concurrent_wasm_runs(app, tmp_path):
     echo = app.wasm(module(tmp_path, ECHO))(resize)
     bad = app.wasm(module(tmp_path, "(call $write (i32.const 1) (i32.const -5) (i32.const 4))", name="b.wat"))(anything)

@@ -197,6 +197,7 @@ def test_write_waits_until_a_starting_node_has_checked_its_clock_against_its_pee
         count_up(db)
 
 
+@pytest.mark.slow
 def test_encryption_key_rotation_splits_large_data_into_several_transactions(bed: ClusterBed):
     store = bed.open()
     for _ in range(45):

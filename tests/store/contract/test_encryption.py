@@ -146,6 +146,7 @@ def test_debouncing_an_encrypted_job_detects_whether_its_arguments_changed(bed: 
     assert (job.args, job.attempt) == (args, attempt)
 
 
+@pytest.mark.slow
 def test_encryption_key_rotation_covers_all_jobs_even_with_large_arguments(bed: Bed):
     put(keyed(bed, OLD), *news(5, args=f'{{"text":"{"x" * 500_000}"}}'))
     assert scanned(keyed(bed, NEW, OLD), rotate=True) == {NEW_ID: 5}

@@ -124,6 +124,7 @@ def test_transaction_writes_nothing_if_its_connection_is_lost_before_commit(
     assert states(app, "ann") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("awaited", [False, True])
 def test_waiting_for_a_result_survives_a_database_outage(
     app: App, proxy: PostgresProxy, monkeypatch: pytest.MonkeyPatch, awaited: bool

@@ -16,6 +16,7 @@ def test_sqlite_version_with_corruption_bug_warns(tmp_path: Path, monkeypatch: p
         open_store(f"sqlite+stdlib:///{tmp_path}/jobs.db").close()
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("error")
 def test_sqlite_version_without_the_corruption_bug_gives_no_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(StdlibDriver, "library", (3, 51, 3))

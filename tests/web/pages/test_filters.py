@@ -56,6 +56,7 @@ def test_dead_letter_page_of_one_cause_leaves_out_other_causes(app: App, open_si
         assert shown(open_site, f"/dead?cause={keys[task]}", *errors.values()) == [error]
 
 
+@pytest.mark.slow
 def test_batch_pages_filter_by_label_and_by_job_state(app: App, open_site: TestClient):
     with app.batch("import") as batch:
         batch.add_many(app.tasks["mail.send"].call(to=to) for to in ("ann", "bad"))
@@ -68,6 +69,7 @@ def test_batch_pages_filter_by_label_and_by_job_state(app: App, open_site: TestC
         assert shown(open_site, f"/batches/{batch.id}?state={state}", *jobs.values()) == [jobs[state]]
 
 
+@pytest.mark.slow
 def test_worker_page_lists_its_own_jobs_and_job_page_names_its_own_worker(app: App, open_site: TestClient):
     names = ("mailer-one", "mailer-two")
     ids = [app.enqueue_by_name("mail.send", {"to": "ann"}).id for _ in names]

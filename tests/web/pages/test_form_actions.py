@@ -85,6 +85,7 @@ def test_undoing_a_queue_resume_closes_the_queue_with_its_original_reason(app: A
     assert (status.state, status.close_reason) == ("closed", "moving")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reason", ["holiday", ""])
 def test_undoing_a_schedule_resume_restores_the_pause_and_its_reason(app: App, open_site: TestClient, reason: str):
     app.schedules.upsert_by_name("nightly", "mail.send", {"to": "ann"}, cron="0 3 * * *")

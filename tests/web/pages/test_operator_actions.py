@@ -127,6 +127,7 @@ def test_waiting_count_on_the_customers_page_matches_the_linked_job_list(open_si
     assert open_site.get(unescape(link)).text.count("<tr data-k") == int(count) == 2
 
 
+@pytest.mark.slow
 def test_queue_limit_form_trims_spaces_and_removes_a_limit_whose_field_is_left_empty(open_site: TestClient, app: App):
     def sent(**typed: str) -> str:
         filled = re.findall(r'name="filled" value="(\w+)"', open_site.get(f"{BASE}/queues/email").text)

@@ -82,6 +82,7 @@ def dead(app: App) -> str:
 
 
 # ── viewing ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+@pytest.mark.slow
 def test_every_page_renders_with_and_without_jobs(open_site: TestClient, app: App):
     plain = [one for one in ALL_PAGES if "{" not in one.path]
     for one in plain:
@@ -172,6 +173,7 @@ def test_job_page_redacts_secrets_and_truncates_long_arguments(open_site: TestCl
     assert "end of it" in whole
 
 
+@pytest.mark.slow
 def test_viewer_sees_no_action_buttons_and_cannot_submit_forms(
     app: App, closed_site: TestClient, token: Token, dead: str
 ):
@@ -434,6 +436,7 @@ def test_argument_deleted_in_the_retry_form_is_left_out_when_the_dead_job_is_ret
     assert [job.args for job in app.jobs.list(state="ready")] == [{"to": "eve"}]
 
 
+@pytest.mark.slow
 def test_edited_job_arguments_are_rejected_if_they_are_invalid_or_contain_a_redaction_placeholder(
     open_site: TestClient, app: App
 ):

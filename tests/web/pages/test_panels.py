@@ -40,6 +40,7 @@ def test_failed_query_shows_error_only_in_affected_panels(sqlite_app: App, tmp_p
     assert 'href="/admin/workers/queues/email"' in page
 
 
+@pytest.mark.slow
 def test_slow_query_shows_a_timeout_in_its_own_dashboard_panel_while_other_panels_still_load(
     sqlite_app: App, monkeypatch: pytest.MonkeyPatch
 ):

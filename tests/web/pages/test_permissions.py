@@ -104,6 +104,7 @@ def test_batch_and_worker_pages_hide_arguments_without_permission_to_list_jobs(
             assert (page.status_code, "zelda" in page.text) == (200, bool(extra)), path
 
 
+@pytest.mark.slow
 def test_token_needs_only_one_matching_scope_to_open_a_page(closed_site: TestClient, bearer: Bearer, dead_job: str):
     for path, scope in (
         ("/workers", "workers.list"),
@@ -116,6 +117,7 @@ def test_token_needs_only_one_matching_scope_to_open_a_page(closed_site: TestCli
         assert (page.status_code, "scope" in re.sub("<[^>]*>", "", page.text)) == (200, False), path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("extra", [[], ["leases.list"]])
 def test_every_page_opens_for_a_token_with_the_required_permission(
     app: App, closed_site: TestClient, bearer: Bearer, dead_job: str, extra: list[str]

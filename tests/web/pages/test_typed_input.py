@@ -136,6 +136,7 @@ def test_search_and_autocomplete_do_not_reveal_secrets(open_site: TestClient, ap
     assert {"queue:", "args.to:"} < set(open_site.get(f"{BASE}/completions").json())
 
 
+@pytest.mark.slow
 def test_invalid_form_is_shown_again_with_the_error_and_the_entered_values(open_site: TestClient, app: App):
     job = send(app, "ann", tags={"tenant": "acme"})
     mail = {"name": "email"}
@@ -239,6 +240,7 @@ def test_queues_without_ready_jobs_come_last_when_sorted_by_age_in_either_direct
     assert rows(open_site.get(f"{BASE}/queues?sort=oldest")) == ["c", "a", "b", "0"]
 
 
+@pytest.mark.slow
 def test_flow_page_shows_step_logs_and_accepts_an_approval_only_once(open_site: TestClient, app: App):
     @app.task(name="note")
     def note(ctx: Context, text: str) -> str:

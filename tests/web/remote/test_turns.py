@@ -200,6 +200,7 @@ def test_cancellation_completes_when_the_worker_stops_the_job_or_runs_out_of_tim
     assert jobs[1].state == "cancelled"
 
 
+@pytest.mark.slow
 def test_log_lines_and_usage_figures_that_a_worker_sends_twice_are_saved_only_once(site: Site):
     job, session = site.resize.enqueue("a"), site.open()
     (got,) = site.take(session)

@@ -112,6 +112,7 @@ def test_invalid_cursor_from_a_remote_worker_is_rejected(client: Client):
     assert client.ask()["go"] is None
 
 
+@pytest.mark.slow
 def test_remote_job_that_exceeds_its_timeout_and_grace_period_frees_its_worker_slot(client: Client):
     for path in "ab":
         client.site.resize.options(timeout=10, max_attempts=1).enqueue(path)

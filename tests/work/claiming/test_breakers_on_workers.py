@@ -66,6 +66,7 @@ def test_workers_stop_running_jobs_soon_after_the_circuit_breaker_opens(any_sand
     assert all(any_sandbox.row(job).attempt == 0 for job in jobs if any_sandbox.row(job).state is not JobState.DEAD)
 
 
+@pytest.mark.slow
 def test_half_open_circuit_breaker_closes_when_a_trial_job_succeeds(any_sandbox: Sandbox, flag: Path) -> None:
     jobs = put(tasks.mending, any_sandbox, flag, 30)
     any_sandbox.worker(slots=1)

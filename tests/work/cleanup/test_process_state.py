@@ -61,6 +61,7 @@ def test_shared_memory_of_killed_task_is_removed(any_sandbox: Sandbox) -> None:
     until(lambda: not Path("/dev/shm", name).exists())
 
 
+@pytest.mark.slow
 def test_async_tasks_in_a_child_process_can_reuse_the_same_client_object_across_jobs(any_sandbox: Sandbox) -> None:
     any_sandbox.worker(slots=1)
     found = [untidy.ask.enqueue(number).result("45s") for number in range(4)]

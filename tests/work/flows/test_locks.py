@@ -60,6 +60,7 @@ def test_saving_steps_locks_their_database_rows_in_a_fixed_order_to_avoid_deadlo
     assert unlocked_while_blocked(bed, first, lambda: store.record_steps(ME, records)) == [second]
 
 
+@pytest.mark.slow
 def test_delivering_several_events_locks_the_waiting_flows_in_a_fixed_order_to_avoid_deadlocks(
     app: App, t: Harness, bed: Bed
 ):

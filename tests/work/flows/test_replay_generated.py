@@ -94,6 +94,7 @@ def check_flows(app: App, t: Harness, seeds: range) -> None:
             raise AssertionError(f"The flow with seed {seed} fails: {error}") from error
 
 
+@pytest.mark.slow
 @one_engine
 @pytest.mark.usefixtures("event_loop_kind")
 @pytest.mark.parametrize(

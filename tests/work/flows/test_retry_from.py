@@ -227,6 +227,7 @@ def test_step_keeps_its_idempotency_key_when_an_undo_has_to_rerun_it(app: App, t
     assert keys[0] != keys[1] == keys[2]
 
 
+@pytest.mark.slow
 @postgres_in_ci
 def test_retrying_a_flow_from_an_earlier_step_survives_a_crash_at_any_point(
     app: App, t: Harness, monkeypatch: pytest.MonkeyPatch

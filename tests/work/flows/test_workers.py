@@ -130,6 +130,7 @@ def test_worker_that_is_shutting_down_finishes_the_current_step_and_then_requeue
     assert {label: step.state for label, step in steps(app, job).items()} == {"first": "done"}
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_cancelling_a_flow_lets_undoable_steps_finish_and_interrupts_the_other_steps(app: App):
     done: list[str] = []
@@ -197,6 +198,7 @@ def test_flow_always_wakes_when_an_event_is_emitted_just_as_it_starts_to_wait(ap
         emitter.join()
 
 
+@pytest.mark.slow
 def test_encrypted_flow_can_be_undone_after_key_rotation(app: App, url: str):
     app.settings = app.settings.override({"keys": "o" * 43})
     undone: list[str] = []

@@ -188,6 +188,7 @@ def test_many_runs_create_no_reference_cycles(app: App, tmp_path: Path) -> None:
         assert min(garbage_after(total) for total in (500, 1000, 1500, 2000)) < 100
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("uncollected")
 def test_worker_keeps_no_run_object_in_memory_after_a_job_finishes_in_a_child_process(sandbox: Sandbox) -> None:
     sandbox.worker()

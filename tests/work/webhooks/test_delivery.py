@@ -143,6 +143,7 @@ def test_retry_after_header_is_ignored_if_it_is_invalid_or_does_not_apply_to_the
         sender.send()
 
 
+@pytest.mark.slow
 def test_webhook_is_disabled_after_failing_for_configured_time(bed: Bed, sender: Sender):
     assert sender.is_active_after_failure()
     bed.advance(HOUR - SECOND)
@@ -151,6 +152,7 @@ def test_webhook_is_disabled_after_failing_for_configured_time(bed: Bed, sender:
     assert not sender.is_active_after_failure()
 
 
+@pytest.mark.slow
 def test_successful_delivery_resets_the_timer_that_disables_a_failing_webhook(bed: Bed, sender: Sender):
     assert sender.is_active_after_failure()
     sender.receiver.reply = status(200)

@@ -93,6 +93,7 @@ def test_webhook_signature_verifies_with_both_the_old_and_the_new_secret_after_r
     assert verified(received, OTHER) == verified(received, SECRET)
 
 
+@pytest.mark.slow
 def test_webhook_can_use_cloudevents_format(sandbox: Sandbox, receiver: Receiver) -> None:
     listen(sandbox, receiver, "queue.paused", form="cloudevents")
     sandbox.worker(**ALLOW_LOOPBACK)
@@ -131,6 +132,7 @@ def test_webhook_is_not_sent_to_a_private_address_unless_that_address_is_explici
     assert "webhook_allow" in attempt.error
 
 
+@pytest.mark.slow
 def test_webhook_is_disabled_after_410_gone(any_sandbox: Sandbox, receiver: Receiver) -> None:
     receiver.reply = status(410)
     listen(any_sandbox, receiver, "job.succeeded")
@@ -155,6 +157,7 @@ def test_webhook_is_disabled_after_failing_too_long(sandbox: Sandbox, receiver: 
     assert "500" in sandbox.emitted("webhook.disabled")[0]["reason"]
 
 
+@pytest.mark.slow
 def test_webhook_receiver_that_hangs_does_not_keep_the_worker_from_running_other_jobs(
     sandbox: Sandbox, receiver: Receiver
 ) -> None:
