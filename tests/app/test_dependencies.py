@@ -2,6 +2,7 @@
 
 import asyncio
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -228,14 +229,14 @@ def test_chains_and_batches_can_be_enqueued_in_the_callers_transaction(tmp_path:
 
     mine.open()
     there = one.enqueue()
-    with sqlite3.connect(tmp_path / "jobs.db") as connection:
+    with closing(sqlite3.connect(tmp_path / "jobs.db")) as connection, connection:
         connection.execute("begin")
         jobs: list[Job[int]] = chain(one.call(), one.call()).enqueue(tx=connection)
         late = one.options(after=there, tx=connection).enqueue()
         batch = mine.batch("mine", on_complete=one.call())
         batch.add(one.call())
         batch.enqueue(tx=connection)
-    with sqlite3.connect(tmp_path / "jobs.db") as connection:
+    with closing(sqlite3.connect(tmp_path / "jobs.db")) as connection, connection:
         connection.execute("begin")
         lost = chain(one.call(), one.call()).enqueue(tx=connection)
         connection.rollback()

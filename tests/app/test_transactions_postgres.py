@@ -1,6 +1,7 @@
 """Test that jobs enqueued in the caller's PostgreSQL transaction commit and roll back with it."""
 
 import asyncio
+import inspect
 from collections.abc import Awaitable, Callable, Iterator
 from datetime import UTC, datetime
 from urllib.parse import urlsplit, urlunsplit
@@ -183,7 +184,7 @@ ASYNC = [
 
 def enqueue_through(transact: Callable, url: str, add: Task[[int], int], commit: bool) -> Job[int]:
     """Enqueue a job through one of the `by_*` functions, whether it is sync or async."""
-    if asyncio.iscoroutinefunction(transact):
+    if inspect.iscoroutinefunction(transact):
         return asyncio.run(transact(url, lambda tx: add.options(tx=tx).aenqueue(1), commit))
     return transact(url, lambda tx: add.options(tx=tx).enqueue(1), commit)
 

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow  # `make check` runs them.
+
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src"
 PACKAGE = SOURCE / "relet"
@@ -76,7 +78,6 @@ def _length_of_code(function: Function) -> int:
     return _length(function) - docstring
 
 
-@pytest.mark.slow
 def test_size_limit_checks_actually_find_files_and_functions_to_measure() -> None:
     assert len(_sources(".py")) > 3
     assert len(_functions()) > 10
@@ -87,7 +88,6 @@ def test_no_file_is_longer_than_600_lines() -> None:
     assert {location: length for location, length in lengths.items() if length > FILE_LINES} == {}
 
 
-@pytest.mark.slow
 def test_no_function_has_more_than_60_lines_of_code() -> None:
     lengths = {_location(path, each.lineno) + f" {each.name}": _length_of_code(each) for path, each in _functions()}
     assert {location: length for location, length in lengths.items() if length > FUNCTION_LINES} == {}
@@ -97,7 +97,6 @@ def test_half_of_the_functions_have_at_most_8_lines_of_code() -> None:
     assert statistics.median(_length_of_code(function) for _, function in _functions()) <= MEDIAN_LINES
 
 
-@pytest.mark.slow
 def test_source_has_no_todo_markers() -> None:
     found = [
         _location(path, number)

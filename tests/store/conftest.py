@@ -8,7 +8,6 @@ import pytest
 from relet.store.port.store import Store
 from tests.store.beds import SQLITE, Bed, PostgresBed
 from tests.store.invariants import check_invariants
-from tests.store.simulated_cluster import ClusterBed
 from tests.support.postgres import Databases
 
 ENGINES = ("file", pytest.param("stdlib", marks=pytest.mark.slow), "postgres")
@@ -38,6 +37,8 @@ def bed(engine: str, request: pytest.FixtureRequest, tmp_path: Path) -> Iterator
         made = shared = request.getfixturevalue("postgres_bed")
         shared.empty()
     elif engine == "cluster":
+        from tests.store.simulated_cluster import ClusterBed  # The other engines also run with an older apsw.
+
         made = ClusterBed(seed=request.node.name)
     else:
         made = SQLITE[engine](tmp_path)

@@ -43,6 +43,7 @@ class Parser(argparse.ArgumentParser):
             formatter_class=_formatter,
             **others,
         )
+        self.suggest_on_error = False  # Python 3.15 would add its own suggestion to the one that `error` makes.
         self.subcommands: list[Parser] = []
         self.has_host = False
 

@@ -44,6 +44,8 @@ def pages_read(store: PostgresStore, raw: Raw, call: Callable[[], object]) -> in
 
 
 def _pages(store: PostgresStore, raw: Raw) -> int:
+    if raw.info.server_version < 150_000:
+        pytest.skip("PostgreSQL 14 cannot publish statistics on demand")
     store._db.wire.command(b"select pg_stat_force_next_flush()")
     store.now()
     sql = "select idx_blks_hit + idx_blks_read from pg_statio_user_indexes where indexrelname = 'running_session'"

@@ -291,6 +291,8 @@ def test_enqueue_reads_only_a_few_rows_per_tenant(statistics: str, store: Postgr
 
 def _index_reads(store: PostgresStore, raw: Raw) -> int:
     """Return the rows of `running` fetched by index. The store's connection must first publish its statistics."""
+    if raw.info.server_version < 150_000:
+        pytest.skip("PostgreSQL 14 cannot publish statistics on demand")
     with store._db.write() as tx:
         tx.connection.execute(b"select pg_stat_force_next_flush()")
     store.now()
