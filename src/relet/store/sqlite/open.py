@@ -188,7 +188,11 @@ def _file_opener(path: str, options: dict[str, str], url: str) -> Callable[[Libr
         refuse_network(file, url)
         with exclusive_creation(file):
             driver = open_driver(holder, file, url)
-            _configure(driver, synchronous, url, file)
+            try:
+                _configure(driver, synchronous, url, file)
+            except BaseException:
+                driver.close()
+                raise
         _refuse_cluster_replica(driver, url)
         return driver
 
