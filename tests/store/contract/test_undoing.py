@@ -18,7 +18,7 @@ from tests.store.contract.test_webhooks import listen, outbox
 from tests.store.helpers import IDS, LEASE_US, Worker, new, put, put_new
 
 
-@pytest.fixture(params=[*ENGINES, "cluster"])
+@pytest.fixture(params=[*ENGINES, pytest.param("cluster", marks=pytest.mark.slow)])
 def engine(request: pytest.FixtureRequest) -> str:
     name: str = request.param
     return name

@@ -4,8 +4,9 @@ from collections.abc import Callable, Iterator
 
 import psycopg
 import pytest
+from packaging.version import Version
 
-from relet.errors import StoreUnavailable
+from relet.errors import OutcomeUnknown, StoreUnavailable
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
 from relet.store.port.values import JobUpdates
@@ -63,7 +64,10 @@ def test_worker_frozen_inside_a_transaction_is_timed_out_and_loses_its_jobs(open
     claim = paused.take()
     paused.store._db.wire.command(b"set idle_in_transaction_session_timeout = '200ms'")
     other._db.wire.command(b"set lock_timeout = '3s'")
-    with pytest.raises(StoreUnavailable, match="Nothing was written"):
+    loses_reason = Version(psycopg.__version__) < Version("3.2.4")  # It reports only that the connection is gone.
+    with (
+        pytest.raises(OutcomeUnknown) if loses_reason else pytest.raises(StoreUnavailable, match="Nothing was written")
+    ):
         _reclaim_meanwhile(paused, other)
 
     assert paused.end(claim) is SettleAnswer.FENCED

@@ -6,6 +6,7 @@ from collections.abc import Callable, Generator
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from math import ceil
+from selectors import DefaultSelector
 from threading import Thread
 from typing import Any, Literal, NamedTuple, TypeVar
 
@@ -88,6 +89,9 @@ _RESET_SESSION = (
     b"discard sequences; reset session authorization; reset role; reset all; " + _SET_SESSION_SETTINGS
 )
 _CLOCK = SystemClock()
+_POLL_HIDES_TIMEOUT = psycopg.__version__.startswith("3.2.")
+"""Early releases of psycopg 3.2 report a socket as ready when its poll has timed out."""
+_QUICK_REPLY_US = 50 * MS
 
 
 class Timeouts(NamedTuple):
@@ -119,19 +123,28 @@ def _round_up_to_ms(us: int) -> int:
     return ceil(us / MS / TIMEOUT_STEP_MS) * TIMEOUT_STEP_MS
 
 
-def _with_deadline(gen: PQGen[T], limit_us: int) -> PQGen[T]:
+def _with_deadline(gen: PQGen[T], limit_us: int, socket: int) -> PQGen[T]:
     """Wrap psycopg's I/O generator so that it checks the deadline whenever a poll times out."""
     began = _CLOCK.steady()
     try:
         wait_for = next(gen)
         while True:
             ready = yield wait_for
-            if not ready:
+            if not ready or (_POLL_HIDES_TIMEOUT and _has_timed_out(socket, wait_for, began)):
                 _raise_if_overdue(began, limit_us)
             wait_for = gen.send(ready)
     except StopIteration as done:
         result: T = done.value
         return result
+
+
+def _has_timed_out(socket: int, events: int, began: int) -> bool:
+    """Return whether the socket is in fact not ready. A quick reply is spared the system calls."""
+    if _CLOCK.steady() - began < _QUICK_REPLY_US:
+        return False
+    with DefaultSelector() as selector:
+        selector.register(socket, events)
+        return not selector.select(0)
 
 
 def _raise_if_overdue(began: int, limit_us: int) -> None:
@@ -154,7 +167,7 @@ class DeadlineConnection(psycopg.Connection[tuple[Any, ...]]):
         time.
         """
         try:
-            return super().wait(_with_deadline(gen, self.deadline_us), *args, **kwargs)
+            return super().wait(_with_deadline(gen, self.deadline_us, self.pgconn.socket), *args, **kwargs)
         except DeadlinePassed:
             self.close()
             raise
