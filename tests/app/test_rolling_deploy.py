@@ -79,6 +79,7 @@ def test_old_worker_postpones_a_job_whose_argument_has_an_unknown_field(
     assert job.info().result == "dry_run=True account=0"
 
 
+@pytest.mark.slow
 def test_job_with_an_unknown_argument_is_dead_lettered_after_an_hour(
     harness: Harness,
 ) -> None:

@@ -187,6 +187,7 @@ def interrupted(jobs: Sequence[NewJob]) -> list[Enqueued]:
     raise KeyboardInterrupt
 
 
+@pytest.mark.slow
 def test_large_concurrent_enqueues_are_committed_separately(shared: SharedStore, faulty: FaultyStore) -> None:
     batches = [[job() for _ in range(1_500)], [job() for _ in range(900)], [job() for _ in range(5_000)]]
     answers = together(shared, batches)
@@ -195,6 +196,7 @@ def test_large_concurrent_enqueues_are_committed_separately(shared: SharedStore,
     assert len(faulty.sizes) == 3
 
 
+@pytest.mark.slow
 def test_forked_process_opens_its_own_database_connection(tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/jobs.db"
     shared = SharedStore(lambda: open_store(url))

@@ -243,6 +243,7 @@ def test_api_can_manage_shared_limits_and_circuit_breakers(app: App, open_site: 
     assert [one["name"] for one in open_site.get(f"{API}/breakers").json()["breakers"]] == ["mailer"]
 
 
+@pytest.mark.slow
 def test_unchanged_response_returns_304_for_matching_etag(open_site: TestClient):
     first = open_site.get(f"{API}/jobs")
     assert open_site.get(f"{API}/jobs", headers={"If-None-Match": first.headers["etag"]}).status_code == 304

@@ -175,6 +175,7 @@ def test_worker_gives_up_on_an_async_task_that_ignores_the_cancellation_at_its_t
     assert sandbox.row(tasks.app.job(_id(row))).state is State.DEAD
 
 
+@pytest.mark.slow
 def test_stuck_thread_is_abandoned_and_its_late_result_is_rejected(sandbox: Sandbox) -> None:
     worker = sandbox.worker(slots=1)
     row = sandbox.ended(tasks.stubborn.enqueue(sandbox.ledger))
@@ -194,6 +195,7 @@ def test_sync_task_checking_for_cancellation_stops_at_timeout(sandbox: Sandbox) 
     assert worker.status().abandoned == 0
 
 
+@pytest.mark.slow
 def test_job_that_is_still_running_at_its_deadline_becomes_a_dead_letter(sandbox: Sandbox) -> None:
     sandbox.worker(cancel_grace="1h")
     row = sandbox.run_until_time_limit(tasks.wait_async, "deadline", lines=1)
@@ -470,6 +472,7 @@ def test_status_lists_running_jobs(sandbox: Sandbox) -> None:
     assert (status.active_job_ids, status.lease_duration_seconds) == ((job.id,), 60.0)
 
 
+@pytest.mark.slow
 def test_operator_can_drain_a_worker_remotely_through_the_database(any_sandbox: Sandbox) -> None:
     worker = any_sandbox.worker(lease="10m", grace="1h")
     until(any_sandbox.store.insights.sessions)

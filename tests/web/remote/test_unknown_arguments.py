@@ -63,6 +63,7 @@ def test_job_with_an_unknown_argument_does_not_use_up_a_rate_limit(site: Site):
     assert len(site.take(session)) == 1
 
 
+@pytest.mark.slow
 def test_only_defaults_that_the_caller_did_not_pass_are_unchecked(site: Site):
     site.resize.enqueue("omitted")
     site.resize.enqueue("passed", 800)
