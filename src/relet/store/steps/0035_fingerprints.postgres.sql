@@ -1,6 +1,5 @@
 -- Records which versions of each task's argument classes the workers have had. Older workers do not read any of this.
 
-set local lock_timeout = 300;
 lock table relet.session in access exclusive mode;
 
 -- `fingerprints` is a JSON object by task name. `loaded_at` is the start of the process's first session, because a worker
