@@ -526,7 +526,8 @@ def test_worker_gets_a_new_lease_and_keeps_working_after_its_lease_is_revoked(an
     (row,) = any_sandbox.store.insights.sessions()
     any_sandbox.store.reclaim(row.id, "by hand")
     until(lambda: any_sandbox.lines().count("started") == 2)
-    assert any_sandbox.lines()[:2] == ["started", "ended"], "the first run was told to end"
+    # The new session does not wait for the first run's cancellation, so that run may end after the second has started.
+    until(lambda: sorted(any_sandbox.lines()) == ["ended", "started", "started"])
     assert len(any_sandbox.emitted("session.lost")) == 1
     until(lambda: any_sandbox.emitted("job.fenced"))
     assert worker.status().holds_lease
