@@ -230,3 +230,8 @@ def _parent_and_links(ctx: Context) -> tuple[TraceContext, list[Link]]:
         return origin, []
     origin_span = trace.get_current_span(origin).get_span_context()
     return trace.set_span_in_context(trace.INVALID_SPAN, origin), [Link(origin_span)] if origin_span.is_valid else []
+
+
+def is_run_left_to_newer_code() -> bool:
+    """Return False, because a task that has started is never left to newer code. Release 0.2.0 exported this name."""
+    return False
