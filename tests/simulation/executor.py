@@ -26,6 +26,8 @@ def body() -> None:
 class PlainCodec:
     """A codec that passes arguments through as text and encodes every result as null."""
 
+    fingerprint = None
+
     def decode_args(self, text: str) -> tuple[tuple[Any, ...], dict[str, Any]]:
         return (text,), {}
 
