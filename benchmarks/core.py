@@ -22,7 +22,7 @@ import psutil
 from benchmarks import raw
 from benchmarks.tasks import hold, noop, stamp
 from benchmarks.testbed import Testbed, producer_app, wait_for
-from relet.app.task import AnyTask
+from relet.app.tasks.task import AnyTask
 from relet.job.job import NewJob
 from relet.job.state import State
 from relet.store.port.store import Store

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from benchmarks import raw
-from relet.job.cause import cause_key
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.job.job import Claim, NewJob
 from relet.job.outcome import Ended
 from relet.job.settlement import DeadReason, Settle
 from relet.job.state import State
+from relet.rules.monitoring.cause import cause_key
 from relet.store.port.rows import DeadFilter
 from relet.store.port.store import Store
 from relet.store.port.values import ClaimRequest, JobUpdates, JobUsage

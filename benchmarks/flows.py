@@ -19,7 +19,7 @@ from benchmarks.peers.adapters.probe import STEPS
 from benchmarks.tasks import hold_in_flow, sleeper, step, steps
 from benchmarks.testbed import Testbed
 from relet import App
-from relet.app.task import AnyTask
+from relet.app.tasks.task import AnyTask
 from relet.job.job import Claim
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow, StepState

@@ -16,10 +16,10 @@ from benchmarks import raw
 from benchmarks.core import Measurement
 from benchmarks.testbed import Testbed, wait_for
 from relet.job.job import Claim, NewJob, Options
-from relet.job.limits import QueueRule, parse_rates
 from relet.job.outcome import Ended
 from relet.job.settlement import Settle
 from relet.job.state import State
+from relet.rules.limits.limits import QueueRule, parse_rates
 from relet.store.port.store import Store
 from relet.store.port.values import ClaimRequest, JobUpdates, Lane, SessionInfo
 

@@ -14,8 +14,8 @@ from benchmarks import raw
 from benchmarks.core import Measurement
 from benchmarks.testbed import Testbed, wait_for
 from relet.job.job import NewJob
-from relet.job.limits import QueueRule, parse_rates
 from relet.job.settlement import Settle
+from relet.rules.limits.limits import QueueRule, parse_rates
 from relet.store.port.store import Store
 from relet.store.port.values import ClaimRequest, JobUpdates, Lane, SessionInfo
 

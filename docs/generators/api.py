@@ -21,12 +21,12 @@ from docs.generators.signatures import (
     type_text,
 )
 from relet import App, Batch, Call, Context, Enqueue, Flow, Job, Routine, Task
-from relet.app.admin_api import AdminMixin
+from relet.app.admin.attributes import AdminMixin
+from relet.app.admin.dead import DeadConditions
+from relet.app.admin.jobs import JobConditions
 from relet.app.chains import Chain, Group
-from relet.app.dead import DeadConditions
-from relet.app.jobs import JobConditions
-from relet.app.options import CallOptions, TaskOptions
-from relet.app.routine_options import RoutineOptions
+from relet.app.tasks.options import CallOptions, TaskOptions
+from relet.app.tasks.routine_options import RoutineOptions
 from relet.context.context import Lease
 from relet.testing import Harness
 from relet.work.worker import Worker

@@ -13,7 +13,7 @@ import relet.errors
 import relet.job.state
 import relet.supervise.program
 from docs.generators.markdown import cell, field_docs, page, table
-from relet.job.duration import format_us
+from relet.formats.duration import format_us
 from relet.job.outcome import BreakerOpen, Cancel, Ended, Reject, RetryLater, Snooze
 from relet.job.settlement import DeadReason
 from relet.job.state import ENDED, State

@@ -18,8 +18,8 @@ import relet
 import relet.app
 import relet.records
 from docs.generators.markdown import cell, field_docs, page
-from relet.app.limit import TaskLimit
-from relet.app.options import CallSpec, TaskSpec
+from relet.app.tasks.limit import TaskLimit
+from relet.app.tasks.options import CallSpec, TaskSpec
 from relet.records.record import OPENAPI_NAMES, Record
 
 

@@ -23,21 +23,21 @@ if TYPE_CHECKING:
     from relet.app import App
     from relet.app.batch import Batch
     from relet.app.chains import chain, group
-    from relet.app.enqueue_hooks import Enqueue
-    from relet.app.flow import AsyncFlow, Flow
     from relet.app.handles import Job
-    from relet.app.inbound import Received
-    from relet.app.limit import Limit
-    from relet.app.routine_class import Routine
-    from relet.app.task import Call, Task
+    from relet.app.tasks.enqueue_hooks import Enqueue
+    from relet.app.tasks.flow import AsyncFlow, Flow
+    from relet.app.tasks.inbound import Received
+    from relet.app.tasks.limit import Limit
+    from relet.app.tasks.routine_class import Routine
+    from relet.app.tasks.task import Call, Task
     from relet.context import Context, current
     from relet.context.run_info import Fire
     from relet.errors import JobCancelled, JobFailed, StepFailed
-    from relet.job.breaker import Breaker
     from relet.job.outcome import BreakerOpen, Cancel, Reject, RetryLater, Snooze
-    from relet.job.prices import Price
     from relet.job.retry import Retry
     from relet.job.state import State
+    from relet.rules.costs.prices import Price
+    from relet.rules.limits.breaker import Breaker
     from relet.runtime.version import __version__ as __version__
 
 __all__ = [
@@ -74,30 +74,30 @@ __all__ = [
 
 _MODULE_BY_NAME = {
     "App": "relet.app.app",
-    "AsyncFlow": "relet.app.flow",
+    "AsyncFlow": "relet.app.tasks.flow",
     "Batch": "relet.app.batch",
-    "Breaker": "relet.job.breaker",
+    "Breaker": "relet.rules.limits.breaker",
     "BreakerOpen": "relet.job.outcome",
-    "Call": "relet.app.task",
+    "Call": "relet.app.tasks.task",
     "Cancel": "relet.job.outcome",
     "Context": "relet.context.context",
-    "Enqueue": "relet.app.enqueue_hooks",
+    "Enqueue": "relet.app.tasks.enqueue_hooks",
     "Fire": "relet.context.run_info",
-    "Flow": "relet.app.flow",
+    "Flow": "relet.app.tasks.flow",
     "Job": "relet.app.handles",
     "JobCancelled": "relet.errors",
     "JobFailed": "relet.errors",
-    "Limit": "relet.app.limit",
-    "Price": "relet.job.prices",
-    "Received": "relet.app.inbound",
+    "Limit": "relet.app.tasks.limit",
+    "Price": "relet.rules.costs.prices",
+    "Received": "relet.app.tasks.inbound",
     "Reject": "relet.job.outcome",
     "Retry": "relet.job.retry",
     "RetryLater": "relet.job.outcome",
-    "Routine": "relet.app.routine_class",
+    "Routine": "relet.app.tasks.routine_class",
     "Snooze": "relet.job.outcome",
     "State": "relet.job.state",
     "StepFailed": "relet.errors",
-    "Task": "relet.app.task",
+    "Task": "relet.app.tasks.task",
     "__version__": "relet.runtime.version",
     "chain": "relet.app.chains",
     "group": "relet.app.chains",

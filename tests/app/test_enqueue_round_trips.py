@@ -11,7 +11,7 @@ from sqlalchemy import NullPool, create_engine
 from sqlalchemy.orm import Session
 
 from relet import App, Limit
-from relet.job.limits import QueueRule, parse_rates
+from relet.rules.limits.limits import QueueRule, parse_rates
 from tests.app.test_transactions_postgres import driver_url
 from tests.support.proxy import PostgresProxy
 

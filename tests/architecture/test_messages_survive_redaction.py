@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from relet.job.redact import Redactor
+from relet.formats.redact import Redactor
 
 PACKAGE = Path(__file__).parents[2] / "src" / "relet"
 HEADERS = ("Bearer realm=", "curl -X POST ")

@@ -20,10 +20,10 @@ def add(a: int) -> int:
 """
 SLOW_IMPORTS = {
     *("asyncio", "cronsim", "email", "hashlib", "http", "importlib.resources", "multiprocessing"),
-    *("shutil", "socket", "ssl", "zoneinfo", "relet.job.why.jobs", "relet.operations.schedules"),
+    *("shutil", "socket", "ssl", "zoneinfo", "relet.rules.why.jobs", "relet.operations.schedules"),
 }
 """Modules that are slow to import and that no ordinary call needs."""
-STORE = {"errors", "job", "logs", "operations", "records", "runtime", "settings", "store"}
+STORE = {"codec", "errors", "formats", "job", "logs", "operations", "records", "rules", "runtime", "settings", "store"}
 APP = {*STORE, "app", "context"}
 
 

@@ -8,9 +8,6 @@ from pathlib import Path
 import pytest
 
 from relet.clock import DAY, HOUR, ManualClock
-from relet.job.health import Rules
-from relet.job.limits import rule_of
-from relet.job.run_stats import COLUMNS, RunResult, counter_index
 from relet.operations.doctor.checklists import (
     CHECKLISTS,
     check_backups,
@@ -27,13 +24,16 @@ from relet.operations.doctor.checklists import (
 )
 from relet.operations.doctor.examine import read_doctor_input
 from relet.records.status import Finding
+from relet.rules.limits.limits import rule_of
+from relet.rules.monitoring.health import Rules
+from relet.rules.monitoring.run_stats import COLUMNS, RunResult, counter_index
 from relet.settings import Settings
 from relet.store.open import open_store
 from relet.store.port.metrics import PendingStats
 from relet.store.port.values import JobUpdates, JobUsage
+from tests.cli.admin.test_doctor import doctor_input, levels
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms
-from tests.cli.test_doctor import doctor_input, levels
 from tests.store.helpers import Worker, put_new
 
 

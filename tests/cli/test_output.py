@@ -9,7 +9,7 @@ import pytest
 
 from relet.cli.output import Output
 from relet.cli.table import PLAIN, Column, Style, format_table
-from relet.job.moment import from_at
+from relet.formats.moment import from_at
 from relet.records.formatting import ago
 from relet.records.output import safe_text
 from tests.cli.conftest import Cli, SampleStore

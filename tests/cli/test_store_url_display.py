@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from relet import App
-from relet.cli.worker import routines_without_schedule, routines_without_timeout
+from relet.cli.processes.worker import routines_without_schedule, routines_without_timeout
 from relet.settings import Settings
 from tests.cli.conftest import Cli, SampleStore, text
 

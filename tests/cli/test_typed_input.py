@@ -7,7 +7,7 @@ from contextlib import nullcontext
 
 import pytest
 
-from relet.cli import top
+from relet.cli.admin import top
 from tests.cli.conftest import Cli, SampleStore, text
 from tests.cli.test_confirm import Terminal
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from psycopg.errors import DeadlockDetected
 
 from relet import Job, State
-from relet.app.task import Call
+from relet.app.tasks.task import Call
 from relet.errors import Contended, NotFound, Refused, UsageError
 from relet.job.settlement import SettleAnswer
 from relet.records import JobInfo

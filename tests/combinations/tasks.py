@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from relet import App, Context, Flow, Limit, Reject, Retry, Snooze
-from relet.app.task import Call
+from relet.app.tasks.task import Call
 from relet.errors import NotFound
 from relet.runtime.clock import SECOND
 from tests.combinations.calls import Spec, options_of

@@ -4,7 +4,7 @@ from typing import get_args
 
 import pytest
 
-from relet.app.options import CallOptions, TaskOptions
+from relet.app.tasks.options import CallOptions, TaskOptions
 from relet.operations.bulk_changes import BulkKindName
 from tests.combinations.calls import OPTIONS, TASKS
 from tests.combinations.generate import ALWAYS, BULK_VERBS, SOMETIMES

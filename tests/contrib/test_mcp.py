@@ -27,7 +27,7 @@ def app(shared_url: str) -> Iterator[App]:
 
 
 def server(app: App, role: Role = Role.VIEWER, *scopes: str, token: str = "") -> Any:
-    from relet.cli.mcp_tools import Tools, create_server
+    from relet.cli.processes.mcp_tools import Tools, create_server
 
     return create_server(Tools(app, "ann", role, scopes, token))
 

@@ -13,7 +13,7 @@ import pytest
 import yaml
 
 from relet.clock import SECOND
-from relet.job.duration import to_us
+from relet.formats.duration import to_us
 from relet.settings import Settings
 from relet.settings.table import TABLE
 from relet.supervise.config import programs

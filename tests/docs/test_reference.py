@@ -16,8 +16,8 @@ import relet
 from docs.generate import PAGES, REFERENCE
 from docs.generators.api import PUBLIC_OBJECTS
 from docs.generators.command_line import SIMILAR_COMMANDS
-from relet.app.admin_api import AdminMixin
-from relet.app.options import CallOptions, TaskOptions
+from relet.app.admin.attributes import AdminMixin
+from relet.app.tasks.options import CallOptions, TaskOptions
 from relet.cli.program import build
 from relet.settings import table
 from relet.store.open import open_store

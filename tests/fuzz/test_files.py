@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from relet.job.textfile import decode_text_file
+from relet.formats.textfile import decode_text_file
 from relet.settings.envfile import parse_env_file
 from relet.supervise.config import TABLE, programs
 from relet.supervise.pm2_import import Imported, from_ecosystem, from_procfile, toml

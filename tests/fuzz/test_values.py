@@ -5,15 +5,15 @@ from functools import partial
 import pytest
 
 from relet.clock import SECOND
-from relet.job import cron
-from relet.job.budget import parse_amount
-from relet.job.duration import MAX_US, format_us, to_us
-from relet.job.limits import format_rates, parse_rates
-from relet.job.moment import ends_at, span_or_at, time_text
-from relet.job.recurrence import Recurrence
-from relet.job.webhook import LONGEST_WAIT_US, SHORTEST_WAIT_US
+from relet.formats import cron
+from relet.formats.duration import MAX_US, format_us, to_us
+from relet.formats.moment import ends_at, span_or_at, time_text
 from relet.outbound.http_post import PostResult
 from relet.records.formatting import parse_due_time, parse_past_time
+from relet.rules.costs.budget import parse_amount
+from relet.rules.limits.limits import format_rates, parse_rates
+from relet.rules.schedules.recurrence import Recurrence
+from relet.rules.webhooks.webhook import LONGEST_WAIT_US, SHORTEST_WAIT_US
 from relet.settings import kinds
 from tests.fuzz.mutations import fuzz
 

@@ -18,8 +18,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relet.errors import DefinitionError, UsageError
+from relet.formats.names import KEY_BYTES, unique_key
 from relet.job.keys import KeyTemplate
-from relet.job.names import KEY_BYTES, unique_key
 
 
 @dataclass

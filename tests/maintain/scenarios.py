@@ -8,21 +8,21 @@ import msgspec
 from relet import App
 from relet.app.inbox import InboxJobs
 from relet.clock import DAY, HOUR, SECOND
-from relet.job.breaker import BreakerRule
-from relet.job.budget import rule_of
-from relet.job.cause import cause_key
-from relet.job.customer import hold_name
-from relet.job.health import Rules
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.job.job import After, NewBatch, Options
-from relet.job.limits import QueueRule
-from relet.job.schedule import Mode
 from relet.job.settlement import SettleAnswer
-from relet.job.webhook import webhook_of
 from relet.maintain import admin, due_times, flows, inbox, notifications, schedules, tasks
 from relet.maintain.metrics import WriteMetrics
 from relet.operations.bulk_changes import BulkRequest
 from relet.operations.matching import JobQuery
+from relet.rules.costs.budget import rule_of
+from relet.rules.limits.breaker import BreakerRule
+from relet.rules.limits.customer import hold_name
+from relet.rules.limits.limits import QueueRule
+from relet.rules.monitoring.cause import cause_key
+from relet.rules.monitoring.health import Rules
+from relet.rules.schedules.schedule import Mode
+from relet.rules.webhooks.webhook import webhook_of
 from relet.store.dependencies.consequences import MAX_CHILDREN_NOTIFIED
 from relet.store.port.values import JobUpdates, JobUsage, Passes
 from relet.web.remote.maintenance import ReclaimWhenReachable

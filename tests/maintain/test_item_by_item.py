@@ -6,9 +6,9 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from relet.clock import DAY, HOUR, MINUTE, SECOND, ManualClock
-from relet.job.breaker import BreakerRule
 from relet.job.job import Options
 from relet.job.outcome import Ended
+from relet.rules.limits.breaker import BreakerRule
 from relet.store.db.quarantine import FORGET_US, Quarantine
 from relet.store.port.isolation import Selection
 from tests.maintain.rig import Rig

@@ -3,7 +3,6 @@
 from queue import SimpleQueue
 from random import Random
 
-from relet.job.run_stats import COLUMNS
 from relet.maintain.pending_check import (
     BUSY_US,
     COUNT_PEERS_US,
@@ -16,6 +15,7 @@ from relet.maintain.pending_check import (
 )
 from relet.maintain.runner import MaintenanceRunner
 from relet.maintain.tasks import Prune
+from relet.rules.monitoring.run_stats import COLUMNS
 from relet.runtime.clock import MS, SECOND, ManualClock, SystemClock, jitter
 from relet.store.connections.connectivity import Connectivity
 from relet.store.open import open_store

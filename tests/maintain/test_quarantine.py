@@ -6,13 +6,13 @@ import pytest
 
 from relet.clock import HOUR, MINUTE, SECOND, ManualClock
 from relet.errors import Contended, OutcomeUnknown, SchemaMismatch, StoreError, StoreFull, StoreUnavailable
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.job.job import After, Options
-from relet.job.limits import QueueRule
 from relet.maintain import tasks
 from relet.maintain.admin import AdvanceBulk
 from relet.maintain.runner import MAX_TASK_RETRY_US
 from relet.operations.bulk_steps import STEP_SIZE, step_any
+from relet.rules.limits.limits import QueueRule
 from relet.store.cluster.leases import LeaseWatch
 from relet.store.db.quarantine import MAX_RETRY_US, REPORTS_PER_MINUTE, SEARCH_US, Quarantine
 from relet.store.port.isolation import Isolation, Selection

@@ -7,15 +7,15 @@ import pytest
 
 from relet import App
 from relet.errors import Refused, StoreUnavailable
+from relet.formats.moment import from_at
 from relet.job.job import NewJob, Options
-from relet.job.moment import from_at
 from relet.job.outcome import Ended
-from relet.job.recurrence import Recurrence
-from relet.job.schedule import Mode, Schedule, ScheduleKind
 from relet.job.settlement import DeadReason, Settle
 from relet.job.state import State
 from relet.maintain.schedules import FireSchedules
 from relet.maintain.tasks import EnforceMaxBacklog, MaintenanceTask, Promote, Prune, Reclaim, ReclaimLocal
+from relet.rules.schedules.recurrence import Recurrence
+from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.runtime.clock import MS, SECOND, Ids, ManualClock
 from relet.settings import Settings
 from relet.store.open import open_store

@@ -8,7 +8,7 @@ import pytest
 
 from relet import App
 from relet.errors import Refused
-from relet.job.moment import from_at
+from relet.formats.moment import from_at
 from relet.operations import bulk_actions
 from relet.operations.python import run_operation
 from relet.store.jobs.bulk import BulkMethods

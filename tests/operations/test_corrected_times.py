@@ -6,11 +6,11 @@ import pytest
 
 from relet import App, Reject, Retry
 from relet.clock import HOUR, MINUTE
-from relet.job.firing import ScheduleProgress, progress_after_zone_change
-from relet.job.moment import to_at
-from relet.job.recurrence import Recurrence
-from relet.job.schedule import Mode, Schedule, ScheduleKind
+from relet.formats.moment import to_at
 from relet.maintain.admin import TrackCauses
+from relet.rules.schedules.firing import ScheduleProgress, progress_after_zone_change
+from relet.rules.schedules.recurrence import Recurrence
+from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.testing import Harness
 from tests.store.beds import Bed
 from tests.work.flows.conftest import BedHarness

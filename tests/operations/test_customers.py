@@ -10,10 +10,10 @@ import pytest
 from relet import App
 from relet.clock import HOUR, SECOND, ManualClock
 from relet.errors import NotFound, UsageError
-from relet.job.customer import field_values
 from relet.job.job import After
 from relet.maintain.admin import TrackCauses
 from relet.operations import bulk_actions, customers
+from relet.rules.limits.customer import field_values
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop, states
 from tests.store.helpers import put_new

@@ -5,8 +5,8 @@ import pytest
 from relet import App, Limit
 from relet.clock import DAY, HOUR, SECOND
 from relet.errors import NotFound
-from relet.job.customer import hold_name
 from relet.maintain.admin import PruneAdminRecords
+from relet.rules.limits.customer import hold_name
 from relet.store.port.store import Store
 from relet.testing import Harness
 from tests.operations.shop import charges, make_shop, states

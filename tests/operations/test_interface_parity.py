@@ -13,8 +13,8 @@ from starlette.testclient import TestClient
 from relet import App
 from relet.cli import main
 from relet.errors import NotFound, UsageError
-from relet.job.breaker import BreakerRule
 from relet.operations.registry import OPERATIONS
+from relet.rules.limits.breaker import BreakerRule
 from relet.store.port.access import AuditRow
 from relet.web.site import make_site
 from tests.operations.cases import OperationCase

@@ -8,10 +8,10 @@ from msgspec.structs import fields
 
 from relet import App, Reject
 from relet.errors import Refused
-from relet.job.customer import hold_name
 from relet.job.job import Options
 from relet.operations import bulk, bulk_changes, bulk_steps
 from relet.operations.job_copy import NOT_COPIED
+from relet.rules.limits.customer import hold_name
 from relet.testing import Harness
 
 pytestmark = pytest.mark.usefixtures("t")

@@ -7,7 +7,7 @@ import pytest
 
 from relet import App
 from relet.errors import Refused
-from relet.job.envelope import NEED
+from relet.formats.envelope import NEED
 from relet.maintain.admin import AdvanceBulk
 from relet.maintain.missing_keys import ReportMissingKeys
 from relet.operations import keys

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from relet import App, Flow
-from relet.job.moment import from_at
+from relet.formats.moment import from_at
 from relet.operations import batches, flows, jobs, lines, webhooks
 from relet.operations.operation import AnyOperation
 from relet.operations.python import run_operation

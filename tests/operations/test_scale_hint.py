@@ -2,8 +2,8 @@
 
 import pytest
 
-from relet.job.limits import QueueRule, rule_of
 from relet.operations.demand import DemandSnapshot
+from relet.rules.limits.limits import QueueRule, rule_of
 from tests.store.beds import Bed
 from tests.store.helpers import Worker, news, put
 

@@ -9,17 +9,17 @@ from msgspec.structs import replace
 
 from relet import App, Flow, Reject
 from relet.clock import DAY, HOUR, MINUTE, SECOND, Ids, ManualClock
-from relet.job.breaker import BreakerRule
-from relet.job.envelope import NEED
-from relet.job.health import HealthTally, Rules
+from relet.formats.envelope import NEED
 from relet.job.job import NewJob, Options
-from relet.job.recurrence import Recurrence
-from relet.job.run_stats import COLUMNS
-from relet.job.schedule import Mode, Schedule, ScheduleKind
 from relet.maintain.alert_round import AlertRound
 from relet.maintain.schedules import FireSchedules
 from relet.operations.problems.kinds import Kind
 from relet.records.status import ProblemInfo
+from relet.rules.limits.breaker import BreakerRule
+from relet.rules.monitoring.health import HealthTally, Rules
+from relet.rules.monitoring.run_stats import COLUMNS
+from relet.rules.schedules.recurrence import Recurrence
+from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.runtime.events import silent
 from relet.settings import Settings
 from relet.store.port.limits import BreakerReport

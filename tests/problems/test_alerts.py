@@ -6,10 +6,10 @@ from contextlib import closing
 import pytest
 
 from relet.clock import DAY, MINUTE, SECOND, SystemClock
-from relet.job.alert_destination import Destination
-from relet.job.alerts import AFTERMATH_US, FLOOD_KEY, MAX_ALERTS_PER_HOUR, Alert, AlertState
-from relet.job.severity import Severity
 from relet.maintain.alert_round import HOLD_US, AlertRound
+from relet.rules.monitoring.alert_destination import Destination
+from relet.rules.monitoring.alerts import AFTERMATH_US, FLOOD_KEY, MAX_ALERTS_PER_HOUR, Alert, AlertState
+from relet.rules.monitoring.severity import Severity
 from relet.runtime.events import silent
 from relet.settings import Settings
 from relet.store.port.pending_work import PendingWork

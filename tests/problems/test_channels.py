@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from relet import App
-from relet.job.alerts import AlertState
+from relet.rules.monitoring.alerts import AlertState
 from tests.cli.conftest import Cli
 from tests.problems.services import ROUTING_KEY, bodies, chat_entries, mail_server, self_signed
 from tests.support.receiver import Receiver, status

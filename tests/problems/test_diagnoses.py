@@ -5,12 +5,8 @@ from msgspec.structs import replace
 
 from relet import chain
 from relet.clock import DAY, HOUR, MINUTE, SECOND
-from relet.job.envelope import NEED
-from relet.job.health import HealthTally, Rules
-from relet.job.recurrence import Recurrence
+from relet.formats.envelope import NEED
 from relet.job.requirements import CURRENT_FLOWS
-from relet.job.schedule import Mode, Schedule, ScheduleKind
-from relet.job.webhook import breaker_of
 from relet.maintain.notifications import CreateWebhookDeliveries
 from relet.maintain.schedules import FireSchedules
 from relet.operations import budgets
@@ -19,6 +15,10 @@ from relet.operations.doctor.flows import check_flows
 from relet.operations.doctor.tasks import check_waiting
 from relet.operations.problems.kinds import Kind
 from relet.operations.python import run_operation
+from relet.rules.monitoring.health import HealthTally, Rules
+from relet.rules.schedules.recurrence import Recurrence
+from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
+from relet.rules.webhooks.webhook import breaker_of
 from relet.runtime.events import silent
 from relet.store.port.values import JobUpdates, JobUsage
 from relet.store.port.webhooks import DeliveryResult

@@ -1,7 +1,7 @@
 """An alert with a very long text still fits the limits of the service that receives it."""
 
-from relet.job.alerts import Alert
 from relet.outbound.alert_messages import Source, chat_message
+from relet.rules.monitoring.alerts import Alert
 
 DISCORD_LIMIT = 2_000
 

@@ -6,14 +6,14 @@ from datetime import timedelta
 import pytest
 
 from relet.clock import DAY, HOUR, MINUTE, SECOND
-from relet.job.envelope import NEED
+from relet.formats.envelope import NEED
 from relet.job.requirements import CURRENT_FLOWS
-from relet.job.why.jobs import JobSituation
 from relet.maintain.node_health import node_health_tasks
 from relet.operations.doctor.tasks import check_timeouts
 from relet.operations.problems.find import MAX_PER_KIND, find_problems
 from relet.operations.problems.kinds import Kind
 from relet.operations.problems.snapshot import read_snapshot
+from relet.rules.why.jobs import JobSituation
 from relet.store.open import open_store
 from tests.docs.pages import ROOT
 from tests.problems import incidents

@@ -9,7 +9,7 @@ import pytest
 
 from relet.clock import SECOND
 from relet.errors import SettingsError
-from relet.job.limits import format_rule
+from relet.rules.limits.limits import format_rule
 from relet.settings import Settings, table
 from relet.settings.table import TABLE
 

@@ -6,8 +6,8 @@ from random import Random
 from typing import Any
 
 from relet.clock import MS, SECOND, Ids
-from relet.job.breaker import BreakerRule, queue_breaker, task_breaker
 from relet.job.job import Claim, NewJob, Options
+from relet.rules.limits.breaker import BreakerRule, queue_breaker, task_breaker
 from relet.store.port.rows import BreakerRow
 from relet.store.port.values import BreakerReport
 from tests.simulation.executor import CALL, TASK, kinds

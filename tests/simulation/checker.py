@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from relet.job.job import After, NewBatch, NewJob, ParentEnd
-from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
+from relet.rules.limits.limits import QueueRule
 from relet.store.port.values import Reclaimed, TurnResult
 from tests.simulation.breakers import BreakerModel
 from tests.simulation.keyed_limits import Start, Starts, most_within

@@ -4,8 +4,8 @@ import json
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from relet.app.hooks import Around
-from relet.app.options import TaskSpec
+from relet.app.tasks.hooks import Around
+from relet.app.tasks.options import TaskSpec
 from relet.clock import MS, SECOND
 from relet.job.outcome import BreakerOpen, Ended, Outcome, Snooze
 from relet.job.retry import Retry

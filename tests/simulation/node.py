@@ -10,7 +10,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from relet.app.task import AnyTask
+from relet.app.tasks.task import AnyTask
 from relet.clock import MS, SECOND, Ids
 from relet.job.outcome import Ended, Outcome
 from relet.maintain.tasks import HonourCancels, MaintenanceTask, Promote, Reclaim

@@ -15,9 +15,9 @@ from msgspec.structs import replace
 from relet.clock import MS, SECOND, Ids
 from relet.errors import NotFound, StoreUnavailable
 from relet.job.job import NewJob, Options
-from relet.job.limits import QueueRule, parse_rates
 from relet.maintain.schedules import FireSchedules
 from relet.maintain.tasks import MaintenanceTask, RepairWaiting, ResolveDependencies
+from relet.rules.limits.limits import QueueRule, parse_rates
 from relet.runtime.events import silent
 from relet.store.port.store import Store
 from relet.work.claiming.config import WorkerConfig

@@ -4,8 +4,8 @@ import json
 from random import Random
 
 from relet.clock import MS, SECOND
-from relet.job.recurrence import Recurrence
-from relet.job.schedule import Mode, Schedule, ScheduleKind
+from relet.rules.schedules.recurrence import Recurrence
+from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from tests.simulation.checker import Violation
 from tests.simulation.executor import TASK, kinds
 from tests.store.beds import Bed

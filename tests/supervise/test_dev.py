@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from relet import App
-from relet.cli.up_dev import DevEnvironment, scan_mtimes
+from relet.cli.processes.up_dev import DevEnvironment, scan_mtimes
 from relet.errors import UsageError
 from tests.support.up import Up
 from tests.support.waiting import until

@@ -264,7 +264,7 @@ def test_delete_command_removes_the_program_and_prints_its_name(up: Up, capsys: 
 @pytest.mark.slow
 def test_supervisor_does_not_import_the_database_app_or_worker_modules() -> None:
     code = (
-        "import sys, relet.cli.up; "
+        "import sys, relet.cli.processes.up; "
         "print([m for m in sys.modules if m.startswith(('relet.store', 'relet.app', 'relet.work', 'apsw', 'psycopg'))])"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)

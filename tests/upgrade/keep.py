@@ -27,7 +27,7 @@ def main(commit: str) -> None:
         folder = Path(name)
         source = sources_of(commit, folder)
         assert source is not None, f"there is no commit {commit} here"
-        version = max(int(step.name[:4]) for step in (source / "relet/store/steps").iterdir())
+        version = max(int(step.name[:4]) for step in source.glob("relet/store/*/[0-9]*.sql"))
         urls = {"sqlite": f"sqlite:///{folder}/shop.db", "postgres": server.url(server.create_database())}
         for engine, url in urls.items():
             kept = HERE / "stores" / f"{version:04}.{engine}.sql.gz"

@@ -10,7 +10,7 @@ from starlette.testclient import TestClient
 
 from relet import App
 from relet.errors import OutcomeUnknown, Refused
-from relet.job.redact import HIDDEN
+from relet.formats.redact import HIDDEN
 from relet.operations.operation import Operation
 from relet.operations.registry import OPERATIONS
 from relet.operations.tokens import IssuedToken, make_link

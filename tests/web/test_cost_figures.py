@@ -9,7 +9,7 @@ from starlette.testclient import TestClient
 
 from relet import App
 from relet.clock import DAY, HOUR
-from relet.job.moment import from_at
+from relet.formats.moment import from_at
 from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.conftest import *  # noqa: F403  the `bed` and `store` fixtures

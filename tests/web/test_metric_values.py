@@ -2,8 +2,8 @@
 
 from relet import App
 from relet.clock import DAY, MINUTE, SECOND
-from relet.job import webhook
-from relet.job.run_stats import COLUMNS
+from relet.rules.monitoring.run_stats import COLUMNS
+from relet.rules.webhooks import webhook
 from relet.store.port.metrics import PendingStats
 from relet.store.port.store import Store
 from tests.store.beds import Bed

@@ -19,10 +19,10 @@ from starlette.testclient import TestClient
 
 from relet import App, __version__
 from relet.clock import SECOND, ManualClock
-from relet.job import webhook
-from relet.job.health import Rules
-from relet.job.run_stats import COLUMNS
 from relet.operations.tokens import IssuedToken
+from relet.rules.monitoring.health import Rules
+from relet.rules.monitoring.run_stats import COLUMNS
+from relet.rules.webhooks import webhook
 from relet.store.open import open_store
 from relet.store.port.metrics import PendingStats
 from relet.store.port.store import Store

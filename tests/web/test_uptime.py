@@ -4,7 +4,7 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.job.health import Rules
+from relet.rules.monitoring.health import Rules
 from tests.support.waiting import until
 
 

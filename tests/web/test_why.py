@@ -6,7 +6,7 @@ Secrets in quoted reasons must be redacted.
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.job.limits import QueueRule
+from relet.rules.limits.limits import QueueRule
 
 API = "/api/v1"
 

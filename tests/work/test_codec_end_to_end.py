@@ -10,7 +10,7 @@ import pytest
 from relet import App, Retry
 from relet.cli import main
 from relet.errors import JobFailed
-from tests.job.test_roundtrip import Cat, Pet
+from tests.codec.test_roundtrip import Cat, Pet
 
 Columns = dict[str, Decimal]
 

@@ -12,8 +12,8 @@ from threading import Thread
 import pytest
 
 from relet import App
-from relet.job.budget import rule_of
 from relet.maintain.pending_check import IDLE_AFTER_US, LATE_US
+from relet.rules.costs.budget import rule_of
 from relet.runtime.clock import HOUR, MINUTE, MS, SECOND, ManualClock
 from relet.settings import Settings
 from relet.work.worker import Worker

@@ -10,15 +10,15 @@ from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, overload
 from uuid import UUID
 
-from relet.app.admin_api import AdminMixin
-from relet.app.budgets import Budget
+from relet.app.admin.attributes import AdminMixin
+from relet.app.admin.budgets import Budget
 from relet.app.emit import EventMixin
 from relet.app.handles import Job
-from relet.app.hooks import mockable
-from relet.app.inbound import InboundHook, Received, inbound_hook_factory
 from relet.app.migration_hints import AppAdvice
-from relet.app.options import TaskOptions, check_option_names
-from relet.app.routine_class import (
+from relet.app.tasks.hooks import mockable
+from relet.app.tasks.inbound import InboundHook, Received, inbound_hook_factory
+from relet.app.tasks.options import TaskOptions, check_option_names
+from relet.app.tasks.routine_class import (
     Routine,
     RoutineDecorator,
     is_routine_class,
@@ -26,20 +26,20 @@ from relet.app.routine_class import (
     routine_name_of,
     routine_options_of,
 )
-from relet.app.routine_options import RoutineOptions, build_routine_definition, task_options, with_default_zone
-from relet.app.task import AnyTask, Call, Task
+from relet.app.tasks.routine_options import RoutineOptions, build_routine_definition, task_options, with_default_zone
+from relet.app.tasks.task import AnyTask, Call, Task
 from relet.app.wasm.declare import WasmMixin
 from relet.errors import DefinitionError
-from relet.job.breaker import Breaker, call_breaker, queue_breaker
-from relet.job.budget import BudgetOptions, budget_name
-from relet.job.budget import rule_of as rule_of_budget
-from relet.job.duration import Duration
-from relet.job.ids import as_uuid
-from relet.job.inbound import KnownBy, Style
-from relet.job.limits import rule_of, tenant_of, weight_of
-from relet.job.schedule import ScheduleKind
-from relet.job.uptime import OBJECTIVE
+from relet.formats.duration import Duration
+from relet.formats.ids import as_uuid
 from relet.operations.python import run_operation
+from relet.rules.costs.budget import BudgetOptions, budget_name
+from relet.rules.costs.budget import rule_of as rule_of_budget
+from relet.rules.limits.breaker import Breaker, call_breaker, queue_breaker
+from relet.rules.limits.limits import rule_of, tenant_of, weight_of
+from relet.rules.monitoring.uptime import OBJECTIVE
+from relet.rules.schedules.schedule import ScheduleKind
+from relet.rules.webhooks.inbound import KnownBy, Style
 from relet.runtime.clock import Clock, Ids
 from relet.runtime.events import tee
 from relet.settings import Settings
@@ -47,10 +47,10 @@ from relet.settings import Settings
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
 
+    from relet.app.admin.breakers import Circuit
+    from relet.app.admin.dead import H
+    from relet.app.admin.queues import Queue
     from relet.app.batch import Batch
-    from relet.app.breakers import Circuit
-    from relet.app.dead import H
-    from relet.app.queues import Queue
     from relet.records.access import AuditEntry
     from relet.records.health import Health, QueueUptime
     from relet.records.status import Checkup, Status

@@ -21,10 +21,10 @@ from relet.app.chains import Chain as Chain  # noqa: PLC0414  a released import 
 from relet.app.chains import chain as chain  # noqa: PLC0414  a released import path
 from relet.app.enqueue import Callbacks, EnqueueMixin
 from relet.app.handles import Job, poll_until_ended
-from relet.app.task import Call
+from relet.app.tasks.task import Call
 from relet.errors import NotFound, UsageError
-from relet.job.duration import Duration
-from relet.job.ids import as_uuid
+from relet.formats.duration import Duration
+from relet.formats.ids import as_uuid
 from relet.job.job import After, NewBatch, ParentEnd
 from relet.operations import batches
 from relet.operations.pages import paginate

@@ -10,7 +10,7 @@ from typing import Any, cast
 
 from relet.app.handles import Job
 from relet.app.migration_hints import ChainAdvice
-from relet.app.task import Call, CallResults, PartialCall
+from relet.app.tasks.task import Call, CallResults, PartialCall
 from relet.errors import UsageError
 
 

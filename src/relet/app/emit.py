@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from relet.app.enqueue import EnqueueMixin
-from relet.job.by_name import encode_event
+from relet.codec.by_name import encode_event
+from relet.formats.textsafe import storable_text
 from relet.job.steps import checked_name
-from relet.job.textsafe import storable_text
 from relet.store.external_tx.django import run_in_orm_thread
 from relet.store.flows.delivery import store_event
 from relet.store.port.flows import NewEvent

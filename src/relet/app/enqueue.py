@@ -16,19 +16,19 @@ from uuid import UUID
 
 from relet.app.binding import AppTransaction, Binding, BoundTransaction, bind_transaction
 from relet.app.connect import StoreOverrideMixin
-from relet.app.declare import TaskMixin
-from relet.app.enqueue_hooks import run_enqueue_hooks
 from relet.app.handles import Job, decode_stored_result
 from relet.app.new_jobs import add_call_position, build_job_by_name, build_jobs, check_calls, link_to_batch, takes_input
-from relet.app.options import CallOptions, check_option_names
-from relet.app.run_now import DetachedRun, Trial, run_detached
 from relet.app.stacklevel import caller_stacklevel
 from relet.app.successors import after_running_flow
-from relet.app.task import Call
+from relet.app.tasks.declare import TaskMixin
+from relet.app.tasks.enqueue_hooks import run_enqueue_hooks
+from relet.app.tasks.options import CallOptions, check_option_names
+from relet.app.tasks.run_now import DetachedRun, Trial, run_detached
+from relet.app.tasks.task import Call
 from relet.app.under_test import is_test_running
 from relet.context.context import Context, ParentResult, current
 from relet.errors import ReletWarning, SettingsError, UniqueConflict, UsageError
-from relet.job.envelope import require_decrypted
+from relet.formats.envelope import require_decrypted
 from relet.job.job import After, NewBatch, NewJob
 from relet.job.state import State
 from relet.runtime.clock import Clock, Ids

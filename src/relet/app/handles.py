@@ -14,17 +14,17 @@ import msgspec
 from relet.app.aio import Pause, Polled, Threads, Waiting, await_, wait
 from relet.app.migration_hints import JobAdvice
 from relet.app.watch import LOG_PAGE, JobEvent, JobWatcher
+from relet.codec.task_codec import Codec
 from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout, UsageError
-from relet.job.codec import Codec
-from relet.job.costs import sum_by_unit, unit_of
-from relet.job.duration import Duration, format_us, to_us
-from relet.job.envelope import require_decrypted
+from relet.formats.duration import Duration, format_us, to_us
+from relet.formats.envelope import require_decrypted
+from relet.formats.textsafe import storable
 from relet.job.state import State
-from relet.job.textsafe import storable
 from relet.operations import jobs
 from relet.operations.python import OperationApp, run_and_count
 from relet.records import AttemptInfo, BondInfo, JobInfo, LogEntry, UsageEntry
 from relet.records.formatting import plural
+from relet.rules.costs.costs import sum_by_unit, unit_of
 from relet.runtime.clock import FAR_FUTURE, SECOND, Clock, ManualClock
 from relet.store.connections.current import RUNNING, waiting_for
 from relet.store.connections.end_watcher import poll_interval_us

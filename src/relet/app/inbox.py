@@ -12,20 +12,20 @@ from typing import Any, cast
 import msgspec
 
 from relet.app.new_jobs import build_job_by_name
-from relet.app.options import CallOptions
-from relet.app.task import AnyTask
+from relet.app.tasks.options import CallOptions
+from relet.app.tasks.task import AnyTask
+from relet.codec.by_name import encode_by_name
+from relet.codec.numbers import with_quoted_decimals
+from relet.codec.parameters import decoder_type
+from relet.codec.payload import MAX_BYTES, MAX_INT, NOTHING_WRITTEN, is_oversized, json_form, parse_json, refuse
+from relet.codec.shapes import shape_of
+from relet.codec.task_codec import Codec
+from relet.codec.type_hints import decode_hook
 from relet.errors import PayloadError, UsageError
-from relet.job.by_name import encode_by_name
-from relet.job.codec import Codec
+from relet.formats.suggest import nearest
+from relet.formats.textsafe import describe
 from relet.job.job import NewJob
 from relet.job.newer_code import unknown_in_arguments
-from relet.job.numbers import with_quoted_decimals
-from relet.job.parameters import decoder_type
-from relet.job.payload import MAX_BYTES, MAX_INT, NOTHING_WRITTEN, is_oversized, json_form, parse_json, refuse
-from relet.job.shapes import shape_of
-from relet.job.suggest import nearest
-from relet.job.textsafe import describe
-from relet.job.type_hints import decode_hook
 from relet.runtime.clock import Clock, Ids
 from relet.store.port.inbox import InboxRejection, InboxRow
 

@@ -13,17 +13,17 @@ from typing import Any, NoReturn, TypeGuard, TypeVar
 from msgspec.structs import replace
 
 from relet.app.migration_hints import ChainAdvice
-from relet.app.options import CallOptions, CallSpec, TaskSpec, apply_call_options
-from relet.app.task import Call, CallResults, PartialCall, Producer, Task, build_job
+from relet.app.tasks.options import CallOptions, CallSpec, TaskSpec, apply_call_options
+from relet.app.tasks.task import Call, CallResults, PartialCall, Producer, Task, build_job
+from relet.codec.by_name import encode_by_name
+from relet.codec.chain_input import InputShape
+from relet.codec.payload import MAX_BYTES
+from relet.codec.shapes import Shape
 from relet.errors import PayloadError, UniqueConflict, UsageError
-from relet.job.by_name import encode_by_name
-from relet.job.chain_input import InputShape
+from relet.formats.names import task_name
 from relet.job.job import After, NewBatch, NewJob, Options
 from relet.job.keys import HashKey
-from relet.job.names import task_name
-from relet.job.payload import MAX_BYTES
 from relet.job.requirements import CURRENT_FLOWS
-from relet.job.shapes import Shape
 
 R = TypeVar("R")
 _CALL_TYPES: tuple[type[object], ...] = (Call, PartialCall)

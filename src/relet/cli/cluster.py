@@ -173,7 +173,7 @@ def _refuse_replacing(old: Cluster, args: Namespace) -> None:
 
 
 def run_node(args: Namespace, out: Output) -> None:
-    from relet.cli.process_log import logging_to
+    from relet.cli.processes.process_log import logging_to
     from relet.store.cluster.config import read
     from relet.store.cluster.node import run
 

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from relet.cli.exits import CommandError
 from relet.cli.output import Output
 from relet.cli.target import open_target_store, resolve_settings, store_is_configured
-from relet.job.duration import to_us
-from relet.job.typed_time import is_now
+from relet.formats.duration import to_us
+from relet.formats.typed_time import is_now
 from relet.operations.operation import AuditDetails, Host, Invocation, Operation
 from relet.operations.pages import ListPage, paginate
 from relet.operations.perform import convert_input, perform
@@ -33,8 +33,8 @@ from relet.store.shared import SharedStore
 if TYPE_CHECKING:
     from relet.app import App
     from relet.app.handles import Job
-    from relet.job.breaker import Breaker
     from relet.job.job import NewJob
+    from relet.rules.limits.breaker import Breaker
 
 P = TypeVar("P", bound=ListPage)
 T = TypeVar("T")

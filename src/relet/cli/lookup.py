@@ -18,8 +18,8 @@ import msgspec
 
 import relet
 from relet.cli.exits import CommandError, Exit
-from relet.job.suggest import nearest
-from relet.job.textsafe import describe, one_line
+from relet.formats.suggest import nearest
+from relet.formats.textsafe import describe, one_line
 from relet.settings import Settings
 from relet.store.open import is_cluster, sqlite_file, store_location
 from relet.work.system.app_import import import_app_module

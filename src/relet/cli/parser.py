@@ -214,7 +214,7 @@ def printable(text: str) -> str:
 
 def closest_match(word: str, known: Iterable[str]) -> str | None:
     """Return the known word that `word` is probably a typo of, or None if there is no close match."""
-    from relet.job.suggest import nearest
+    from relet.formats.suggest import nearest
 
     return nearest(word, known)
 

@@ -23,11 +23,11 @@ from relet.context.limits import PassedLimits
 from relet.context.run_info import Fire, ParentResult, RunInfo
 from relet.context.spending import FIELDS_CHARS, Spending
 from relet.errors import LeaseLost, UsageError
-from relet.job.duration import Duration
-from relet.job.moment import span_or_at
+from relet.formats.duration import Duration
+from relet.formats.moment import span_or_at
+from relet.formats.textsafe import shown, storable_fields, storable_text
 from relet.job.outcome import Cancel
-from relet.job.prices import tokens_of
-from relet.job.textsafe import shown, storable_fields, storable_text
+from relet.rules.costs.prices import tokens_of
 from relet.store.connections.blocking_calls import begin_in_own_thread, end_in_own_thread
 from relet.store.connections.current import RUNNING, Running
 from relet.store.port.store import EffectsTransaction

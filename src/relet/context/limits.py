@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
 
 from relet.errors import UsageError
-from relet.job.duration import Duration
-from relet.job.keyed_limits import LimitRequest
-from relet.job.moment import span_or_at
+from relet.formats.duration import Duration
+from relet.formats.moment import span_or_at
+from relet.rules.limits.keyed_limits import LimitRequest
 from relet.store.port.values import JobUpdate, LimitPause
 
 

@@ -13,9 +13,9 @@ from types import ModuleType
 from typing import Any
 
 from relet.errors import UsageError
-from relet.job.moment import from_at
-from relet.job.prices import Price, Priced, Tokens, find_price
-from relet.job.textsafe import shown
+from relet.formats.moment import from_at
+from relet.formats.textsafe import shown
+from relet.rules.costs.prices import Price, Priced, Tokens, find_price
 
 
 class Prices(MutableMapping[str, Price]):

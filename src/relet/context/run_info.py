@@ -13,9 +13,9 @@ import msgspec
 
 from relet.context.prices import Prices
 from relet.errors import NotFound
+from relet.formats.moment import from_at
 from relet.job.job import Fired
-from relet.job.keyed_limits import LimitRequest
-from relet.job.moment import from_at
+from relet.rules.limits.keyed_limits import LimitRequest
 
 
 @dataclass(frozen=True, slots=True)

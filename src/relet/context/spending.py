@@ -7,9 +7,9 @@ from decimal import Decimal
 
 from relet.context.run_info import RunInfo
 from relet.errors import UsageError
-from relet.job.costs import TOKENS, UNPRICED, amount_of, model_of
-from relet.job.prices import Tokens
-from relet.job.textsafe import storable_fields, storable_text
+from relet.formats.textsafe import storable_fields, storable_text
+from relet.rules.costs.costs import TOKENS, UNPRICED, amount_of, model_of
+from relet.rules.costs.prices import Tokens
 from relet.store.port.values import JobUpdate, JobUsage
 
 FIELDS_CHARS = 8_000

@@ -34,7 +34,7 @@ from pydantic_ai.messages import ModelResponse
 from pydantic_ai.models import Model, ModelRequestContext
 from pydantic_core import to_jsonable_python
 
-from relet.app.flow import AsyncFlow, Flow
+from relet.app.tasks.flow import AsyncFlow, Flow
 from relet.context.context import Context, current
 from relet.contrib.pydantic_ai_errors import add_details, provider_errors, rebuild
 from relet.errors import StepFailed, UsageError

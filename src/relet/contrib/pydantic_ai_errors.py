@@ -14,7 +14,7 @@ from pydantic_ai import exceptions
 from pydantic_ai.exceptions import FallbackExceptionGroup, ModelAPIError
 
 from relet.errors import StepFailed
-from relet.job.textsafe import clip
+from relet.formats.textsafe import clip
 
 _NOTE = "Provider error: "
 _NOTE_CHARS = 12_000

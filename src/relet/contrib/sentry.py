@@ -28,17 +28,17 @@ import sentry_sdk
 from sentry_sdk.integrations import logging as sentry_logging
 
 from relet.app import App
-from relet.app.enqueue_hooks import Enqueue
+from relet.app.tasks.enqueue_hooks import Enqueue
 from relet.context import Context
 from relet.contrib import sentry_spans
 from relet.errors import LeaseLost, StepFailed, UsageError, Verdict
-from relet.job.cause import cause_key
+from relet.formats.redact import redact_value
 from relet.job.error_matching import causes, leaf_errors
-from relet.job.redact import redact_value
 from relet.job.steps import StepRow
 from relet.records import DeadJob
 from relet.records.output import redact_data, to_output
 from relet.records.record import decode_object
+from relet.rules.monitoring.cause import cause_key
 from relet.store.connections.current import RUNNING
 from relet.work.executors.log_relay import RelayedRecord
 

@@ -1,6 +1,6 @@
-"""A stable import path for the routine classes, which are defined in `relet.app.routines`."""
+"""A stable import path for the routine classes, which are defined in `relet.app.admin.routines`."""
 
-from relet.app.routines import Backfill, FiringInfo, Routines, RoutineStatus
-from relet.app.routines import RoutineHandle as Routine
+from relet.app.admin.routines import Backfill, FiringInfo, Routines, RoutineStatus
+from relet.app.admin.routines import RoutineHandle as Routine
 
 __all__ = ["Backfill", "FiringInfo", "Routine", "RoutineStatus", "Routines"]

@@ -14,8 +14,8 @@ import re
 from collections.abc import Iterator
 
 from relet.errors import JobCancelled, JobFailed, StepFailed, UsageError, Verdict
+from relet.formats.textsafe import members_of
 from relet.job.outcome import Cancel, Reject, RetryLater, Snooze
-from relet.job.textsafe import members_of
 
 ErrorTypes = tuple[type[BaseException], ...]
 

@@ -231,7 +231,7 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     input: int | list[Any] | None = None
     """For a job in a chain, selects the earlier results that the job receives as its first argument.
 
-    Each number is an index into the job's list of parent jobs. See `relet.job.chain_input`.
+    Each number is an index into the job's list of parent jobs. See `relet.codec.chain_input`.
     """
     input_name: str | None = None
     """The name of the parameter that takes `input`, in the code that enqueued the job."""

@@ -24,8 +24,8 @@ from uuid import UUID
 import msgspec
 
 from relet.errors import DefinitionError, UsageError
-from relet.job.names import KEY_BYTES, character_problem, unique_key
-from relet.job.textsafe import shown
+from relet.formats.names import KEY_BYTES, character_problem, unique_key
+from relet.formats.textsafe import shown
 
 _FIELD = re.compile(r"[^\W\d]\w*(?:\.[^\W\d_]\w*)*")
 _MISSING = object()

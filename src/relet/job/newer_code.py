@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from enum import Enum, auto
 
-from relet.job.codec import Codec
+from relet.codec.task_codec import Codec
+from relet.codec.unknown_fields import find_unknown
+from relet.formats.textsafe import clip, storable
 from relet.job.job import Claim, CodeWait, Flag, Options
 from relet.job.outcome import Ended, Outcome
-from relet.job.textsafe import clip, storable
-from relet.job.unknown_fields import find_unknown
 from relet.runtime.clock import HOUR, SECOND
 
 MAX_WAIT_US = HOUR

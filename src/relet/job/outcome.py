@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 
 from relet.errors import Verdict
-from relet.job.duration import Duration, to_us
-from relet.job.moment import from_at
+from relet.formats.duration import Duration, to_us
+from relet.formats.moment import from_at
 
 
 class Snooze(Verdict):

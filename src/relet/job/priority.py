@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from relet.errors import UsageError
-from relet.job.textsafe import shown
+from relet.formats.textsafe import shown
 
 LOW = 0
 NORMAL = 1

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 
 from relet.errors import UsageError
-from relet.job.names import label_name
-from relet.job.textsafe import shown
+from relet.formats.names import label_name
+from relet.formats.textsafe import shown
 
 Scalar = str | int | bool
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from relet.errors import DefinitionError
-from relet.job.duration import Duration, to_us
+from relet.formats.duration import Duration, to_us
 from relet.job.error_matching import error_matches
 from relet.job.job import MAX_ATTEMPTS
 from relet.runtime.clock import Rng

@@ -12,10 +12,10 @@ from uuid import UUID
 
 import msgspec
 
+from relet.codec.payload import find_violation
 from relet.errors import UsageError
+from relet.formats.textsafe import shown
 from relet.job.outcome import BreakerOpen
-from relet.job.payload import find_violation
-from relet.job.textsafe import shown
 from relet.runtime.clock import DAY
 
 LOG_FIELD = "flow_step"

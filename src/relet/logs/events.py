@@ -11,9 +11,9 @@ from contextvars import copy_context
 from threading import Thread
 from typing import Any
 
-from relet.job.redact import redact
-from relet.job.redacted_error import Frame, RedactedError
-from relet.job.textsafe import describe, one_line, str_of
+from relet.formats.redact import redact
+from relet.formats.redacted_error import Frame, RedactedError
+from relet.formats.textsafe import describe, one_line, str_of
 from relet.logs import get_logger
 from relet.logs.messages import level_of, template_for
 from relet.logs.redaction import attach_error

@@ -10,9 +10,9 @@ import logging
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 
-from relet.job.redact import redact
-from relet.job.redacted_error import redact_traceback
-from relet.job.textsafe import one_line, str_of
+from relet.formats.redact import redact
+from relet.formats.redacted_error import redact_traceback
+from relet.formats.textsafe import one_line, str_of
 from relet.logs.events import format_fields
 
 JobContext = Callable[[], Mapping[str, object]]

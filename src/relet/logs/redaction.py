@@ -8,9 +8,9 @@ from __future__ import annotations
 from logging import LogRecord
 from typing import Any
 
-from relet.job.redact import redact
-from relet.job.redacted_error import RedactedError
-from relet.job.textsafe import str_of
+from relet.formats.redact import redact
+from relet.formats.redacted_error import RedactedError
+from relet.formats.textsafe import str_of
 
 
 def redact_record(record: LogRecord) -> bool:

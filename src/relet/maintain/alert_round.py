@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from relet.job.alerts import Alert, AlertState
-from relet.job.redact import redact
-from relet.job.textsafe import clip
+from relet.formats.redact import redact
+from relet.formats.textsafe import clip
 from relet.operations.problems.find import describe_problem, find_problems, undetectable_kinds
 from relet.operations.problems.kinds import Problem
 from relet.operations.problems.snapshot import Snapshot, read_snapshot
 from relet.outbound.alert_messages import Source
 from relet.outbound.alerts import AlertSender, can_send
+from relet.rules.monitoring.alerts import Alert, AlertState
 from relet.runtime.clock import MINUTE, SECOND, Clock, Ids
 from relet.runtime.events import Emitter
 from relet.runtime.forksafe import cached_property

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import closing
 from threading import Thread
 
-from relet.job.textsafe import describe
+from relet.formats.textsafe import describe
 from relet.runtime.clock import SECOND, Clock
 from relet.runtime.events import Emitter
 from relet.settings import Settings

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple, Protocol, TypeVar
 
-from relet.job.breaker import Breaker, rules_of
-from relet.job.budget import BudgetRule as Budget
-from relet.job.limits import ROUTINES, QueueRule
-from relet.job.schedule import Schedule, with_keyed_limits
+from relet.rules.costs.budget import BudgetRule as Budget
+from relet.rules.limits.breaker import Breaker, rules_of
+from relet.rules.limits.limits import ROUTINES, QueueRule
+from relet.rules.schedules.schedule import Schedule, with_keyed_limits
 from relet.settings import Settings
 from relet.store.port.store import Store
 from relet.store.port.values import DeclareResult

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.maintain.pending_check import BUSY_US
 from relet.maintain.tasks import BATCH, BATCH_PAUSE_US, NotifyWork
 from relet.runtime.events import Emitter

@@ -10,9 +10,9 @@ from typing import Protocol
 import msgspec
 
 from relet.errors import OutcomeUnknown
-from relet.job.health import HealthTally, Rules
 from relet.maintain.downtime import DowntimeTracker
 from relet.maintain.pending_check import DEPTH_US, PendingCheck
+from relet.rules.monitoring.health import HealthTally, Rules
 from relet.runtime.clock import SECOND, Clock
 from relet.runtime.events import Emitter
 from relet.store.port.isolation import Selection

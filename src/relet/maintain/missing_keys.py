@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from relet.job.envelope import NEED
+from relet.formats.envelope import NEED
 from relet.records.record import decode_string_list
 from relet.runtime.clock import SECOND
 from relet.runtime.events import Emitter

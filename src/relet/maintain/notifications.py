@@ -10,11 +10,11 @@ from functools import partial
 
 import msgspec
 
-from relet.job.costs import decimal_of, money_text
-from relet.job.limits import QueueRule
-from relet.job.moment import time_text
-from relet.job.webhook import LIMIT, MAX_CONCURRENT_DELIVERIES
+from relet.formats.moment import time_text
 from relet.maintain.tasks import BATCH_PAUSE_US, MAX_BATCHES
+from relet.rules.costs.costs import decimal_of, money_text
+from relet.rules.limits.limits import QueueRule
+from relet.rules.webhooks.webhook import LIMIT, MAX_CONCURRENT_DELIVERIES
 from relet.runtime.clock import MS, SECOND, Ids
 from relet.runtime.events import Emitter
 from relet.store.port.pending_work import PendingWork

@@ -9,7 +9,7 @@ from threading import Condition, Lock, Thread
 from typing import NamedTuple
 
 from relet.errors import StoreError
-from relet.job.textsafe import describe, stack_of
+from relet.formats.textsafe import describe, stack_of
 from relet.maintain.pending_check import PendingCheck
 from relet.maintain.schedules import FireSchedules
 from relet.maintain.tasks import BATCH_PAUSE_US, EXIT_CAUSE_WAIT_US, MaintenanceTask, Promote, Reclaim, ReclaimLocal

@@ -11,10 +11,10 @@ from functools import partial
 
 import msgspec
 
-from relet.job.firing import CLOSED
-from relet.job.moment import from_at
+from relet.formats.moment import from_at
 from relet.maintain.pending_check import SOON_US
 from relet.maintain.tasks import BATCH_PAUSE_US, MAX_BATCHES, NotifyWork
+from relet.rules.schedules.firing import CLOSED
 from relet.runtime.clock import SECOND, Ids
 from relet.runtime.events import Emitter
 from relet.store.port.isolation import Selection

@@ -11,8 +11,8 @@ from typing import Protocol
 
 import msgspec
 
-from relet.job.limits import BY_MAX_BACKLOG
 from relet.maintain.pending_check import BUSY_US, SOON_US
+from relet.rules.limits.limits import BY_MAX_BACKLOG
 from relet.runtime.clock import DAY, FAR_PAST, MS, SECOND, id_at
 from relet.runtime.events import Emitter
 from relet.store.port.page import FIRST_ID

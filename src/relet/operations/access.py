@@ -6,8 +6,8 @@ from typing import Annotated
 
 import msgspec
 
-from relet.job.duration import to_us
-from relet.job.ids import id_or_none
+from relet.formats.duration import to_us
+from relet.formats.ids import id_or_none
 from relet.operations import tokens
 from relet.operations.decrypt_role import check_worker_access
 from relet.operations.not_found import Missing

@@ -12,17 +12,23 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.errors import Refused
-from relet.job.alert_destination import DEFAULT_DASHBOARD, ChannelKind, Destination, checked_dashboard, destination_of
-from relet.job.alerts import Alert
-from relet.job.names import checked_name
-from relet.job.severity import Severity
-from relet.job.textsafe import one_line
-from relet.job.webhook import NAME_BYTES
+from relet.formats.names import checked_name
+from relet.formats.textsafe import one_line
 from relet.operations.not_found import Missing
 from relet.operations.operation import Input, Invocation, Name, act, query
 from relet.operations.visitor import Role
 from relet.records.alerts import AlertChannel
 from relet.records.record import Record
+from relet.rules.monitoring.alert_destination import (
+    DEFAULT_DASHBOARD,
+    ChannelKind,
+    Destination,
+    checked_dashboard,
+    destination_of,
+)
+from relet.rules.monitoring.alerts import Alert
+from relet.rules.monitoring.severity import Severity
+from relet.rules.webhooks.webhook import NAME_BYTES
 
 Address = Annotated[str, msgspec.Meta(max_length=2_000)]
 

@@ -7,12 +7,12 @@ from typing import Any, Protocol, cast
 
 import msgspec
 
+from relet.codec.by_name import encode_by_name
+from relet.codec.payload import parse_argument_text
+from relet.codec.task_codec import Codec
+from relet.codec.trailer import stored_arguments
 from relet.errors import PayloadError, Refused, UsageError
-from relet.job.by_name import encode_by_name
-from relet.job.codec import Codec
-from relet.job.envelope import require_decrypted
-from relet.job.payload import parse_argument_text
-from relet.job.trailer import stored_arguments
+from relet.formats.envelope import require_decrypted
 from relet.operations.operation import Invocation, Name
 from relet.store.db.options import options_of
 

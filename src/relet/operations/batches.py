@@ -6,7 +6,7 @@ from typing import Literal
 from uuid import UUID
 
 from relet.errors import NotFound
-from relet.job.ids import as_uuid, id_or_none
+from relet.formats.ids import as_uuid, id_or_none
 from relet.operations.operation import Id, Input, Invocation, Name, PageSize, query
 from relet.records.jobs import BatchInfo, BondInfo
 from relet.records.record import Record

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from relet.job.breaker import BreakerFacts
 from relet.operations.not_found import Missing
 from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.records.breakers import BreakerStatus
 from relet.records.formatting import parse_future_time
 from relet.records.record import Record
+from relet.rules.limits.breaker import BreakerFacts
 from relet.store.port.rows import BreakerRow
 from relet.store.port.store import Store
 

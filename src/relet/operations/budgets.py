@@ -6,12 +6,12 @@ from typing import Any, Literal
 
 import msgspec
 
-from relet.job.budget import BudgetRule, BudgetUsage, budget_name, rule_of
 from relet.operations.not_found import Missing
 from relet.operations.operation import Input, Invocation, Name, PageSize, act, query
 from relet.records.costs import BudgetInfo
 from relet.records.output import RedactedText
 from relet.records.record import Record
+from relet.rules.costs.budget import BudgetRule, BudgetUsage, budget_name, rule_of
 from relet.store.port.costs import BudgetRow
 from relet.store.port.store import Store
 

@@ -13,11 +13,10 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from relet.errors import NotFound, Refused, StoreError, UsageError
-from relet.job.envelope import key_of
-from relet.job.ids import as_uuid, id_or_none, id_text
-from relet.job.moment import from_at, from_at_or_none, time_text
+from relet.formats.envelope import key_of
+from relet.formats.ids import as_uuid, id_or_none, id_text
+from relet.formats.moment import from_at, from_at_or_none, time_text
 from relet.job.priority import to_priority
-from relet.job.search import TIME_FIELDS
 from relet.operations import bulk
 from relet.operations.bulk_changes import BulkKindName, BulkRequest, kind_of
 from relet.operations.bulk_steps import (
@@ -38,6 +37,7 @@ from relet.records.admin import BulkAction, BulkJob, BulkPreview
 from relet.records.formatting import parse_due_time, parse_past_time
 from relet.records.jobs import JobInfo
 from relet.records.record import Record
+from relet.rules.monitoring.search import TIME_FIELDS
 from relet.runtime.clock import MS, SECOND, pause
 from relet.store.port.admin import BulkRow
 from relet.store.port.rows import JobRow

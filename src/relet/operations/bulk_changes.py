@@ -12,13 +12,13 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.errors import NotFound, Refused, UsageError
-from relet.job.envelope import key_of
-from relet.job.firing import KEPT_UP
-from relet.job.ids import id_text
+from relet.formats.envelope import key_of
+from relet.formats.ids import id_text
 from relet.job.job import NewJob, ParentEnd, TimeLimits
 from relet.job.state import State
 from relet.operations.job_copy import copy_of, restored_copy_of
 from relet.operations.matching import PENDING_STATES, JobQuery
+from relet.rules.schedules.firing import KEPT_UP
 from relet.runtime.clock import Ids
 from relet.store.db.options import options_of
 from relet.store.port.admin import DeadLetterFacts, JobTies

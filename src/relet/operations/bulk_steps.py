@@ -25,10 +25,10 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.errors import StoreError
-from relet.job.envelope import key_of, require_decrypted
-from relet.job.ids import id_text
+from relet.formats.envelope import key_of, require_decrypted
+from relet.formats.ids import id_text
+from relet.formats.textsafe import storable
 from relet.job.state import State
-from relet.job.textsafe import storable
 from relet.operations.bulk_changes import (
     MAX_TRANSACTION_CHARS,
     Backup,

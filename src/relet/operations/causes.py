@@ -11,13 +11,13 @@ from typing import Annotated
 import msgspec
 
 from relet.errors import NotFound
-from relet.job.cause import Cause, group_by_cause, update_history
 from relet.operations.matching import error_contains
 from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.records.dead import CauseInfo, MutedCause
 from relet.records.formatting import parse_past_time
 from relet.records.output import RedactedText
 from relet.records.record import Record
+from relet.rules.monitoring.cause import Cause, group_by_cause, update_history
 from relet.runtime.clock import HOUR
 
 MOST_FAILURES = 10_000

@@ -8,13 +8,13 @@ from typing import Annotated
 import msgspec
 
 from relet.errors import UsageError
-from relet.job.costs import start_of
-from relet.job.duration import to_us
-from relet.job.textsafe import shown
+from relet.formats.duration import to_us
+from relet.formats.textsafe import shown
 from relet.operations.operation import Input, Invocation, Name, query
 from relet.records.costs import GROUP_FIELDS, TIME_GROUPS, Cost
 from relet.records.formatting import parse_past_time
 from relet.records.record import Record
+from relet.rules.costs.costs import start_of
 from relet.runtime.clock import DAY, HOUR
 from relet.store.port.costs import CostFilter
 

@@ -11,14 +11,10 @@ from operator import itemgetter
 from msgspec.structs import asdict, replace
 
 from relet.errors import NotFound, UsageError
-from relet.job.cause import cause_key
-from relet.job.costs import unit_of
-from relet.job.customer import ARGS, CUSTOMER, TENANT, CustomerHold, checked_field, field_values, hold_name
-from relet.job.envelope import key_of
-from relet.job.limits import format_rates, parse_rates
-from relet.job.redact import redact
+from relet.formats.envelope import key_of
+from relet.formats.redact import redact
+from relet.formats.suggest import nearest
 from relet.job.steps import UNDO_SUFFIX
-from relet.job.suggest import nearest
 from relet.operations import bulk_actions, costs
 from relet.operations.bulk_changes import BulkRequest
 from relet.operations.matching import PENDING_STATES, JobQuery, build_matcher
@@ -28,6 +24,10 @@ from relet.records.admin import CustomerInfo, HoldChange, HoldInfo
 from relet.records.costs import Cost
 from relet.records.formatting import parse_future_time, parse_past_time
 from relet.records.record import Record
+from relet.rules.costs.costs import unit_of
+from relet.rules.limits.customer import ARGS, CUSTOMER, TENANT, CustomerHold, checked_field, field_values, hold_name
+from relet.rules.limits.limits import format_rates, parse_rates
+from relet.rules.monitoring.cause import cause_key
 from relet.runtime.clock import MS
 from relet.store.port.insights import Insights
 from relet.store.port.page import MAX_PAGE_SIZE

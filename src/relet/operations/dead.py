@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.errors import NotFound, PayloadError, Refused, ReletError, UsageError
-from relet.job.ids import as_uuid, id_or_none, id_text
+from relet.formats.ids import as_uuid, id_or_none, id_text
 from relet.operations import bulk
 from relet.operations.arguments import apply_argument_changes, changes_arguments, encode_arguments, retry_with
 from relet.operations.bulk import Changes

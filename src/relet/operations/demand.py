@@ -8,9 +8,9 @@ from math import ceil
 import msgspec
 from msgspec.structs import replace
 
-from relet.job import run_conditions
 from relet.records.health import ScaleHint
 from relet.records.workers import WorkerInfo
+from relet.rules.monitoring import run_conditions
 from relet.runtime.clock import MINUTE, SECOND
 from relet.store.port.metrics import RunStatsTotal
 from relet.store.port.rows import QueueRow

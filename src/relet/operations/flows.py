@@ -8,12 +8,12 @@ from uuid import UUID
 
 import msgspec
 
+from relet.codec.by_name import encode_event
+from relet.codec.trailer import stored_value
 from relet.errors import NotFound, UsageError
-from relet.job.by_name import encode_event
-from relet.job.ids import as_uuid, id_or_none
-from relet.job.moment import from_at
+from relet.formats.ids import as_uuid, id_or_none
+from relet.formats.moment import from_at
 from relet.job.steps import NAME_BYTES, checked_name
-from relet.job.trailer import stored_value
 from relet.operations.operation import Id, Input, Invocation, Name, PageSize, act, query
 from relet.operations.selection import OneJob, require_job
 from relet.records.flows import FlowInfo, FlowSteps, StepInfo

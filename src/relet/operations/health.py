@@ -6,8 +6,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from relet.job.duration import to_us
-from relet.job.uptime import OBJECTIVE
+from relet.formats.duration import to_us
 from relet.operations.demand import DemandSnapshot
 from relet.operations.doctor.examine import check_host, check_store, run_checklist, summarize_findings
 from relet.operations.doctor.health import health_of, uptimes
@@ -16,6 +15,7 @@ from relet.operations.operation import Input, Invocation, query
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.health import Health, ScaleHint, Uptimes
 from relet.records.status import Checkup, Finding
+from relet.rules.monitoring.uptime import OBJECTIVE
 
 
 class AskScale(Input):

@@ -12,7 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from relet.errors import Refused, UsageError
-from relet.job.envelope import needs_for, require_decrypted
+from relet.formats.envelope import needs_for, require_decrypted
 from relet.job.job import NewJob, options_of
 from relet.job.steps import FOREVER_US
 from relet.records.record import decode_string_list

@@ -12,11 +12,11 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.errors import Refused, UsageError
-from relet.job.duration import to_us
-from relet.job.ids import as_uuid, id_or_none, id_text
-from relet.job.moment import from_at, from_at_or_none
+from relet.formats.duration import to_us
+from relet.formats.ids import as_uuid, id_or_none, id_text
+from relet.formats.moment import from_at, from_at_or_none
+from relet.formats.suggest import find_task
 from relet.job.state import State
-from relet.job.suggest import find_task
 from relet.operations import bulk
 from relet.operations.bulk import Changes
 from relet.operations.matching import (

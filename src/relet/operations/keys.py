@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 
 from relet.errors import Refused
-from relet.job.encryption_keys import PLAIN
-from relet.job.envelope import NEED
+from relet.formats.encryption_keys import PLAIN
+from relet.formats.envelope import NEED
 from relet.operations.operation import Input, Invocation, act, query
 from relet.operations.visitor import Role
 from relet.records.access import EncryptionKey, KeyReport

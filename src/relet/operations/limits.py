@@ -6,8 +6,6 @@ A named limit caps the concurrency or the rate of jobs across queues, optionally
 from __future__ import annotations
 
 from relet.errors import UsageError
-from relet.job.limits import ROUTINES, limit_name
-from relet.job.webhook import LIMIT as RECEIVERS
 from relet.operations.not_found import Missing
 from relet.operations.operation import Input, Invocation, Name, Note, PageSize, act, query
 from relet.operations.partial_update import NONE, parse_partial_rule
@@ -15,6 +13,8 @@ from relet.records.formatting import parse_future_time
 from relet.records.limits import KeyInfo, LimitInfo
 from relet.records.output import RedactedText
 from relet.records.record import Record
+from relet.rules.limits.limits import ROUTINES, limit_name
+from relet.rules.webhooks.webhook import LIMIT as RECEIVERS
 from relet.store.port.store import Store
 
 _BUILT_IN = frozenset((ROUTINES, RECEIVERS))

@@ -10,7 +10,7 @@ from typing import Annotated
 import msgspec
 
 from relet.errors import NotFound, Refused
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.job.state import State
 from relet.operations import bulk
 from relet.operations.operation import Id, Input, Invocation, Note, PageSize, act, query

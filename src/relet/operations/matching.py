@@ -17,20 +17,20 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.errors import UsageError
-from relet.job import webhook
-from relet.job.cause import cause_key
-from relet.job.customer import CUSTOMER, TENANT, argument, field_value
-from relet.job.duration import to_us
-from relet.job.envelope import key_of
+from relet.formats.duration import to_us
+from relet.formats.envelope import key_of
+from relet.formats.redact import redact, redact_json, redact_value
 from relet.job.outcome import Ended
-from relet.job.redact import redact, redact_json, redact_value
-from relet.job.search import FIELDS, TIME_FIELDS, VALUE_FIELDS, Term, parse_search
 from relet.job.state import State
 from relet.job.steps import UNDO_SUFFIX
 from relet.operations.operation import Input, Name
 from relet.records.formatting import parse_past_time
 from relet.records.output import compact
 from relet.records.record import decode_object
+from relet.rules.limits.customer import CUSTOMER, TENANT, argument, field_value
+from relet.rules.monitoring.cause import cause_key
+from relet.rules.monitoring.search import FIELDS, TIME_FIELDS, VALUE_FIELDS, Term, parse_search
+from relet.rules.webhooks import webhook
 from relet.store.port.rows import AttemptRow, JobFilter, JobRow
 from relet.store.port.store import Store
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, TypeVar
 
 from relet.errors import NotFound
-from relet.job.suggest import nearest
+from relet.formats.suggest import nearest
 
 if TYPE_CHECKING:
     from relet.store.port.store import Store

@@ -22,8 +22,8 @@ from relet.operations.visitor import Role, Visitor
 from relet.store.port.page import MAX_PAGE_SIZE
 
 if TYPE_CHECKING:
-    from relet.job.breaker import Breaker
     from relet.job.job import NewJob
+    from relet.rules.limits.breaker import Breaker
     from relet.runtime.clock import Clock
     from relet.runtime.clock import Ids as IdSource
     from relet.settings import Settings

@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import Enum
 
 from relet.errors import UsageError
-from relet.job.limits import QueueRule, rule_of
+from relet.rules.limits.limits import QueueRule, rule_of
 
 NONE = "none"
 """The text that an API request or a command passes to unset one field of a limit, such as its rate."""

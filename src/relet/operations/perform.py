@@ -9,12 +9,12 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
+from relet.codec.numbers import with_plain_floats
+from relet.codec.shapes import Shape, shape_of
+from relet.codec.written_number import WrittenNumber
 from relet.errors import OutcomeUnknown, ReletError, StoreError, UsageError
-from relet.job.numbers import with_plain_floats
-from relet.job.redact import redact, redact_json
-from relet.job.shapes import Shape, shape_of
-from relet.job.textsafe import clip, describe, storable
-from relet.job.written_number import WrittenNumber
+from relet.formats.redact import redact, redact_json
+from relet.formats.textsafe import clip, describe, storable
 from relet.operations.operation import AnyOperation, AuditDetails, Input, Invocation, Operation
 from relet.operations.visitor import Visitor
 from relet.records.output import to_output

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar, cast
 from uuid import UUID
 
-from relet.job.moment import to_at
+from relet.formats.moment import to_at
 from relet.operations.operation import AnyOperation, AuditDetails, Host, Invocation, Operation
 from relet.operations.pages import ListPage, paginate
 from relet.operations.perform import convert_input, perform

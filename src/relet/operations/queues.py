@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from relet.job.limits import QueueRule, tenant_of, weight_of
-from relet.job.names import queue_name
+from relet.formats.names import queue_name
 from relet.operations import bulk
 from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.operations.partial_update import parse_partial_rule
 from relet.records.formatting import parse_future_time
 from relet.records.queues import CAP, QueueInfo, ShareInfo
 from relet.records.record import Record
+from relet.rules.limits.limits import QueueRule, tenant_of, weight_of
 from relet.store.port.store import Store
 
 PURGE_BATCH_SIZE = 1_000

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from relet.formats.textsafe import storable
 from relet.job.outcome import Ended, Outcome
 from relet.job.priority import to_priority
 from relet.job.settlement import Policy, SettleAnswer, settle
 from relet.job.state import State
-from relet.job.textsafe import storable
 from relet.operations.bulk import Changes
 from relet.operations.operation import Invocation, act
 from relet.operations.selection import ManyJobs, OneJob, StateRule, Step, change_each, change_many, change_one

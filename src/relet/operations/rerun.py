@@ -9,11 +9,11 @@ from typing import Any
 
 import msgspec
 
+from relet.codec.trailer import stored_arguments
 from relet.errors import NotFound, Refused, UsageError
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.job.job import NewJob, options_of
 from relet.job.state import State
-from relet.job.trailer import stored_arguments
 from relet.operations import bulk
 from relet.operations.arguments import encode_arguments
 from relet.operations.bulk import Changes

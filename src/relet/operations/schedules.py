@@ -12,11 +12,9 @@ from uuid import UUID
 import msgspec
 
 from relet.errors import DefinitionError, NotFound, Refused
-from relet.job.ids import as_uuid
-from relet.job.moment import from_at, to_at
-from relet.job.schedule import Schedule, ScheduleKind, check_references
-from relet.job.suggest import nearest
-from relet.job.why.schedule import explain_schedule
+from relet.formats.ids import as_uuid
+from relet.formats.moment import from_at, to_at
+from relet.formats.suggest import nearest
 from relet.operations import bulk
 from relet.operations.not_found import Missing, UnregisteredRoutine
 from relet.operations.operation import AnyOperation, Id, Input, Invocation, Name, Note, Operation, PageSize, act, query
@@ -24,6 +22,8 @@ from relet.operations.visitor import Role
 from relet.records.formatting import parse_point_in_time
 from relet.records.record import Record
 from relet.records.schedules import Backfill, FiringInfo, RoutineStatus, ScheduleStatus, Triggered, WhySchedule
+from relet.rules.schedules.schedule import Schedule, ScheduleKind, check_references
+from relet.rules.why.schedule import explain_schedule
 from relet.store.metrics.workers import count_standby_workers
 from relet.store.port.rows import ScheduleRow
 from relet.store.port.store import Store

@@ -9,8 +9,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from relet.errors import NotFound
-from relet.job.ids import as_uuid, id_text
-from relet.job.moment import from_at_or_none
+from relet.formats.ids import as_uuid, id_text
+from relet.formats.moment import from_at_or_none
 from relet.job.state import State
 from relet.job.steps import UNDO_SUFFIX
 from relet.operations import bulk

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 
 from relet.errors import NotFound, UsageError
-from relet.job.ids import ID_DIGITS, MIN_DIGITS, SHOWN_DIGITS, ShortId, id_text
+from relet.formats.ids import ID_DIGITS, MIN_DIGITS, SHOWN_DIGITS, ShortId, id_text
 from relet.operations.not_found import look_up
 from relet.store.port.insights import Insights
 from relet.store.port.page import MAX_PAGE_SIZE, next_id

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, cast
 
-from relet.job.moment import from_at
-from relet.job.redact import redact_signature
+from relet.codec.type_hints import schema_of
+from relet.formats.moment import from_at
+from relet.formats.redact import redact_signature
 from relet.job.state import State
-from relet.job.type_hints import schema_of
 from relet.operations.operation import Input, Invocation, query
 from relet.operations.problems.find import describe_problem, find_problems
 from relet.operations.problems.snapshot import read_snapshot

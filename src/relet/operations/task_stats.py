@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
-from relet.job.run_stats import RunCounters, RunResult
 from relet.operations.operation import Input, Invocation, query
 from relet.records.admin import TaskStats
 from relet.records.formatting import parse_past_time
 from relet.records.record import Record
+from relet.rules.monitoring.run_stats import RunCounters, RunResult
 from relet.runtime.clock import SECOND
 
 

@@ -11,7 +11,7 @@ from hashlib import sha256
 from typing import NamedTuple
 
 from relet.errors import UsageError
-from relet.job.names import label_name
+from relet.formats.names import label_name
 from relet.operations.visitor import EVERYTHING, Role, Via, Visitor
 from relet.runtime.clock import DAY, MINUTE, secret
 from relet.store.port.access import TokenRow

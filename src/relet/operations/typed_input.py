@@ -12,7 +12,7 @@ from datetime import tzinfo
 from typing import Any
 
 from relet.errors import UsageError
-from relet.job.duration import without_separators
+from relet.formats.duration import without_separators
 from relet.operations.operation import AnyOperation
 from relet.records.formatting import parse_future_time, time_ahead
 from relet.runtime.clock import MINUTE

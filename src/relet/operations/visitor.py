@@ -9,7 +9,7 @@ from fnmatch import fnmatchcase
 from typing import Literal, Self
 
 from relet.errors import UsageError
-from relet.job.suggest import nearest
+from relet.formats.suggest import nearest
 
 EVERYTHING = ("*",)
 

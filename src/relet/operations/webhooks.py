@@ -11,15 +11,15 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from relet.job.duration import to_us
-from relet.job.ids import as_uuid, id_or_none, id_text
-from relet.job.webhook import TEST, Format, checked_secret, checked_url, name_for, secret_of, webhook_of
+from relet.formats.duration import to_us
+from relet.formats.ids import as_uuid, id_or_none, id_text
 from relet.operations.decrypt_role import check_webhook_access
 from relet.operations.not_found import Missing
 from relet.operations.operation import Id, Input, Invocation, Name, Note, PageSize, act, query
 from relet.operations.visitor import Role
 from relet.records.record import Record
 from relet.records.webhooks import Delivery, DeliveryTry, WebhookInfo
+from relet.rules.webhooks.webhook import TEST, Format, checked_secret, checked_url, name_for, secret_of, webhook_of
 from relet.runtime.clock import Ids
 from relet.store.port.store import Store
 from relet.store.port.webhooks import WebhookRow

@@ -7,18 +7,18 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.errors import NotFound
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
+from relet.formats.textsafe import one_line
 from relet.job.outcome import Ended
 from relet.job.settlement import DeadReason
 from relet.job.state import State
 from relet.job.steps import StepRow, StepState, awaited_breaker
-from relet.job.textsafe import one_line
-from relet.job.why.flows import explain_undo, explain_waits
-from relet.job.why.jobs import JobSituation, explain
 from relet.operations.operation import Invocation, query
 from relet.operations.selection import OneJob, require_job
 from relet.records.jobs import WhyJob
 from relet.records.remote import RemoteTasks
+from relet.rules.why.flows import explain_undo, explain_waits
+from relet.rules.why.jobs import JobSituation, explain
 from relet.store.flows.breaker_waits import closed_breakers
 from relet.store.port.insights import Insights
 

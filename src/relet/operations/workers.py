@@ -9,8 +9,8 @@ from uuid import UUID
 import msgspec
 
 from relet.errors import NotFound, Refused
-from relet.job.duration import to_us
-from relet.job.suggest import nearest
+from relet.formats.duration import to_us
+from relet.formats.suggest import nearest
 from relet.operations.operation import Input, Invocation, Name, act, query
 from relet.records.record import Record
 from relet.records.workers import LeaseInfo, RecoveredWorker, WorkerInfo

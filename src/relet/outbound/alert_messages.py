@@ -11,10 +11,10 @@ from hashlib import sha256
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from relet.job.alert_destination import OVERVIEW_PATH, Destination
-from relet.job.alerts import Alert
-from relet.job.duration import format_us
-from relet.job.moment import from_at
+from relet.formats.duration import format_us
+from relet.formats.moment import from_at
+from relet.rules.monitoring.alert_destination import OVERVIEW_PATH, Destination
+from relet.rules.monitoring.alerts import Alert
 
 CHAT_CHARS = 2_000
 """The maximum length of a chat message.

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
-from relet.job.alert_destination import Destination
-from relet.job.alerts import Alert
-from relet.job.redact import redact
-from relet.job.textsafe import clip, describe, one_line
-from relet.job.webhook_address import Unreachable
+from relet.formats.redact import redact
+from relet.formats.textsafe import clip, describe, one_line
 from relet.outbound.alert_messages import Source, chat_message, email_message, pagerduty_event
 from relet.outbound.smtp import send_email
+from relet.rules.monitoring.alert_destination import Destination
+from relet.rules.monitoring.alerts import Alert
+from relet.rules.webhooks.webhook_address import Unreachable
 from relet.runtime.clock import SECOND, Clock
 from relet.runtime.forksafe import cached_property
 

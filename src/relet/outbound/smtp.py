@@ -13,8 +13,8 @@ from contextlib import closing, suppress
 from email.message import EmailMessage
 from urllib.parse import unquote, urlsplit
 
-from relet.job.alert_destination import PLAIN_SMTP, SMTP_PORTS
-from relet.job.webhook_address import allowed_addresses
+from relet.rules.monitoring.alert_destination import PLAIN_SMTP, SMTP_PORTS
+from relet.rules.webhooks.webhook_address import allowed_addresses
 
 
 def send_email(url: str, message: EmailMessage, allowed: Sequence[str], timeout_s: float) -> list[str]:

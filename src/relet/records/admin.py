@@ -5,13 +5,13 @@ from __future__ import annotations
 from datetime import datetime
 from uuid import UUID
 
-from relet.job.customer import CustomerHold
-from relet.job.moment import from_at, from_at_or_none
+from relet.formats.moment import from_at, from_at_or_none
 from relet.records.costs import Cost
 from relet.records.formatting import plural
 from relet.records.jobs import JobInfo
 from relet.records.output import Data, RedactedText
 from relet.records.record import Record
+from relet.rules.limits.customer import CustomerHold
 
 
 class BulkAction(Record, frozen=True):

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from relet.job.alert_destination import ChannelKind
-from relet.job.severity import Severity
 from relet.records.output import RedactedText
 from relet.records.record import Record
+from relet.rules.monitoring.alert_destination import ChannelKind
+from relet.rules.monitoring.severity import Severity
 from relet.store.port.alerts import AlertChannelRow
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from relet.job.breaker import BreakerState
 from relet.records.output import RedactedText
 from relet.records.record import Record
+from relet.rules.limits.breaker import BreakerState
 from relet.store.port.rows import BreakerRow
 
 

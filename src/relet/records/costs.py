@@ -9,11 +9,11 @@ from typing import Any
 
 import msgspec
 
-from relet.job.budget import BudgetUsage
-from relet.job.costs import decimal_of
-from relet.job.moment import from_at
+from relet.formats.moment import from_at
 from relet.records.output import Amount, RedactedText
 from relet.records.record import Record
+from relet.rules.costs.budget import BudgetUsage
+from relet.rules.costs.costs import decimal_of
 from relet.store.port.costs import BudgetRow, CostRow
 
 GROUP_FIELDS = ("task", "queue", "model", "tenant", "kind")

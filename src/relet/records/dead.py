@@ -7,10 +7,10 @@ from uuid import UUID
 
 from msgspec import field
 
-from relet.job.cause import Cause, CauseHistory
-from relet.job.moment import from_at, from_at_or_none
+from relet.formats.moment import from_at, from_at_or_none
 from relet.records.output import Data, RedactedText
 from relet.records.record import Record, decode_object
+from relet.rules.monitoring.cause import Cause, CauseHistory
 from relet.store.port.rows import DeadRow, MutedRow
 
 

@@ -10,12 +10,12 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from relet.job.moment import from_at
+from relet.formats.moment import from_at
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow, StepState
-from relet.job.why.flows import waiting_for
 from relet.records.output import RedactedText, Value
 from relet.records.record import Record, decode_value
+from relet.rules.why.flows import waiting_for
 from relet.store.port.flows import FlowRow
 
 MAX_FAN_OUT_ROWS = 10

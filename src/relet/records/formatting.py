@@ -6,9 +6,9 @@ from contextlib import suppress
 from datetime import UTC, datetime, tzinfo
 
 from relet.errors import UsageError
-from relet.job.duration import format_us
-from relet.job.moment import from_at, to_at
-from relet.job.typed_time import is_now, parse_time
+from relet.formats.duration import format_us
+from relet.formats.moment import from_at, to_at
+from relet.formats.typed_time import is_now, parse_time
 from relet.runtime.clock import DAY, MINUTE, SECOND
 
 _TIME_EXAMPLES = "a time like 18:00, 2030-12-31T18:00 or 2030-12-31 18:00 UTC"

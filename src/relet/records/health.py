@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from relet.job.moment import from_at
-from relet.job.uptime import OBJECTIVE, Uptime
+from relet.formats.moment import from_at
 from relet.records.output import RedactedText
 from relet.records.record import Record
+from relet.rules.monitoring.uptime import OBJECTIVE, Uptime
 from relet.runtime.clock import SECOND
 
 

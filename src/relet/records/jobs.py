@@ -11,8 +11,8 @@ from uuid import UUID
 
 from msgspec import field
 
-from relet.job.envelope import NEED
-from relet.job.moment import from_at, from_at_or_none
+from relet.formats.envelope import NEED
+from relet.formats.moment import from_at, from_at_or_none
 from relet.job.requirements import CURRENT_FLOWS
 from relet.job.state import State
 from relet.job.steps import FOREVER_US

@@ -7,11 +7,11 @@ from typing import Any
 
 import msgspec
 
-from relet.job.keyed_limits import FOREVER
-from relet.job.limits import format_rates
-from relet.job.moment import from_at_or_none
+from relet.formats.moment import from_at_or_none
 from relet.records.output import RedactedText
 from relet.records.record import Record
+from relet.rules.limits.keyed_limits import FOREVER
+from relet.rules.limits.limits import format_rates
 from relet.store.port.rows import GateRow, LimitRow
 
 

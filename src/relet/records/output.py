@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Any, cast
 import msgspec
 from msgspec import inspect
 
-from relet.job.redact import redact, redact_value
-from relet.job.textsafe import one_line
+from relet.formats.redact import redact, redact_value
+from relet.formats.textsafe import one_line
 
 MAX_DISPLAY_CHARS = 16_000
 """Longer arguments and results are truncated for display. The stored job keeps them in full."""

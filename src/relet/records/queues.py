@@ -5,10 +5,10 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any
 
-from relet.job.limits import QueueLimit, format_rates
-from relet.job.moment import from_at_or_none
+from relet.formats.moment import from_at_or_none
 from relet.records.output import RedactedText
 from relet.records.record import Record
+from relet.rules.limits.limits import QueueLimit, format_rates
 from relet.store.port.rows import QueueRow, ShareRow
 
 CAP = 100_000

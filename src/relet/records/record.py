@@ -10,7 +10,7 @@ from uuid import UUID
 
 import msgspec
 
-from relet.job.moment import from_at
+from relet.formats.moment import from_at
 
 OPENAPI_NAMES = {
     "AttemptInfo": "AttemptOut",

@@ -10,7 +10,7 @@ from uuid import UUID
 
 from msgspec import field
 
-from relet.job.moment import from_at, from_at_or_none
+from relet.formats.moment import from_at, from_at_or_none
 from relet.records.output import Data, RedactedText
 from relet.records.record import Record, decode_object
 from relet.store.port.rows import FiringRow, ScheduleRow

@@ -5,12 +5,12 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any
 
-from relet.job.severity import Severity
 from relet.records.breakers import BreakerStatus
 from relet.records.output import RedactedText
 from relet.records.queues import QueueInfo
 from relet.records.record import Record
 from relet.records.workers import WorkerInfo
+from relet.rules.monitoring.severity import Severity
 
 
 class ProblemInfo(Record, frozen=True):

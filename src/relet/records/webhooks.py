@@ -5,10 +5,10 @@ from __future__ import annotations
 from datetime import datetime
 from uuid import UUID
 
-from relet.job.moment import from_at
-from relet.job.webhook import Format, message_id
+from relet.formats.moment import from_at
 from relet.records.output import RedactedText
 from relet.records.record import Record
+from relet.rules.webhooks.webhook import Format, message_id
 from relet.runtime.clock import SECOND
 from relet.store.port.webhooks import DeliveryAttemptRow, DeliveryRow, WebhookRow
 

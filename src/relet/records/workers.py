@@ -7,11 +7,11 @@ from uuid import UUID
 
 from msgspec import field
 
-from relet.job import run_conditions
-from relet.job.moment import from_at_or_none
+from relet.formats.moment import from_at_or_none
 from relet.job.requirements import CURRENT_FLOWS
 from relet.records.output import RedactedText
 from relet.records.record import Record, decode_string_list
+from relet.rules.monitoring import run_conditions
 from relet.runtime.clock import SECOND
 from relet.store.port.rows import LeaseRow, SessionRow
 from relet.store.port.values import Reclaimed

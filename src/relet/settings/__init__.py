@@ -15,11 +15,11 @@ from typing import Any
 
 import msgspec
 
-from relet.job.duration import format_us
-from relet.job.health import Rules
-from relet.job.limits import QueueRule
-from relet.job.prices import Price
-from relet.job.redact import redact_url
+from relet.formats.duration import format_us
+from relet.formats.redact import redact_url
+from relet.rules.costs.prices import Price
+from relet.rules.limits.limits import QueueRule
+from relet.rules.monitoring.health import Rules
 from relet.runtime.clock import DAY, SECOND
 from relet.settings.setting import Given, is_local, poll_within_lease
 from relet.settings.sources import from_code, from_environment, from_files, from_flags

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from relet.errors import UsageError
-from relet.job.textfile import decode_text_file
+from relet.formats.textfile import decode_text_file
 
 _BLANKS_AND_COMMENTS = re.compile(r"(?:[^\S\n]*(?:#[^\n]*)?\n)*[^\S\n]*(?:#[^\n]*\Z)?")
 _NAME = re.compile(

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from relet.errors import SettingsError, UsageError
-from relet.job.textfile import decode_text_file
+from relet.formats.textfile import decode_text_file
 from relet.runtime import cluster_file
 from relet.settings.setting import Given, Setting
 from relet.settings.table import BY_NAME, TABLE

@@ -28,7 +28,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.errors import SettingsError, UsageError
-from relet.job.textsafe import shown
+from relet.formats.textsafe import shown
 from relet.settings import Settings, kinds
 from relet.settings.envfile import read_env_file
 from relet.settings.sources import closest, find_other_table
@@ -144,7 +144,7 @@ def _size(value: object, name: str) -> int:
 
 
 def _cron(value: object, name: str) -> str:
-    from relet.job.cron import parse
+    from relet.formats.cron import parse
 
     text: str = kinds.TEXT.read(value, name)
     if text:

@@ -21,7 +21,7 @@ from heapq import merge
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
-from relet.job.moment import from_at
+from relet.formats.moment import from_at
 from relet.logs.output import LineWriter
 from relet.runtime.clock import DAY, SECOND, Clock, SystemClock
 

@@ -6,8 +6,8 @@ import os
 from collections.abc import Callable, Iterable, Sequence
 
 from relet.errors import ReletError
-from relet.job.redact import redact, redact_command
-from relet.job.suggest import nearest
+from relet.formats.redact import redact, redact_command
+from relet.formats.suggest import nearest
 from relet.records.slots import SlotInfo
 from relet.runtime.clock import FAR_FUTURE, SECOND
 from relet.runtime.events import Emitter
@@ -241,7 +241,7 @@ def _aborted_reload_answer(error: str) -> Answer:
 
 def _next_due(cron: str, wall: int) -> int:
     """Return the next time after `wall` that matches the cron expression in UTC."""
-    from relet.job.recurrence import Recurrence
+    from relet.rules.schedules.recurrence import Recurrence
 
     due = Recurrence.of(cron=cron).next_after(wall)
     return NEVER if due is None else due

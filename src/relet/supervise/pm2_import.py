@@ -17,7 +17,7 @@ from typing import Any, cast
 import msgspec
 
 from relet.errors import UsageError
-from relet.job.textsafe import one_line, shown
+from relet.formats.textsafe import one_line, shown
 from relet.supervise import js_literal
 from relet.supervise.config import BOUND_KEYS, KEYS, PROGRAM_KEYS, RESTART_KEYS, TABLE, check_program_names
 

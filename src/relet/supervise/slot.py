@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from enum import StrEnum
 
-from relet.job.duration import format_us
+from relet.formats.duration import format_us
 from relet.runtime.clock import MINUTE, SECOND, Rng
 from relet.supervise.lifecycle import (
     DUMP,

@@ -10,7 +10,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from relet.app import App
 from relet.app.handles import Job
-from relet.app.task import Call
+from relet.app.tasks.task import Call
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow
 

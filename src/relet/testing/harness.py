@@ -9,15 +9,15 @@ from typing import Any, Literal, Self, TypeVar, get_args
 from relet.app import App
 from relet.app.handles import Job
 from relet.app.inbox import InboxJobs
-from relet.app.task import Call, Task
+from relet.app.tasks.task import Call, Task
 from relet.errors import UsageError
-from relet.job.duration import Duration, to_us
+from relet.formats.duration import Duration, to_us
 from relet.job.job import Claim
-from relet.job.schedule import check_references
 from relet.job.settlement import SettleAnswer
 from relet.job.state import State
 from relet.job.steps import FOREVER_US
 from relet.maintain.declarations import declare
+from relet.rules.schedules.schedule import check_references
 from relet.runtime.clock import FAR_FUTURE, SECOND, Ids, ManualClock
 from relet.store.port.rows import JobRow
 from relet.store.port.values import uuid_of

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from relet.app.handles import Job
-from relet.app.task import Task
+from relet.app.tasks.task import Task
 from relet.errors import PayloadError
 from relet.job.state import State
 from relet.store.port.rows import JobFilter, JobRow

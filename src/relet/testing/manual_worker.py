@@ -14,7 +14,7 @@ from contextlib import ExitStack
 from threading import Lock
 from typing import Any
 
-from relet.app.awaitables import set_result_awaiter, with_awaited_result_async
+from relet.app.tasks.awaitables import set_result_awaiter, with_awaited_result_async
 from relet.context.context import enter
 from relet.errors import UsageError
 from relet.job.job import Claim, ClaimKey

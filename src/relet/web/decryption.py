@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import msgspec
 
 from relet.app import App
-from relet.job.textsafe import clip, storable
+from relet.formats.textsafe import clip, storable
 from relet.operations.visitor import Visitor
 from relet.runtime.clock import SECOND
 from relet.store.port.store import Store

@@ -13,7 +13,7 @@ from starlette.routing import Route
 
 from relet.app.watch import JobEvent, JobWatcher
 from relet.errors import ReletError
-from relet.job.redact import redact
+from relet.formats.redact import redact
 from relet.operations import flows, jobs
 from relet.operations.selection import require_job
 from relet.records.output import to_output

@@ -9,15 +9,15 @@ from decimal import Decimal
 from typing import Any, cast
 from urllib.parse import quote, urlsplit
 
-from relet.job.costs import is_money, money_text
-from relet.job.customer import CUSTOMER_ARGUMENTS
-from relet.job.duration import format_us
-from relet.job.ids import SHOWN_DIGITS
-from relet.job.moment import from_at
+from relet.formats.duration import format_us
+from relet.formats.ids import SHOWN_DIGITS
+from relet.formats.moment import from_at
 from relet.job.priority import priority_name
-from relet.job.search import quoted
 from relet.records import formatting
 from relet.records.output import compact
+from relet.rules.costs.costs import is_money, money_text
+from relet.rules.limits.customer import CUSTOMER_ARGUMENTS
+from relet.rules.monitoring.search import quoted
 from relet.runtime.clock import DAY, HOUR, MINUTE, SECOND
 
 CAP = 10_000

@@ -14,12 +14,12 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from relet.app.inbound import InboundHook, build_received
+from relet.app.tasks.inbound import InboundHook, build_received
 from relet.errors import NotFound, PayloadError, Refused, UsageError
-from relet.job.envelope import key_of
-from relet.job.ids import id_text
-from relet.job.inbound import Forged, InboundEvent, challenge_of, verify_request
-from relet.job.moment import from_at
+from relet.formats.envelope import key_of
+from relet.formats.ids import id_text
+from relet.formats.moment import from_at
+from relet.rules.webhooks.inbound import Forged, InboundEvent, challenge_of, verify_request
 from relet.runtime.clock import SECOND
 from relet.runtime.events import Emitter
 from relet.store.port.access import OnceRow

@@ -11,11 +11,11 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
+from relet.codec.payload import parse_argument_text
 from relet.errors import NotFound, StoreError
-from relet.job.moment import time_text
-from relet.job.payload import parse_argument_text
+from relet.formats.moment import time_text
+from relet.formats.suggest import find_task
 from relet.job.state import State
-from relet.job.suggest import find_task
 from relet.operations.dead import require_dead_letter
 from relet.operations.doctor.health import health_of
 from relet.operations.operation import AnyOperation

@@ -19,15 +19,15 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from relet.job.breaker import BreakerState
-from relet.job.costs import decimal_of
-from relet.job.health import Rules
-from relet.job.run_stats import BOUNDS_US, DurationHistogram, RunResult
-from relet.job.webhook import TASK
 from relet.operations.demand import DemandSnapshot
 from relet.operations.problems.snapshot import read_snapshot
 from relet.operations.registry import BY_NAME
 from relet.records.queues import QueueInfo
+from relet.rules.costs.costs import decimal_of
+from relet.rules.limits.breaker import BreakerState
+from relet.rules.monitoring.health import Rules
+from relet.rules.monitoring.run_stats import BOUNDS_US, DurationHistogram, RunResult
+from relet.rules.webhooks.webhook import TASK
 from relet.runtime.clock import SECOND
 from relet.runtime.version import __version__
 from relet.store.metrics.costs import ALL_TIME

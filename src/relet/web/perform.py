@@ -13,7 +13,7 @@ from hashlib import sha256
 import msgspec
 
 from relet.errors import OutcomeUnknown, StoreError
-from relet.job.redact import redact_json
+from relet.formats.redact import redact_json
 from relet.operations.bulk_steps import step_any
 from relet.operations.operation import AnyOperation, Input, Invocation
 from relet.operations.perform import check_permission

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from relet import errors
-from relet.job.redact import redact
+from relet.formats.redact import redact
 from relet.operations.perform import Forbidden, InvalidInput
 
 if TYPE_CHECKING:

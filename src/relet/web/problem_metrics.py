@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from relet.job.severity import RANKS
 from relet.operations.problems.find import find_problems
 from relet.operations.problems.snapshot import Snapshot
+from relet.rules.monitoring.severity import RANKS
 from relet.runtime.clock import SECOND
 from relet.store.port.problems import StuckReason
 

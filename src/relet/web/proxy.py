@@ -13,7 +13,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 
 from relet.errors import UsageError
-from relet.job.textsafe import shown
+from relet.formats.textsafe import shown
 
 PEER_ADDRESS = "relet.peer_address"
 """The ASGI scope key of the address that opened the connection. Unlike `client`, no header can change it."""

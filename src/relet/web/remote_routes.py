@@ -17,9 +17,9 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from relet.codec.payload import MAX_DEPTH
+from relet.codec.written_number import parse_number
 from relet.errors import LeaseLost, OutcomeUnknown
-from relet.job.payload import MAX_DEPTH
-from relet.job.written_number import parse_number
 from relet.operations.decrypt_role import check_worker_access
 from relet.operations.operation import AnyOperation
 from relet.operations.perform import convert_input

@@ -17,7 +17,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
 from relet.errors import UsageError
-from relet.job.localtime import zone_of
+from relet.formats.localtime import zone_of
 from relet.records.output import to_output
 from relet.records.record import Record
 from relet.web import assets

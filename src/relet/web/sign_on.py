@@ -10,9 +10,9 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from starlette.requests import Request
 
 from relet.errors import UsageError
-from relet.job.textsafe import shown
-from relet.job.webhook_address import parse_networks
+from relet.formats.textsafe import shown
 from relet.operations.visitor import Role, Visitor
+from relet.rules.webhooks.webhook_address import parse_networks
 from relet.web.problem import forbidden
 from relet.web.proxy import PEER_ADDRESS
 

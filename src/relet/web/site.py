@@ -22,8 +22,8 @@ from starlette.routing import BaseRoute, Route
 
 from relet.app import App
 from relet.errors import ReletError
-from relet.job.textsafe import describe as described_error
-from relet.job.textsafe import stack_of
+from relet.formats.textsafe import describe as described_error
+from relet.formats.textsafe import stack_of
 from relet.operations.registry import OPERATIONS
 from relet.runtime.clock import secret
 from relet.runtime.events import Emitter, silent

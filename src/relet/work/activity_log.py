@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from logging import DEBUG, INFO
 from uuid import UUID
 
-from relet.job.duration import format_us
+from relet.formats.duration import format_us
 from relet.job.job import Claim
 from relet.job.outcome import Ended
 from relet.job.settlement import Settle, SettleAnswer

@@ -16,7 +16,7 @@ from relet.errors import (
     Unstorable,
     UsageError,
 )
-from relet.job.textsafe import describe
+from relet.formats.textsafe import describe
 from relet.runtime.events import Emitter
 from relet.store.connections.connectivity import Connectivity, fail_fast_in_this_thread
 from relet.store.port.store import Store

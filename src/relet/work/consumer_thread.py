@@ -12,11 +12,11 @@ from operator import itemgetter
 from threading import Thread
 from uuid import UUID
 
+from relet.formats.textsafe import describe, stack_of
 from relet.job.job import Claim, Flag
 from relet.job.outcome import Ended
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
-from relet.job.textsafe import describe, stack_of
 from relet.runtime.clock import FAR_FUTURE, SECOND, Clock, pause
 from relet.runtime.events import Emitter, ignore
 from relet.store.connections.connectivity import Connectivity

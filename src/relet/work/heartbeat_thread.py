@@ -15,7 +15,7 @@ from threading import Thread
 from msgspec.structs import replace
 
 from relet.errors import StoreError
-from relet.job.textsafe import describe, stack_of
+from relet.formats.textsafe import describe, stack_of
 from relet.runtime.clock import FAR_PAST, MS, SECOND, Clock, Ids, pause
 from relet.runtime.events import Emitter, ignore
 from relet.store.connections.connectivity import Connectivity

@@ -7,8 +7,6 @@ from collections.abc import Callable, Iterable, MutableMapping
 import msgspec
 
 from relet.app.inbox import InboxJobs
-from relet.job import webhook
-from relet.job.health import Rules
 from relet.maintain.admin import AdvanceBulk, MarkRelease, PruneAdminRecords, TrackCauses, WakeHeldJobs
 from relet.maintain.alerts import SendAlerts
 from relet.maintain.downtime import DowntimeTracker
@@ -38,6 +36,8 @@ from relet.maintain.tasks import (
     ResolveDependencies,
     ResolveMuted,
 )
+from relet.rules.monitoring.health import Rules
+from relet.rules.webhooks import webhook
 from relet.runtime.clock import FAR_PAST, Clock, Ids, slept
 from relet.runtime.events import Emitter
 from relet.settings import Settings

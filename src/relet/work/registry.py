@@ -6,9 +6,9 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from relet.app.awaitables import with_awaited_result
-from relet.app.hooks import wrap_in_hooks
-from relet.app.task import AnyTask
+from relet.app.tasks.awaitables import with_awaited_result
+from relet.app.tasks.hooks import wrap_in_hooks
+from relet.app.tasks.task import AnyTask
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy
 from relet.work.cleanup.libraries import RunLibraries

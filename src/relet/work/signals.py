@@ -14,7 +14,7 @@ from types import FrameType
 from typing import Any, Protocol
 
 from relet.errors import UsageError
-from relet.job.duration import MAX_US, Duration
+from relet.formats.duration import MAX_US, Duration
 from relet.logs.output import print_at_once
 from relet.runtime.platform.greenlets import was_patched_too_late
 

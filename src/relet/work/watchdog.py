@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from threading import Thread
 
-from relet.job.textsafe import describe, stack_of
+from relet.formats.textsafe import describe, stack_of
 from relet.runtime.clock import MS, SECOND, Clock, pause
 from relet.runtime.events import Emitter, ignore
 from relet.work.executors.event_loop import LoopExecutor

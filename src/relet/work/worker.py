@@ -15,19 +15,19 @@ from threading import Event, Thread
 from typing import Protocol
 from uuid import UUID
 
-from relet.app.hooks import Around
+from relet.app.tasks.hooks import Around
 from relet.errors import Contended, OutcomeUnknown, SettingsError, StoreUnavailable, UsageError
-from relet.job.duration import Duration, to_us
+from relet.formats.duration import Duration, to_us
 from relet.job.job import Flag
 from relet.job.outcome import Ended, Outcome
-from relet.job.run_stats import RunResult
-from relet.job.schedule import check_references
 from relet.maintain.declarations import DeclaringApp, declare
 from relet.maintain.metrics import WriteMetrics
 from relet.maintain.runner import MaintenanceRunner
 from relet.maintain.schedules import RecordPasses, report_declaration_conflicts
 from relet.maintain.standby import AcquireSeat
 from relet.maintain.tasks import ReclaimLocal
+from relet.rules.monitoring.run_stats import RunResult
+from relet.rules.schedules.schedule import check_references
 from relet.runtime.clock import MS, SECOND, Clock, Ids, SystemClock, jitter
 from relet.runtime.events import Emitter, silent, tee
 from relet.runtime.platform.host import rss_bytes

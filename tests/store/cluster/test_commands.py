@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from relet.job.moment import from_at
+from relet.formats.moment import from_at
 from relet.runtime.clock import SystemClock
 from relet.store.cluster.config import NODES, read
 from relet.store.cluster.local import free_addresses

@@ -6,8 +6,8 @@ import pytest
 
 from relet.clock import HOUR, SECOND
 from relet.errors import NotFound, Refused, UsageError
-from relet.job.schedule import Mode
 from relet.job.state import State
+from relet.rules.schedules.schedule import Mode
 from relet.store.port.store import Store
 from relet.store.port.values import BackfillResult
 from tests.store.beds import BEGINNING, Bed

@@ -5,9 +5,9 @@ from collections.abc import Callable, Sequence
 import pytest
 
 from relet.clock import SECOND
-from relet.job.breaker import BreakerRule, BreakerState
 from relet.job.job import Claim
 from relet.job.outcome import Ended
+from relet.rules.limits.breaker import BreakerRule, BreakerState
 from relet.store.limits import breakers
 from relet.store.port.rows import BreakerRow
 from relet.store.port.store import Store

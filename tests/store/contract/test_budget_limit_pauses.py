@@ -5,10 +5,10 @@ from collections.abc import Callable
 import pytest
 
 from relet.clock import DAY, HOUR
-from relet.job.budget import BudgetRule, rule_of
 from relet.job.job import NewJob, Options
-from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
+from relet.rules.costs.budget import BudgetRule, rule_of
+from relet.rules.limits.limits import QueueRule
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates, LimitPause
 from tests.store.beds import BEGINNING, Bed

@@ -4,11 +4,11 @@ import pytest
 
 from relet.clock import DAY, HOUR, SECOND
 from relet.errors import Refused
-from relet.job.budget import rule_of
 from relet.job.job import Options
-from relet.job.limits import BY_MAX_BACKLOG, QueueRule
 from relet.job.outcome import Ended
-from relet.job.why.jobs import explain
+from relet.rules.costs.budget import rule_of
+from relet.rules.limits.limits import BY_MAX_BACKLOG, QueueRule
+from relet.rules.why.jobs import explain
 from relet.store.port.store import Store
 from tests.store.beds import BEGINNING, Bed
 from tests.store.contract.test_budgets import LONG, TOMORROW, budget, cost_update

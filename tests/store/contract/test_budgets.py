@@ -9,11 +9,11 @@ import pytest
 
 from relet.clock import DAY, SECOND
 from relet.errors import Refused
-from relet.job.budget import BudgetRule, rule_of, window_bounds
-from relet.job.costs import ONE
 from relet.job.job import Claim, Options
-from relet.job.limits import QueueRule as Limit
 from relet.job.outcome import Ended
+from relet.rules.costs.budget import BudgetRule, rule_of, window_bounds
+from relet.rules.costs.costs import ONE
+from relet.rules.limits.limits import QueueRule as Limit
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates, JobUsage
 from tests.store.beds import BEGINNING, Bed

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from relet.clock import SECOND
 from relet.job.job import Counters, Options, decode_options
-from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
+from relet.rules.limits.limits import QueueRule
 from relet.store.port.store import Store
 from relet.store.port.values import Lane
 from tests.store.beds import BEGINNING, Bed

@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from relet.clock import MINUTE, SECOND
 from relet.job.job import Claim, Options
-from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
-from relet.job.schedule import Mode, Schedule
 from relet.job.state import State
+from relet.rules.limits.limits import QueueRule
+from relet.rules.schedules.schedule import Mode, Schedule
 from relet.store.port.store import Store
 from relet.store.port.values import Passes
 from tests.store.beds import Bed

@@ -4,10 +4,10 @@ import json
 from typing import Any
 
 from relet.clock import DAY, SECOND
-from relet.job.costs import ONE
 from relet.job.job import Claim, Options
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
+from relet.rules.costs.costs import ONE
 from relet.runtime.clock import HOUR
 from relet.store.metrics.costs import ALL_TIME
 from relet.store.port.costs import CostFilter, CostRow

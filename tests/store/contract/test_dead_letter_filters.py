@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from relet.clock import SECOND
-from relet.job.cause import cause_key
 from relet.job.outcome import Ended
+from relet.rules.monitoring.cause import cause_key
 from relet.store.jobs import dead
 from relet.store.port.rows import DeadFilter
 from relet.store.port.store import Store

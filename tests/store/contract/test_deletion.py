@@ -7,7 +7,7 @@ import pytest
 
 from relet.clock import DAY
 from relet.errors import Refused
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.job.job import After, NewBatch, Options, ParentEnd
 from relet.store.port.store import Store
 from tests.store.beds import Bed

@@ -7,10 +7,10 @@ import pytest
 
 from relet.clock import SECOND
 from relet.errors import UsageError
-from relet.job.breaker import BreakerRule
-from relet.job.envelope import key_of
+from relet.formats.envelope import key_of
 from relet.job.job import After, Options
-from relet.job.why.jobs import explain
+from relet.rules.limits.breaker import BreakerRule
+from relet.rules.why.jobs import explain
 from relet.store.db.keyring import keyring_of
 from relet.store.db.secret_columns import TABLES
 from relet.store.db.statements import load

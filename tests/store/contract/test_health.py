@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from relet.clock import DAY, SECOND
-from relet.job import webhook
-from relet.job.health import HealthTally, Rules
 from relet.job.outcome import Ended
-from relet.job.run_stats import COLUMNS, RunResult
+from relet.rules.monitoring.health import HealthTally, Rules
+from relet.rules.monitoring.run_stats import COLUMNS, RunResult
+from relet.rules.webhooks import webhook
 from relet.runtime.clock import MINUTE
 from relet.store.port.metrics import ALL, PendingStats
 from relet.store.port.store import Store

@@ -11,7 +11,7 @@ import pytest
 
 from relet import App
 from relet.app.inbox import InboxJobs
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.job.state import State
 from relet.runtime.clock import DAY, MINUTE, SECOND
 from relet.store.port.inbox import MAX_BATCH_BYTES

@@ -7,10 +7,10 @@ from typing import NamedTuple
 import pytest
 
 from relet.clock import DAY, HOUR, SECOND
-from relet.job.budget import rule_of
 from relet.job.job import After, NewBatch, Options
 from relet.job.outcome import Ended
 from relet.job.state import State
+from relet.rules.costs.budget import rule_of
 from relet.store.port.rows import JobFilter
 from relet.store.port.store import Store
 from tests.store.beds import Bed, SqliteBed

@@ -8,10 +8,10 @@ import pytest
 from relet.clock import DAY, SECOND
 from relet.errors import UsageError
 from relet.job.job import After, NewJob, Options
-from relet.job.limits import QueueRule, parse_rates
 from relet.job.outcome import Ended
 from relet.job.state import State
-from relet.job.why.jobs import explain
+from relet.rules.limits.limits import QueueRule, parse_rates
+from relet.rules.why.jobs import explain
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates, LimitPause
 from tests.store.beds import Bed

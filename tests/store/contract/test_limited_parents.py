@@ -3,10 +3,10 @@
 import pytest
 
 from relet.job.job import After, NewBatch, NewJob, Options
-from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
 from relet.job.state import State
+from relet.rules.limits.limits import QueueRule
 from relet.store.port.store import Store
 from tests.store.contract.test_queue_limits import Limited
 from tests.store.helpers import IDS, Worker, decide, ids, new, news, put

@@ -7,7 +7,7 @@ import pytest
 from relet.clock import SECOND
 from relet.errors import UsageError
 from relet.job.job import After, NewBatch, NewJob, Options, ParentEnd
-from relet.job.limits import QueueRule
+from relet.rules.limits.limits import QueueRule
 from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.helpers import IDS, Worker, ids, new, put

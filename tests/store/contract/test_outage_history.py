@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from relet.clock import DAY, HOUR, MINUTE, SECOND
 from relet.job.outcome import Ended
-from relet.job.uptime import Outage
+from relet.rules.monitoring.uptime import Outage
 from relet.store.port.metrics import Downtime
 from relet.store.port.store import Store
 from tests.store.beds import Bed

@@ -3,9 +3,9 @@
 import pytest
 
 from relet.clock import HOUR, MINUTE, SECOND
-from relet.job.breaker import BreakerState
 from relet.job.job import Claim
 from relet.job.outcome import Ended
+from relet.rules.limits.breaker import BreakerState
 from relet.store.port.store import Store
 from relet.store.port.values import BreakerReport, JobUpdates, JobUsage, LogLine, ProbeOutcome, QueuePause
 from tests.store.beds import BEGINNING, Bed

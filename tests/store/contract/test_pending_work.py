@@ -6,13 +6,13 @@ Work that the query misses would be delayed for minutes.
 import pytest
 
 from relet.clock import SECOND
-from relet.job.breaker import BreakerRule
-from relet.job.budget import rule_of
-from relet.job.cause import cause_key
 from relet.job.job import After, Options
-from relet.job.recurrence import Recurrence
-from relet.job.schedule import Mode, Schedule, ScheduleKind
-from relet.job.webhook import webhook_of
+from relet.rules.costs.budget import rule_of
+from relet.rules.limits.breaker import BreakerRule
+from relet.rules.monitoring.cause import cause_key
+from relet.rules.schedules.recurrence import Recurrence
+from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
+from relet.rules.webhooks.webhook import webhook_of
 from relet.store.port.flows import NewEvent
 from relet.store.port.pending_work import PendingWork
 from tests.store.contract.test_budgets import cost_update

@@ -4,7 +4,7 @@ import pytest
 
 from relet.clock import DAY, HOUR, MINUTE, SECOND
 from relet.job.job import After, NewBatch, Options
-from relet.job.limits import QueueRule, parse_rates
+from relet.rules.limits.limits import QueueRule, parse_rates
 from relet.store.port.flows import NewEvent
 from relet.store.port.store import Store
 from tests.store.beds import Bed

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from relet.clock import DAY, SECOND
-from relet.job.limits import QueueRule, Rate, parse_rates, rule_name, used
 from relet.job.outcome import Ended
+from relet.rules.limits.limits import QueueRule, Rate, parse_rates, rule_name, used
 from relet.store.limits.queue_limits import tallies_of
 from relet.store.port.store import Store
 from relet.store.port.values import Lane

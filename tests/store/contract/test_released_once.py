@@ -4,8 +4,8 @@ import pytest
 
 from relet.clock import HOUR, MINUTE
 from relet.job.job import After, NewJob, Options
-from relet.job.limits import QueueRule, parse_rates
 from relet.job.state import State
+from relet.rules.limits.limits import QueueRule, parse_rates
 from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.helpers import Worker, new, put, put_new

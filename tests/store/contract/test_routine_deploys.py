@@ -7,9 +7,9 @@ import pytest
 from relet.clock import HOUR, MINUTE, SECOND
 from relet.errors import Refused
 from relet.job.outcome import Ended
-from relet.job.schedule import Mode, ScheduleKind
 from relet.operations.problems.find import find_problems
 from relet.operations.problems.snapshot import read_snapshot
+from relet.rules.schedules.schedule import Mode, ScheduleKind
 from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.contract.test_schedule_trials import fail_until_disabled, fragile

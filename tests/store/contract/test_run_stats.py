@@ -6,8 +6,8 @@ from random import Random
 from relet.clock import DAY, HOUR, SECOND
 from relet.job.job import After, Claim
 from relet.job.outcome import Ended, Outcome
-from relet.job.run_stats import COLUMNS, RUN, RUN_US, RunResult, counter_index
 from relet.job.settlement import Policy, Settle, SettleAnswer, settle
+from relet.rules.monitoring.run_stats import COLUMNS, RUN, RUN_US, RunResult, counter_index
 from relet.runtime.clock import MINUTE
 from relet.store.jobs.recovery import TOO_MANY_SUSPICIONS
 from relet.store.port.metrics import PendingStats

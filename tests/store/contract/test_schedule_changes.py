@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from relet.job.schedule import Mode
+from relet.rules.schedules.schedule import Mode
 from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.contract.test_schedules import MINUTE, declare, fire, fired, manual_worker, row, schedule

@@ -7,7 +7,7 @@ import pytest
 from relet.clock import HOUR, SECOND
 from relet.job.job import Fired, decode_options
 from relet.job.outcome import Ended
-from relet.job.schedule import Mode
+from relet.rules.schedules.schedule import Mode
 from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.contract.test_schedules import MINUTE, declare, fire, fired, manual_worker, row, run, schedule

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from relet.clock import DAY, HOUR, MINUTE
-from relet.job.schedule import Mode, Schedule
+from relet.rules.schedules.schedule import Mode, Schedule
 from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.contract.test_schedules import declare, fire, fired, row, schedule

@@ -2,13 +2,13 @@
 
 from uuid import UUID
 
-from relet.job.breaker import BreakerRule, queue_breaker
 from relet.job.job import Fired, Options
 from relet.job.outcome import Ended
-from relet.job.run_conditions import Pause
-from relet.job.schedule import Mode
-from relet.job.why.jobs import explain
-from relet.job.why.schedule import LastFiring, ScheduleDependency, ScheduleSituation, explain_schedule
+from relet.rules.limits.breaker import BreakerRule, queue_breaker
+from relet.rules.monitoring.run_conditions import Pause
+from relet.rules.schedules.schedule import Mode
+from relet.rules.why.jobs import explain
+from relet.rules.why.schedule import LastFiring, ScheduleDependency, ScheduleSituation, explain_schedule
 from relet.store.port.store import Store
 from tests.store.beds import BEGINNING, Bed
 from tests.store.contract.test_schedules import MINUTE, declare, fire, manual_worker, run, schedule

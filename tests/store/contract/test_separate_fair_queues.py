@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from relet.clock import DAY, HOUR, SECOND
-from relet.job.why.limited import Share
+from relet.rules.why.limited import Share
 from relet.store.port.rows import ShareRow
 from relet.store.port.store import Store
 from tests.store.beds import BEGINNING, Bed

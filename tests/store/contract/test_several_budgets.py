@@ -6,12 +6,12 @@ from typing import Any
 import pytest
 
 from relet.clock import DAY, HOUR
-from relet.job.budget import rule_of
-from relet.job.costs import ONE
 from relet.job.job import Options
-from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
-from relet.job.why.jobs import explain
+from relet.rules.costs.budget import rule_of
+from relet.rules.costs.costs import ONE
+from relet.rules.limits.limits import QueueRule
+from relet.rules.why.jobs import explain
 from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.contract.test_budgets import cost_update

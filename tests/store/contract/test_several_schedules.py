@@ -5,7 +5,7 @@ import pytest
 from relet.clock import HOUR, MINUTE, SECOND
 from relet.errors import UsageError
 from relet.job.outcome import Ended
-from relet.job.schedule import Mode
+from relet.rules.schedules.schedule import Mode
 from relet.store.metrics.workers import count_standby_workers
 from relet.store.port.store import Store
 from relet.store.port.values import Passes, SessionStats

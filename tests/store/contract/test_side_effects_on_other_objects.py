@@ -7,11 +7,11 @@ from typing import Any, NamedTuple
 import pytest
 
 from relet.clock import DAY, HOUR, MS
-from relet.job.breaker import BreakerRule as Breaker
-from relet.job.budget import rule_of
-from relet.job.limits import QueueRule as Limit
 from relet.job.outcome import Ended
-from relet.job.webhook import webhook_of
+from relet.rules.costs.budget import rule_of
+from relet.rules.limits.breaker import BreakerRule as Breaker
+from relet.rules.limits.limits import QueueRule as Limit
+from relet.rules.webhooks.webhook import webhook_of
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates, JobUsage
 from relet.store.port.webhooks import DeliveryResult

@@ -10,8 +10,8 @@ import pytest
 from relet.clock import SECOND
 from relet.errors import UniqueConflict
 from relet.job.job import After, NewBatch, NewJob, OnConflict, Options, ParentEnd
-from relet.job.limits import QueueRule
 from relet.job.state import State
+from relet.rules.limits.limits import QueueRule
 from relet.store.port.rows import JobFilter
 from relet.store.port.store import Store
 from relet.store.port.values import Enqueued

@@ -1,9 +1,9 @@
 """Cancelling, pruning and queue control act on the right jobs and queues when the store also holds others."""
 
 from relet.clock import DAY, HOUR, SECOND
-from relet.job.budget import rule_of
 from relet.job.job import Options
 from relet.job.state import State
+from relet.rules.costs.budget import rule_of
 from relet.store.port.store import Store
 from tests.store.beds import BEGINNING, Bed
 from tests.store.contract.test_batches import start_batch

@@ -5,9 +5,9 @@ from msgspec.structs import replace
 
 from relet.clock import HOUR, SECOND
 from relet.errors import UniqueConflict
-from relet.job.customer import hold_name
 from relet.job.job import After, NewBatch, NewJob, Options, ParentEnd
 from relet.job.state import State
+from relet.rules.limits.customer import hold_name
 from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.contract.test_dependencies import state_of

@@ -4,10 +4,10 @@ import pytest
 
 from relet.clock import DAY, MS
 from relet.errors import Refused
+from relet.formats.redact import redact_json
 from relet.job.job import Options, options_of
 from relet.job.outcome import Ended
-from relet.job.redact import redact_json
-from relet.job.webhook import LIMIT, QUEUE, TASK
+from relet.rules.webhooks.webhook import LIMIT, QUEUE, TASK
 from relet.store.port.store import Store
 from relet.store.port.webhooks import DeliveryResult
 from tests.store.beds import Bed

@@ -5,11 +5,11 @@ from collections.abc import Callable
 import pytest
 
 from relet.clock import SECOND
-from relet.job.breaker import BreakerRule
-from relet.job.cause import cause_key
-from relet.job.health import Rules
 from relet.job.outcome import Ended
-from relet.job.webhook import EVENTS, TASK
+from relet.rules.limits.breaker import BreakerRule
+from relet.rules.monitoring.cause import cause_key
+from relet.rules.monitoring.health import Rules
+from relet.rules.webhooks.webhook import EVENTS, TASK
 from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.contract.test_health import record_runs

@@ -10,11 +10,11 @@ import pytest
 
 from relet.clock import DAY, HOUR, MS, SECOND, ManualClock
 from relet.errors import Refused
-from relet.job.breaker import BreakerRule
 from relet.job.job import After, NewJob, Options, ParentEnd
-from relet.job.limits import QueueRule as Limited
 from relet.job.outcome import Ended
-from relet.job.webhook import LIMIT, QUEUE, TASK, breaker_of, webhook_of
+from relet.rules.limits.breaker import BreakerRule
+from relet.rules.limits.limits import QueueRule as Limited
+from relet.rules.webhooks.webhook import LIMIT, QUEUE, TASK, breaker_of, webhook_of
 from relet.store.open import open_store
 from relet.store.port.store import Store
 from relet.store.port.values import BreakerReport, JobUpdates

@@ -9,10 +9,10 @@ from itertools import count
 import pytest
 
 from relet.clock import SECOND
-from relet.job.breaker import BreakerRule, BreakerState
 from relet.job.job import Claim
 from relet.job.outcome import Ended
 from relet.job.settlement import Settle
+from relet.rules.limits.breaker import BreakerRule, BreakerState
 from relet.store.port.rows import BreakerRow
 from relet.store.port.store import Store
 from relet.store.port.values import BreakerReport, JobUpdates, ProbeOutcome

@@ -5,11 +5,11 @@ from itertools import count
 import pytest
 
 from relet.clock import DAY
-from relet.job.budget import rule_of
-from relet.job.costs import ONE
 from relet.job.job import Claim, Options
-from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
+from relet.rules.costs.budget import rule_of
+from relet.rules.costs.costs import ONE
+from relet.rules.limits.limits import QueueRule
 from relet.store.port.costs import CostFilter
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates, JobUsage

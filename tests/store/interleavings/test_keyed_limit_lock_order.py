@@ -7,9 +7,9 @@ import pytest
 
 from relet.clock import MS, SECOND, SystemClock
 from relet.job.job import Options
-from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
+from relet.rules.limits.limits import QueueRule
 from relet.store.external_tx.transactions import Transactions
 from relet.store.port.values import JobUpdates, LimitPause
 from tests.store.beds import PostgresBed

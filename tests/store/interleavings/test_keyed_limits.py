@@ -9,9 +9,9 @@ import pytest
 
 from relet.clock import SECOND
 from relet.job.job import After, Options
-from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
+from relet.rules.limits.limits import QueueRule
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates, LimitPause
 from tests.store.helpers import Worker, decide, new, put

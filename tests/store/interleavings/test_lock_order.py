@@ -7,8 +7,8 @@ import psycopg
 import pytest
 
 from relet.job.job import After, NewBatch, Options
-from relet.job.limits import QueueRule, parse_rates
 from relet.job.outcome import Ended
+from relet.rules.limits.limits import QueueRule, parse_rates
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates
 from tests.store.beds import PostgresBed

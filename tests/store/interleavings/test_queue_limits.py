@@ -7,8 +7,8 @@ from itertools import count
 import pytest
 
 from relet.clock import SECOND
-from relet.job.limits import QueueRule, parse_rates
 from relet.job.outcome import Ended
+from relet.rules.limits.limits import QueueRule, parse_rates
 from relet.store.port.store import Store
 from relet.store.port.values import JobProgress, JobUpdates, TurnResult
 from tests.store.beds import Bed, PostgresBed, memory_bed

@@ -12,8 +12,8 @@ from relet.clock import DAY, HOUR
 from relet.errors import OutcomeUnknown, StoreUnavailable
 from relet.job.job import Claim
 from relet.job.outcome import Ended
-from relet.job.recurrence import Recurrence
-from relet.job.schedule import Mode, Schedule, ScheduleKind
+from relet.rules.schedules.recurrence import Recurrence
+from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates
 from tests.store.beds import PostgresBed

@@ -9,8 +9,8 @@ from itertools import count
 import pytest
 
 from relet.job.job import NewJob, Options
-from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
+from relet.rules.limits.limits import QueueRule
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates
 from tests.store.helpers import Worker, decide, new, put

@@ -5,7 +5,7 @@ This test uses PostgreSQL, whose clocks keep advancing within a transaction.
 
 import pytest
 
-from relet.job.health import Rules
+from relet.rules.monitoring.health import Rules
 from relet.runtime.clock import SECOND
 from relet.store.port.store import Store
 from tests.store.beds import Bed

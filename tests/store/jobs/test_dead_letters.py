@@ -7,11 +7,11 @@ import pytest
 
 from relet.clock import SECOND
 from relet.errors import UniqueConflict
-from relet.job.cause import cause_key
 from relet.job.job import After, NewBatch, Options, decode_options
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
 from relet.job.state import State
+from relet.rules.monitoring.cause import cause_key
 from relet.store.port.rows import DeadFilter, DeadRow
 from relet.store.port.store import Store
 from tests.store.beds import BEGINNING, Bed

@@ -4,9 +4,9 @@ import pytest
 
 from relet.clock import SECOND
 from relet.job.job import Options, encode_options
-from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
 from relet.job.state import State
+from relet.rules.limits.limits import QueueRule
 from relet.store.port.rows import AttemptRow, JobFilter, JobRow, LeaseRow
 from relet.store.port.store import Store
 from relet.store.port.values import JobProgress, JobUpdates, JobUsage, LogLine, SessionStats

@@ -4,8 +4,8 @@ import pytest
 
 from relet.clock import SECOND
 from relet.job.job import After, NewJob, Options
-from relet.job.limits import QueueRule
 from relet.job.state import State
+from relet.rules.limits.limits import QueueRule
 from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.contract.test_dependencies import state_of

@@ -3,13 +3,13 @@
 import pytest
 
 from relet.clock import SECOND
-from relet.job.breaker import BreakerRule
 from relet.job.job import Options
 from relet.job.outcome import Ended
 from relet.job.requirements import CURRENT_FLOWS
-from relet.job.run_conditions import ClaimLease, Closed, LiveWorker, Pause
 from relet.job.state import State
-from relet.job.why.jobs import JobSituation, explain
+from relet.rules.limits.breaker import BreakerRule
+from relet.rules.monitoring.run_conditions import ClaimLease, Closed, LiveWorker, Pause
+from relet.rules.why.jobs import JobSituation, explain
 from relet.store.port.store import Store
 from tests.store.beds import BEGINNING, Bed
 from tests.store.helpers import IDS, LEASE_US, Worker, new, news, put, put_new

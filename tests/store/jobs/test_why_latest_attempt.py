@@ -6,7 +6,7 @@ import pytest
 
 from relet.clock import SECOND
 from relet.job.outcome import Ended
-from relet.job.why.jobs import explain
+from relet.rules.why.jobs import explain
 from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.helpers import Worker, put_new

@@ -11,10 +11,10 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from relet.clock import SECOND
 from relet.errors import UniqueConflict
 from relet.job.job import After, Claim, NewBatch, NewJob, OnConflict, Options, ParentEnd
-from relet.job.limits import QueueRule, parse_rates
 from relet.job.outcome import Ended
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State, is_valid_transition
+from relet.rules.limits.limits import QueueRule, parse_rates
 from relet.store.port.values import Lane, Reclaimed
 from tests.store.beds import BEGINNING, Bed
 from tests.store.helpers import IDS, LEASE_US, Worker, decide, new

@@ -11,11 +11,11 @@ from msgspec.structs import replace
 
 from relet.errors import UniqueConflict
 from relet.job.job import After, Claim, Counters, Flag, NewJob, ParentEnd
-from relet.job.limits import LimitTally, QueueRule, used
 from relet.job.outcome import Ended
 from relet.job.poison import HeldJob, assign_blame
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
+from relet.rules.limits.limits import LimitTally, QueueRule, used
 from relet.store.jobs.recovery import TOO_MANY_SUSPICIONS
 from relet.store.port.values import Enqueued
 

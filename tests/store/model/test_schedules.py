@@ -9,8 +9,8 @@ import pytest
 
 from relet.clock import DAY, SECOND
 from relet.job.outcome import Ended
-from relet.job.recurrence import Recurrence
-from relet.job.schedule import Mode, Schedule, ScheduleKind
+from relet.rules.schedules.recurrence import Recurrence
+from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.store.port.rows import FiringRow
 from relet.store.port.store import Store
 from tests.store.beds import Bed

@@ -3,8 +3,8 @@
 import pytest
 
 from relet.job.job import Options
-from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
+from relet.rules.limits.limits import QueueRule
 from relet.store.postgres.turn import MANY_CLAIMS
 from tests.store.helpers import Worker, new, put, put_new
 

@@ -18,9 +18,9 @@ import pytest
 
 from relet import App
 from relet.clock import SECOND
-from relet.job.limits import QueueRule, parse_rates
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
+from relet.rules.limits.limits import QueueRule, parse_rates
 from relet.settings import Settings
 from relet.store.db.migrate import newest
 from relet.store.postgres import listener

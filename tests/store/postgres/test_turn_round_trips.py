@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from relet.job.job import Claim, Options
-from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
+from relet.rules.limits.limits import QueueRule
 from relet.store.port.values import JobProgress, JobUpdates, JobUsage, LogLine
 from relet.store.postgres.store import PostgresStore
 from tests.store.helpers import Worker, decide, new, put, put_new

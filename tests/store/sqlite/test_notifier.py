@@ -9,8 +9,8 @@ import pytest
 
 from relet.clock import ManualClock
 from relet.job.job import After
-from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
+from relet.rules.limits.limits import QueueRule
 from relet.store.open import open_store
 from relet.store.port.store import Notifier, Store
 from relet.store.sqlite.notifier import MAX_LISTENERS

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from relet import App, Breaker, Context, Flow, Limit, Retry
 from relet.clock import DAY, HOUR, MINUTE, MS, SECOND, Ids, ManualClock, SystemClock
-from relet.job.run_stats import COLUMNS, RUN, RUN_MAX, RUN_US, WAIT, WAIT_MAX, WAIT_US, bucket
+from relet.rules.monitoring.run_stats import COLUMNS, RUN, RUN_MAX, RUN_US, WAIT, WAIT_MAX, WAIT_US, bucket
 from relet.store.port.metrics import PendingStats
 from relet.testing.manual_worker import ManualWorker
 from tests.support.waiting import until

@@ -8,7 +8,7 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.job.budget import rule_of
+from relet.rules.costs.budget import rule_of
 from tests.app.work import work_off
 from tests.store.contract.test_budgets import cost_update
 from tests.store.helpers import Worker, put_new

@@ -13,11 +13,11 @@ from starlette.testclient import TestClient
 
 from relet import App
 from relet.clock import Ids
+from relet.formats.redact import HIDDEN
 from relet.job.job import NewJob, Options
-from relet.job.redact import HIDDEN
-from relet.job.run_stats import COLUMNS
 from relet.operations.registry import BY_NAME
 from relet.operations.tokens import IssuedToken, open_visit
+from relet.rules.monitoring.run_stats import COLUMNS
 from relet.store.port.metrics import PendingStats
 from relet.web.auth import COOKIE
 from relet.web.pages import forms, overview

@@ -5,8 +5,8 @@ from contextlib import ExitStack
 import pytest
 
 from relet.clock import HOUR
-from relet.job.limits import ROUTINES
 from relet.maintain.declarations import declare
+from relet.rules.limits.limits import ROUTINES
 from relet.store.port.values import SessionInfo
 from relet.work.webhooks.worker import _sender_settings
 from tests.store.beds import Bed

@@ -8,9 +8,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from relet.clock import SECOND
-from relet.job.breaker import BreakerFacts, BreakerRule, force_open
 from relet.job.job import Claim
 from relet.job.outcome import Ended
+from relet.rules.limits.breaker import BreakerFacts, BreakerRule, force_open
 from relet.store.port.rows import BreakerRow
 from relet.store.port.values import BreakerReport, ProbeClaim, ProbeOutcome, TurnResult
 from relet.work.claiming.actions import Action, FetchLanes, Probe, ReportOutcomes, Sleep, Turn

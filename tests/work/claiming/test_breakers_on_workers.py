@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from relet import BreakerOpen, Job
-from relet.job.breaker import BreakerState
 from relet.job.state import State as JobState
+from relet.rules.limits.breaker import BreakerState
 from tests.support.waiting import until
 from tests.work import tasks
 from tests.work.conftest import Sandbox

@@ -3,7 +3,7 @@
 import pytest
 
 from relet import App, Flow
-from relet.job.budget import by_budget
+from relet.rules.costs.budget import by_budget
 from relet.testing import Harness
 from tests.store.beds import Bed
 from tests.work.flows.queries import steps

@@ -8,7 +8,7 @@ from pydantic import SecretStr
 from relet import App, Flow
 from relet.errors import PayloadError
 from relet.testing import Harness
-from tests.job.test_roundtrip import Draft, Login, Taxed
+from tests.codec.test_roundtrip import Draft, Login, Taxed
 
 
 def test_event_value_that_would_change_in_serialization_is_rejected(app: App, t: Harness) -> None:

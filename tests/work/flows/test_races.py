@@ -9,7 +9,7 @@ from uuid import UUID
 import pytest
 
 from relet import App, AsyncFlow, Flow, Job
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.testing import Harness
 from tests.work.flows.conftest import one_engine
 from tests.work.flows.queries import row, steps

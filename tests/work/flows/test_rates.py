@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from relet import App, Flow, Limit, Retry
-from relet.job.limits import QueueRule, parse_rates
+from relet.rules.limits.limits import QueueRule, parse_rates
 from relet.testing import Harness
 from tests.store.beds import Bed
 

@@ -8,11 +8,11 @@ import pytest
 
 from relet.clock import MS, SECOND, ManualClock
 from relet.errors import OutcomeUnknown, StoreUnavailable
-from relet.job.health import HealthTally, Rules
 from relet.job.outcome import Ended, Outcome
-from relet.job.run_stats import BOUNDS_US, RUN, RUN_US, WAIT, WAIT_US, RunCounters, RunResult, bucket
 from relet.job.settlement import Policy, Settle, SettleAnswer, settle
 from relet.maintain.metrics import WriteMetrics
+from relet.rules.monitoring.health import HealthTally, Rules
+from relet.rules.monitoring.run_stats import BOUNDS_US, RUN, RUN_US, WAIT, WAIT_US, RunCounters, RunResult, bucket
 from relet.runtime.events import Emitter, silent
 from relet.store.open import open_store
 from relet.store.port.isolation import Isolation

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from relet.clock import SystemClock
-from relet.job.costs import Sums
 from relet.job.job import Claim, Counters
 from relet.logs.events import EventLogger
+from relet.rules.costs.costs import Sums
 from relet.store.port.values import JobUsage
 from relet.work.runs.usage import UsageTotals
 from tests.store.helpers import IDS

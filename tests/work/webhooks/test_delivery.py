@@ -14,7 +14,7 @@ from starlette.testclient import TestClient
 
 from relet import App, Cancel, RetryLater
 from relet.clock import HOUR, MINUTE, SECOND
-from relet.job.webhook import webhook_of
+from relet.rules.webhooks.webhook import webhook_of
 from relet.runtime.events import silent
 from relet.settings import Settings
 from relet.web.site import make_site

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from relet.clock import DAY, SystemClock
-from relet.job.webhook import webhook_of
+from relet.rules.webhooks.webhook import webhook_of
 from relet.settings import Settings
 from relet.store.port.store import Store
 from relet.testing import Harness, relet_test

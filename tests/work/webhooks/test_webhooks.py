@@ -13,7 +13,7 @@ from standardwebhooks import Webhook as Verifier
 
 from relet.clock import Ids
 from relet.job.state import State
-from relet.job.webhook import TASK, webhook_of
+from relet.rules.webhooks.webhook import TASK, webhook_of
 from relet.store.port.rows import JobFilter
 from relet.store.port.webhooks import DeliveryRow
 from tests.support.receiver import Received, Receiver, first, silent, status

@@ -19,7 +19,7 @@ import wasmtime
 from wasmtime.component import Component
 
 from relet.errors import ModuleFailed, UsageError
-from relet.job.textfile import decode_text_file
+from relet.formats.textfile import decode_text_file
 from relet.runtime.forksafe import ProcessLock
 
 MAGIC = b"\0asm"

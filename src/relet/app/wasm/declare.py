@@ -9,12 +9,12 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Unpack
 
-from relet.app.awaitables import is_async
-from relet.app.declare import TaskDecorator, TaskMixin
-from relet.app.options import TaskOptions, check_option_names
-from relet.app.task import AnyTask
+from relet.app.tasks.awaitables import is_async
+from relet.app.tasks.declare import TaskDecorator, TaskMixin
+from relet.app.tasks.options import TaskOptions, check_option_names
+from relet.app.tasks.task import AnyTask
 from relet.errors import DefinitionError, ModuleFailed, UsageError
-from relet.job.duration import to_bytes
+from relet.formats.duration import to_bytes
 from relet.logs import get_logger
 from relet.runtime.forksafe import cached_property
 

@@ -17,17 +17,17 @@ from typing import Any
 import msgspec
 import wasmtime
 
-from relet.app.flow import Flow
-from relet.app.task import AnyTask, Call
+from relet.app.tasks.flow import Flow
+from relet.app.tasks.task import AnyTask, Call
 from relet.app.wasm.command import ModuleCommand
 from relet.app.wasm.compiled import Program
 from relet.app.wasm.sandbox import HostFunction, Imports, Limits, Memory, Sandbox, Trapped
 from relet.app.wasm.wasi import SUCCESS, WASI, Timers
+from relet.codec.payload import encode
+from relet.codec.task_codec import Codec
+from relet.codec.written_number import parse_finite_number
 from relet.errors import JobCancelled, JobFailed, ModuleFailed, StepFailed
-from relet.job.codec import Codec
-from relet.job.moment import to_at
-from relet.job.payload import encode
-from relet.job.written_number import parse_finite_number
+from relet.formats.moment import to_at
 from relet.runtime.clock import secret
 
 MAX_MESSAGE_BYTES = 32 * 2**20

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from relet.cli.demo.display import Display
 from relet.cli.demo.workload import LEDGER_VARIABLE, Effect
-from relet.cli.web import WEB_PACKAGES
+from relet.cli.processes.web import WEB_PACKAGES
 from relet.errors import Contended, StoreUnavailable
 from relet.records.slots import SlotInfo
 from relet.runtime.clock import SECOND, SystemClock, pause

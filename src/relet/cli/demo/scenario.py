@@ -20,7 +20,7 @@ from relet.cli.demo.proof import ExpectedResults, Proof, Submitted, prove
 from relet.cli.exits import Exit
 from relet.cli.output import Output
 from relet.cli.target import sqlite_file
-from relet.job.duration import to_us
+from relet.formats.duration import to_us
 from relet.job.state import State
 from relet.records.slots import SlotInfo
 from relet.runtime.clock import SECOND, SystemClock, jitter, pause

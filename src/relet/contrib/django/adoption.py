@@ -13,17 +13,17 @@ from typing import Any, TypeVar, Unpack
 from asgiref.sync import sync_to_async
 from django.utils import timezone
 
-from relet.app.options import TaskOptions, check_option_names
+from relet.app.tasks.options import TaskOptions, check_option_names
 from relet.context import current
 from relet.contrib.django import results
 from relet.contrib.django.framework import base, signals
 from relet.contrib.django.project import app
 from relet.contrib.django.results import Arguments, Status, set_fields
 from relet.errors import DefinitionError, StoreError, Verdict
-from relet.job.moment import from_at
+from relet.formats.moment import from_at
+from relet.formats.textsafe import describe, stack_of
 from relet.job.outcome import Cancel, Snooze
 from relet.job.priority import NORMAL
-from relet.job.textsafe import describe, stack_of
 from relet.logs import get_logger
 from relet.records import AttemptInfo
 from relet.store.connections.current import RUNNING

@@ -11,15 +11,15 @@ from django.core import checks
 from django.db import connections
 from django.utils import timezone
 
-from relet.app.options import CallOptions
-from relet.app.task import Call
+from relet.app.tasks.options import CallOptions
+from relet.app.tasks.task import Call
 from relet.contrib.django import results
 from relet.contrib.django.adoption import adopt, check_options
 from relet.contrib.django.framework import BaseTaskBackend, exceptions, signals
 from relet.contrib.django.project import app
 from relet.contrib.django.results import Arguments, as_json
 from relet.errors import NotFound
-from relet.job.moment import from_at
+from relet.formats.moment import from_at
 from relet.job.priority import NORMAL
 from relet.store.external_tx.django import find_django_transaction
 

@@ -15,8 +15,8 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from msgspec.structs import replace
 
 from relet.errors import SettingsError, UsageError
-from relet.job.localtime import zone_of
-from relet.job.suggest import nearest
+from relet.formats.localtime import zone_of
+from relet.formats.suggest import nearest
 from relet.settings import Settings
 from relet.settings.setting import Given
 from relet.settings.table import BY_NAME

@@ -16,8 +16,8 @@ from django.db.models.signals import post_migrate
 
 from relet.app import App
 from relet.app.handles import Job
-from relet.app.task import AnyTask
-from relet.job.duration import Duration
+from relet.app.tasks.task import AnyTask
+from relet.formats.duration import Duration
 from relet.runtime.clock import ManualClock
 from relet.testing.harness import CrashPoint, Harness
 from relet.testing.job_search import Result

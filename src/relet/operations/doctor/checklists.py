@@ -10,16 +10,16 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from shlex import quote
 
-from relet.job.cause import Cause, group_by_cause
-from relet.job.costs import Sums, sum_by_unit
-from relet.job.duration import format_us
-from relet.job.run_stats import RunResult
-from relet.job.uptime import CLEAN_EXITS, OBJECTIVE
+from relet.formats.duration import format_us
 from relet.operations.doctor.findings import DoctorInput, Findings, bad, note, ok, warning
 from relet.operations.doctor.health import health_of, uptimes
 from relet.records.costs import Cost
 from relet.records.formatting import plural
 from relet.records.formatting import uptime as time_up
+from relet.rules.costs.costs import Sums, sum_by_unit
+from relet.rules.monitoring.cause import Cause, group_by_cause
+from relet.rules.monitoring.run_stats import RunResult
+from relet.rules.monitoring.uptime import CLEAN_EXITS, OBJECTIVE
 from relet.runtime.clock import DAY, HOUR, SECOND
 from relet.store.backup import BACKUP_ACTION
 from relet.store.port.costs import CostFilter

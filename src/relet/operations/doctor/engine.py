@@ -6,7 +6,7 @@ On PostgreSQL, privileges, LISTEN/NOTIFY and connection poolers are checked too.
 from __future__ import annotations
 
 from relet.errors import TablesMissing
-from relet.job.duration import format_us
+from relet.formats.duration import format_us
 from relet.operations.doctor.findings import DoctorInput, Findings, bad, note, ok, warning
 from relet.operations.problems.store import read_nodes
 from relet.records.status import Finding

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from relet.job.duration import format_us
+from relet.formats.duration import format_us
 from relet.operations.doctor.checklists import CHECKLISTS
 from relet.operations.doctor.engine import (
     ALEMBIC_CHECK,

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from relet.job.textsafe import one_line
+from relet.formats.textsafe import one_line
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.output import safe_text
 from relet.records.status import Finding

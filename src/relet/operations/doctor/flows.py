@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from graphlib import CycleError, TopologicalSorter
 
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow, StepState, awaited_key_holder
 from relet.operations.doctor.findings import DoctorInput, Findings, bad, ok, warning

@@ -6,11 +6,11 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 from itertools import chain
 
-from relet.job.health import Rules
-from relet.job.moment import from_at, from_at_or_none
-from relet.job.run_stats import RunResult
-from relet.job.uptime import OBJECTIVE, Outage, display_reason, uptime_of
+from relet.formats.moment import from_at, from_at_or_none
 from relet.records.health import Health, QueueHealth, QueueUptime, Span, Spans, Uptimes, WorkerHealth
+from relet.rules.monitoring.health import Rules
+from relet.rules.monitoring.run_stats import RunResult
+from relet.rules.monitoring.uptime import OBJECTIVE, Outage, display_reason, uptime_of
 from relet.runtime.clock import DAY
 from relet.store.port.metrics import HealthRow, WatchedQueue
 from relet.store.port.store import Store

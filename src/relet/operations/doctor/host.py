@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 from relet.errors import SettingsError
-from relet.job.duration import format_us
+from relet.formats.duration import format_us
 from relet.operations.doctor.findings import Findings, bad, note, ok, warning
 from relet.records.formatting import size
 from relet.runtime.clock import Clock

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from relet.job.duration import format_us
-from relet.job.suggest import nearest
+from relet.formats.duration import format_us
+from relet.formats.suggest import nearest
 from relet.operations.doctor.findings import DoctorInput, Findings, note, ok, warning
 from relet.operations.problems.find import describe_problem, find_problems
 from relet.operations.problems.kinds import Kind

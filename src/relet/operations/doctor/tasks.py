@@ -10,14 +10,14 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from relet.codec.task_codec import STORED_UNCHANGED
 from relet.errors import PayloadError
-from relet.job.codec import STORED_UNCHANGED
-from relet.job.envelope import key_of
-from relet.job.ids import id_text
+from relet.formats.envelope import key_of
+from relet.formats.ids import id_text
+from relet.formats.textsafe import describe
 from relet.job.job import options_of
 from relet.job.newer_code import unknown_in_arguments
 from relet.job.state import State
-from relet.job.textsafe import describe
 from relet.operations.doctor.findings import Findings, note, ok, warning
 from relet.records.formatting import plural
 from relet.store.port.insights import Insights

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from shlex import quote
 
-from relet.job.webhook import QUEUE
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural, to_epoch_us
+from relet.rules.webhooks.webhook import QUEUE
 from relet.runtime.clock import MINUTE
 
 UNCHECKED_CHANNEL_US = 5 * MINUTE

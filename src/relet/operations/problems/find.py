@@ -6,16 +6,16 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from relet.job.moment import from_at
-from relet.job.redact import urls_to_hosts
-from relet.job.severity import RANKS
-from relet.job.textsafe import one_line
+from relet.formats.moment import from_at
+from relet.formats.redact import urls_to_hosts
+from relet.formats.textsafe import one_line
 from relet.operations.problems import deliveries, inbox, jobs, queues, schedules, store, workers
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
 from relet.records.output import safe_text
 from relet.records.status import ProblemInfo
+from relet.rules.monitoring.severity import RANKS
 
 DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     workers.no_worker,

@@ -6,8 +6,8 @@ module reports rows that no worker has picked up.
 
 from __future__ import annotations
 
-from relet.job.suggest import nearest
-from relet.job.textsafe import shown
+from relet.formats.suggest import nearest
+from relet.formats.textsafe import shown
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
 from relet.runtime.clock import MINUTE

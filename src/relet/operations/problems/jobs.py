@@ -8,14 +8,14 @@ from __future__ import annotations
 from shlex import quote
 from urllib.parse import urlencode
 
-from relet.job.duration import format_us
-from relet.job.ids import id_text
-from relet.job.keyed_limits import FOREVER
-from relet.job.schedule import Mode
-from relet.job.severity import Severity
+from relet.formats.duration import format_us
+from relet.formats.ids import id_text
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
+from relet.rules.limits.keyed_limits import FOREVER
+from relet.rules.monitoring.severity import Severity
+from relet.rules.schedules.schedule import Mode
 from relet.runtime.clock import DAY, HOUR, MINUTE
 from relet.store.port.problems import MAX_STUCK_JOBS, StuckJobs, StuckReason
 

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from relet.job.severity import Severity
+from relet.rules.monitoring.severity import Severity
 
 
 class Kind(StrEnum):

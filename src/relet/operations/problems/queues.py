@@ -5,20 +5,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 from shlex import quote
 
-from relet.job import webhook
-from relet.job.budget import by_budget
-from relet.job.duration import format_us
-from relet.job.envelope import NEED
-from relet.job.ids import id_text
-from relet.job.limits import BY_MAX_BACKLOG
+from relet.formats.duration import format_us
+from relet.formats.envelope import NEED
+from relet.formats.ids import id_text
 from relet.job.requirements import CURRENT_FLOWS
-from relet.job.run_conditions import LiveWorker
-from relet.job.severity import Severity
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import ago, plural, to_epoch_us
 from relet.records.queues import QueueInfo
 from relet.records.record import decode_string_list
+from relet.rules.costs.budget import by_budget
+from relet.rules.limits.limits import BY_MAX_BACKLOG
+from relet.rules.monitoring.run_conditions import LiveWorker
+from relet.rules.monitoring.severity import Severity
+from relet.rules.webhooks import webhook
 from relet.runtime.clock import MINUTE
 
 OLD_READY_US = 5 * MINUTE

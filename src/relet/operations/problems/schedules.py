@@ -8,13 +8,13 @@ from shlex import quote
 from msgspec.structs import replace
 
 from relet.errors import UsageError
-from relet.job.duration import format_us
-from relet.job.localtime import zone_of
-from relet.job.severity import Severity
-from relet.job.why.schedule import capable_workers, explain_no_capable_worker
+from relet.formats.duration import format_us
+from relet.formats.localtime import zone_of
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
+from relet.rules.monitoring.severity import Severity
+from relet.rules.why.schedule import capable_workers, explain_no_capable_worker
 from relet.runtime.clock import DAY, MINUTE
 from relet.store.port.rows import ScheduleRow
 

@@ -8,12 +8,12 @@ from typing import Any
 
 import msgspec
 
-from relet.job.run_conditions import LiveWorker
 from relet.records.formatting import plural
 from relet.records.queues import CAP, QueueInfo
 from relet.records.record import decode_string_list
 from relet.records.remote import RemoteTasks
 from relet.records.workers import WorkerInfo
+from relet.rules.monitoring.run_conditions import LiveWorker
 from relet.runtime.clock import MINUTE
 from relet.store.port.problems import ProblemFacts
 from relet.store.port.rows import BreakerRow, SessionRow

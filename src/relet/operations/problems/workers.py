@@ -8,14 +8,14 @@ from shlex import quote
 
 from msgspec.structs import replace
 
-from relet.job import webhook
-from relet.job.duration import format_us
-from relet.job.health import STALE_TURNS
-from relet.job.uptime import CLEAN_EXITS
+from relet.formats.duration import format_us
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural, to_epoch_us
 from relet.records.workers import WorkerInfo
+from relet.rules.monitoring.health import STALE_TURNS
+from relet.rules.monitoring.uptime import CLEAN_EXITS
+from relet.rules.webhooks import webhook
 from relet.runtime.clock import SECOND
 
 MAX_REMEDIES = 5

@@ -17,7 +17,7 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 from relet.errors import SettingsError, UsageError
-from relet.job.textfile import decode_text_file
+from relet.formats.textfile import decode_text_file
 from relet.runtime.cluster_file import TABLE
 from relet.store.cluster.folder import NodeFolder, write_private
 

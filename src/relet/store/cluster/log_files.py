@@ -14,7 +14,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from relet.job.moment import from_at
+from relet.formats.moment import from_at
 from relet.runtime.clock import SystemClock
 from relet.store.cluster.folder import NodeFolder
 

@@ -9,7 +9,7 @@ from datetime import date
 from msgspec.structs import replace
 
 from relet.errors import SettingsError, StoreError
-from relet.job.moment import from_at
+from relet.formats.moment import from_at
 from relet.runtime.clock import MINUTE, SystemClock
 from relet.store.cluster.advice import advise
 from relet.store.cluster.certificates import client_tls_context

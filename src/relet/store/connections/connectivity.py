@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from threading import Lock
 
 from relet.errors import Contended, OutcomeUnknown, StoreUnavailable
-from relet.job.textsafe import describe
+from relet.formats.textsafe import describe
 from relet.runtime.clock import SECOND, Clock
 from relet.runtime.events import Emitter
 

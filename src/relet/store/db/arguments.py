@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from relet.job.envelope import needs_for
+from relet.formats.envelope import needs_for
 from relet.store.db.script import SqlScript, SqlStep
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from relet.job.envelope import NEED, PREFIX, needs_for
+from relet.formats.envelope import NEED, PREFIX, needs_for
 from relet.job.job import NewJob, Options
 from relet.job.searchable import terms_of
 from relet.job.settlement import Settle

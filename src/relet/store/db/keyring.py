@@ -14,9 +14,9 @@ from functools import cache
 from pkgutil import resolve_name
 
 from relet.errors import SettingsError
-from relet.job.encryption_keys import PLAIN, is_function_reference, parse_key_list
-from relet.job.envelope import envelope, parts_of
-from relet.job.textsafe import describe
+from relet.formats.encryption_keys import PLAIN, is_function_reference, parse_key_list
+from relet.formats.envelope import envelope, parts_of
+from relet.formats.textsafe import describe
 
 try:
     from cryptography.exceptions import InvalidTag, UnsupportedAlgorithm

@@ -1,4 +1,4 @@
-"""The schema migrations, which are the files `steps/NNNN_name.ENGINE.sql`. They cannot be reverted.
+"""The schema migrations, which are the files `migrations/NNNN_name.ENGINE.sql`. They cannot be reverted.
 
 Each migration runs once, in one transaction. It also sets the store's "floor": code that was built for a schema version
 below the floor may no longer write.
@@ -40,7 +40,7 @@ class SchemaStep(NamedTuple):
 def steps(engine: str) -> tuple[SchemaStep, ...]:
     """Return all migration steps of an engine, in order."""
     engine_steps: list[SchemaStep] = []
-    for file in folder("steps").iterdir():
+    for file in folder("migrations").iterdir():
         number, _, rest = file.name.partition("_")
         name, _, suffix = rest.partition(".")
         if suffix == f"{engine}.sql":

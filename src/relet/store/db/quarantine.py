@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
-from relet.job.textsafe import describe, stack_of
+from relet.formats.textsafe import describe, stack_of
 from relet.runtime.clock import HOUR, MINUTE, MS, SECOND, Clock
 from relet.runtime.events import Emitter
 from relet.store.port.isolation import NO_LIMIT, Isolation, Item, Selection, is_item_error

@@ -23,11 +23,11 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from relet.job.dependencies import satisfied
-from relet.job.firing import RECHECK_DELAY_US
 from relet.job.job import Flag
-from relet.job.run_stats import RunResult
 from relet.job.settlement import Settle
 from relet.job.state import State
+from relet.rules.monitoring.run_stats import RunResult
+from relet.rules.schedules.firing import RECHECK_DELAY_US
 from relet.store.db.db_connection import Row
 from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep

@@ -14,7 +14,7 @@ from functools import partial
 
 import msgspec
 
-from relet.job.textsafe import storable
+from relet.formats.textsafe import storable
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx
 from relet.store.db.script import SqlScript, run_script

@@ -16,7 +16,7 @@ from functools import partial
 from typing import NamedTuple
 
 from relet.errors import Contended
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.job.job import Flag
 from relet.job.state import State
 from relet.runtime.clock import jitter, pause

@@ -7,8 +7,8 @@ into the queues of its parent flows. This module does no I/O.
 
 from __future__ import annotations
 
-from relet.job.budget import is_by_budget
 from relet.job.job import options_of
+from relet.rules.costs.budget import is_by_budget
 from relet.store.db.script import SqlScript, SqlStep
 
 

@@ -16,11 +16,11 @@ from collections.abc import Sequence
 from msgspec.structs import asdict
 
 from relet.errors import Refused
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.job.state import State
 from relet.job.steps import StepRow
-from relet.job.why.flows import find_step, steps_to_undo
-from relet.job.why.words import listed
+from relet.rules.why.flows import find_step, steps_to_undo
+from relet.rules.why.words import listed
 from relet.store.db.db_connection import Tx
 from relet.store.flows.reading import flows_among, steps_of_round
 from relet.store.flows.requirement import require_current_workers

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from relet.errors import Refused
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
+from relet.formats.textsafe import storable
 from relet.job.steps import StepKind, StepRow, StepState
-from relet.job.textsafe import storable
-from relet.job.why.flows import find_step
+from relet.rules.why.flows import find_step
 from relet.store.db.db_connection import Tx
 from relet.store.flows.reading import flows_among, steps_of_round
 from relet.store.flows.waits import wait_params_of

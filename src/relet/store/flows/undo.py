@@ -11,7 +11,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.errors import Refused, UniqueConflict
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.job.job import Flag, Options, encode_options, options_of
 from relet.job.state import State
 from relet.job.steps import StepRow

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import asdict, replace
 
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.job.steps import StepRow, StepState
 from relet.store.db.db_connection import Tx
 from relet.store.db.options import options_of

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 
-from relet.job.textsafe import storable
+from relet.formats.textsafe import storable
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx
 from relet.store.jobs.listing import job_row

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from relet.job.run_stats import RunResult
+from relet.formats.textsafe import storable
 from relet.job.state import State
-from relet.job.textsafe import storable
+from relet.rules.monitoring.run_stats import RunResult
 from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Tx
 from relet.store.db.script import run_script

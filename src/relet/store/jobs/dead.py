@@ -12,13 +12,13 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.errors import Refused, UniqueConflict
-from relet.job.cause import cause_key
-from relet.job.duration import MAX_US
+from relet.formats.duration import MAX_US
+from relet.formats.redact import redact
+from relet.formats.textsafe import storable
 from relet.job.job import Flag, encode_options
-from relet.job.redact import redact
 from relet.job.state import State
 from relet.job.steps import StepRow
-from relet.job.textsafe import storable
+from relet.rules.monitoring.cause import cause_key
 from relet.store.db.arguments import set_arguments
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Params, Tx

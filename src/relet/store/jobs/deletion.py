@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from relet.errors import Refused
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.store.db.db_connection import Tx
 from relet.store.flows.reading import flows_among
 from relet.store.flows.undo import refuse_delete

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import asdict, replace
 
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.job.job import NewJob
 from relet.job.steps import StepState
 from relet.store.db.db_connection import Tx

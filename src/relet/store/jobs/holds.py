@@ -14,11 +14,11 @@ from itertools import starmap
 
 from msgspec.structs import replace
 
-from relet.job.customer import PARKED_US, CustomerHold, apply_holds, hold_name
+from relet.formats.textsafe import storable
 from relet.job.job import Claim, encode_options
-from relet.job.limits import parse_rates
 from relet.job.state import State
-from relet.job.textsafe import storable
+from relet.rules.limits.customer import PARKED_US, CustomerHold, apply_holds, hold_name
+from relet.rules.limits.limits import parse_rates
 from relet.runtime.clock import SECOND
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx, now_in

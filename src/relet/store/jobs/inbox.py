@@ -11,8 +11,8 @@ import msgspec
 
 from relet.errors import NotFound, Refused, UniqueConflict, UsageError
 from relet.job.job import NewJob
-from relet.job.run_stats import RunResult
 from relet.job.state import State
+from relet.rules.monitoring.run_stats import RunResult
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Row, Tx
 from relet.store.db.script import run_script

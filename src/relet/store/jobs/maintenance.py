@@ -10,7 +10,7 @@ import msgspec
 
 from relet.job.job import Flag
 from relet.job.state import State
-from relet.job.webhook import QUEUE
+from relet.rules.webhooks.webhook import QUEUE
 from relet.runtime.clock import SECOND
 from relet.store.db.contention import BatchWork, StoreMethods, one_statement
 from relet.store.db.db_connection import Row, Tx

@@ -8,8 +8,8 @@ from functools import partial
 from msgspec.structs import replace
 
 from relet.errors import Refused
-from relet.job.cause import UNREADABLE, Cause, group_by_cause
-from relet.job.textsafe import storable
+from relet.formats.textsafe import storable
+from relet.rules.monitoring.cause import UNREADABLE, Cause, group_by_cause
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx
 from relet.store.port.isolation import Selection

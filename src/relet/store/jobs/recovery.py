@@ -10,13 +10,13 @@ from collections.abc import Sequence
 
 from msgspec.structs import asdict
 
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.job.job import Claim, Counters
 from relet.job.outcome import Ended
 from relet.job.poison import TOO_MANY_SUSPICIONS, HeldJob, assign_blame
 from relet.job.requirements import CURRENT_FLOWS
-from relet.job.run_stats import RunResult
 from relet.job.state import State
+from relet.rules.monitoring.run_stats import RunResult
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.db.script import run_script

@@ -12,9 +12,9 @@ from typing import NamedTuple
 import msgspec
 
 from relet.job.job import Flag, NewBatch, NewJob
-from relet.job.keyed_limits import PRIORITY_HEAD_START_US, in_lock_order
-from relet.job.limits import default_rule
 from relet.job.unique_conflict import is_plain_duplicate
+from relet.rules.limits.keyed_limits import PRIORITY_HEAD_START_US, in_lock_order
+from relet.rules.limits.limits import default_rule
 from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.jobs.insert_params import job_params

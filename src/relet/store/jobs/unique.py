@@ -19,10 +19,8 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.errors import Contended, UniqueConflict, UsageError
-from relet.job.customer import field_value, hold_name
 from relet.job.dependencies import satisfied
 from relet.job.job import After, Flag, NewJob, Options, ParentEnd, encode_options
-from relet.job.run_stats import RunResult
 from relet.job.state import State
 from relet.job.unique_conflict import (
     MAX_POSITION,
@@ -38,6 +36,8 @@ from relet.job.unique_conflict import (
     next_due,
     parents_to_relax,
 )
+from relet.rules.limits.customer import field_value, hold_name
+from relet.rules.monitoring.run_stats import RunResult
 from relet.store.db.arguments import set_arguments
 from relet.store.db.db_connection import Row
 from relet.store.db.options import options_of

@@ -1,6 +1,6 @@
 """Read the facts that are needed to explain why a job is not running, all from one database snapshot.
 
-`relet.job.why.jobs` turns them into the explanation.
+`relet.rules.why.jobs` turns them into the explanation.
 """
 
 from __future__ import annotations
@@ -10,13 +10,13 @@ from collections.abc import Iterator
 from typing import Any
 from uuid import UUID
 
-from relet.job.breaker import queue_breaker, task_breaker
-from relet.job.run_conditions import ClaimLease, Closed, Pause
 from relet.job.state import State
-from relet.job.why.jobs import JobSituation
-from relet.job.why.limited import LimitWait, Share, TrippedBreaker
-from relet.job.why.ordered import Dependency, OrderPosition
-from relet.job.why.words import MAX_LISTED
+from relet.rules.limits.breaker import queue_breaker, task_breaker
+from relet.rules.monitoring.run_conditions import ClaimLease, Closed, Pause
+from relet.rules.why.jobs import JobSituation
+from relet.rules.why.limited import LimitWait, Share, TrippedBreaker
+from relet.rules.why.ordered import Dependency, OrderPosition
+from relet.rules.why.words import MAX_LISTED
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.db.options import options_of
 from relet.store.dependencies.reading import edges_of, parents_of

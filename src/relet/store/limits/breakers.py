@@ -1,7 +1,7 @@
 """Store the state of circuit breakers.
 
 The methods record job outcomes, grant trial runs ("probes"), and open or close a breaker on request. Each method locks
-the breaker's row until the commit, and lets `relet.job.breaker` compute the new state. Outcomes therefore count in
+the breaker's row until the commit, and lets `relet.rules.limits.breaker` compute the new state. Outcomes therefore count in
 commit order, and two callers cannot both get the last trial run. A call that changes nothing writes nothing.
 """
 
@@ -12,7 +12,9 @@ from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from relet.job.breaker import (
+from relet.formats.textsafe import storable
+from relet.job.job import Claim
+from relet.rules.limits.breaker import (
     AUTOMATIC,
     QUEUE,
     TASK,
@@ -29,8 +31,6 @@ from relet.job.breaker import (
     record_probe,
     task_breaker,
 )
-from relet.job.job import Claim
-from relet.job.textsafe import storable
 from relet.runtime.clock import SECOND
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in

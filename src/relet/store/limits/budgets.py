@@ -15,10 +15,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from relet.job.budget import Action, BudgetRule, BudgetUsage, by_budget, decode_rule, encode_rule, spend
-from relet.job.costs import ONE, Spent, decimal_of, money_text
+from relet.formats.textsafe import storable
 from relet.job.job import Options
-from relet.job.textsafe import storable
+from relet.rules.costs.budget import Action, BudgetRule, BudgetUsage, by_budget, decode_rule, encode_rule, spend
+from relet.rules.costs.costs import ONE, Spent, decimal_of, money_text
 from relet.runtime.clock import DAY
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in

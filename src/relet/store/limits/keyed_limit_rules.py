@@ -12,8 +12,8 @@ from contextlib import suppress
 from functools import partial
 
 from relet.errors import UsageError
-from relet.job.keyed_limits import GateKey, KeyedLimit
-from relet.job.limits import QueueRule, default_rule, queue_of
+from relet.rules.limits.keyed_limits import GateKey, KeyedLimit
+from relet.rules.limits.limits import QueueRule, default_rule, queue_of
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.db.script import run_script

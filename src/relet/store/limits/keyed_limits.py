@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from relet.job.job import Flag
-from relet.job.keyed_limits import (
+from relet.rules.limits.keyed_limits import (
     FOREVER,
     Candidate,
     Decision,
@@ -30,7 +30,7 @@ from relet.job.keyed_limits import (
     waiting_position,
     weight,
 )
-from relet.job.limits import STEPS, LimitTally, QueueRule, Rate, decode_rates, default_rule
+from relet.rules.limits.limits import STEPS, LimitTally, QueueRule, Rate, decode_rates, default_rule
 from relet.store.db.db_connection import Row
 from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep

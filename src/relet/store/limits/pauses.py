@@ -10,10 +10,10 @@ the same moment locks that row too, so either its usage is seen here or its paus
 
 from __future__ import annotations
 
-from relet.job.budget import is_by_budget
-from relet.job.keyed_limits import FOREVER
-from relet.job.limits import BY_MAX_BACKLOG
-from relet.job.textsafe import storable
+from relet.formats.textsafe import storable
+from relet.rules.costs.budget import is_by_budget
+from relet.rules.limits.keyed_limits import FOREVER
+from relet.rules.limits.limits import BY_MAX_BACKLOG
 from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.limits.budgets import (

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from relet.errors import Contended
-from relet.job.limits import (
+from relet.formats.textsafe import storable
+from relet.rules.limits.limits import (
     QUEUE,
     LimitTally,
     QueueLimit,
@@ -21,7 +22,6 @@ from relet.job.limits import (
     rule_name,
     used,
 )
-from relet.job.textsafe import storable
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
 

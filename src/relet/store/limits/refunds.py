@@ -9,8 +9,8 @@ from collections import Counter, defaultdict
 from collections.abc import Sequence
 
 from relet.job.job import Flag
-from relet.job.limits import rule_name
 from relet.job.settlement import Settle
+from relet.rules.limits.limits import rule_name
 from relet.store.db.db_connection import Tx
 from relet.store.limits.queue_limits import rule_of
 

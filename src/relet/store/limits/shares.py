@@ -24,8 +24,8 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
+from relet.formats.textsafe import storable
 from relet.job.job import NewJob
-from relet.job.textsafe import storable
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx
 from relet.store.db.options import options_of

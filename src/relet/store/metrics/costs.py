@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from relet.job.costs import ONE, STEPS, Spent, label_of, model_of, start_of, tenant_of, total_of, unit_of
+from relet.rules.costs.costs import ONE, STEPS, Spent, label_of, model_of, start_of, tenant_of, total_of, unit_of
 from relet.runtime.clock import DAY, HOUR
 from relet.store.db.contention import BatchWork, StoreMethods, one_statement
 from relet.store.db.db_connection import Row, Tx

@@ -1,6 +1,6 @@
 """Evaluate and store the health of queues and workers, based on recent run statistics.
 
-Any worker whose health check is due does the evaluation, and `relet.job.health` has the rules. The table `health` has
+Any worker whose health check is due does the evaluation, and `relet.rules.monitoring.health` has the rules. The table `health` has
 one row for each queue or worker that was ever unhealthy, and one for the whole system. Each change of health is also
 stored as a row of its own, from which uptime is measured.
 """
@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from functools import partial
 
-from relet.job import webhook
-from relet.job.health import (
+from relet.formats.textsafe import storable
+from relet.rules.monitoring.health import (
     HEALTHY,
     STALE_TURNS,
     UNSEEN_US,
@@ -21,9 +21,9 @@ from relet.job.health import (
     Rules,
     evaluate_health,
 )
-from relet.job.run_stats import RunCounters
-from relet.job.textsafe import storable
-from relet.job.uptime import IDLE, NO_WORKER
+from relet.rules.monitoring.run_stats import RunCounters
+from relet.rules.monitoring.uptime import IDLE, NO_WORKER
+from relet.rules.webhooks import webhook
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.limits.queues import all_queues

@@ -1,6 +1,6 @@
 """Detect and store outages, which are periods in which no worker could work on a queue.
 
-`relet.job.uptime` defines exactly what counts. Outages are detected by the periodic health check.
+`relet.rules.monitoring.uptime` defines exactly what counts. Outages are detected by the periodic health check.
 
 Only workers run that check, so it does not run while all workers are down. Such a period is reconstructed afterwards
 from its traces: workers that stopped or let their lease expire, jobs that were left waiting, and downtimes that
@@ -16,8 +16,8 @@ from collections.abc import Collection, Mapping, Sequence
 from itertools import takewhile
 from typing import NamedTuple
 
-from relet.job.health import STALE_TURNS, HealthPause
-from relet.job.uptime import (
+from relet.rules.monitoring.health import STALE_TURNS, HealthPause
+from relet.rules.monitoring.uptime import (
     CLEAN_EXITS,
     MIN_OUTAGE_US,
     NO_HEARTBEAT,

@@ -16,9 +16,17 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from relet.job.health import HealthTally
-from relet.job.run_stats import COLUMNS, EXCUSED, EXCUSED_INDEX, RunCounters, RunResult, classify_run, counter_index
 from relet.job.settlement import Settle, SettleAnswer, group_runs
+from relet.rules.monitoring.health import HealthTally
+from relet.rules.monitoring.run_stats import (
+    COLUMNS,
+    EXCUSED,
+    EXCUSED_INDEX,
+    RunCounters,
+    RunResult,
+    classify_run,
+    counter_index,
+)
 from relet.runtime.clock import DAY, FAR_FUTURE, HOUR, MINUTE
 from relet.store.db.contention import BatchWork, StoreMethods, one_statement
 from relet.store.db.db_connection import Row, Tx, now_in
@@ -59,7 +67,7 @@ class RunCount(NamedTuple):
     excused: int
     """1 if these runs failed on purpose, by raising `Reject` or `RetryLater`, and otherwise 0.
 
-    Such failures do not make a queue unhealthy. See `relet.job.run_stats.EXCUSED`.
+    Such failures do not make a queue unhealthy. See `relet.rules.monitoring.run_stats.EXCUSED`.
     """
     n: int
 

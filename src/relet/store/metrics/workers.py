@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
-from relet.job.run_conditions import LiveWorker
-from relet.job.schedule import Schedule
+from relet.rules.monitoring.run_conditions import LiveWorker
+from relet.rules.schedules.schedule import Schedule
 from relet.store.db.db_connection import Tx
 from relet.store.port.page import MAX_PAGE_SIZE
 from relet.store.port.rows import QueueRow, ScheduleRow, SessionRow

@@ -8,10 +8,10 @@ from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 
-from relet.job.cause import CauseHistory
-from relet.job.customer import CustomerHold
 from relet.job.job import TimeLimits
 from relet.job.state import State
+from relet.rules.limits.customer import CustomerHold
+from relet.rules.monitoring.cause import CauseHistory
 from relet.store.port.rows import DeadRow, JobRow
 
 OPEN_BULK_STATES = ("selecting", "running", "undoing")

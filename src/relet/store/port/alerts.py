@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple, Protocol
 
-from relet.job.alert_destination import ChannelKind, Destination
-from relet.job.alerts import AlertState
-from relet.job.severity import Severity
+from relet.rules.monitoring.alert_destination import ChannelKind, Destination
+from relet.rules.monitoring.alerts import AlertState
+from relet.rules.monitoring.severity import Severity
 from relet.runtime.clock import MINUTE
 
 MAX_DELAY_US = 10 * MINUTE

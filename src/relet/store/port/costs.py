@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from relet.job.budget import BudgetRule, BudgetUsage
+from relet.rules.costs.budget import BudgetRule, BudgetUsage
 
 
 class CostFilter(msgspec.Struct, frozen=True):

@@ -45,7 +45,7 @@ class EncryptionPort(Protocol):
 
     Once keys are set, user data is encrypted on writing and decrypted on reading, and a job can be claimed only through
     a connection that has its key. A value that cannot be decrypted is returned in its stored form. See
-    `relet.job.envelope`.
+    `relet.formats.envelope`.
     """
 
     def use_keys(self, setting: str) -> None:

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Protocol
 
-from relet.job.budget import BudgetUsage
 from relet.job.state import State
+from relet.rules.costs.budget import BudgetUsage
 from relet.store.port.admin import AdminInsights
 from relet.store.port.costs import BudgetRow, BudgetUsageRow, CostFilter, CostRow
 from relet.store.port.dependencies import BatchRow, EdgeRow, ParentRow
@@ -39,8 +39,8 @@ from relet.store.port.values import JobUsage, LogLine
 from relet.store.port.webhooks import WebhookInsights
 
 if TYPE_CHECKING:
-    from relet.job.why.jobs import JobSituation
-    from relet.job.why.schedule import ScheduleSituation
+    from relet.rules.why.jobs import JobSituation
+    from relet.rules.why.schedule import ScheduleSituation
 
 
 class Insights(
@@ -182,7 +182,7 @@ class Insights(
     def failures(self, task: str = "", queue: str = "", cap: int = 10_000) -> list[tuple[bytes, str, str, int]]:
         """Return (job id, task, start of the error text, failure time) of unresolved dead letters, newest first.
 
-        At most `cap` are read. `relet.job.cause` groups them into failure causes.
+        At most `cap` are read. `relet.rules.monitoring.cause` groups them into failure causes.
         """
         ...
 
@@ -310,14 +310,14 @@ class Insights(
         """Return all facts that determine whether a job can run now, from one snapshot, or None if there is no such
         job.
 
-        `relet.job.why.jobs` turns them into an explanation.
+        `relet.rules.why.jobs` turns them into an explanation.
         """
         ...
 
     def why_schedule(self, schedule: str) -> ScheduleSituation | None:
         """Return all facts that determine whether a schedule creates a job now, or None if it does not exist.
 
-        `relet.job.why.schedule` turns them into an explanation.
+        `relet.rules.why.schedule` turns them into an explanation.
         """
         ...
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Protocol
 
-from relet.job import breaker
-from relet.job import budget as budgets
-from relet.job.limits import QueueRule
+from relet.rules.costs import budget as budgets
+from relet.rules.limits import breaker
+from relet.rules.limits.limits import QueueRule
 from relet.store.port.costs import BudgetAlert
 from relet.store.port.rows import BreakerRow
 from relet.store.port.values import BreakerReport, ClaimRequest, ProbeClaim

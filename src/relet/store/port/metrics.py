@@ -8,17 +8,17 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from relet.job.duration import format_us
-from relet.job.health import UNSEEN_US, HealthState, HealthTally, Rules
-from relet.job.run_stats import RunCounters
-from relet.job.uptime import NO_HEARTBEAT, Outage
+from relet.formats.duration import format_us
+from relet.rules.monitoring.health import UNSEEN_US, HealthState, HealthTally, Rules
+from relet.rules.monitoring.run_stats import RunCounters
+from relet.rules.monitoring.uptime import NO_HEARTBEAT, Outage
 
 
 class PendingStats(NamedTuple):
     """The run statistics and event counts that a process has collected since it last wrote them to the store."""
 
     rows: Mapping[tuple[str, str], Sequence[int]]
-    """The run counters for each (queue, task), in the order of `relet.job.run_stats.COLUMNS`."""
+    """The run counters for each (queue, task), in the order of `relet.rules.monitoring.run_stats.COLUMNS`."""
     events: Mapping[str, int]
     """The number of events by event name."""
 

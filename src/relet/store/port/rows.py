@@ -5,13 +5,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from relet.job import breaker, webhook
-from relet.job.firing import ScheduleProgress
 from relet.job.job import options_of
-from relet.job.limits import QueueLimit, QueueRule
-from relet.job.schedule import Mode, Schedule
 from relet.job.state import State
-from relet.job.trials import is_disabled_by_failures, next_trial_at
+from relet.rules.limits import breaker
+from relet.rules.limits.limits import QueueLimit, QueueRule
+from relet.rules.schedules.firing import ScheduleProgress
+from relet.rules.schedules.schedule import Mode, Schedule
+from relet.rules.schedules.trials import is_disabled_by_failures, next_trial_at
+from relet.rules.webhooks import webhook
 
 
 class SessionRow(NamedTuple):

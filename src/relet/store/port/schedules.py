@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import Protocol
 
-from relet.job.schedule import Schedule
+from relet.rules.schedules.schedule import Schedule
 from relet.store.port.values import (
     BackfillPreview,
     BackfillResult,

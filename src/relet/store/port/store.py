@@ -536,7 +536,7 @@ class Store(
     def mute(self, cause: str, by: str, notes: str) -> int | None:
         """Ignore a known error, by marking all dead letters with that error as resolved.
 
-        `cause` identifies the error (see `relet.job.cause`). This call checks the newest 10,000 unresolved dead
+        `cause` identifies the error (see `relet.rules.monitoring.cause`). This call checks the newest 10,000 unresolved dead
         letters. Jobs that fail later are handled by `resolve_muted`.
 
         Returns how many dead letters were resolved. Returns None for an unknown error: no dead letter has it, and it is

@@ -12,7 +12,7 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from relet.job.webhook import Format, Secret, Webhook
+from relet.rules.webhooks.webhook import Format, Secret, Webhook
 
 
 class WebhookRow(msgspec.Struct, frozen=True):

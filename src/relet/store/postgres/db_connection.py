@@ -13,7 +13,7 @@ from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
 from relet.errors import NotFound, Refused, Unconfirmed, UsageError
-from relet.job.run_stats import COLUMNS
+from relet.rules.monitoring.run_stats import COLUMNS
 from relet.runtime.clock import MS, SystemClock
 from relet.store.connections.connectivity import ReconnectWindow
 from relet.store.db.call_timer import current_timer

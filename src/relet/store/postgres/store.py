@@ -14,9 +14,9 @@ from typing import cast
 from msgspec.structs import asdict, replace
 
 from relet.errors import Contended, OutcomeUnknown, StoreError
-from relet.job.health import Rules
 from relet.job.job import Claim, Flag, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
+from relet.rules.monitoring.health import Rules
 from relet.runtime.clock import SECOND
 from relet.store.db.call_timer import UNIQUE_KEY_WAIT_US, current_timer
 from relet.store.db.contention import Reconnecting, retry_transient

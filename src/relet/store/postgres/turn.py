@@ -16,12 +16,12 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.errors import OutcomeUnknown, StoreError
-from relet.job.customer import CustomerHold, apply_holds
 from relet.job.job import Claim, Counters, Flag
-from relet.job.limits import rule_name
 from relet.job.requirements import CURRENT_FLOWS
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
+from relet.rules.limits.customer import CustomerHold, apply_holds
+from relet.rules.limits.limits import rule_name
 from relet.runtime.clock import FAR_PAST, SECOND, Clock
 from relet.store.db.db_connection import Row
 from relet.store.db.script import run_script

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from functools import partial
 
-from relet.job.customer import PARKED_US
-from relet.job.textsafe import storable
+from relet.formats.textsafe import storable
+from relet.rules.limits.customer import PARKED_US
 from relet.runtime.clock import DAY
 from relet.store.db.contention import BatchWork, one_statement
 from relet.store.jobs.bulk import BulkMethods, BulkReading, prune_bulk_actions

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
-from relet.job.alert_destination import Destination
-from relet.job.alerts import AlertState
-from relet.job.envelope import key_of
-from relet.job.severity import Severity
-from relet.job.textsafe import storable
+from relet.formats.envelope import key_of
+from relet.formats.textsafe import storable
+from relet.rules.monitoring.alert_destination import Destination
+from relet.rules.monitoring.alerts import AlertState
+from relet.rules.monitoring.severity import Severity
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.port.alerts import MAX_DELAY_US, AlertChannelRow
 

@@ -9,10 +9,10 @@ import json
 from collections.abc import Mapping, Sequence
 from functools import partial
 
-from relet.job import webhook
-from relet.job.cause import Cause, CauseHistory, cause_key, group_by_cause, update_history
-from relet.job.envelope import PREFIX
-from relet.job.textsafe import storable
+from relet.formats.envelope import PREFIX
+from relet.formats.textsafe import storable
+from relet.rules.monitoring.cause import Cause, CauseHistory, cause_key, group_by_cause, update_history
+from relet.rules.webhooks import webhook
 from relet.runtime.clock import DAY, FAR_FUTURE
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx

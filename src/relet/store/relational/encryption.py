@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from relet.errors import UsageError
-from relet.job.envelope import key_of
+from relet.formats.envelope import key_of
 from relet.store.db.arguments import set_arguments
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import DbConnection, Tx

@@ -11,10 +11,10 @@ from typing import cast
 from msgspec.structs import replace
 
 from relet.errors import Refused
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
+from relet.formats.textsafe import storable
 from relet.job.job import NewBatch, NewJob, options_of
 from relet.job.steps import StepRow
-from relet.job.textsafe import storable
 from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Params, Tx
 from relet.store.db.script import run_script

@@ -28,8 +28,8 @@ from relet.store.relational.webhooks import WebhookReading
 from relet.store.schedules.reading import ScheduleReading
 
 if TYPE_CHECKING:
-    from relet.job.why.jobs import JobSituation
-    from relet.job.why.schedule import ScheduleSituation
+    from relet.rules.why.jobs import JobSituation
+    from relet.rules.why.schedule import ScheduleSituation
 
 
 class RelationalInsights(

@@ -16,9 +16,20 @@ from typing import Any
 import msgspec
 
 from relet.errors import Refused
+from relet.formats.textsafe import storable, storable_text
 from relet.job.job import NewJob, Options
-from relet.job.textsafe import storable, storable_text
-from relet.job.webhook import ALL, GIVE_UP_US, LIMIT, QUEUE, TASK, Format, Secret, Webhook, breaker_of, rotate_secrets
+from relet.rules.webhooks.webhook import (
+    ALL,
+    GIVE_UP_US,
+    LIMIT,
+    QUEUE,
+    TASK,
+    Format,
+    Secret,
+    Webhook,
+    breaker_of,
+    rotate_secrets,
+)
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.db.options import options_of

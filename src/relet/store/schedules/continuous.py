@@ -11,8 +11,8 @@ from functools import partial
 from itertools import groupby
 from typing import NamedTuple
 
-from relet.job.ids import id_text
-from relet.job.schedule import Mode, Schedule
+from relet.formats.ids import id_text
+from relet.rules.schedules.schedule import Mode, Schedule
 from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Tx
 from relet.store.db.options import options_of

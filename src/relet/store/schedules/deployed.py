@@ -9,8 +9,8 @@ from __future__ import annotations
 import json
 from typing import NamedTuple
 
-from relet.job.run_conditions import serves
-from relet.job.schedule import Schedule, ScheduleKind
+from relet.rules.monitoring.run_conditions import serves
+from relet.rules.schedules.schedule import Schedule, ScheduleKind
 from relet.runtime.forksafe import cached_property
 from relet.store.db.db_connection import Tx
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from relet.errors import UsageError
-from relet.job.firing import ScheduleProgress, progress_after_zone_change
+from relet.rules.schedules.firing import ScheduleProgress, progress_after_zone_change
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Row, Tx
 from relet.store.port.isolation import Selection

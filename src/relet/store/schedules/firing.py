@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from relet.errors import UsageError
-from relet.job.envelope import needs_for
-from relet.job.firing import DUE, KEPT_UP, FiringPlan, ScheduleFacts, ScheduleProgress, plan_firings
+from relet.formats.envelope import needs_for
 from relet.job.job import After, Fired, NewJob, ParentEnd
-from relet.job.schedule import Mode, Schedule
-from relet.job.trials import TRIAL
+from relet.rules.schedules.firing import DUE, KEPT_UP, FiringPlan, ScheduleFacts, ScheduleProgress, plan_firings
+from relet.rules.schedules.schedule import Mode, Schedule
+from relet.rules.schedules.trials import TRIAL
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.jobs.enqueue import enqueue_in
 from relet.store.port.isolation import Selection

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Mapping, Sequence
 import msgspec
 
 from relet.errors import UsageError
-from relet.job.firing import BACKFILL_PREFIX, ScheduleProgress
-from relet.job.schedule import Mode, Schedule, ScheduleKind
+from relet.rules.schedules.firing import BACKFILL_PREFIX, ScheduleProgress
+from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.runtime.clock import FAR_FUTURE
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Row, Tx

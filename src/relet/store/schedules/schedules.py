@@ -16,7 +16,9 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.errors import NotFound, Refused, UsageError
-from relet.job.firing import (
+from relet.formats.textsafe import storable
+from relet.job.job import NewJob
+from relet.rules.schedules.firing import (
     BACKFILL_PREFIX,
     MAX_BACKFILL_SCAN,
     BackfillPlan,
@@ -26,9 +28,7 @@ from relet.job.firing import (
     progress_after_change,
     progress_from_now,
 )
-from relet.job.job import NewJob
-from relet.job.schedule import Mode, Schedule, ScheduleKind
-from relet.job.textsafe import storable
+from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.metrics.workers import session_rows

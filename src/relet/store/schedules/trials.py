@@ -10,8 +10,8 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from relet.errors import UsageError
-from relet.job.firing import ScheduleProgress, is_due, progress_from_now
-from relet.job.schedule import Mode, Schedule
+from relet.rules.schedules.firing import ScheduleProgress, is_due, progress_from_now
+from relet.rules.schedules.schedule import Mode, Schedule
 from relet.runtime.clock import MINUTE, SECOND
 from relet.store.db.db_connection import Tx
 from relet.store.port.rows import ScheduleRow

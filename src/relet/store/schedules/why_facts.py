@@ -1,15 +1,15 @@
-"""Gather, in one snapshot, the facts from which `relet.job.why.schedule` explains why a schedule is not running now."""
+"""Gather, in one snapshot, the facts from which `relet.rules.why.schedule` explains why a schedule is not running now."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from relet.job.breaker import queue_breaker, task_breaker
-from relet.job.run_conditions import Pause
 from relet.job.state import State
-from relet.job.why.limited import LimitWait
-from relet.job.why.schedule import LastFiring, ScheduleDependency, ScheduleSituation
-from relet.job.why.words import MAX_LISTED
+from relet.rules.limits.breaker import queue_breaker, task_breaker
+from relet.rules.monitoring.run_conditions import Pause
+from relet.rules.why.limited import LimitWait
+from relet.rules.why.schedule import LastFiring, ScheduleDependency, ScheduleSituation
+from relet.rules.why.words import MAX_LISTED
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.jobs.listing import read_job
 from relet.store.jobs.why_facts import closing_of, limit_wait_of, pause_of, tripped

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from relet.job.job import Claim, Flag
-from relet.job.limits import STEPS, LimitCapacity, QueueRule, next_at, remaining_capacity, rule_name
+from relet.rules.limits.limits import STEPS, LimitCapacity, QueueRule, next_at, remaining_capacity, rule_name
 from relet.store.limits.queue_limits import rule_of, tallies_of
 from relet.store.port.values import ClaimRequest, LimitedQueue
 from relet.store.sqlite.tx import SqliteTx

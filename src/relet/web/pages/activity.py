@@ -6,12 +6,12 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 from uuid import UUID
 
-from relet.job import webhook
 from relet.job.state import State
 from relet.records.jobs import JobInfo
 from relet.records.output import RedactedText
 from relet.records.record import Record
 from relet.records.workers import WorkerInfo
+from relet.rules.webhooks import webhook
 from relet.store.port.rows import JobFilter
 from relet.web.filters import between, line
 from relet.web.pages.page import PageRequest

@@ -9,8 +9,8 @@ from collections.abc import Callable, Sequence
 from itertools import accumulate
 from typing import NamedTuple
 
-from relet.job.ids import id_text
-from relet.job.moment import time_text
+from relet.formats.ids import id_text
+from relet.formats.moment import time_text
 from relet.records.formatting import to_epoch_us
 from relet.runtime.clock import SECOND, id_at
 from relet.web.pages.charts import Box, y_position

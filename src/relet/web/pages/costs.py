@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import NamedTuple
 
-from relet.job.costs import is_money, money_text
 from relet.records.costs import BudgetInfo, Cost
 from relet.records.formatting import to_epoch_us
 from relet.records.output import RedactedText
 from relet.records.record import Record
+from relet.rules.costs.costs import is_money, money_text
 from relet.runtime.clock import DAY
 from relet.web.filters import total_text
 from relet.web.pages.bar_charts import Chart, Series, chart

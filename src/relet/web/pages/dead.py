@@ -11,10 +11,8 @@ from uuid import UUID
 
 import msgspec
 
-from relet.job.cause import cause_key
-from relet.job.customer import CUSTOMER, field_values
-from relet.job.redact import redact
-from relet.job.typed_time import with_time_zone
+from relet.formats.redact import redact
+from relet.formats.typed_time import with_time_zone
 from relet.operations.causes import MOST_FAILURES, CauseList
 from relet.operations.dead import DeadPage
 from relet.operations.matching import error_contains
@@ -22,6 +20,8 @@ from relet.records.dead import CauseInfo
 from relet.records.formatting import parse_past_time
 from relet.records.output import RedactedText
 from relet.records.record import Record
+from relet.rules.limits.customer import CUSTOMER, field_values
+from relet.rules.monitoring.cause import cause_key
 from relet.web.pages.page import Page, PageData, PageRequest
 
 PAGE_SIZE = 50

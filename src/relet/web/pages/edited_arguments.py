@@ -12,9 +12,9 @@ from typing import Any, cast
 
 import msgspec
 
-from relet.job.payload import json_hook
-from relet.job.redact import HIDDEN
-from relet.job.written_number import WrittenNumber, decode_exactly, parse_number
+from relet.codec.payload import json_hook
+from relet.codec.written_number import WrittenNumber, decode_exactly, parse_number
+from relet.formats.redact import HIDDEN
 from relet.web.problem import invalid
 
 

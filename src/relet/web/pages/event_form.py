@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from relet.job.customer import argument
-from relet.job.payload import parse_json
+from relet.codec.payload import parse_json
+from relet.rules.limits.customer import argument
 
 PREFIX = "value:"
 DECISION_FIELDS = ("", "approved", "approve", "accepted", "accept", "ok")

@@ -12,7 +12,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from relet.job.textsafe import one_line
+from relet.formats.textsafe import one_line
 from relet.operations.visitor import Visitor
 from relet.records.access import AuditEntry
 from relet.records.admin import CustomerInfo, TaskStats

@@ -12,8 +12,8 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from relet.job.moment import from_at
-from relet.job.redact import redact
+from relet.formats.moment import from_at
+from relet.formats.redact import redact
 from relet.job.state import State
 from relet.job.steps import LOG_FIELD, UNDO_SUFFIX
 from relet.operations.flows import FlowPage

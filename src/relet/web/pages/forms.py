@@ -20,9 +20,9 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from relet.errors import ReletError
-from relet.job.duration import exact_us
-from relet.job.localtime import zone_of
-from relet.job.typed_time import is_now, with_time_zone
+from relet.formats.duration import exact_us
+from relet.formats.localtime import zone_of
+from relet.formats.typed_time import is_now, with_time_zone
 from relet.operations import bulk_actions
 from relet.operations.access import FOREVER
 from relet.operations.operation import AnyOperation, Input

@@ -8,7 +8,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from relet.errors import NotFound
-from relet.job.redact import redact, redact_json
+from relet.formats.redact import redact, redact_json
 from relet.operations.perform import check_permission
 from relet.operations.registry import BY_NAME
 from relet.operations.selection import require_job

@@ -5,10 +5,10 @@ from __future__ import annotations
 from starlette.requests import Request
 from starlette.responses import Response
 
-from relet.job.ids import ID_DIGITS, ShortId, id_text
-from relet.job.search import parse_search
+from relet.formats.ids import ID_DIGITS, ShortId, id_text
 from relet.operations.short_ids import find_jobs
 from relet.operations.visitor import Visitor
+from relet.rules.monitoring.search import parse_search
 from relet.runtime.clock import SECOND
 from relet.web.pages.layout import Layout, may, redirect_with_flash
 from relet.web.pages.page import ROOT, Page, PageRequest

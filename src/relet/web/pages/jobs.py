@@ -9,14 +9,14 @@ from typing import Any, TypedDict
 from msgspec.structs import asdict, replace
 
 from relet.errors import UsageError
-from relet.job.redact import redact_signature
-from relet.job.search import FIELDS, format_search, format_view, parse_view, quoted
+from relet.formats.redact import redact_signature
 from relet.job.state import ENDED, State
 from relet.operations.bulk_changes import BulkRequest, kind_of
 from relet.operations.matching import PENDING_STATES, JobQuery
 from relet.operations.perform import InvalidInput
 from relet.operations.stored_names import stored_names
 from relet.records.admin import SavedView
+from relet.rules.monitoring.search import FIELDS, format_search, format_view, parse_view, quoted
 from relet.web.filters import CAP
 from relet.web.pages.layout import count_unresolved
 from relet.web.pages.page import Page, PageData, PageRequest

@@ -14,8 +14,8 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.routing import compile_path
 
 from relet.errors import ReletError
-from relet.job.moment import time_text
-from relet.job.redact import redact
+from relet.formats.moment import time_text
+from relet.formats.redact import redact
 from relet.operations.operation import Invocation
 from relet.operations.perform import check_permission
 from relet.operations.registry import BY_NAME

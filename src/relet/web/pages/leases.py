@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TypedDict
 from uuid import UUID
 
-from relet.job.ids import id_text
+from relet.formats.ids import id_text
 from relet.records.formatting import to_epoch_us
 from relet.records.jobs import JobInfo
 from relet.records.workers import LeaseInfo, WorkerInfo

@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import NamedTuple
 
-from relet.job.costs import is_money, money_text
-from relet.job.run_stats import RunCounters
-from relet.job.webhook import QUEUE as WEBHOOK_QUEUE
 from relet.records.costs import Cost
 from relet.records.formatting import ago, plural, to_epoch_us
 from relet.records.queues import QueueInfo
 from relet.records.workers import WorkerInfo
+from relet.rules.costs.costs import is_money, money_text
+from relet.rules.monitoring.run_stats import RunCounters
+from relet.rules.webhooks.webhook import QUEUE as WEBHOOK_QUEUE
 from relet.runtime.clock import HOUR
 from relet.store.port.store import Store
 from relet.web.filters import count as capped

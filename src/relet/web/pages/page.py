@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from relet.errors import Contended, ReletError
-from relet.job.textsafe import clip
+from relet.formats.textsafe import clip
 from relet.operations.operation import Invocation
 from relet.operations.perform import check_permission, convert_input
 from relet.operations.registry import BY_NAME

@@ -7,8 +7,12 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from relet.job.customer import ARGS
-from relet.job.search import (
+from relet.formats.suggest import nearest
+from relet.formats.typed_time import with_time_zone
+from relet.job.state import STATE_SYNONYMS, State
+from relet.records.output import compact
+from relet.rules.limits.customer import ARGS
+from relet.rules.monitoring.search import (
     FIELDS,
     FLAG_FIELDS,
     TIME_FIELDS,
@@ -20,10 +24,6 @@ from relet.job.search import (
     parse_search,
     quoted,
 )
-from relet.job.state import STATE_SYNONYMS, State
-from relet.job.suggest import nearest
-from relet.job.typed_time import with_time_zone
-from relet.records.output import compact
 
 _SPACE_AFTER_COLON = re.compile(rf"(?<!\S)(-?(?:{'|'.join(FIELDS)}|args\.[\w.]+)):\s+(?=\S)")
 

@@ -7,13 +7,13 @@ from collections.abc import Iterable
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from relet.job.customer import ARGS, CUSTOMER, TENANT
-from relet.job.redact import is_secret_name, redact
-from relet.job.search import DURATION_FIELDS, FIELDS, FLAG_FIELDS, TIME_FIELDS, quoted
+from relet.formats.redact import is_secret_name, redact
 from relet.job.state import State
 from relet.operations import jobs
 from relet.operations.perform import check_permission
 from relet.operations.visitor import Visitor
+from relet.rules.limits.customer import ARGS, CUSTOMER, TENANT
+from relet.rules.monitoring.search import DURATION_FIELDS, FIELDS, FLAG_FIELDS, TIME_FIELDS, quoted
 from relet.store.port.page import MAX_PAGE_SIZE
 from relet.web.pages.jobs import known_names
 from relet.web.pages.layout import Layout, query_of

@@ -8,10 +8,10 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from relet.errors import StoreError
-from relet.job.breaker import queue_breaker
-from relet.job.run_stats import RunCounters
 from relet.records.queues import QueueInfo
 from relet.records.workers import WorkerInfo
+from relet.rules.limits.breaker import queue_breaker
+from relet.rules.monitoring.run_stats import RunCounters
 from relet.runtime.clock import HOUR
 from relet.store.port.rows import QueueRow
 from relet.web.filters import CAP

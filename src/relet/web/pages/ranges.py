@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from relet.job.moment import from_at
+from relet.formats.moment import from_at
 from relet.records.record import Record
 from relet.runtime.clock import HOUR, MINUTE
 from relet.web.pages.page import PageRequest

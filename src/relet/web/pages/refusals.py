@@ -12,7 +12,7 @@ from html import escape, unescape
 
 from starlette.datastructures import FormData
 
-from relet.job.redact import redact
+from relet.formats.redact import redact
 from relet.web.auth import CSRF_FIELD
 from relet.web.problem import HttpProblem
 

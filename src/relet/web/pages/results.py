@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from relet.job.typed_time import is_now
+from relet.formats.typed_time import is_now
 from relet.operations.bulk_changes import BULK_KINDS
 from relet.operations.operation import AnyOperation
 from relet.records.admin import HoldChange

@@ -11,7 +11,7 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.routing import Route
 
 from relet.errors import UsageError
-from relet.job.localtime import zone_of
+from relet.formats.localtime import zone_of
 from relet.operations.visitor import Visitor
 from relet.web import assets
 from relet.web.auth import Auth

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
-from relet.job.moment import time_text
-from relet.job.run_stats import RunCounters, RunResult
+from relet.formats.moment import time_text
+from relet.rules.monitoring.run_stats import RunCounters, RunResult
 from relet.runtime.clock import MINUTE, MS, SECOND
 from relet.store.port.store import Store
 from relet.web.filters import estimate

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from relet.job.duration import format_us
-from relet.job.ids import id_text
+from relet.formats.duration import format_us
+from relet.formats.ids import id_text
 from relet.job.state import State
 from relet.job.steps import UNDO_SUFFIX
 from relet.records.jobs import JobInfo

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from relet.job.budget import is_by_budget
 from relet.records.dead import DeadJob
 from relet.records.output import to_output
 from relet.records.queues import QueueInfo
+from relet.rules.costs.budget import is_by_budget
 from relet.web.pages.page import PageRequest
 
 Fields = Mapping[str, Any]

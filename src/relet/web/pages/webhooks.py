@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from relet.job.webhook import EVENTS
+from relet.rules.webhooks.webhook import EVENTS
 from relet.web.pages.page import Page, PageData, PageRequest
 
 PAGE_SIZE = 50

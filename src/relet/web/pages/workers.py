@@ -6,8 +6,8 @@ from collections import Counter
 from itertools import groupby
 
 from relet.errors import NotFound
-from relet.job import webhook
 from relet.records.workers import LeaseInfo, WorkerInfo
+from relet.rules.webhooks import webhook
 from relet.web.pages.leases import lease_bars, leased_jobs
 from relet.web.pages.page import Page, PageData, PageRequest
 

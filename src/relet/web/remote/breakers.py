@@ -10,9 +10,9 @@ from collections.abc import Collection, Iterable, Sequence
 
 from msgspec.structs import replace
 
-from relet.job.breaker import BreakerState, queue_breaker, task_breaker
 from relet.job.job import Claim
 from relet.job.outcome import Ended, Outcome
+from relet.rules.limits.breaker import BreakerState, queue_breaker, task_breaker
 from relet.store.port.rows import BreakerRow
 from relet.store.port.store import Store
 from relet.store.port.values import BreakerReport, ClaimRequest, ProbeOutcome

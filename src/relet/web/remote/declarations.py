@@ -9,11 +9,11 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from relet.app import App
-from relet.job.limits import ROUTINES
-from relet.job.webhook import QUEUE
 from relet.maintain.declarations import KEEP_NOTHING, KeptNames, declare
 from relet.records.record import decode_string_list
 from relet.records.workers import NO_PID
+from relet.rules.limits.limits import ROUTINES
+from relet.rules.webhooks.webhook import QUEUE
 from relet.runtime.clock import HOUR
 from relet.store.port.store import Store
 from relet.store.port.values import DeclareResult

@@ -14,18 +14,18 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import asdict, replace
 
-from relet.app.task import AnyTask
+from relet.app.tasks.task import AnyTask
+from relet.codec.payload import encode
 from relet.context import Context
 from relet.context.run_info import ParentResult
 from relet.errors import PayloadError, UsageError
-from relet.job.envelope import key_of
+from relet.formats.envelope import key_of
+from relet.formats.textsafe import STACK_CHARS, one_line, storable_text
 from relet.job.job import Claim
 from relet.job.newer_code import unknown_in_result
 from relet.job.outcome import Ended, Outcome, RetryLater, Snooze, success
-from relet.job.payload import encode
 from relet.job.settlement import RunTiming
 from relet.job.state import State
-from relet.job.textsafe import STACK_CHARS, one_line, storable_text
 from relet.runtime.clock import SECOND
 from relet.store.port.dependencies import ParentRow
 from relet.store.port.values import JobUpdate

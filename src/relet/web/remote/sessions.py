@@ -12,10 +12,10 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.errors import LeaseLost, StoreUnavailable, UsageError
-from relet.job.envelope import NEED
-from relet.job.names import queue_name, worker_name
+from relet.formats.envelope import NEED
+from relet.formats.names import queue_name, worker_name
+from relet.formats.suggest import nearest
 from relet.job.requirements import offers
-from relet.job.suggest import nearest
 from relet.maintain.schedules import report_declaration_conflicts
 from relet.operations.perform import Forbidden
 from relet.operations.visitor import Role, Visitor

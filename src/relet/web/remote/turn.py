@@ -12,7 +12,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from relet.job.envelope import NEED
+from relet.formats.envelope import NEED
 from relet.job.job import Claim, ClaimKey
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Settle, SettleAnswer

@@ -16,7 +16,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from relet.job.breaker import (
+from relet.formats.duration import format_us
+from relet.job.job import Claim, ClaimKey
+from relet.job.outcome import Ended, Outcome
+from relet.rules.limits.breaker import (
     QUEUE,
     TASK,
     BreakerFacts,
@@ -27,9 +30,6 @@ from relet.job.breaker import (
     record_outcomes,
     task_breaker,
 )
-from relet.job.duration import format_us
-from relet.job.job import Claim, ClaimKey
-from relet.job.outcome import Ended, Outcome
 from relet.runtime.clock import FAR_FUTURE, FAR_PAST, MS, SECOND
 from relet.store.port.rows import BreakerRow
 from relet.store.port.values import BreakerReport, ClaimRequest, Lane, ProbeOutcome

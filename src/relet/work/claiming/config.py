@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from relet.job.breaker import Breaker, BreakerRule, rules_of
+from relet.rules.limits.breaker import Breaker, BreakerRule, rules_of
 from relet.runtime.clock import SECOND
 from relet.runtime.version import __version__
 from relet.settings import Settings

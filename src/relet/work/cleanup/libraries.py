@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
-from relet.app.hooks import Hook
+from relet.app.tasks.hooks import Hook
 from relet.store.external_tx.django import close_connections, has_django
 
 if TYPE_CHECKING:

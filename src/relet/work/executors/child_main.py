@@ -23,8 +23,8 @@ from threading import Lock, Thread, get_ident
 from types import FrameType
 from typing import Any, TypeVar, cast
 
-from relet.app.awaitables import set_result_awaiter, with_awaited_result_async
-from relet.app.task import AnyTask
+from relet.app.tasks.awaitables import set_result_awaiter, with_awaited_result_async
+from relet.app.tasks.task import AnyTask
 from relet.context.context import enter
 from relet.job.job import ClaimKey
 from relet.job.outcome import Ended, Outcome

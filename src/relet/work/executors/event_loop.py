@@ -18,7 +18,7 @@ from threading import Event, Thread
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import getweakrefcount
 
-from relet.app.awaitables import PLAIN_RESULT_TYPES, await_result
+from relet.app.tasks.awaitables import PLAIN_RESULT_TYPES, await_result
 from relet.job.outcome import Outcome
 from relet.runtime.platform.greenlets import threads_are_greenlets
 from relet.store.connections.blocking_calls import run_in_own_thread

@@ -20,7 +20,7 @@ from typing import Any, NoReturn, cast
 
 import msgspec
 
-from relet.job.textsafe import describe
+from relet.formats.textsafe import describe
 from relet.logs.output import print_at_once
 from relet.work.executors import guard
 from relet.work.executors.child_main import ChildJobServer

@@ -15,9 +15,9 @@ from logging import root as root_logger
 from threading import Thread
 from typing import TYPE_CHECKING
 
+from relet.formats.textsafe import describe, stack_of
 from relet.job.job import SOLO_SUSPICIONS
 from relet.job.outcome import Ended, Outcome
-from relet.job.textsafe import describe, stack_of
 from relet.runtime.clock import SECOND, Clock
 from relet.runtime.events import Emitter
 from relet.store.open import working_folder

@@ -13,7 +13,7 @@ from queue import SimpleQueue
 from threading import Thread, current_thread
 from typing import TYPE_CHECKING, cast
 
-from relet.app.awaitables import set_result_awaiter
+from relet.app.tasks.awaitables import set_result_awaiter
 from relet.context.context import enter
 from relet.work.cleanup.libraries import close_thread_connections
 from relet.work.runs.continuous import run_passes

@@ -18,7 +18,7 @@ from types import FrameType
 from typing import Any, TypeVar
 
 from relet.app import App
-from relet.app.awaitables import set_result_awaiter
+from relet.app.tasks.awaitables import set_result_awaiter
 from relet.errors import StoreError, UsageError
 from relet.job.outcome import Ended, Outcome
 from relet.job.steps import StepKey, StepKind, StepRow, StepState, can_resume

@@ -13,17 +13,17 @@ from typing import NamedTuple, NoReturn
 from msgspec.structs import replace
 
 from relet.app import App
-from relet.app.awaitables import run_on_new_loop
-from relet.app.flow import run_synchronously
+from relet.app.tasks.awaitables import run_on_new_loop
+from relet.app.tasks.flow import run_synchronously
+from relet.codec.task_codec import STORED_UNCHANGED
 from relet.context.context import enter
 from relet.errors import PayloadError, StoreUnavailable, UsageError
-from relet.job.codec import STORED_UNCHANGED
+from relet.formats.textsafe import describe
 from relet.job.error_matching import is_final_flow_error, verdict_in
 from relet.job.job import Claim, ClaimKey, Counters, NewBatch, NewJob
 from relet.job.outcome import Ended, FlowSuspended
 from relet.job.state import State
 from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState
-from relet.job.textsafe import describe
 from relet.store.db.options import options_of, with_changes
 from relet.store.port.flows import FlowFilter, FlowRow, StepRecord, WriteMode
 from relet.store.port.rows import JobRow

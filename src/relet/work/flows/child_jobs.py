@@ -12,13 +12,13 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.app import App
-from relet.app.enqueue_hooks import run_enqueue_hooks
 from relet.app.new_jobs import build_jobs
-from relet.app.task import Call
+from relet.app.tasks.enqueue_hooks import run_enqueue_hooks
+from relet.app.tasks.task import Call
 from relet.errors import Refused, UniqueConflict, UsageError
+from relet.formats.textsafe import storable
 from relet.job.job import NewBatch, NewJob
 from relet.job.steps import StepKind, StepRow, StepState, key_wait_reason
-from relet.job.textsafe import storable
 from relet.runtime.clock import SECOND
 from relet.store.port.flows import StepRecord, WriteMode
 from relet.work.flows.prepare import name_of

@@ -9,15 +9,15 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from relet.app import App
-from relet.app.awaitables import with_awaited_result
-from relet.app.flow import AsyncFlow, Flow, run_synchronously
-from relet.app.task import AnyTask
+from relet.app.tasks.awaitables import with_awaited_result
+from relet.app.tasks.flow import AsyncFlow, Flow, run_synchronously
+from relet.app.tasks.task import AnyTask
 from relet.context.context import ContextBackend
+from relet.formats.ids import id_text
 from relet.job.error_matching import causes
-from relet.job.ids import id_text
 from relet.job.outcome import Ended, FlowSuspended, Outcome
 from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState, awaited_breaker
-from relet.job.why.flows import steps_to_undo
+from relet.rules.why.flows import steps_to_undo
 from relet.runtime.clock import MS, Rng, jitter
 from relet.store.connections.current import RUNNING
 from relet.store.port.flows import WriteMode

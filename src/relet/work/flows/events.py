@@ -11,16 +11,16 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from relet.codec.by_name import is_typed_event
+from relet.codec.task_codec import STORED_UNCHANGED, Codec
+from relet.codec.unknown_fields import find_unknown
 from relet.errors import PayloadError, UsageError
-from relet.job.by_name import is_typed_event
-from relet.job.codec import STORED_UNCHANGED, Codec
-from relet.job.duration import Duration
-from relet.job.envelope import require_decrypted
-from relet.job.moment import end_of_wait
+from relet.formats.duration import Duration
+from relet.formats.envelope import require_decrypted
+from relet.formats.moment import end_of_wait
+from relet.formats.textsafe import shown, storable
 from relet.job.newer_code import unknown_in_result
 from relet.job.steps import FIRST_WINNER, MAILBOX_PREFIX, StepKind, StepRow, StepState, checked_name
-from relet.job.textsafe import shown, storable
-from relet.job.unknown_fields import find_unknown
 from relet.store.port.flows import Recorded, StepRecord, WriteMode
 from relet.store.port.store import Store
 from relet.work.flows.concurrent_call import CURRENT_CALL
@@ -54,7 +54,7 @@ class Received(NamedTuple):
 
 
 class EventWaits:
-    """Implements waiting for events during one run of a flow. `relet.app.flow.Flow` documents each method."""
+    """Implements waiting for events during one run of a flow. `relet.app.tasks.flow.Flow` documents each method."""
 
     def __init__(self, flow: Recorder) -> None:
         self._flow = flow

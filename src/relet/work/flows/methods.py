@@ -15,10 +15,10 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from relet.app.task import AnyTask, Call
+from relet.app.tasks.task import AnyTask, Call
 from relet.errors import UsageError
-from relet.job.duration import Duration
-from relet.job.moment import end_of_wait, from_at
+from relet.formats.duration import Duration
+from relet.formats.moment import end_of_wait, from_at
 from relet.job.retry import Retry
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.runtime.forksafe import cached_property
@@ -64,7 +64,7 @@ def flow_method(
 
 
 class FlowMethods(Recorder):
-    """Implements `flow.step`, `flow.sleep` and the like for one run. `relet.app.flow.Flow` documents each method."""
+    """Implements `flow.step`, `flow.sleep` and the like for one run. `relet.app.tasks.flow.Flow` documents each method."""
 
     _steps_with_flow_key: tuple[str, ...] = ()
     """The labels of the steps that have read `flow.idempotency_key` in this run. At most two are kept.

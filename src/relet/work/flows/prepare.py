@@ -14,17 +14,17 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.app import App
-from relet.app.awaitables import with_awaited_result, with_awaited_result_async
-from relet.app.hooks import wrap_in_hooks
-from relet.app.options import CallSpec, TaskSpec, parse_task_options
-from relet.app.task import AnyTask, Call, Task
+from relet.app.tasks.awaitables import with_awaited_result, with_awaited_result_async
+from relet.app.tasks.hooks import wrap_in_hooks
+from relet.app.tasks.options import CallSpec, TaskSpec, parse_task_options
+from relet.app.tasks.task import AnyTask, Call, Task
+from relet.codec.task_codec import Codec
+from relet.codec.type_hints import HintError, hints_of
 from relet.errors import UsageError
-from relet.job.codec import Codec
+from relet.formats.textsafe import shown
 from relet.job.retry import Retry
 from relet.job.settlement import Policy
 from relet.job.steps import checked_name
-from relet.job.textsafe import shown
-from relet.job.type_hints import HintError, hints_of
 from relet.work.registry import RegisteredTask
 
 _IMMUTABLE_TYPES = frozenset((str, int, float, bool, bytes, type(None)))

@@ -12,10 +12,10 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.errors import JobCancelled, JobFailed, OutcomeUnknown, ReletError, StepFailed
+from relet.formats.textsafe import describe
 from relet.job.job import NewBatch, NewJob
 from relet.job.outcome import Cancel, Ended, Outcome
 from relet.job.steps import StepKey, StepKind, StepRow, StepState, can_resume
-from relet.job.textsafe import describe
 from relet.runtime.clock import SECOND, Rng
 from relet.store.port.flows import Recorded, StepRecord, WriteMode
 from relet.store.port.store import Store

@@ -9,8 +9,8 @@ from functools import partial
 from typing import Any
 
 from relet.app import App
+from relet.codec.task_codec import STORED_UNCHANGED, Codec
 from relet.errors import PayloadError
-from relet.job.codec import STORED_UNCHANGED, Codec
 from relet.job.newer_code import unknown_in_result
 from relet.job.steps import StepRow
 from relet.work.flows.recorder import Recorder

@@ -18,8 +18,8 @@ from uuid import UUID, uuid5
 
 from msgspec.structs import replace
 
-from relet.app.awaitables import PLAIN_RESULT_TYPES, await_result
 from relet.app.handles import Job
+from relet.app.tasks.awaitables import PLAIN_RESULT_TYPES, await_result
 from relet.context import Context
 from relet.context.run_info import RunInfo
 from relet.errors import UsageError, Verdict

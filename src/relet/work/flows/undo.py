@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from relet.app.task import AnyTask, Call
+from relet.app.tasks.task import AnyTask, Call
 from relet.errors import (
     JobCancelled,
     JobFailed,
@@ -22,8 +22,8 @@ from relet.errors import (
     StepFailed,
     UniqueConflict,
 )
-from relet.job.envelope import require_decrypted
-from relet.job.ids import id_text
+from relet.formats.envelope import require_decrypted
+from relet.formats.ids import id_text
 from relet.job.job import Flag
 from relet.job.newer_code import unknown_in_arguments
 from relet.job.outcome import Cancel, Ended, Outcome, Reject

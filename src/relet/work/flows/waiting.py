@@ -15,7 +15,7 @@ from threading import get_ident
 from types import FrameType, TracebackType
 from typing import Any, NoReturn, TypeVar
 
-from relet.app.awaitables import with_awaited_result
+from relet.app.tasks.awaitables import with_awaited_result
 from relet.errors import UsageError
 from relet.job.outcome import Ended, Outcome
 from relet.job.steps import StepKey, StepRow

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from relet.app.task import AnyTask
+from relet.app.tasks.task import AnyTask
 from relet.context import Context
 from relet.context.run_info import ParentResult, RunInfo
 from relet.errors import StoreError, UsageError

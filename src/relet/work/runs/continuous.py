@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from relet.app.awaitables import with_awaited_result_async
+from relet.app.tasks.awaitables import with_awaited_result_async
 from relet.errors import Verdict
 from relet.job.outcome import Outcome
 from relet.work.runs.outcomes import verdict

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from uuid import UUID
 
-from relet.job.duration import format_us
+from relet.formats.duration import format_us
 from relet.job.outcome import Ended
 from relet.job.settlement import Settle
 from relet.job.state import State

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from threading import Lock
 from typing import TYPE_CHECKING, cast
 
-from relet.app.task import AnyTask
+from relet.app.tasks.task import AnyTask
 from relet.job.job import Claim
 from relet.job.newer_code import OtherCode
 from relet.logs import get_logger

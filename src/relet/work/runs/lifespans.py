@@ -13,7 +13,7 @@ from contextlib import suppress
 from threading import Event, Thread
 from typing import Any, Protocol
 
-from relet.app.hooks import Hook, HookScope
+from relet.app.tasks.hooks import Hook, HookScope
 from relet.logs import get_logger
 
 _LOG = get_logger("relet.hooks")

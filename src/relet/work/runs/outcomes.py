@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from relet.codec.payload import NOTHING_WRITTEN
 from relet.errors import JobFailed, PayloadError, StepFailed, Verdict
+from relet.formats.textsafe import STACK_CHARS, clip, describe, stack_of, storable
 from relet.job.error_matching import causes, error_matches, is_defect, is_outage
 from relet.job.outcome import Ended, Outcome, from_verdict
-from relet.job.payload import NOTHING_WRITTEN
 from relet.job.retry import Retry
-from relet.job.textsafe import STACK_CHARS, clip, describe, stack_of, storable
 
 REASON_CHARS = 4_000
 UNSERIALISABLE_PREFIX = "result not serialisable"

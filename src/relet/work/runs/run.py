@@ -12,19 +12,19 @@ from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
+from relet.codec.chain_input import may_have_input, with_input
 from relet.errors import LeaseLost, OutcomeUnknown, PayloadError, Refused, Verdict
-from relet.job.breaker import queue_breaker, task_breaker
-from relet.job.chain_input import may_have_input, with_input
-from relet.job.envelope import key_of
+from relet.formats.envelope import key_of
+from relet.formats.textsafe import clip, describe, stack_of, storable
 from relet.job.error_matching import chain_contains, is_defect, is_final_flow_error, leaf_errors, verdict_in
-from relet.job.firing import KEPT_UP
 from relet.job.job import Claim, Counters, decode_options, options_of
 from relet.job.newer_code import OtherCode, has_waited_in_vain, unknown_in_arguments, wait_for_newer_code
 from relet.job.outcome import Ended, Outcome
 from relet.job.retry import Retry
 from relet.job.settlement import Policy, RunTiming, Settle, SettleAnswer, is_dead, settle, success
-from relet.job.textsafe import clip, describe, stack_of, storable
 from relet.logs import get_logger
+from relet.rules.limits.breaker import queue_breaker, task_breaker
+from relet.rules.schedules.firing import KEPT_UP
 from relet.runtime.clock import SECOND, Rng, ticks
 from relet.store.port.store import EffectsTransaction
 from relet.work.claiming.update_buffer import LineKey, group_updates

@@ -12,7 +12,9 @@ from threading import Lock
 from typing import Any
 
 from relet.job.outcome import Ended
-from relet.job.run_stats import (
+from relet.job.settlement import RunGroupKey, RunTiming, Settle, SettleAnswer, group_runs
+from relet.job.state import State
+from relet.rules.monitoring.run_stats import (
     BOUNDS_US,
     COLUMNS,
     ERRORS,
@@ -29,8 +31,6 @@ from relet.job.run_stats import (
     classify_run,
     counter_index,
 )
-from relet.job.settlement import RunGroupKey, RunTiming, Settle, SettleAnswer, group_runs
-from relet.job.state import State
 from relet.store.port.metrics import PendingStats
 from relet.work import activity_log
 

@@ -9,8 +9,8 @@ from collections import Counter, defaultdict
 from threading import Lock
 from uuid import UUID
 
-from relet.job.costs import Sums, decimal_of, total_of, unit_of
 from relet.job.job import Claim, ClaimKey
+from relet.rules.costs.costs import Sums, decimal_of, total_of, unit_of
 from relet.runtime.events import Emitter
 from relet.store.port.values import JobUsage
 

@@ -10,7 +10,7 @@ from threading import Lock, Thread
 from typing import Any
 
 from relet.errors import StoreError
-from relet.job.duration import MAX_US
+from relet.formats.duration import MAX_US
 from relet.runtime.version import __version__
 from relet.store.port.store import Store
 from relet.work.supervised.client import SupervisorClient

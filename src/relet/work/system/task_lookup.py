@@ -10,7 +10,7 @@ from importlib.util import find_spec
 from types import ModuleType
 from typing import Any, NamedTuple, cast
 
-from relet.app.task import AnyTask, Task
+from relet.app.tasks.task import AnyTask, Task
 from relet.errors import DefinitionError, UsageError
 from relet.runtime.platform.processes import HAS_POSIX_PROCESSES, refusal
 from relet.work.system.app_import import import_app_module

@@ -11,14 +11,17 @@ import msgspec
 
 from relet.app import App
 from relet.errors import ReletError
-from relet.job.breaker import Breaker
-from relet.job.envelope import key_of
-from relet.job.ids import id_text
-from relet.job.limits import QueueRule
-from relet.job.moment import time_text
+from relet.formats.envelope import key_of
+from relet.formats.ids import id_text
+from relet.formats.moment import time_text
+from relet.formats.redact import redact_json
 from relet.job.outcome import Cancel, RetryLater, Snooze
-from relet.job.redact import redact_json
-from relet.job.webhook import (
+from relet.outbound.http_post import PostResult, WebhookPoster
+from relet.records.jobs import JobInfo
+from relet.records.output import to_output
+from relet.rules.limits.breaker import Breaker
+from relet.rules.limits.limits import QueueRule
+from relet.rules.webhooks.webhook import (
     LIMIT,
     MAX_CONCURRENT_DELIVERIES,
     QUEUE,
@@ -32,9 +35,6 @@ from relet.job.webhook import (
     headers,
     live_secrets,
 )
-from relet.outbound.http_post import PostResult, WebhookPoster
-from relet.records.jobs import JobInfo
-from relet.records.output import to_output
 from relet.runtime.clock import Clock
 from relet.runtime.events import Emitter
 from relet.settings import Settings

@@ -10,8 +10,8 @@ from importlib.util import find_spec
 from threading import Lock
 from typing import Protocol
 
-from relet.job.names import WORKER_BYTES
-from relet.job.webhook import QUEUE
+from relet.formats.names import WORKER_BYTES
+from relet.rules.webhooks.webhook import QUEUE
 from relet.runtime.clock import Clock
 from relet.runtime.events import Emitter, ignore
 from relet.settings import Settings

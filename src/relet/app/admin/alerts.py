@@ -1,0 +1,75 @@
+"""`app.alerts`: the chat, e-mail and PagerDuty channels that are told when a problem begins and ends."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from relet.app.admin.base import AdminNamespace
+from relet.operations import alerts
+from relet.operations.python import run_operation
+from relet.records.alerts import AlertChannel
+from relet.rules.monitoring.alert_destination import ChannelKind
+from relet.rules.monitoring.severity import Severity
+
+
+class Alerts(AdminNamespace):
+    """Use `app.alerts` to set up where Relet sends its alerts: to Slack, by e-mail, or to PagerDuty.
+
+    Each destination for alerts is called a channel. A channel gets one message when a problem begins, and another when
+    the problem ends.
+    """
+
+    def add(
+        self,
+        kind: ChannelKind,
+        secret: str,
+        *,
+        name: str = "",
+        severity: Severity = "warning",
+        dashboard: str | None = None,
+        to: str | Iterable[str] = (),
+        sender: str = "",
+        events_url: str = "",
+        by: str = "",
+    ) -> AlertChannel:
+        """Add a channel to which Relet sends alerts, or replace the channel with the same name.
+
+        - `kind`: "slack", "email" or "pagerduty".
+        - `secret`: the chat webhook's URL, the mail server's URL, or PagerDuty's integration key.
+        - `name`: the channel's name. The default is its kind.
+        - `severity`: the lowest level to send: "info", "warning" (the default) or "critical".
+        - `dashboard`: the URL of your dashboard, for links in the alerts.
+        - `to`: for e-mail, the recipients' addresses.
+        - `sender`: for e-mail, the From address.
+        - `events_url`: for PagerDuty, the API's URL if your account is in another region.
+
+        Raises UsageError for an invalid argument.
+        """
+        return run_operation(
+            self._app,
+            alerts.put,
+            by,
+            name=name or kind,
+            kind=kind,
+            secret=secret,
+            severity=severity,
+            dashboard=dashboard,
+            to=[to] if isinstance(to, str) else [*to],
+            sender=sender,
+            events_url=events_url,
+        )
+
+    def test(self, name: str, *, by: str = "") -> AlertChannel:
+        """Send a test alert to a channel now.
+
+        Raises NotFound if no channel has this name, and Refused if the alert is not delivered.
+        """
+        return run_operation(self._app, alerts.test, by, name=name)
+
+    def delete(self, name: str, *, by: str = "") -> AlertChannel:
+        """Delete an alert channel. Raises NotFound if no channel has this name."""
+        return run_operation(self._app, alerts.delete, by, name=name)
+
+    def list(self) -> list[AlertChannel]:
+        """List the alert channels, and show for each whether its last alert was delivered."""
+        return run_operation(self._app, alerts.ls).channels

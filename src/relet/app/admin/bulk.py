@@ -1,0 +1,179 @@
+"""Administration of many jobs at once: bulk actions (`app.bulk`), per-customer pauses and throttles (`app.customers`),
+and the dashboard's saved views (`app.views`).
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Unpack
+from uuid import UUID
+
+from relet.app.admin.base import AdminNamespace, reject_empty_filters
+from relet.app.admin.jobs import JobConditions, filter_arguments
+from relet.formats.duration import Duration
+from relet.job.priority import Priority
+from relet.operations import bulk_actions, customers, views
+from relet.operations.bulk_changes import BulkKindName
+from relet.operations.python import run_operation
+from relet.records.admin import BulkAction, BulkJob, BulkPreview, CustomerInfo, HoldInfo, SavedView
+
+
+class BulkActions(AdminNamespace):
+    """Use `app.bulk` to apply one change, such as a cancellation, to all jobs that match a filter.
+
+    A change to many jobs at once is called a bulk action. You can follow its progress, and undo it afterwards.
+    """
+
+    def preview(self, verb: BulkKindName, **query: Unpack[JobConditions]) -> BulkPreview:
+        """Show what a bulk action such as "cancel" would do, without changing any job.
+
+        The result has the number of jobs that the action would change, and three of them as examples.
+        """
+        reject_empty_filters("app.bulk", query)
+        return run_operation(
+            self._app, bulk_actions.preview, verb=verb, due="now", priority=0, **filter_arguments(query)
+        )
+
+    def start(
+        self,
+        verb: BulkKindName,
+        *,
+        due: datetime | Duration | None = None,
+        priority: Priority | None = None,
+        note: str = "",
+        by: str = "",
+        **query: Unpack[JobConditions],
+    ) -> BulkAction:
+        """Start a bulk action, which applies one change to all jobs that match the filters.
+
+        - `verb`: the change to make: "cancel", "snooze", "prioritize", "retry", "resolve", "reopen", "delete", or
+          "again" (enqueue a copy).
+        - `due`: for "snooze", the jobs' new start time, as a datetime or a duration from now.
+        - `priority`: for "prioritize", the jobs' new priority.
+        - `note`: the reason for the action.
+
+        The call itself works on the jobs for up to a second, and then returns. If any jobs are left, the workers change
+        them in the background.
+
+        Raises UsageError without a filter.
+        """
+        reject_empty_filters("app.bulk", query)
+        return run_operation(
+            self._app,
+            bulk_actions.start,
+            by,
+            verb=verb,
+            due=due,
+            priority=priority,
+            note=note,
+            **filter_arguments(query),
+        )
+
+    def get(self, action_id: UUID | str) -> BulkAction:
+        """Return the progress of a bulk action. Raises NotFound if no bulk action has this id."""
+        return run_operation(self._app, bulk_actions.show, id=action_id)
+
+    def jobs(
+        self, action_id: UUID | str, outcome: str = "done", *, after: UUID | str | None = None, limit: int = 50
+    ) -> list[BulkJob]:
+        """List the jobs of a bulk action, one page at a time. By default, these are the jobs that it has changed.
+
+        A bulk action changes many jobs, for example by cancelling them. Pass `outcome="pending"` to list the jobs that
+        it has not reached yet, "done" for those that it has changed, or "skipped" for those that it left alone.
+
+        After you have undone a bulk action, `outcome="undone"` lists the jobs that were restored. To list the jobs that
+        could not be restored, and so remain changed, pass "kept".
+
+        Raises NotFound if the bulk action does not exist.
+        """
+        return run_operation(self._app, bulk_actions.jobs, id=action_id, outcome=outcome, after=after, limit=limit).jobs
+
+    def stop(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
+        """Stop a bulk action that is still running.
+
+        A bulk action changes its jobs in chunks. It finishes the current chunk, and leaves the remaining jobs alone.
+
+        Raises NotFound if the bulk action does not exist, and Refused if the action is not running.
+        """
+        return run_operation(self._app, bulk_actions.stop, by, id=action_id)
+
+    def undo(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
+        """Reverse the changes that a bulk action has made.
+
+        If the action cancelled jobs, they are enqueued again as new copies. If it deleted jobs, those that were flows
+        (durable workflows) cannot be restored.
+
+        Raises NotFound if the bulk action does not exist, and Refused if the action was already undone.
+        """
+        return run_operation(self._app, bulk_actions.undo, by, id=action_id)
+
+    def list(self, limit: int = 20) -> list[BulkAction]:
+        """List the most recent bulk actions."""
+        return run_operation(self._app, bulk_actions.ls, limit=limit).actions
+
+
+class Customers(AdminNamespace):
+    """Use `app.customers` to inspect, pause or throttle all jobs that belong to one customer.
+
+    Relet needs to know which customer a job belongs to. In each method, the parameter `field` says where in the job to
+    find the customer's id:
+
+    - "tenant": the job's tenant, which the task option `fair_by` sets.
+    - "customer": the tenant if the job has one, or else an argument such as `customer_id`.
+    - A path such as "args.shop.id": the value of that task argument.
+    """
+
+    def hold(
+        self,
+        value: str,
+        *,
+        field: str = "customer",
+        rate: str | None = None,
+        until: datetime | Duration | None = None,
+        reason: str = "",
+        by: str = "",
+    ) -> HoldInfo:
+        """Pause or throttle one customer's jobs in all queues. Running jobs continue.
+
+        - `value`: the customer's id.
+        - `field`: the part of each job to compare with `value`. Pass "tenant", or a task argument such as
+          "args.shop.id". The default, "customer", means the job's tenant, or else an argument such as `customer_id`.
+        - `rate`: how often the customer's jobs may start, such as "10/min". By default, none may start.
+        - `until`: when to resume automatically, as a datetime or a duration from now.
+        """
+        return run_operation(
+            self._app, customers.hold, by, value=value, field=field, rate=rate, until=until, reason=reason
+        )
+
+    def resume(self, value: str, *, field: str = "customer", by: str = "") -> None:
+        """End a customer's pause or throttle. Raises NotFound if there is none."""
+        run_operation(self._app, customers.resume, by, value=value, field=field)
+
+    def holds(self) -> list[HoldInfo]:
+        """List the customers that are paused or throttled."""
+        return run_operation(self._app, customers.holds).holds
+
+    def list(
+        self, field: str = "customer", *, since: datetime | Duration = "24h", limit: int = 50
+    ) -> list[CustomerInfo]:
+        """List each customer's costs and number of waiting, running and dead jobs.
+
+        Only the newest 2,000 jobs of each state are counted.
+        """
+        return run_operation(self._app, customers.ls, field=field, since=since, limit=limit).customers
+
+
+class Views(AdminNamespace):
+    """Use `app.views` to manage the job searches that are saved in the dashboard, which are called views."""
+
+    def save(self, name: str, query: str, *, by: str = "") -> SavedView:
+        """Save a query for the dashboard's search bar under a name. It replaces any saved query of that name."""
+        return run_operation(self._app, views.save, by, name=name, query=query)
+
+    def delete(self, name: str, *, by: str = "") -> None:
+        """Delete a saved dashboard search (a view). Raises NotFound if none has this name."""
+        run_operation(self._app, views.delete, by, name=name)
+
+    def list(self) -> list[SavedView]:
+        """List the saved dashboard searches (views), sorted by name."""
+        return run_operation(self._app, views.ls).views

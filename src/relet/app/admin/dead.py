@@ -1,0 +1,380 @@
+"""`app.dead`, which inspects, retries and resolves dead letters, and the hooks that `app.on_dead` registers.
+
+`app.dead` is the Python interface to `relet.operations.dead` and `relet.operations.causes`.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import datetime
+from threading import Lock, Thread
+from typing import Any, TypedDict, TypeVar, Unpack
+from uuid import UUID
+
+from relet.app.admin.base import AdminApp, AdminNamespace, reject_empty_filters, task_name_of
+from relet.app.tasks.awaitables import with_awaited_result
+from relet.app.tasks.options import check_option_names
+from relet.app.tasks.task import AnyTask
+from relet.errors import DefinitionError, NotFound, StoreError, UsageError
+from relet.formats.duration import Duration
+from relet.formats.ids import as_uuid
+from relet.logs import get_logger
+from relet.operations import causes, dead
+from relet.operations.bulk import Changes
+from relet.operations.operation import Operation
+from relet.operations.python import iterate_items, run_and_count, run_operation
+from relet.records.dead import CauseInfo, DeadJob, DeadStats, MutedCause
+from relet.store.external_tx.django import close_connections
+from relet.store.port.page import MAX_PAGE_SIZE
+
+Hook = Callable[[DeadJob], Any]
+H = TypeVar("H", bound=Hook)
+
+_LOG = get_logger("relet.on_dead")
+
+
+class DeadConditions(TypedDict, total=False):
+    """The filters for dead letters (permanently failed jobs). A dead letter must match all filters that you give.
+
+    By default, dead letters that are marked as resolved are left out.
+    """
+
+    task: AnyTask | str
+    """Select the dead letters of this task. Pass the task or its name."""
+    queue: str
+    """Select the dead letters of this queue."""
+    reason: str
+    """Select by why the job failed permanently.
+
+    The reasons are "attempts" (none were left), "permanent" (the error is not retried), "rejected", "poison" (the job
+    crashed workers) and "deadline".
+    """
+    error: str
+    """Select the dead letters whose error contains this text, ignoring case."""
+    cause: str
+    """Select one group of dead letters with the same task and error, by its key from `app.dead.causes()`."""
+    since: datetime | Duration
+    """Select jobs that died at this moment or later. A duration counts back from now."""
+    until: datetime | Duration
+    """Select jobs that died before this moment. A duration counts back from now."""
+    resolved: bool | None
+    """True selects only resolved dead letters, False only unresolved ones, and None both."""
+
+
+class Dead(AdminNamespace):
+    """Use `app.dead` to inspect, retry and delete dead letters.
+
+    A dead letter is a job that has failed permanently. Relet keeps it until you decide what to do with it.
+    """
+
+    def list(
+        self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[DeadConditions]
+    ) -> list[DeadJob]:
+        """Return a page of dead letters, newest first. For the next page, pass the last id as `before`."""
+        arguments = {
+            **_filter_arguments(query),
+            "before": None if before is None else as_uuid(before),
+            "counted": False,
+        }
+        return run_operation(self._app, dead.ls, **arguments, limit=min(limit, MAX_PAGE_SIZE)).dead if limit > 0 else []
+
+    async def alist(
+        self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[DeadConditions]
+    ) -> list[DeadJob]:
+        """The async version of `list`."""
+        return await self._app.threads.run(lambda: self.list(limit=limit, before=before, **query), "read")
+
+    def walk(self, **query: Unpack[DeadConditions]) -> Iterator[DeadJob]:
+        """Iterate over all matching dead letters, reading them page by page."""
+        return iterate_items(self._app, dead.ls, lambda page: page.dead, counted=False, **_filter_arguments(query))
+
+    def undo(self, job_id: UUID | str, *, by: str = "") -> UUID:
+        """Give up on a flow (a durable workflow) that has failed permanently, and undo its finished steps.
+
+        A step of a flow can name an `undo` task that reverses it, such as a refund for a charge. This method enqueues
+        one job that runs the `undo` tasks of the steps that the flow had finished before it failed. It returns the id
+        of that job.
+
+        Raises NotFound if the job is not a dead letter, and Refused if there is nothing to undo.
+        """
+        from relet.operations import flows
+
+        return run_operation(self._app, flows.undo, by, id=job_id).undo_id
+
+    def count(self, **query: Unpack[DeadConditions]) -> int:
+        """Count the matching dead letters. Counting stops at 100,000."""
+        return run_operation(self._app, dead.ls, **_filter_arguments(query), limit=1).total or 0
+
+    def get(self, job_id: UUID | str) -> DeadJob:
+        """Return the dead letter of this job. Raises NotFound if the job is not a dead letter."""
+        return run_operation(self._app, dead.show, id=as_uuid(job_id))
+
+    def stats(self) -> list[DeadStats]:
+        """Count the dead letters of each queue."""
+        return run_operation(self._app, dead.stats).queues
+
+    def retry(self, job_id: UUID | str, *, patch: Mapping[str, Any] | None = None, by: str = "") -> None:
+        """Run a permanently failed job again, with its full number of attempts.
+
+        To correct some of the job's arguments first, pass their new values as `patch`, for example `{"currency":
+        "EUR"}`.
+
+        Raises NotFound if the job is not a dead letter, and PayloadError if the new arguments in `patch` do not fit the
+        task's parameters. Raises UniqueConflict if the task has the option `unique`, and another job has taken the same
+        key in the meantime.
+        """
+        run_operation(self._app, dead.retry, by, id=as_uuid(job_id), patch=dict(patch or {}))
+        self._app.shared.note_written(as_uuid(job_id).bytes)
+
+    def retry_from(self, job_id: UUID | str, step: str, *, dry_run: bool = False, by: str = "") -> Sequence[str]:
+        """Retry a permanently failed flow (a durable workflow), and repeat some steps that it had already completed.
+        Use this, for example, if a step fetched data that is now out of date.
+
+        A flow saves the result of each of its steps, and a normal retry reuses those results. With `retry_from`, the
+        step that you choose and all later steps run again, even if they had succeeded. The method returns the labels of
+        those steps.
+
+        - `job_id`: the flow's job id.
+        - `step`: the label of the first step to run again, as `app.flows.show` lists it. A label is the step's name,
+          with its key in brackets if it has one: "download" or "mail[ann]".
+        - `dry_run`: if True, only return the labels, and change nothing.
+
+        A step of a workflow can be a separate job, started with `flow.run` for example. If you try to repeat such a
+        step before its job has finished, `retry_from` raises Refused.
+
+        Suppose that a workflow charges a card in one step, and names a task that can reverse the charge: `undo=refund`.
+        Repeating the step would discard its saved result, the receipt that `refund` needs. `retry_from` therefore
+        raises Refused for any step with `undo=` that may already have taken effect.
+
+        Raises NotFound if there is no permanently failed flow with this id, or if it has no such step. Raises
+        UniqueConflict if the flow's task has the option `unique`, and another job has taken the same key in the
+        meantime.
+        """
+        from relet.operations import flows
+
+        reset = run_operation(self._app, flows.retry_from, by, id=as_uuid(job_id), step=step, dry_run=dry_run)
+        self._app.shared.note_written(reset.id.bytes)
+        return reset.steps
+
+    def retry_all(
+        self,
+        *,
+        patch: Mapping[str, Any] | None = None,
+        dry_run: bool = False,
+        by: str = "",
+        **query: Unpack[DeadConditions],
+    ) -> int:
+        """Retry the matching dead letters, and return their number.
+
+        If you pass no filter, the call retries every dead letter that is not marked as resolved. A job of a task with
+        the option `unique` is skipped if another job has taken the same key in the meantime.
+
+        - `patch`: new values for the jobs' arguments, by name. Use it, for example, if the task has gained a parameter.
+        - `dry_run`: if True, only count the matching jobs, and change nothing.
+
+        If you change the jobs' arguments with `patch`, the call raises PayloadError at the first job whose new
+        arguments do not fit its task. Raises UsageError if you pass a filter with the value None or an empty value,
+        such as `queue=""`.
+        """
+        return self._change_matching(dead.retry_many, by, query, dry_run, patch=dict(patch or {}), strict=True)
+
+    def resolve_all(
+        self, *, note: str = "", dry_run: bool = False, by: str = "", **query: Unpack[DeadConditions]
+    ) -> int:
+        """Mark the matching dead letters as dealt with, and return their number. With `dry_run`, only count them.
+
+        If you pass no filter, the call marks every unresolved dead letter as resolved.
+
+        Raises UsageError if you pass a filter with the value None or an empty value, such as `queue=""`.
+        """
+        return self._change_matching(dead.resolve_many, by, query, dry_run, note=note)
+
+    def delete_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[DeadConditions]) -> int:
+        """Permanently delete the matching dead letters and their jobs, and return their number.
+
+        With `dry_run=True`, the call only counts the matching dead letters, and deletes nothing.
+
+        Raises UsageError if you pass no filter, or a filter with the value None or an empty value, such as `queue=""`.
+        """
+        if not query:
+            raise UsageError(
+                "app.dead.delete_all() needs a filter. Nothing was deleted. To delete all unresolved dead letters, "
+                "write resolved=False."
+            )
+        return self._change_matching(dead.delete_many, by, query, dry_run)
+
+    def resolve(self, job_id: UUID | str, *, by: str = "", note: str = "") -> None:
+        """Mark a dead letter (a permanently failed job) as resolved, which means that you have dealt with it.
+
+        Relet keeps a permanently failed job until you mark it as dealt with by calling `resolve`. It then deletes the
+        job after the time in the setting `keep_dead`.
+
+        Raises NotFound if the job is not a dead letter.
+        """
+        run_operation(self._app, dead.resolve, by, id=as_uuid(job_id), note=note)
+
+    def reopen(self, job_id: UUID | str, *, by: str = "", note: str = "") -> None:
+        """Mark a resolved dead letter as unresolved again. Raises NotFound if the job is not a dead letter."""
+        run_operation(self._app, dead.resolve, by, id=as_uuid(job_id), resolved=False, note=note)
+
+    def delete(self, job_id: UUID | str, *, by: str = "") -> None:
+        """Permanently delete a dead letter and its job. Raises NotFound if the job is not a dead letter."""
+        run_operation(self._app, dead.delete, by, id=as_uuid(job_id))
+
+    def causes(self, *, task: AnyTask | str | None = None, queue: str | None = None) -> list[CauseInfo]:
+        """Group the permanently failed jobs by their task and error, and return the groups, the largest first.
+
+        Each such group of failed jobs is called a cause. Jobs that you have marked as resolved (dealt with) are left
+        out, and only the newest 10,000 of the others are taken into account.
+        """
+        return run_operation(
+            self._app, causes.ls, task=task_name_of(task), queue=queue, limit=causes.MOST_FAILURES
+        ).causes
+
+    def muted(self) -> list[MutedCause]:
+        """List the errors that were silenced with `mute`, the latest first. A new dead letter with the same task and
+        error is marked as resolved automatically.
+        """
+        return run_operation(self._app, causes.muted).muted
+
+    def mute(self, cause: str, *, by: str = "", note: str = "") -> int:
+        """Silence a known error: mark all present and future dead letters with the same task and error as resolved.
+
+        When a known error keeps filling the list of permanently failed jobs, mute it. Relet then marks each such job as
+        dealt with, as `app.dead.resolve` would. To select the error, call `app.dead.causes()`, which groups the failed
+        jobs by task and error. Pass the `key` of one group as `cause`.
+
+        Returns the number of existing dead letters that the call marked as resolved.
+
+        Raises NotFound if no unresolved dead letter belongs to that group.
+        """
+        return run_operation(self._app, causes.mute, by, causes=[cause], note=note).jobs
+
+    def note(self, cause: str, note: str, *, by: str = "") -> None:
+        """Attach a note to a group of dead letters that have the same task and error.
+
+        `app.dead.causes()` lists the groups of failed jobs. Pass the `key` of one group as `cause`, and your text as
+        `note`. Relet keeps the text, and shows it again if the same error comes back later.
+
+        Raises NotFound if no group has this key.
+        """
+        run_operation(self._app, causes.note, by, cause=cause, note=note)
+
+    def unmute(self, cause: str, *, reopen: bool = False, by: str = "") -> bool:
+        """Stop ignoring an error that you silenced with `app.dead.mute`. Jobs that fail with it need your attention
+        again, because Relet no longer resolves them automatically.
+
+        `cause` identifies the error. Pass the same value as you did to `app.dead.mute`: the `key` of an entry in
+        `app.dead.causes()`.
+
+        Unmuting an error affects only future failures. To make the jobs that the mute has already silenced count as
+        unresolved failures again, pass `reopen=True`.
+
+        Returns False if the error was not muted.
+        """
+        return bool(run_and_count(self._app, causes.unmute, by, causes=[cause], reopen=reopen))
+
+    def _change_matching(
+        self, operation: Operation[Changes], by: str, query: DeadConditions, dry_run: bool, **given: Any
+    ) -> int:
+        reject_empty_filters("app.dead", {name: value for name, value in query.items() if name != "resolved"})
+        changes = run_operation(
+            self._app, operation, by, **_filter_arguments(query), **given, all=True, dry_run=dry_run
+        )
+        return changes.matched if dry_run else changes.done
+
+
+def _filter_arguments(query: DeadConditions) -> dict[str, Any]:
+    """Validate the filters, and convert them to the arguments of the dead-letter operations."""
+    check_option_names("app.dead", DeadConditions, query)
+    resolved = query.get("resolved", False)
+    cause = query.get("cause")
+    arguments = {name: None if value == "" else value for name, value in query.items() if name != "cause"}
+    return {
+        **arguments,
+        "task": task_name_of(query.get("task")) or None,
+        "resolved": "any" if resolved is None else resolved,
+        "causes": [cause] if cause else None,
+    }
+
+
+class DeadHooks:
+    """The `on_dead` hooks of one app, and the thread that calls them.
+
+    An exception in a hook is logged and has no other effect.
+    """
+
+    def __init__(self, app: AdminApp) -> None:
+        self._dead = Dead(app)
+        self._hooks: list[tuple[str | None, Hook]] = []
+        self._waiting: deque[UUID] = deque()
+        self._lock = Lock()
+        self._is_thread_running = False
+
+    def add(self, task: AnyTask | str | None, hook: H) -> H:
+        """Register `hook` for the dead jobs of `task`, or of all tasks if that is None.
+
+        Raises DefinitionError if `hook` is async or is not callable.
+        """
+        if not callable(hook) or inspect.iscoroutinefunction(hook):
+            raise DefinitionError(
+                f"app.on_dead cannot register {hook!r}, because it is not a plain function. Pass a function that "
+                "takes one DeadJob and is not async."
+            )
+        self._hooks.append((task_name_of(task), hook))
+        return hook
+
+    def __bool__(self) -> bool:
+        return bool(self._hooks)
+
+    def __call__(self, event: str, /, **fields: Any) -> None:
+        """Receive an event from a worker. If it is `job.dead`, schedule the `on_dead` hooks for that job.
+
+        A separate thread calls the hooks, so that the worker is not blocked.
+        """
+        if event != "job.dead" or not self._hooks:
+            return
+        self._waiting.append(UUID(fields["job"]))
+        with self._lock:
+            if not self._is_thread_running:
+                self._is_thread_running = True
+                Thread(target=self._call_queued_hooks, name="relet-on-dead", daemon=False).start()
+
+    def call(self, job_id: UUID) -> None:
+        """Call the hooks for this dead job now, in the calling thread."""
+        try:
+            letter = self._dead.get(job_id)
+        except (NotFound, StoreError) as error:
+            _LOG.warning("no hook was called for dead job %s: %s", job_id, error)
+            return
+        for task, hook in self._hooks:
+            if task is None or task == letter.task:
+                self._call_hook(hook, letter)
+
+    def _call_hook(self, hook: Hook, letter: DeadJob) -> None:
+        try:
+            with_awaited_result(hook)(letter)
+        except (Exception, SystemExit):  # noqa: BLE001  one hook's error must not stop the other hooks
+            _LOG.exception("hook %s failed for dead job %s", getattr(hook, "__qualname__", hook), letter.id)
+
+    def _call_in_background(self, job_id: UUID) -> None:
+        try:
+            self.call(job_id)
+            close_connections()
+        except BaseException:  # noqa: BLE001  if this thread ended, no hook would be called for any later job
+            _LOG.exception("the hooks failed for dead job %s", job_id)
+
+    def _call_queued_hooks(self) -> None:
+        """Call the `on_dead` hooks for each permanently failed job in the backlog, until the backlog is empty.
+
+        This runs in a non-daemon thread, so an exiting worker waits for the hooks to return.
+        """
+        while True:
+            while self._waiting:
+                self._call_in_background(self._waiting.popleft())
+            with self._lock:
+                if not self._waiting:
+                    self._is_thread_running = False
+                    return

@@ -1,0 +1,72 @@
+"""`app.flows`: inspect durable flows and send them events, from outside the flow."""
+
+from __future__ import annotations
+
+from typing import Any
+from uuid import UUID
+
+from relet.app.tasks.task import AnyTask
+from relet.operations import flows
+from relet.operations.python import OperationApp, iterate_items, run_operation
+from relet.records.flows import FlowInfo, FlowSteps
+
+
+class Flows:
+    """Use `app.flows` to inspect durable workflows (flows), send them events, and wake them early from a sleep."""
+
+    def __init__(self, app: OperationApp) -> None:
+        self._app = app
+
+    def list(
+        self,
+        *,
+        task: AnyTask | str | None = None,
+        waiting_for: str | None = None,
+        finished: bool = False,
+        before: UUID | str | None = None,
+        limit: int = 50,
+    ) -> list[FlowInfo]:
+        """Return a page of the flows (durable workflows) that are in progress or have failed permanently, newest first.
+
+        - `task`: only the flows of this task.
+        - `waiting_for`: only flows that wait for an event with this name. `*` matches any text, as in "approved:*".
+        - `finished`: if True, include the finished flows too.
+        - `before`: to get the next page, pass the last id of the previous page.
+        - `limit`: the page size, 50 by default.
+        """
+        filters = {"task": getattr(task, "name", task), "waiting_for": waiting_for, "finished": finished}
+        return [*iterate_items(self._app, flows.ls, lambda page: page.flows, before=before, limit=limit, **filters)]
+
+    def show(self, job_id: UUID | str) -> FlowSteps:
+        """Return the status of a flow (a durable workflow) and all its steps.
+
+        A workflow's step can name a task that reverses it, as in `undo=refund`. If Relet has run such tasks, for
+        example after a cancellation, the returned record lists them too.
+
+        Raises NotFound if the job does not exist.
+        """
+        return run_operation(self._app, flows.steps, id=job_id)
+
+    def skip(self, job_id: UUID | str, step: str, *, by: str = "") -> None:
+        """Wake a waiting flow early: end its `flow.sleep`, or make its `flow.wait_for` time out now.
+
+        `step` says which sleep or wait to end. Pass its label as `app.flows.show` lists it. For example, the label of
+        `flow.sleep("1d", key="reminder")` is "sleep[reminder]".
+
+        You can skip only a `flow.sleep` or `flow.wait_for` in which the workflow is still waiting. Skipping a
+        `flow.wait_for` makes it time out, so it must have a timeout. Anything else raises Refused.
+
+        Raises NotFound if the workflow does not exist, or has no step with this label.
+        """
+        run_operation(self._app, flows.skip, by, id=job_id, step=step)
+
+    def emit(self, event: str, value: Any = True, *, by: str = "") -> int:
+        """Send an event, such as a manual approval, to the workflows that wait for it, and record it in the audit log.
+
+        Returns the number of waiting `flow.wait_for` calls that received the event.
+
+        `app.flows.emit` delivers an event to workflows in the same way as `app.emit`, but never as part of your
+        database transaction. For example, an event that you send inside Django's `atomic()` stays sent even if you roll
+        back. The same holds for a transaction that you have passed to `app.bind`.
+        """
+        return run_operation(self._app, flows.emit, by, event=event, value=flows.to_event_value(event, value)).answered

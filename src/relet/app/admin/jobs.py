@@ -1,0 +1,355 @@
+"""`app.jobs`: list and change jobs, either by id or many at once by filter."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
+from typing import Any, TypedDict, TypeVar, Unpack
+from uuid import UUID
+
+from relet.app.admin.base import PAGE, AdminNamespace, reject_empty_filters, task_name_of
+from relet.app.handles import Job
+from relet.app.tasks.options import check_option_names
+from relet.app.tasks.task import AnyTask
+from relet.errors import NotFound, Refused, UsageError
+from relet.formats.duration import Duration
+from relet.formats.ids import as_uuid
+from relet.formats.textsafe import storable
+from relet.job.priority import Priority
+from relet.job.state import State
+from relet.operations import jobs, reorder, rerun
+from relet.operations.bulk import Changes
+from relet.operations.operation import Operation
+from relet.operations.python import iterate_items, run_and_collect, run_and_count, run_operation
+from relet.records.jobs import Change, JobInfo
+from relet.records.output import compact
+
+T = TypeVar("T")
+
+JobRef = Job[Any] | UUID | str
+"""A reference to one job, either its handle or its id."""
+
+
+class JobConditions(TypedDict, total=False):
+    """The filters that select jobs in `app.jobs`. A job must match all filters that you give."""
+
+    state: State | str
+    """Select jobs in this state, such as "ready" or "dead"."""
+    task: AnyTask | str
+    """Select the jobs of this task. Pass the task or its name."""
+    queue: str
+    """Select the jobs in this queue."""
+    worker: str
+    """Select jobs by the name of their worker."""
+    since: datetime | Duration
+    """Select jobs that were enqueued at this moment or later. A duration counts back from now."""
+    until: datetime | Duration
+    """Select jobs that were enqueued before this moment. A duration counts back from now."""
+    stuck: Duration
+    """Select jobs that have been running for longer than this, or whose worker is gone."""
+    tenant: str
+    """Select the jobs of this tenant. A job's tenant comes from the option `fair_by`, or else from its tag `tenant`."""
+    customer: str
+    """Select the jobs of this customer. A job's customer is its tenant, or else an argument such as `account_id`."""
+    args: Mapping[str, object]
+    """Select jobs whose arguments have these values. Use a dotted path for a nested value: `{"user.id": 42}`."""
+    text: str
+    """Select jobs that have this text in their task's name, their arguments or their errors."""
+    error: str
+    """Select jobs whose last error contains this text."""
+    causes: Sequence[str]
+    """Select permanently failed jobs by their group of similar errors. Pass the groups' keys, from `app.dead.causes()`.
+    """
+    resolved: bool
+    """Select permanently failed jobs by whether an operator has marked them as resolved."""
+    ended_since: datetime | Duration
+    """Select jobs that ended at this moment or later. A duration counts back from now."""
+    ended_until: datetime | Duration
+    """Select jobs that ended before this moment. A duration counts back from now."""
+    slower: Duration
+    """Select jobs with an attempt that ran for at least this long."""
+    waited: Duration
+    """Select jobs that were ready for at least this long before an attempt started."""
+    failed: bool
+    """True selects jobs that are dead or have a failed attempt, and False selects all other jobs."""
+    failed_since: datetime | Duration
+    """Select jobs with an attempt that failed at this moment or later. A duration counts back from now."""
+    pending: bool
+    """Select jobs that have not started yet: waiting, scheduled or ready."""
+    search: str
+    """A search as in the dashboard, such as "acme timeout -queue:mail"."""
+
+
+class Jobs(AdminNamespace):
+    """Use `app.jobs` to find and change jobs, by id or by filter."""
+
+    def list(
+        self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[JobConditions]
+    ) -> list[JobInfo]:
+        """Return a page of jobs, newest first. For the next page, pass the last id as `before`."""
+        return [*self._iter_matching(query, None if before is None else as_uuid(before), limit)]
+
+    async def alist(
+        self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[JobConditions]
+    ) -> list[JobInfo]:
+        """The async version of `list`."""
+        return await self._app.threads.run(lambda: self.list(limit=limit, before=before, **query), "read")
+
+    def walk(self, **query: Unpack[JobConditions]) -> Iterator[JobInfo]:
+        """Iterate over all matching jobs, reading them page by page."""
+        return self._iter_matching(query)
+
+    def _iter_matching(
+        self, query: JobConditions, before: UUID | None = None, limit: int | None = None
+    ) -> Iterator[JobInfo]:
+        return iterate_items(
+            self._app, jobs.ls, lambda page: page.jobs, before=before, limit=limit, **filter_arguments(query)
+        )
+
+    def counts(self) -> dict[State, int]:
+        """Return the number of jobs in each state. Counting stops at 100,000, so a count of 100,000 means "at least
+        100,000".
+        """
+        with self._app.shared.use("read") as store:
+            return store.insights.counts()
+
+    def cancel(
+        self,
+        which: JobRef | Iterable[JobRef] | None = None,
+        reason: str = "",
+        *,
+        all: bool = False,  # noqa: A002  the CLI and the HTTP API use the same name
+        grace: Duration | None = None,
+        by: str = "",
+        dry_run: bool = False,
+        **query: Unpack[JobConditions],
+    ) -> int:
+        """Cancel several jobs, by id or by filter, and return how many were cancelled.
+
+            app.jobs.cancel(job.id)                         # a job, its id, or several of them
+            app.jobs.cancel(task=send, queue="mail", reason="wrong month")
+            app.jobs.cancel(all=True)                       # every job that has not ended
+
+        - `which`: a job, a job id, or several of them. Omit it if you pass filters.
+        - `reason`: why you cancel the jobs. If you pass filters, the reason may be the first argument.
+        - `all`: if True, cancel every unfinished job.
+        - `grace`: how long a running job gets to stop before it is forced. The default is the setting `cancel_grace`.
+        - `dry_run`: if True, only count the matching jobs, and change nothing.
+
+        Raises UsageError if you do not say which jobs to cancel, by passing jobs, a filter or `all=True`. Raises
+        NotFound if one of the ids does not exist. In that case, none of the jobs is cancelled.
+        """
+        job_ids, reason = _parse_cancel_arguments(which, reason, query, everything=all)
+        options = {"reason": storable(reason), "grace": grace}
+        if job_ids is None:
+            changes = run_operation(
+                self._app, jobs.cancel_many, by, **filter_arguments(query), **options, all=all, dry_run=dry_run
+            )
+            return changes.matched if dry_run else changes.done
+        unfinished = self._unfinished_ids(job_ids)
+        if dry_run:
+            return len(unfinished)
+        return sum(
+            run_and_count(self._app, jobs.cancel_many, by, ids=chunk, **options) for chunk in _chunks(unfinished)
+        )
+
+    def delete_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
+        """Delete the matching jobs that succeeded or were cancelled, and return their number.
+
+        With `dry_run`, only count the jobs. Raises UsageError without a filter.
+        """
+        return self._change_matching(jobs.delete_many, by, query, dry_run)
+
+    def prioritize_all(
+        self, priority: Priority, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]
+    ) -> int:
+        """Set the priority of the matching jobs that are waiting to run, and return their number.
+
+        With `dry_run`, only count the jobs. Raises UsageError without a filter.
+        """
+        return self._change_matching(reorder.prioritize_many, by, query, dry_run, priority=priority)
+
+    def snooze_all(
+        self, due: datetime | Duration, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]
+    ) -> int:
+        """Reschedule the matching jobs that are waiting to run, so that they start at `due`, and return their number.
+
+        With `dry_run`, only count the jobs. Raises UsageError without a filter.
+        """
+        return self._change_matching(reorder.snooze_many, by, query, dry_run, due=due)
+
+    def release_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
+        """Take the matching running jobs from their workers and requeue them, as `app.jobs.release` does, and return
+        their number.
+
+        With `dry_run`, only count the jobs. Raises UsageError without a filter.
+        """
+        return self._change_matching(reorder.release_many, by, query, dry_run)
+
+    def again_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
+        """Enqueue a copy of each matching job that succeeded or was cancelled, and return their number.
+
+        With `dry_run`, only count the jobs. Raises UsageError without a filter.
+        """
+        return self._change_matching(rerun.run_many_again, by, query, dry_run)
+
+    def retry_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
+        """Retry the permanently failed jobs that match the filters, and return their number.
+
+        Each job starts again with its full number of attempts.
+
+        With `dry_run`, only count the jobs. Raises UsageError without a filter.
+        """
+        return self._change_matching(rerun.retry_many, by, query, dry_run)
+
+    def _change_matching(
+        self, operation: Operation[Changes], by: str, query: JobConditions, dry_run: bool, **given: Any
+    ) -> int:
+        reject_empty_filters("app.jobs", query)
+        changes = run_operation(self._app, operation, by, **filter_arguments(query), **given, dry_run=dry_run)
+        return changes.matched if dry_run else changes.done
+
+    def _unfinished_ids(self, ids: Sequence[UUID]) -> Sequence[str]:
+        """Return the ids of the jobs that have not finished.
+
+        Raises NotFound for an unknown id, so that no job is cancelled in that case.
+        """
+        changes: Iterable[Change] = (
+            change
+            for chunk in _chunks(ids)
+            for change in run_and_collect(self._app, jobs.cancel_many, ids=chunk, dry_run=True)
+        )
+        unfinished: list[str] = []
+        for change in changes:
+            if change.state is None:
+                raise NotFound(f"Job {change.id} is not in the store. Nothing was cancelled.")
+            if not change.why:
+                unfinished.append(change.id)
+        return unfinished
+
+    def prioritize(self, job_id: UUID | str, priority: Priority, *, by: str = "") -> None:
+        """Change the priority of a job that is waiting to run.
+
+        Raises NotFound if the job does not exist, and Refused if it is running or has ended.
+        """
+        _raise_if_unchanged(run_operation(self._app, reorder.prioritize, by, id=as_uuid(job_id), priority=priority))
+
+    def snooze(self, job_id: UUID | str, until: datetime | Duration | None = None, *, by: str = "") -> None:
+        """Change the start time of a job that is waiting to run.
+
+        `until` is the new start time, as a datetime or a duration from now. Omit it to make the job due now.
+
+        A job can have a time limit from the option `expires` or `deadline`. If you postpone the job beyond that limit,
+        Relet removes the limit, so that the job can still run.
+
+        Raises NotFound if the job does not exist, and Refused if it is running or has ended.
+        """
+        _raise_if_unchanged(
+            run_operation(self._app, reorder.snooze, by, id=as_uuid(job_id), due="now" if until is None else until)
+        )
+
+    def release(self, job_id: UUID | str, *, by: str = "") -> None:
+        """Take a hung job from its worker and requeue it, without stopping the worker. This does not count as a failed
+        attempt.
+
+        Once the job is back in its queue, a worker can start it again. Relet does not stop the original run, which may
+        wake up while the new one is under way. Side effects, such as sending a mail, can then happen twice. The
+        database rejects whatever the old run still tries to save for the job, such as its result.
+
+        Raises NotFound if the job does not exist, and Refused if it is not running.
+        """
+        _raise_if_unchanged(run_operation(self._app, reorder.release, by, id=as_uuid(job_id)))
+
+    def delete(self, job_id: UUID | str, *, by: str = "") -> None:
+        """Remove a job that succeeded or was cancelled, with its history.
+
+        Raises NotFound if the job does not exist. Raises Refused if the job has neither succeeded nor been cancelled,
+        or if an unfinished job depends on it and still needs its outcome.
+        """
+        run_operation(self._app, jobs.delete, by, id=as_uuid(job_id))
+
+    def again(self, job_id: UUID | str, *, patch: Mapping[str, Any] | None = None, by: str = "") -> Job[Any]:
+        """Enqueue a copy of a job, with the same task and options.
+
+        By default, the new job gets the same arguments as the original. To change some of them, pass their new values
+        as `patch`, for example `{"order_id": 8}`.
+
+        Raises NotFound if the job does not exist, PayloadError if the arguments do not fit the task, and Refused if the
+        stored arguments cannot be read.
+        """
+        copy = run_operation(self._app, rerun.run_again, by, id=as_uuid(job_id), patch=patch or {})
+        return Job(self._app, copy.id.bytes, self._app.tasks.get(copy.task), copy.created)
+
+
+def _raise_if_unchanged(change: Change) -> None:
+    if not change.done:
+        raise Refused(f"Job {change.id} was not changed: {change.why}.")
+
+
+def _chunks(ids: Sequence[T]) -> Iterator[Sequence[T]]:
+    """Split the ids into chunks that are small enough for one operation."""
+    return (ids[first : first + PAGE] for first in range(0, len(ids), PAGE))
+
+
+def _parse_cancel_arguments(
+    which: JobRef | Iterable[JobRef] | None, reason: str, query: JobConditions, *, everything: bool
+) -> tuple[list[UUID] | None, str]:
+    """Interpret the arguments of `app.jobs.cancel`, and return the ids of the jobs to cancel and the reason for
+    cancelling.
+
+    None is returned instead of the ids if the jobs are selected by filters or by `all=True`. Raises UsageError if the
+    arguments are ambiguous.
+    """
+    method = "app.jobs.cancel()"
+    check_option_names(method, JobConditions, query)
+    reject_empty_filters(method, query)
+    has_filter = bool(query) or everything
+    if isinstance(which, str) and has_filter and not _is_id(which):
+        if reason:
+            raise UsageError(
+                f"{method} got two reasons for cancelling. Its first argument {which!r} is not a job id, so it counts "
+                f"as a reason, and reason={reason!r} was given too. Nothing was done. Give the reason only once."
+            )
+        return None, which
+    if which is not None and has_filter:
+        raise UsageError(f"{method} was given both jobs and filters. Nothing was done. Pass only one of them.")
+    if which is None and not has_filter:
+        raise UsageError(
+            f"{method}: no jobs were selected. Nothing was done. Pass jobs, ids or filters, or all=True for every "
+            "unfinished job."
+        )
+    if which is None:
+        return None, reason
+    is_single = isinstance(which, (Job, UUID, str))
+    return [_id_of(each) for each in ((which,) if is_single else which)], reason
+
+
+def _id_of(which: JobRef) -> UUID:
+    return which.id if isinstance(which, Job) else as_uuid(which)
+
+
+def _is_id(text: str) -> bool:
+    try:
+        return bool(UUID(text))
+    except ValueError:
+        return False
+
+
+def filter_arguments(query: JobConditions) -> dict[str, Any]:
+    """Validate the filters, and convert them to the arguments of the job operations."""
+    check_option_names("app.jobs", JobConditions, query)
+    arguments: dict[str, Any] = {**query}
+    state = arguments.get("state")
+    if (args := query.get("args")) is not None:
+        arguments["args"] = [f"{path}={compact(value)}" for path, value in args.items()]
+    return arguments | {
+        "task": task_name_of(query.get("task")),
+        "state": None if state is None else _parse_state(state),
+    }
+
+
+def _parse_state(state: State | str) -> State:
+    try:
+        return State(state)
+    except ValueError:
+        raise UsageError(f"state={state!r} is not a state; use one of {', '.join(State)}.") from None

@@ -1,0 +1,113 @@
+"""`app.limits`: inspect and change the limits that tasks share.
+
+This is the Python interface to `relet.operations.limits`.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from relet.app.admin.base import Handle, Handles
+from relet.formats.duration import Duration
+from relet.operations import limits
+from relet.operations.partial_update import KEPT, Kept, to_request_value
+from relet.operations.python import run_and_count, run_operation
+from relet.records.limits import KeyInfo, LimitInfo
+from relet.store.port.page import page_size
+
+
+class SharedLimit(Handle):
+    """A handle to one shared limit: `app.limits["stripe"]`."""
+
+    _noun = "Limit"
+
+    def set(self, *, concurrency: int | Kept | None = KEPT, rate: str | Kept | None = KEPT, by: str = "") -> None:
+        """Change or create this shared limit for all workers, overriding its declaration in code.
+
+        - `concurrency`: how many jobs may run at once.
+        - `rate`: how often jobs may start, such as "50/min".
+
+        If you omit `concurrency` or `rate`, it keeps its current value. Pass None to remove it.
+
+        Lowering a limit does not affect jobs that have already passed it and only wait for a free worker. Suppose that
+        ten such jobs are in the queue when you lower `concurrency` from 10 to 2. All ten still start.
+
+        Raises UsageError for an invalid name or value, or if you pass neither value.
+        """
+        run_operation(
+            self._app,
+            limits.change,
+            by,
+            name=self.name,
+            concurrency=to_request_value(concurrency),
+            rate=to_request_value(rate),
+        )
+
+    def forget(self, *, by: str = "") -> bool:
+        """Remove this rate or concurrency limit. If your code declares it, it comes back when the next worker starts.
+
+        Returns False if the limit had neither a concurrency nor a rate set. Raises NotFound if the limit does not
+        exist.
+        """
+        return bool(run_and_count(self._app, limits.forget, by, name=self.name))
+
+    def pause(
+        self, key: str | None = None, *, until: datetime | Duration | None = None, reason: str = "", by: str = ""
+    ) -> None:
+        """Pause the jobs that use this shared limit, for example while the API that they call is down.
+
+        The pause does not affect jobs that the limit has already allowed to run. Running jobs continue, and jobs that
+        only wait for a free worker still start.
+
+        - `key`: pause only the jobs with this key. For a limit with `per="{customer_id}"`, the key is a customer id. By
+          default, all of the limit's jobs are paused.
+        - `until`: when the pause ends, as a datetime, a duration from now, or the date from a Retry-After header. By
+          default, the pause lasts until you call `resume`.
+        - `reason`: a note on why the jobs are paused.
+
+        Raises NotFound if the limit was never declared.
+        """
+        run_operation(self._app, limits.pause, by, name=self.name, key=key, until=until, reason=reason)
+
+    def resume(self, key: str | None = None, *, by: str = "") -> bool:
+        """Let the jobs that `limit.pause` has held back start again, for one `key` (such as a customer id) or for all.
+
+        A budget that is used up still pauses the key afterwards, unless only budgets had paused it.
+
+        Returns False if there was no such pause. Raises NotFound if the limit does not exist.
+        """
+        return bool(run_and_count(self._app, limits.resume, by, name=self.name, key=key))
+
+    def status(self) -> LimitInfo:
+        """Return the settings of this concurrency or rate limit, and how busy it is right now.
+
+        The result counts the jobs that the limit is holding back. It also counts those that have passed the limit, and
+        are now running or waiting for a free worker.
+
+        Raises NotFound if the limit does not exist.
+        """
+        return run_operation(self._app, limits.show, name=self.name, limit=1).limit
+
+    def keys(self, *, after: str | None = None, limit: int = 50) -> list[KeyInfo]:
+        """Show the usage of a limit that applies separately to each key, such as each customer.
+
+        If a `Limit` has `per="{customer_id}"`, it applies to each customer separately, and each customer id is a key.
+        `limit.keys` then returns one record for each customer, which says how much of the limit that customer's jobs
+        are using. The records are sorted by customer id, and come one page at a time.
+
+        For the next page, pass the last key as `after`. Raises NotFound if the limit does not exist.
+        """
+        return run_operation(self._app, limits.show, name=self.name, after=after, limit=page_size(limit)).keys
+
+
+class SharedLimits(Handles[SharedLimit]):
+    """Use `app.limits` to inspect and change the rate and concurrency limits that tasks declare with `Limit`.
+
+    Iterate over the limits, or get one by name: `app.limits["stripe"]`.
+    """
+
+    _handle = SharedLimit
+
+    def list(self) -> list[LimitInfo]:
+        """List the stored limits, by name."""
+        return run_operation(self._app, limits.ls).limits

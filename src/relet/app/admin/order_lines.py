@@ -1,0 +1,96 @@
+"""`app.lines`: inspect and unblock groups of jobs that must run one at a time, in order.
+
+Such a group is called a line. It consists of the unfinished jobs for which the task option `order` gives the same key.
+This is the Python interface to `relet.operations.lines`.
+"""
+
+from __future__ import annotations
+
+from uuid import UUID
+
+from relet.app.admin.base import AdminNamespace
+from relet.operations import lines
+from relet.operations.python import OperationApp, run_operation
+from relet.records.jobs import Change, JobInfo, LineInfo
+from relet.store.port.page import page_size
+
+
+class OrderLine:
+    """A group of unfinished jobs that run one at a time, in order: `app.lines["account:7"]`.
+
+    A line consists of the jobs to which the task option `order` has given the same key, such as "account:7". When all
+    of them have finished, the line no longer exists, and its methods raise NotFound.
+
+    The jobs in a line run one at a time, so a first job that fails or is stuck holds up the others. Call `retry` to run
+    it again, `skip` to give up on it, or `release` to let the others pass it.
+
+    By the time you call `retry`, `skip` or `release`, another job may have moved to the front of the line. To avoid
+    acting on the wrong job, pass the id of the job that you mean as `head`. The method then raises Refused if another
+    job is first.
+    """
+
+    def __init__(self, app: OperationApp, key: str) -> None:
+        self._app = app
+        self.key = key
+
+    def status(self) -> LineInfo:
+        """For this line of jobs that run one at a time, return the first job and how many jobs wait behind it."""
+        return run_operation(self._app, lines.show, key=self.key, limit=1).line
+
+    def waiting(self, *, limit: int = 50) -> list[JobInfo]:
+        """Return the jobs that wait for their turn in this line, in the order in which they will run, one at a time.
+        The job at the front of the line is not included.
+        """
+        return run_operation(self._app, lines.show, key=self.key, limit=page_size(limit)).jobs
+
+    def retry(self, *, head: UUID | str | None = None, by: str = "") -> Change:
+        """Retry the job at the front of this line now, for example after you have fixed its error. The jobs in a line
+        run one at a time, so those behind it keep waiting until it has finished.
+
+        `line.retry` raises Refused if the job at the front of the line has nothing to retry. That job must have failed
+        permanently, or be scheduled for a later time.
+        """
+        return run_operation(self._app, lines.retry, by, key=self.key, head=head)
+
+    def skip(self, reason: str = "", *, head: UUID | str | None = None, by: str = "") -> Change:
+        """Give up on the job at the front of this line, so that the job behind it can run.
+
+        The jobs in a line run one at a time, so the first job holds up the others. If the first job has failed
+        permanently, `skip` marks the failure as resolved, and does not run the job again. An unfinished first job is
+        cancelled instead, and must stop before the next job starts.
+        """
+        return run_operation(self._app, lines.skip, by, key=self.key, head=head, reason=reason)
+
+    def release(self, *, head: UUID | str | None = None, by: str = "") -> Change:
+        """Let the other jobs in this line overtake the job at the front, instead of waiting for it to finish.
+
+        The jobs in a line run one at a time, so a first job that is stuck holds up all the others. `release` lets the
+        others run, but unlike `line.skip`, it does not cancel or change the stuck job. That job may therefore still
+        run, at the same time as the others or after them.
+        """
+        return run_operation(self._app, lines.release, by, key=self.key, head=head)
+
+    def __repr__(self) -> str:
+        return f"<Line {self.key}>"
+
+
+class OrderLines(AdminNamespace):
+    """Use `app.lines` to inspect and unblock jobs that must run in order.
+
+    The task option `order` gives each job a key, such as "account:7". The unfinished jobs with the same key run one at
+    a time, and are called a line. Get one line with `app.lines["account:7"]`.
+    """
+
+    def __getitem__(self, key: str) -> OrderLine:
+        """Return a handle to the jobs that run in order under this key, without reading the store."""
+        return OrderLine(self._app, key)
+
+    def list(self, *, blocked: bool = False, after: str = "", limit: int = 50) -> list[LineInfo]:
+        """Return a page of lines. A line is a group of unfinished jobs that run one at a time, because the task option
+        `order` gives them the same order key.
+
+        - `blocked`: if True, return only lines that are stuck because their first job has failed permanently.
+        - `after`: to get the next page, pass the last order key of the previous page.
+        - `limit`: the page size, 50 by default.
+        """
+        return run_operation(self._app, lines.ls, blocked=blocked, after=after, limit=page_size(limit)).lines

@@ -1,0 +1,130 @@
+"""`app.queues`: inspect, pause and limit queues. This is the Python interface to `relet.operations.queues`."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from relet.app.admin.base import Handle, Handles
+from relet.formats.duration import Duration
+from relet.formats.names import queue_name
+from relet.operations import queues
+from relet.operations.partial_update import KEPT, Kept, to_request_value
+from relet.operations.python import run_and_count, run_operation
+from relet.records.queues import QueueInfo, ShareInfo
+
+
+class Queue(Handle):
+    """One queue, as `app.queues["billing"]` returns it. You can pause or limit a queue even if it has no jobs yet."""
+
+    _noun = "Queue"
+
+    def pause(self, reason: str = "", *, until: datetime | Duration | None = None, by: str = "") -> None:
+        """Stop workers from starting this queue's jobs. Running jobs continue, and you can still enqueue new ones.
+
+        `until` is when the pause ends, as a datetime or a duration from now. Either may be given as text, such as "2h".
+        By default, the queue stays paused until you call `resume`.
+        """
+        run_operation(self._app, queues.pause, by, name=self.name, reason=reason, until=until)
+
+    def resume(self, *, by: str = "") -> bool:
+        """Undo `pause` or `close`: the queue starts jobs and accepts new ones again.
+
+        A budget that is used up still stops the queue afterwards, unless only budgets had stopped it.
+
+        Returns False if the queue was neither paused nor closed (drained).
+        """
+        return bool(run_and_count(self._app, queues.resume, by, name=self.name))
+
+    def close(self, reason: str = "", *, by: str = "") -> None:
+        """Drain the queue: refuse new jobs, but still run the jobs that are already in it."""
+        run_operation(self._app, queues.drain, by, name=self.name, reason=reason)
+
+    drain = close
+
+    def limit(
+        self,
+        *,
+        concurrency: int | Kept | None = KEPT,
+        rate: str | Kept | None = KEPT,
+        per_worker: int | Kept | None = KEPT,
+        by: str = "",
+    ) -> None:
+        """Change the queue's concurrency and rate limits at run time.
+
+        - `concurrency`: how many of the queue's jobs may run at once, in all workers together.
+        - `rate`: how often jobs may start, such as "50/min" or "10/s". Combine rates as in "500/min;20000/day".
+        - `per_worker`: how many of the queue's jobs may run at once in each worker.
+
+        Omit a limit to keep it, or pass None to remove it. Running jobs continue. Raises UsageError for an invalid
+        value.
+        """
+        parts = {
+            "concurrency": to_request_value(concurrency),
+            "rate": to_request_value(rate),
+            "per_worker": to_request_value(per_worker),
+        }
+        run_operation(self._app, queues.limit, by, name=self.name, **parts)
+
+    def unlimit(self, *, forget: bool = False, by: str = "") -> None:
+        """Remove the queue's concurrency and rate limits, including those that are declared in code.
+
+        If your code declares limits with `app.queue(…)`, Relet remembers that you have removed them, so they stay
+        removed even after the workers restart. Pass `forget=True` if Relet should not remember the removal. The limits
+        in your code then apply again as soon as the next worker starts.
+        """
+        run_operation(self._app, queues.unlimit, by, name=self.name, forget=forget)
+
+    def share(self, tenant: str, weight: int, *, by: str = "") -> None:
+        """Make workers start more jobs of one tenant, such as a customer, than of the others in this queue. By default,
+        the tenants take equal turns.
+
+        - `tenant`: the tenant, as the task option `fair_by` names it. "" stands for the jobs without a tenant.
+        - `weight`: from 1, which every tenant has by default, to 1,000. A tenant of weight 3 starts three jobs for each
+          job of a tenant of weight 1.
+
+        A tenant's new `weight` affects only jobs that become ready to run after this call. It overrides any weight that
+        your code gives the same tenant with `app.queue(shares=…)`.
+
+        Raises UsageError for an invalid value.
+        """
+        run_operation(self._app, queues.share, by, name=self.name, tenant=tenant, weight=weight)
+
+    def unshare(self, tenant: str, *, by: str = "") -> bool:
+        """Undo `queue.share`, so that a tenant (such as a customer) gets the default share of the queue, a weight of 1.
+
+        `queue.unshare` does not permanently remove a weight that your code sets, as in
+        `app.queue("mail", shares={"acme": 3})`. The next worker that starts gives "acme" the weight 3 again.
+
+        Returns False if the tenant had no weight set.
+        """
+        return bool(run_and_count(self._app, queues.unshare, by, name=self.name, tenant=tenant))
+
+    def shares(self) -> list[ShareInfo]:
+        """List the tenants (such as customers) that share this queue, and how many jobs each has ready to run.
+
+        The tenant with the most ready jobs comes first.
+        """
+        return run_operation(self._app, queues.shares, name=self.name).shares
+
+    def purge(self, *, by: str = "") -> int:
+        """Cancel all jobs that wait in the queue, and return their number."""
+        return run_operation(self._app, queues.purge, by, name=self.name).purged
+
+    def status(self) -> QueueInfo:
+        """Return the queue's job counts and settings."""
+        return run_operation(self._app, queues.show, name=self.name)
+
+
+class Queues(Handles[Queue]):
+    """Use `app.queues` to list the queues, or to get one by name: `app.queues["billing"]`."""
+
+    def __getitem__(self, name: str) -> Queue:
+        """Return the handle of a queue, without reading the store. The queue need not have jobs."""
+        return Queue(self._app, queue_name(name))
+
+    def list(self) -> list[QueueInfo]:
+        """List the queues, sorted by name.
+
+        A queue is listed if it has jobs, is paused, is closed to new jobs (drained), or has a limit.
+        """
+        return run_operation(self._app, queues.ls).queues

@@ -1,0 +1,305 @@
+"""Periodic jobs. `app.routines` holds those that are declared in code, and `app.schedules` those that are added at run
+time. Any worker can create the jobs of both.
+
+    @app.routine(every="1m")
+    def fetch_data(): ...
+
+    @app.routine(every="5m", depends_on=["fetch-data"], max_consecutive_failures=3)
+    def process_data(): ...
+
+    app.routines["process-data"].status()
+    app.schedules.upsert("tenant-7-report", report.call(7), cron="0 6 * * *", tz="Europe/Oslo")
+    app.schedules["tenant-7-report"].pause("they asked for it")
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, Unpack, cast
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from relet.app.admin.base import AdminApp, Handle, Handles
+from relet.app.new_jobs import build_job_by_name, check_calls
+from relet.app.tasks.options import CallOptions, check_option_names
+from relet.app.tasks.routine_options import WhenOptions, build_schedule, with_default_zone
+from relet.app.tasks.task import Call, Producer
+from relet.errors import UsageError
+from relet.formats.names import task_name
+from relet.job.job import NewJob
+from relet.operations import schedules
+from relet.operations.operation import Input, Invocation
+from relet.operations.python import run_and_count, run_operation
+from relet.records.schedules import Backfill, FiringInfo, RoutineStatus, ScheduleStatus
+from relet.rules.schedules.schedule import Mode, ScheduleKind
+from relet.rules.schedules.schedule import Schedule as Definition
+from relet.store.port.page import MAX_PAGE_SIZE
+
+__all__ = ["Backfill", "FiringInfo", "RoutineHandle", "RoutineStatus", "Routines", "ScheduleHandle", "Schedules"]
+
+
+class RoutineHandle(Handle):
+    """One periodic task (`@app.routine`), as `app.routines["name"]` returns it.
+
+    A periodic task exists in the database only after a worker with that task in its code has started. Until then, all
+    methods of this object raise NotFound.
+    """
+
+    kind = ScheduleKind.ROUTINE
+    _noun = "Routine"
+
+    def __init__(self, app: AdminApp, name: str) -> None:
+        super().__init__(app, name)
+        self._operations = schedules.operations_for(self.kind)
+
+    def status(self) -> RoutineStatus:
+        """Return the periodic task's definition and current state."""
+        return run_operation(self._app, self._operations.show, name=self.name)
+
+    def why(self) -> list[str]:
+        """Explain why the periodic task is not running, or when it will run.
+
+        Returns a list of sentences. The first one gives the main reason.
+        """
+        return run_operation(self._app, self._operations.why, name=self.name).why
+
+    def history(self, *, before: datetime | None = None, limit: int = 50) -> list[FiringInfo]:
+        """Return a page of the times at which this periodic task was due or was triggered manually, newest first.
+
+        For the next page, pass the last due time as `before`.
+        """
+        limit = max(1, min(limit, MAX_PAGE_SIZE))
+        return run_operation(self._app, self._operations.history, name=self.name, before=before, limit=limit).firings
+
+    def trigger(self, *, force: bool = False, by: str = "", job_id: UUID | None = None) -> UUID:
+        """Run the periodic task now, and return the job's id.
+
+        - `force`: run the task even if it is disabled, is already running, or waits for a task that it depends on.
+          Without `force`, these cases raise Refused.
+        - `job_id`: an id for the new job, which makes the call safe to repeat. The same id never creates a second job.
+        """
+        triggered_id: UUID = run_operation(
+            self._app, self._operations.trigger, by, name=self.name, force=force, job_id=job_id
+        ).job_id
+        # Remember the new job, so that waiting for it before the commit raises an error instead of hanging.
+        # Skip this if the caller chose `job_id`, because a job with that id may already be committed.
+        if job_id is None:
+            self._app.shared.note_written(triggered_id.bytes)
+        return triggered_id
+
+    def backfill(
+        self, start: datetime, end: datetime, *, limit: int = 1_000, by: str = "", dry_run: bool = False
+    ) -> Backfill:
+        """Create the runs that this periodic task missed in a past period.
+
+        - `start`: the start of the period, which is included.
+        - `end`: the end of the period, which is not included.
+        - `limit`: the most runs to create, 1,000 by default.
+        - `dry_run`: if True, only list the scheduled times, and create nothing.
+
+        The jobs that a backfill creates run one at a time, unless the periodic task has the option `overlap="allow"`.
+        A scheduled time that already has a run in the task's history gets no second one. The history keeps finished
+        runs only as long as the setting `keep_finished` says, so a time whose run is older than that runs again.
+
+        Raises UsageError if no scheduled time lies between `start` and `end`, or if `end` is in the future. Raises
+        Refused if the periodic task is disabled, or if its queue is closed to new jobs, as after `queue.close()`.
+        """
+        given = {"name": self.name, "start": start, "end": end, "limit": limit, "dry_run": dry_run}
+        return run_operation(self._app, self._operations.backfill, by, **given)
+
+    def enable(self, *, by: str = "") -> bool:
+        """Enable the periodic task, and reset its count of failures. Returns False if it was already enabled."""
+        return bool(run_and_count(self._app, self._operations.enable, by, name=self.name))
+
+    def disable(self, reason: str = "", *, by: str = "") -> None:
+        """Disable the periodic task until you call `enable`. It then starts neither on schedule nor by a manual
+        trigger.
+
+        Running jobs continue.
+        """
+        run_operation(self._app, self._operations.disable, by, name=self.name, reason=reason)
+
+    def pause(self, reason: str = "", *, by: str = "") -> None:
+        """Pause the periodic task's scheduled runs until `resume`.
+
+        Manual triggers still work, and running jobs continue.
+        """
+        run_operation(self._app, self._operations.pause, by, name=self.name, reason=reason)
+
+    def resume(self, *, by: str = "") -> bool:
+        """Resume the periodic task from its next scheduled time. Returns False if it was not paused."""
+        return bool(run_and_count(self._app, self._operations.resume, by, name=self.name))
+
+    def delete(self, *, by: str = "") -> None:
+        """Delete a periodic task that was removed from the code. Its jobs are kept.
+
+        Workers register the periodic tasks (`@app.routine`) of their code in the database. The call therefore raises
+        Refused if a running worker still has this one in its code, because that worker would register it again.
+        """
+        run_operation(self._app, self._operations.delete, by, name=self.name)
+
+
+class Routines(Handles[RoutineHandle]):
+    """Use `app.routines` to manage the periodic tasks that your code declares with `@app.routine`.
+
+    Get one by name with `app.routines["name"]`.
+    """
+
+    _handle = RoutineHandle
+
+    def list(self) -> list[RoutineStatus]:
+        """List all periodic tasks (`@app.routine`) in the store, by name."""
+        return run_operation(self._app, schedules.routines).routines
+
+
+class ScheduleOptions(WhenOptions, total=False):
+    """The options of `app.schedules.upsert`.
+
+    Either `every` or `cron` is required. The periodic jobs that `depends_on` names must already exist in the database.
+    """
+
+    max_consecutive_failures: int | None
+    """Disable the schedule after this many of its jobs in a row have failed permanently.
+
+    The default, None, means never.
+    """
+
+
+class ScheduleHandle(RoutineHandle):
+    """One periodic job that was added at run time, as `app.schedules["name"]` returns it.
+
+    All methods raise NotFound if the schedule does not exist.
+    """
+
+    kind = ScheduleKind.SCHEDULE
+    _noun = "Schedule"
+
+    def __init__(self, app: AdminApp, name: str, changed: bool | None = None) -> None:
+        super().__init__(app, name)
+        self.changed = changed
+        """On the result of `app.schedules.upsert`, whether that call created the schedule or changed it.
+
+        False means that an identical schedule already existed.
+        """
+
+    def status(self) -> ScheduleStatus:
+        """Return the schedule's definition and current state."""
+        return cast("ScheduleStatus", super().status())
+
+    def delete(self, *, by: str = "") -> None:
+        """Delete the schedule; jobs that it has already created still run."""
+        super().delete(by=by)
+
+
+class _DefinitionInput(Input):
+    """The name and the complete definition of a schedule to save."""
+
+    name: str
+    definition: Definition
+
+
+def _write_definition(call: Invocation, given: _DefinitionInput) -> ScheduleStatus:
+    return schedules.save_schedule(call, given.definition)
+
+
+_PUT = replace(schedules.put, run=_write_definition)
+"""The operation that saves a schedule from a complete definition.
+
+It is a copy of the API's `schedules.put`, without the part that builds the definition from a task name and options.
+"""
+
+
+class Schedules(Handles[ScheduleHandle]):
+    """Use `app.schedules` to add and manage periodic jobs at run time, for example one report for each customer.
+
+    Each periodic job that you add this way is called a schedule. Get one by name with `app.schedules["name"]`. For
+    periodic jobs that are declared in code, see `app.routines`.
+    """
+
+    _handle = ScheduleHandle
+
+    def upsert(self, name: str, call: Call[Any], *, by: str = "", **given: Unpack[ScheduleOptions]) -> ScheduleHandle:
+        """Create or replace a schedule: `upsert("report-7", report.call(7), cron="0 6 * * *", tz="Europe/Oslo")`.
+
+        If a schedule with this name exists, `upsert` replaces its timing, its task and arguments, and all its options.
+        The schedule keeps its history. If you had stopped it with `pause` or `disable`, it stays stopped. The times of
+        the next runs stay the same unless you change the interval.
+
+        To set the queue, priority or timeout of the scheduled jobs, put them on the call that you pass, as in
+        `report.options(queue="slow").call(7)`.
+
+        Raises UsageError for an invalid option, and PayloadError for arguments that do not fit the task. Raises Refused
+        if a periodic task in your code (`@app.routine`) already has this name.
+        """
+        check_option_names("app.schedules.upsert()", ScheduleOptions, given)
+        check_calls(cast("Producer", self._app), [call])
+        if call.parents or call.task.tx is not None:
+            raise UsageError(
+                f"Schedule {name!r}: a scheduled job cannot depend on jobs or be written in a transaction (tx=). It is "
+                "enqueued later, each time the schedule is due. Nothing was changed. Remove after() and tx= from the "
+                "call. To wait for other routines or schedules, use depends_on."
+            )
+        _ = self._app.settings  # Loading the settings gives the task its `max_payload`.
+        return self._put(self._build(name, call.task.new_job(bytes(16), call.args, call.kwargs), given), by)
+
+    def upsert_by_name(
+        self,
+        name: str,
+        task: str,
+        arguments: Mapping[str, Any],
+        *,
+        by: str = "",
+        options: CallOptions | None = None,
+        **given: Unpack[ScheduleOptions],
+    ) -> ScheduleHandle:
+        """Create or replace a schedule as `upsert` does, but without importing its task.
+
+        - `name`: the schedule's name.
+        - `task`: the task's name.
+        - `arguments`: the task's keyword arguments. They are checked as in `app.enqueue_by_name`.
+        - `options`: options for each job, as `task.options` takes them, such as `{"queue": "slow"}`.
+        """
+        check_option_names("app.schedules.upsert_by_name()", ScheduleOptions, given)
+        check_option_names("app.schedules.upsert_by_name(options=…)", CallOptions, options or {})
+        return self._put(self.definition(name, task, arguments, options or {}, given), by)
+
+    def definition(
+        self, name: str, task: str, arguments: Mapping[str, Any], options: CallOptions, given: ScheduleOptions
+    ) -> Definition:
+        """Return the definition that `upsert_by_name` would store. Raises UsageError and PayloadError."""
+        local_task = self._app.tasks.get(task)
+        settings = self._app.settings
+        job = build_job_by_name(
+            local_task,
+            task,
+            arguments,
+            options,
+            lambda: bytes(16),
+            lambda: settings.hash_key,
+            settings.max_payload_bytes,
+        )
+        return self._build(name, job, given)
+
+    def list(self) -> list[ScheduleStatus]:
+        """List all schedules that were added at run time, by name."""
+        return run_operation(self._app, schedules.schedules).schedules
+
+    def _build(self, name: str, job: NewJob, given: ScheduleOptions) -> Definition:
+        return with_default_zone(_build_definition(name, job, given), given, cast("Any", self._app).default_cron_zone)
+
+    def _put(self, definition: Definition, by: str) -> ScheduleHandle:
+        done = run_and_count(self._app, _PUT, by, name=definition.name, definition=definition)
+        return ScheduleHandle(self._app, definition.name, bool(done))
+
+
+def _build_definition(name: str, job: NewJob, given: ScheduleOptions) -> Definition:
+    name = task_name(name)
+    if job.delay_us or job.run_at is not None or job.after:
+        raise UsageError(
+            f"Schedule {name!r}: its call has its own start time (delay, at) or depends on jobs (after). "
+            "Nothing was changed. Leave those options out, because every= or cron= decides when it runs."
+        )
+    failures = given.get("max_consecutive_failures")
+    return build_schedule(job, name, ScheduleKind.SCHEDULE, Mode.SCHEDULED, given, max_failures=failures)

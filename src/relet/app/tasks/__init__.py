@@ -1,0 +1,1 @@
+"""Declare tasks, flows and routines, with their options and hooks."""

@@ -1,0 +1,321 @@
+"""`@app.task` and the hook decorators. The overloads let type checkers see a task's own parameters."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
+from pathlib import Path
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
+
+from relet.app.tasks.awaitables import is_async
+from relet.app.tasks.enqueue_hooks import set_tracing
+from relet.app.tasks.flow import AsyncFlow, Flow
+from relet.app.tasks.flow_tasks import declare_flow
+from relet.app.tasks.hooks import Around, Hook
+from relet.app.tasks.options import TaskOptions, check_option_names, parse_task_options
+from relet.app.tasks.task import AnyTask, AsyncTask, Producer, Task
+from relet.codec.task_codec import MAX_BYTES, Codec
+from relet.codec.type_hints import HintError, hints_of
+from relet.context import Context
+from relet.context.prices import Prices
+from relet.context.tracing import Tracing
+from relet.errors import DefinitionError
+from relet.formats.names import task_name
+from relet.rules.costs.budget import BudgetRule as Budget
+from relet.rules.limits.breaker import Breaker, task_breaker
+from relet.rules.limits.limits import QueueRule
+from relet.rules.schedules.schedule import Schedule
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class TaskDecorator(Protocol):
+    """The type of the decorator that `app.task(queue=…)` returns.
+
+    If a task's first parameter is a `Context`, `Flow` or `AsyncFlow`, the worker supplies it and callers do not. The
+    first two overloads remove that parameter from the task's signature. They name only `Flow` and `AsyncFlow`, but also
+    match `Context`, which is the base class of both.
+    """
+
+    @overload
+    def __call__(self, fn: Callable[Concatenate[AsyncFlow, P], Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
+    @overload
+    def __call__(self, fn: Callable[Concatenate[Flow, P], R], /) -> Task[P, R]: ...
+    @overload
+    def __call__(self, fn: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
+    @overload
+    def __call__(self, fn: Callable[P, R], /) -> Task[P, R]: ...
+
+
+AroundRun = TypeVar("AroundRun", bound=Callable[..., Iterator[None] | AsyncIterator[None]])
+AroundEnqueue = TypeVar("AroundEnqueue", bound=Callable[..., Iterator[None]])
+AroundWorker = TypeVar("AroundWorker", bound=Callable[[], Iterator[None] | AsyncIterator[None]])
+
+
+class TaskMixin(Producer):
+    """The part of `App` that holds its tasks, its hooks and everything else that is declared in code."""
+
+    def __init__(self) -> None:
+        self.tasks: dict[str, Task[..., Any]] = {}
+        """The app's tasks, by name."""
+        self.queue_limits_of_code: dict[str, QueueRule] = {}
+        """The queue limits that are declared in code, by queue name. See `App.queue`."""
+        self.limits_of_code: dict[str, QueueRule] = {}
+        """The concurrency and rate of each `Limit` that the app's tasks use, by the limit's name.
+
+        A worker saves these limits in the database when it starts.
+        """
+        self.weights_of_code: dict[str, Mapping[str, int]] = {}
+        """The tenant weights from `app.queue(shares=…)`, as {queue: {tenant: weight}}.
+
+        A tenant with a higher weight gets more of its jobs started in that queue.
+        """
+        self.breakers_of_code: dict[str, Breaker] = {}
+        """The circuit breakers that are declared in code, by name.
+
+        Workers write their rules to the store when they start.
+        """
+        self.budgets_of_code: dict[str, Budget] = {}
+        """The budgets that are declared in code, by name. Workers write them to the store when they start."""
+        self.schedules_of_code: dict[str, Schedule] = {}
+        """The periodic tasks that are declared with `@app.routine`, by name.
+
+        Workers write them to the store when they start.
+        """
+        self.prices = Prices()
+        """The token prices of language models, from which `ctx.llm` computes a job's cost."""
+        self.around = Around()
+        """The hooks that were registered with `around_run`, `around_enqueue` and `around_worker`."""
+        self.max_payload_bytes = MAX_BYTES
+
+    @property
+    def tracing(self) -> Tracing | None:
+        """The tracer of this app, which `relet.contrib.otel.instrument` sets. None turns tracing off."""
+        return self.around.tracing
+
+    @tracing.setter
+    def tracing(self, tracing: Tracing | None) -> None:
+        set_tracing(self.around, tracing)
+
+    @overload
+    def task(self, fn: Callable[Concatenate[AsyncFlow, P], Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
+    @overload
+    def task(self, fn: Callable[Concatenate[Flow, P], R], /) -> Task[P, R]: ...
+    @overload
+    def task(self, fn: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
+    @overload
+    def task(self, fn: Callable[P, R], /) -> Task[P, R]: ...
+    @overload
+    def task(self, fn: None = None, /, *, name: str | None = None, **given: Unpack[TaskOptions]) -> TaskDecorator: ...
+    def task(
+        self, fn: Callable[..., Any] | None = None, /, *, name: str | None = None, **given: Unpack[TaskOptions]
+    ) -> Any:
+        """Declare a function as a task: `@app.task`, or `@app.task(queue="billing", timeout="2m")`.
+
+        To learn about the running job or to report progress, annotate the function's first parameter as `Context`. The
+        worker fills in that parameter, so callers leave it out.
+
+        If you annotate the first parameter as `Flow` or `AsyncFlow`, the task becomes a durable workflow, called a
+        flow. A flow saves the result of each of its steps, and resumes after a crash.
+
+        Raises DefinitionError for invalid options and type hints, and TypeError for an unknown option.
+        """
+        check_option_names("app.task()", TaskOptions, given)
+
+        def declare(fn: Callable[..., Any]) -> Task[..., Any]:
+            return self._declare(fn, name, given)
+
+        return declare if fn is None else declare(fn)
+
+    @overload
+    def around_run(self, task: AnyTask | str, /, *more: AnyTask | str) -> Callable[[AroundRun], AroundRun]: ...
+    @overload
+    def around_run(self, hook: AroundRun, /) -> AroundRun: ...
+    def around_run(self, *given: Any) -> Any:
+        """Register middleware: a generator function that wraps each run of a task.
+
+        A bare `@app.around_run` wraps all tasks. To wrap only some, pass them as arguments, as in
+        `@app.around_run(charge, refund)`.
+
+            @app.around_run
+            def tenant(ctx: Context) -> Iterator[None]:
+                with database.tenant(ctx.tags["tenant"]):
+                    yield                               # the function runs here; what it raises is raised here
+
+        If the hook raises an exception before its `yield`, the task is not called, and the run fails.
+
+        By the time that your generator continues after its `yield`, the task has already run. If the hook raises an
+        error there, Relet therefore only logs it. However, the hook can still decide what happens to the job, by
+        raising an exception that is meant for this purpose, such as `RetryLater` or `Reject`.
+
+        If you register several hooks, they are nested, and the one that you declared first is the outermost.
+
+        An `async` hook can wrap only async tasks.
+
+        Raises DefinitionError if the hook is not a generator function, or requires more than one parameter.
+        """
+        if len(given) == 1 and not isinstance(given[0], (Task, str)):
+            self.around.runs.append(Hook(given[0], "run"))
+            return given[0]
+        names = [
+            each.name if isinstance(each, Task) else str(each) for each in cast("tuple[AnyTask | str, ...]", given)
+        ]
+
+        def declare(fn: AroundRun) -> AroundRun:
+            self.around.runs.append(Hook(fn, "run", names))
+            return fn
+
+        return declare
+
+    def around_enqueue(self, hook: AroundEnqueue, /) -> AroundEnqueue:
+        """Register a generator function that wraps each enqueue, for example to pass a request id on to the jobs.
+
+            @app.around_enqueue
+            def send_request_id(enqueue: Enqueue) -> Iterator[None]:
+                enqueue.headers["request_id"] = request_id.get()    # the job reads ctx.headers["request_id"]
+                yield                                               # the jobs are written here
+
+        The hook runs once for each call that enqueues jobs, in the thread or asyncio task that makes the call. If it
+        raises before the `yield`, nothing is enqueued. Exceptions that it raises after the `yield` are only logged.
+
+        Raises DefinitionError if the hook is async, is not a generator function, or requires more than one parameter.
+        """
+        self.around.enqueues.append(Hook(hook, "enqueue"))
+        return hook
+
+    def around_worker(self, hook: AroundWorker, /) -> AroundWorker:
+        """Register setup and cleanup code for workers, for example to open and close a connection pool.
+
+        Write the hook as a generator function. The code before its `yield` runs when a worker starts, and the code
+        after it runs when the worker shuts down. Each child process that runs jobs also runs the hook.
+
+            @app.around_worker
+            async def pools() -> AsyncIterator[None]:
+                async with create_pool(DSN) as shop.pool:
+                    yield
+
+        If the setup code before the `yield` raises an exception, the worker does not start.
+
+        An `async` hook runs on the same event loop as the async tasks, so they can use the connections that it opens. A
+        synchronous hook runs in a thread of its own.
+
+        Raises DefinitionError if the hook is not a generator function, or has required parameters.
+        """
+        self.around.workers.append(Hook(hook, "worker"))
+        return hook
+
+    def _declare(self, fn: Callable[..., Any], name: str | None, given: TaskOptions) -> Task[..., Any]:
+        if isinstance(fn, Task):
+            raise DefinitionError(
+                f"{cast('Task[..., Any]', fn)!r} is already a task. Apply the task decorator only once."
+            )
+        full_name = task_name(name if name is not None else import_path(fn))
+        _check_function(full_name, fn)
+        context = _context_class_of(full_name, fn)
+        takes_context = context is not None
+        codec = Codec.for_function(fn, skip_first=takes_context, task=full_name, max_bytes=self.max_payload_bytes)
+        spec = parse_task_options(full_name, codec.signature, given)
+        task_class = AsyncTask[..., Any] if is_async(fn) else Task[..., Any]
+        task = task_class(self, fn, full_name, spec, codec, takes_context)
+        limits = self._collect_limit_rules(task)
+        for each in (task, *(declare_flow(task, context) if context else ())):
+            self._register(each)
+        self.limits_of_code |= limits
+        return task
+
+    def _collect_limit_rules(self, task: Task[..., Any]) -> dict[str, QueueRule]:
+        """Return the concurrency and rate of each shared `Limit` that the task uses, by the limit's name.
+
+        Raises DefinitionError if another task declares a limit of the same name with different values.
+        """
+        rules = {task_limit.limit.name: task_limit.limit.rule for task_limit in task.spec.limits}
+        others = [each for other in self.tasks.values() if other.name != task.name for each in other.spec.limits]
+        for other_limit in (task_limit.limit for task_limit in others):
+            rule = rules.get(other_limit.name, other_limit.rule)
+            if other_limit.rule != rule:
+                raise DefinitionError(
+                    f"task {task.name!r}: limit {other_limit.name!r} is {rule} for this task, but {other_limit.rule} "
+                    "for another task. Tasks that use the same limit name share one limit, so they must give it the "
+                    "same concurrency and rate. Create one Limit, and pass it to both tasks."
+                )
+        return rules
+
+    def _register(self, task: Task[..., Any]) -> None:
+        existing = self.tasks.get(task.name)
+        if existing is not None and not _is_reloaded(existing.fn, task.fn):
+            raise DefinitionError(
+                f"There are two tasks named {task.name!r}: {_describe_location(existing.fn)} and {_describe_location(task.fn)}. "
+                "Give one of them another name: @app.task(name='…')."
+            )
+        self.tasks[task.name] = task
+        if task.spec.breaker is not None:
+            self.breakers_of_code[task_breaker(task.name)] = task.spec.breaker
+
+
+def import_path(fn: Callable[..., Any]) -> str:
+    """Return the function's import path, which is the default name of its task.
+
+    Raises DefinitionError if it has none.
+    """
+    module = getattr(fn, "__module__", None)
+    qualname = getattr(fn, "__qualname__", None)
+    if not module or not qualname:
+        raise DefinitionError(f"{fn!r} has no import path to use as its task name. Pass a name: @app.task(name='…').")
+    return f"{_main_module() if module in _MAIN_MODULE_NAMES else module}.{qualname}"
+
+
+_MAIN_MODULE_NAMES = ("__main__", "__mp_main__")
+"""The values of `__name__` in a program's main file, when run directly and when `multiprocessing` imports it again."""
+
+
+def _main_module() -> str:
+    """Return the module name under which another process would import the program's main file."""
+    main = sys.modules["__main__"]
+    spec = getattr(main, "__spec__", None)
+    if spec is not None:
+        return str(spec.name)
+    file = getattr(main, "__file__", None)
+    return Path(file).stem if file else "__main__"
+
+
+def _check_function(name: str, fn: object) -> None:
+    if not callable(fn):
+        raise DefinitionError(f"task {name!r}: {fn!r} is not a function. Apply the task decorator to a function.")
+    if inspect.isgeneratorfunction(fn) or inspect.isasyncgenfunction(fn):
+        raise DefinitionError(
+            f"task {name!r}: a generator function cannot be a task, because calling it does not run its body. "
+            "Return a value instead."
+        )
+
+
+def _context_class_of(name: str, fn: Callable[..., Any]) -> type | None:
+    """Return the `Context` class that the first parameter is annotated with, or None.
+
+    Raises DefinitionError if any other parameter is a `Context`.
+    """
+    try:
+        signature, _ = hints_of(fn)
+    except HintError as error:
+        raise DefinitionError(f"Task {name!r} cannot be declared: {error}.") from None
+    contexts = [n for n, p in enumerate(signature.parameters.values()) if _is_context(p.annotation)]
+    if contexts and contexts != [0]:
+        raise DefinitionError(f"task {name!r}: only the first parameter can be a Context.")
+    return next(iter(signature.parameters.values())).annotation if contexts else None
+
+
+def _is_context(hint: object) -> bool:
+    return isinstance(hint, type) and issubclass(hint, Context)
+
+
+def _is_reloaded(before: Any, now: Any) -> bool:
+    """Return whether the same function is being defined again, as after a module reload or a repeated notebook cell."""
+    same = (before.__module__, before.__qualname__) == (now.__module__, now.__qualname__)
+    return same and "<" not in now.__qualname__
+
+
+def _describe_location(fn: Any) -> str:
+    code = getattr(fn, "__code__", None)
+    where = f" ({code.co_filename}:{code.co_firstlineno})" if code else ""
+    return f"{getattr(fn, '__module__', '?')}.{getattr(fn, '__qualname__', '?')}{where}"

@@ -1,0 +1,561 @@
+"""Durable flows: tasks that save the result of each step, so that they can resume after a crash or a long wait.
+
+A task is a flow if its first parameter is a `Flow` or an `AsyncFlow`.
+
+    @app.task
+    def order(flow: Flow, order_id: int) -> str:
+        receipt = flow.step(charge.call(order_id), undo=refund)
+        flow.sleep("3d")
+        flow.step(ask_for_review.call(order_id))
+        return receipt.id
+
+Each time the flow resumes, its function runs again from the start. A step that is already recorded returns its stored
+result instead of running again. Saved results are looked up by the step's name and its `key` argument. So if a flow
+uses the same step name twice, each use needs its own `key`.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
+from datetime import datetime
+from itertools import count
+from typing import Any, Literal, NoReturn, Protocol, Self, TypeVar, assert_never, overload
+from uuid import UUID, uuid5
+
+from relet.app.tasks.flow_calls import must_be_awaited
+from relet.app.tasks.task import AnyTask, Call, Task
+from relet.context.context import Context, ContextBackend
+from relet.context.run_info import RunInfo
+from relet.errors import JobCancelled, JobFailed, UsageError
+from relet.formats.duration import Duration
+from relet.formats.moment import from_at
+from relet.formats.textsafe import shown
+from relet.job.retry import Retry
+from relet.job.steps import checked_name
+
+Key = str | int | UUID
+R = TypeVar("R")
+K = TypeVar("K", bound=Key)
+
+
+class FlowRunMethods(Protocol):
+    """The worker's implementation of `flow.step`, `flow.sleep` and the other `Flow` methods, for one run of a flow.
+
+    The methods are coroutines, so that sync and async flows can share them. In a synchronous flow they block and never
+    suspend, so they need no event loop.
+    """
+
+    def step(
+        self, what: object, name: str | None, key: str, undo: AnyTask | None, retry: Retry | int | None
+    ) -> Coroutine[Any, Any, Any]: ...
+
+    async def results(
+        self, calls: list[tuple[str, Call[Any]]], name: str | None, undo: AnyTask | None
+    ) -> list[Any]: ...
+
+    async def outcomes(self, calls: list[tuple[str, Call[Any]]], name: str | None) -> list[Any]: ...
+
+    async def start(self, call: Call[Any], name: str | None, key: str) -> UUID: ...
+
+    async def sleep(self, until: datetime | Duration, key: str) -> None: ...
+
+    async def wait_for(self, event: str, hint: Any, timeout: datetime | Duration | None, key: str) -> Any: ...
+
+    async def first(
+        self, events: Mapping[str, Any], timeout: datetime | Duration | None, key: str
+    ) -> tuple[str, Any] | None: ...
+
+    async def next_message(self, event: str, hint: Any, idle: Duration | None, key: str) -> tuple[str, Any] | None: ...
+
+    async def again(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NoReturn: ...
+
+    def share_events(self, call: Call[Any], name: str | None, key: str) -> None: ...
+
+    async def now(self, key: str) -> datetime: ...
+
+    def note_key_read(self) -> None: ...
+
+    def halt_with_error(self, error: Exception) -> NoReturn: ...
+
+
+class FlowContext(Context):
+    """The common base class of `Flow` and `AsyncFlow`."""
+
+    def __init__(
+        self, facts: RunInfo, line: ContextBackend, verbs: FlowRunMethods, created_at: int, round_: int = 1
+    ) -> None:
+        super().__init__(facts, line)
+        self._methods = verbs
+        self._created_at = created_at
+        self._round = round_
+        self._prefix = ""
+
+    @property
+    def idempotency_key(self) -> str:
+        """A string that is different each time you enqueue the workflow. Pass it as the idempotency key to a service
+        such as a payment API.
+
+        This idempotency key stays the same when the flow is retried, or continues after a wait or a crash. A payment
+        API can therefore recognize a repeated request, and ignore it. The key changes only if the flow deliberately
+        starts over by calling `flow.again`.
+
+        `flow.idempotency_key` is the same in all steps of the flow. If each step needs a key of its own, read
+        `relet.current().idempotency_key` inside the step, or `ctx.idempotency_key` if the step takes a `Context`.
+        """
+        self._methods.note_key_read()
+        return str(self.job_id if self._round == 1 else uuid5(self.job_id, f"round {self._round}"))
+
+    @property
+    def enqueued_at(self) -> datetime:
+        """The time in UTC at which this workflow was enqueued.
+
+        Compare `flow.enqueued_at` with the time of a deploy to tell whether this workflow began before it. Calling
+        `flow.again`, which restarts the workflow from its beginning, resets the value to the time of that call.
+        """
+        return from_at(self._created_at)
+
+    def under(self, key: Key) -> Self:
+        """Return a copy of `flow` that uses `key` as a namespace for its steps. A workflow can then run the same steps
+        several times, for example once for each order.
+
+        A workflow saves each step's result under the step's name, so a helper `ship(flow, order)` with a step named
+        "pack" would fail for the second order. Write `ship(flow.under(order.id), order)` instead, and every order gets
+        a "pack" step of its own.
+
+        `flow.under(order.id)` has the same effect as passing `key=order.id` to each `flow.step` call. If a call passes
+        its own key, the two are combined: for order 7, `key="box"` becomes "7/box".
+        """
+        scoped = copy.copy(self)
+        scoped._prefix = self._full_key(key)
+        return scoped
+
+    def _iterations(self, key: Key | None) -> Iterator[Self]:
+        """Yield a copy of this `Flow` object for each iteration of a `flow.each` loop.
+
+        Every iteration runs steps with the same names. To keep their saved results apart, each copy stores them under
+        its iteration number.
+        """
+        return map((self if key is None else self.under(key)).under, count(1))
+
+    def _full_key(self, key: object) -> str:
+        if key is None:
+            return self._prefix
+        try:
+            return _prefixed_key(self._prefix, key)
+        except UsageError as error:
+            self._methods.halt_with_error(error)
+
+    async def _run_all(
+        self, calls: Mapping[K, Call[Any]], key: Key | None, name: str | None, return_exceptions: bool
+    ) -> dict[K, Any]:
+        if not isinstance(calls, Mapping):  # pyright: ignore[reportUnnecessaryIsInstance]  passing a list is a common mistake
+            message = "run_all takes a mapping from keys to calls: flow.run_all({item.id: task.call(item.id) for …})."
+            self._methods.halt_with_error(UsageError(message))
+        scope = self if key is None else self.under(key)
+        keyed = [(scope._full_key(each), call) for each, call in calls.items()]
+        methods = self._methods
+        results = await (methods.outcomes(keyed, name) if return_exceptions else methods.results(keyed, name, None))
+        return dict(zip(calls, results, strict=True))
+
+
+def _prefixed_key(prefix: str, key: object) -> str:
+    if not isinstance(key, Key):
+        raise UsageError(
+            f"A flow step's key must be a str, an int or a UUID, not {shown(key)}. The flow uses the key to find the "
+            "step's saved result when it resumes, so the key must be the same in every run."
+        )
+    return checked_name(f"{prefix}/{key}" if prefix else str(key), "A key")
+
+
+class Flow(FlowContext):
+    """The object that a durable workflow (a flow) receives as its first argument, to run its steps and to wait.
+
+    A flow is a task that saves the result of each step, so that it can resume after a crash or a wait.
+
+    Call the methods of `flow` only from the thread in which the flow's function runs.
+    """
+
+    def step(
+        self,
+        what: Call[R] | Callable[[], R],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        undo: Task[[R], Any] | None = None,
+        retry: Retry | int | None = None,
+    ) -> R:
+        """Run one step of the flow in this worker, save its result, and return the result.
+
+        When the flow resumes after a wait or a crash, a finished step returns its saved result without running again. A
+        step can run twice if the worker crashes before the result is saved.
+
+        - `what`: the work to do, as `task.call(…)` or as a function without arguments.
+        - `key`: tells repeated calls in one flow apart, for example in a loop. Give each call its own key.
+        - `name`: the name under which the result is saved. The default is the function's name.
+        - `undo`: a task that reverses this step, such as a refund for a charge. Relet calls it with the step's result
+          if the flow is undone, for example after a cancellation.
+        - `retry`: a `Retry` policy, or the total number of tries. The default is the retry policy of the step's task.
+
+        Relet saves a step's result as JSON. `flow.step` always returns a copy that was rebuilt from that JSON, using
+        the return annotation of the step's function. Your code therefore sees the same value when the step has just run
+        as when the workflow resumes later.
+
+        Raises StepFailed if the step still fails after all its retries.
+
+        To call `flow.step` for the same function in a loop, pass a different `key` each time, such as `key=item.id`. If
+        you forget that, or misuse `flow.step` in another way, the workflow's current attempt fails with a UsageError.
+        An `except` block in your workflow cannot prevent this failure.
+        """
+        return run_synchronously(self._methods.step(what, name, self._full_key(key), undo, retry))
+
+    def run(
+        self,
+        call: Call[R],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        undo: Task[[R], Any] | None = None,
+        share_events: bool = False,
+    ) -> R:
+        """Run a task as a child job on any worker, and wait for its result.
+
+        - `call`: the task and its arguments, as `task.call(…)`. It is enqueued exactly once, even if the flow resumes.
+        - `key`: tells repeated calls in one flow apart, for example in a loop. Give each call its own key.
+        - `undo`: a task that reverses this step, such as a refund for a charge. Relet calls it with the step's result
+          if the flow is undone, for example after a cancellation.
+        - `share_events`: if the child is a flow too, also give it the events (`app.emit`) that this flow received
+          before the child was enqueued.
+
+        Raises JobFailed if the child job fails permanently, and JobCancelled if it is cancelled.
+        """
+        if share_events:
+            self._methods.share_events(call, name, self._full_key(key))
+        return run_synchronously(self._methods.results([(self._full_key(key), call)], name, undo))[0]
+
+    @overload
+    def run_all(
+        self,
+        calls: Mapping[K, Call[R]],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        return_exceptions: Literal[False] = False,
+    ) -> dict[K, R]: ...
+    @overload
+    def run_all(
+        self, calls: Mapping[K, Call[R]], /, *, key: Key | None = None, name: str | None = None, return_exceptions: bool
+    ) -> dict[K, R | JobFailed | JobCancelled]: ...
+    def run_all(
+        self,
+        calls: Mapping[K, Call[R]],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        return_exceptions: bool = False,
+    ) -> dict[K, R] | dict[K, R | JobFailed | JobCancelled]:
+        """Run several child jobs in parallel as one batch, and wait until all have ended.
+
+        - `calls`: a dictionary of `task.call(…)` values. The results are returned under the same keys.
+        - `key`: tells repeated calls in one flow apart, for example in a loop. Give each call its own key.
+        - `return_exceptions`: if True, return a job's error as its result instead of raising it, as `asyncio.gather`
+          does.
+
+        Raises JobFailed or JobCancelled if any child job does not succeed. If several do not, you get the error of the
+        one that comes first in `calls`. However, an exception that points to a bug in the code, such as a NameError,
+        takes precedence over other errors.
+        """
+        return run_synchronously(self._run_all(calls, key, name, return_exceptions))
+
+    def start(self, call: Call[Any], /, *, key: Key | None = None, name: str | None = None) -> UUID:
+        """Enqueue `call` exactly once, and return the job's id without waiting for the job.
+
+        The job that `flow.start` enqueues is independent of the workflow that started it. If the workflow is cancelled,
+        or its steps are reversed after a failure, the job is not cancelled, and its effects are not reversed.
+
+        If the task has the option `unique` and a job with the same key already exists, the task's option `on_conflict`
+        applies, as in any enqueue. `flow.start` may then return the existing job's id, or raise UniqueConflict.
+        """
+        return run_synchronously(self._methods.start(call, name, self._full_key(key)))
+
+    def sleep(self, until: datetime | Duration, /, *, key: Key | None = None) -> None:
+        """Wait for a duration, or until a moment, without occupying a worker. A crash or restart does not reset the timer."""
+        run_synchronously(self._methods.sleep(until, self._full_key(key)))
+
+    @overload
+    def wait_for(self, event: str, type_: type[R], /, *, timeout: None = None, key: Key | None = None) -> R: ...
+    @overload
+    def wait_for(
+        self, event: str, type_: type[R], /, *, timeout: datetime | Duration, key: Key | None = None
+    ) -> R | None: ...
+    @overload
+    def wait_for(
+        self, event: str, type_: Any = Any, /, *, timeout: datetime | Duration | None = None, key: Key | None = None
+    ) -> Any: ...
+    def wait_for(
+        self, event: str, type_: Any = Any, /, *, timeout: datetime | Duration | None = None, key: Key | None = None
+    ) -> Any:
+        """Pause the flow until `app.emit(event, value)` is called, and return that value.
+
+        - `event`: the event's name. The flow gets the first such event since it was enqueued, even one that was sent
+          before this call.
+        - `type_`: the expected type of the value. An event that does not fit is skipped, and noted in the job's log.
+        - `timeout`: a duration or datetime after which the call returns None. By default it waits forever.
+        - `key`: tells repeated calls in one flow apart, for example in a loop. Give each call its own key.
+        """
+        return run_synchronously(self._methods.wait_for(event, type_, timeout, self._full_key(key)))
+
+    def first(
+        self, events: Mapping[str, Any], /, *, timeout: datetime | Duration | None = None, key: Key | None = None
+    ) -> tuple[str, Any] | None:
+        """Wait for the first of several events, and return its name and value. Returns None if `timeout` passes first.
+
+        For example, `flow.first({"approved": bool, "rejected": str})` waits until someone sends either of these two
+        events with `app.emit`. The dictionary gives the expected type of each event's value. Relet saves which event
+        came first, so the answer stays the same if the workflow's function runs again, as it does after a crash.
+        """
+        return run_synchronously(self._methods.first(events, timeout, self._full_key(key)))
+
+    @overload
+    def each(
+        self, event: str, type_: type[R], /, *, idle: Duration | None = None, key: Key | None = None
+    ) -> Iterator[tuple[Self, R]]: ...
+    @overload
+    def each(
+        self, event: str, type_: Any = Any, /, *, idle: Duration | None = None, key: Key | None = None
+    ) -> Iterator[tuple[Self, Any]]: ...
+    def each(
+        self, event: str, type_: Any = Any, /, *, idle: Duration | None = None, key: Key | None = None
+    ) -> Iterator[tuple[Self, Any]]:
+        """Make a workflow handle a series of events, such as the messages of a chat, one at a time. Your application
+        sends each event with `app.emit`.
+
+        In `for turn, value in flow.each("message")`, each iteration waits for the next event named "message". `value`
+        is the value that was sent with the event. `turn` has the same methods as `flow`, and you use it in place of
+        `flow` inside the loop.
+
+        A workflow saves each step's result under the step's name, so calling the same `flow.step(…)` in a second
+        iteration would fail. That is why the loop `for turn, value in flow.each(…)` gives you `turn`. Write
+        `turn.step(…)`, and Relet saves a separate result for each iteration, under the iteration's number.
+
+        - `event`: the event's name. The loop gets every such event since the flow was enqueued, in order.
+        - `type_`: the expected type of the value. An event that does not fit is skipped, and noted in the job's log.
+        - `idle`: end the loop when no event arrives for this long. By default it waits forever.
+        - `key`: tells two `flow.each` loops in one flow apart.
+        """
+        for turn in self._iterations(key):
+            if (message := run_synchronously(self._methods.next_message(event, type_, idle, turn._prefix))) is None:
+                return
+            yield turn, message[1]
+
+    def again(self, /, *args: Any, **kwargs: Any) -> NoReturn:
+        """Restart the flow from its beginning with these arguments, and forget the results of its steps.
+
+        A flow saves the result of every step that it runs, so in an endless loop its history would keep growing.
+        Instead of looping, call `flow.again` to start over with an empty history. Each pass from the beginning is
+        called a round.
+
+        A workflow that starts over with `flow.again` is still the same job, with the same id and deadline. With the
+        task option `unique`, it still blocks duplicates. With the option `order`, the jobs that are lined up behind it
+        keep waiting.
+
+        The steps that ran before `flow.again` can no longer be reversed, because Relet has forgotten them. For example,
+        it will not refund an earlier charge, even if that step had `undo=refund`.
+
+        Before you call `flow.again`, wait until the flow's child jobs have ended, and also any asyncio tasks that the
+        flow has started. If one is unfinished, the flow's current attempt fails.
+        """
+        assert_never(run_synchronously(self._methods.again(args, kwargs)))
+
+    def now(self, *, key: Key | None = None) -> datetime:
+        """Read the current time inside a workflow. Use this instead of `datetime.now()`.
+
+        A flow runs its function again from the top each time it resumes, so `datetime.now()` would give a different
+        answer each time. `flow.now()` always returns the time at which the flow first reached the call. The time is in
+        UTC, and comes from the database's clock.
+        """
+        return run_synchronously(self._methods.now(self._full_key(key)))
+
+
+class AsyncFlow(FlowContext):
+    """The object that a durable workflow (a flow) receives as its first argument if it is an `async def` function.
+
+    `AsyncFlow` has the same methods as `Flow`, but you await them.
+
+    An async flow can run several steps or waits concurrently, with `asyncio.gather` or a `TaskGroup`. When all of them
+    are waiting, for example in `flow.sleep`, the flow is suspended and no longer occupies a worker.
+    """
+
+    @overload
+    async def step(
+        self,
+        what: Call[R] | Callable[[], Awaitable[R]],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        undo: Task[[R], Any] | None = None,
+        retry: Retry | int | None = None,
+    ) -> R: ...
+    @overload
+    async def step(
+        self,
+        what: Callable[[], R],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        retry: Retry | int | None = None,
+    ) -> R: ...
+    @must_be_awaited
+    async def step(
+        self,
+        what: Call[Any] | Callable[[], Any],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        undo: AnyTask | None = None,
+        retry: Retry | int | None = None,
+    ) -> Any:
+        """Run a step and record its result, as `Flow.step` does. A function that is not async runs in a thread."""
+        return await self._methods.step(what, name, self._full_key(key), undo, retry)
+
+    @must_be_awaited
+    async def run(
+        self,
+        call: Call[R],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        undo: Task[[R], Any] | None = None,
+        share_events: bool = False,
+    ) -> R:
+        """Enqueue `call` as a child job and wait for its result, as `Flow.run` does."""
+        if share_events:
+            self._methods.share_events(call, name, self._full_key(key))
+        return (await self._methods.results([(self._full_key(key), call)], name, undo))[0]
+
+    @overload
+    async def run_all(
+        self,
+        calls: Mapping[K, Call[R]],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        return_exceptions: Literal[False] = False,
+    ) -> dict[K, R]: ...
+    @overload
+    async def run_all(
+        self, calls: Mapping[K, Call[R]], /, *, key: Key | None = None, name: str | None = None, return_exceptions: bool
+    ) -> dict[K, R | JobFailed | JobCancelled]: ...
+    @must_be_awaited
+    async def run_all(
+        self,
+        calls: Mapping[K, Call[R]],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        return_exceptions: bool = False,
+    ) -> dict[K, R] | dict[K, R | JobFailed | JobCancelled]:
+        """Enqueue the calls as one batch and wait for their results, as `Flow.run_all` does."""
+        return await self._run_all(calls, key, name, return_exceptions)
+
+    @must_be_awaited
+    async def start(self, call: Call[Any], /, *, key: Key | None = None, name: str | None = None) -> UUID:
+        """Enqueue `call` and return the job's id without waiting for the job, as `Flow.start` does."""
+        return await self._methods.start(call, name, self._full_key(key))
+
+    @must_be_awaited
+    async def sleep(self, until: datetime | Duration, /, *, key: Key | None = None) -> None:
+        """Wait for a duration or until a moment, as `Flow.sleep` does."""
+        await self._methods.sleep(until, self._full_key(key))
+
+    @overload
+    async def wait_for(self, event: str, type_: type[R], /, *, timeout: None = None, key: Key | None = None) -> R: ...
+    @overload
+    async def wait_for(
+        self, event: str, type_: type[R], /, *, timeout: datetime | Duration, key: Key | None = None
+    ) -> R | None: ...
+    @overload
+    async def wait_for(
+        self, event: str, type_: Any = Any, /, *, timeout: datetime | Duration | None = None, key: Key | None = None
+    ) -> Any: ...
+    @must_be_awaited
+    async def wait_for(
+        self, event: str, type_: Any = Any, /, *, timeout: datetime | Duration | None = None, key: Key | None = None
+    ) -> Any:
+        """Wait for an event and return its value, as `Flow.wait_for` does."""
+        return await self._methods.wait_for(event, type_, timeout, self._full_key(key))
+
+    @must_be_awaited
+    async def first(
+        self, events: Mapping[str, Any], /, *, timeout: datetime | Duration | None = None, key: Key | None = None
+    ) -> tuple[str, Any] | None:
+        """Wait for the earliest of several events, as `Flow.first` does."""
+        return await self._methods.first(events, timeout, self._full_key(key))
+
+    @overload
+    def each(
+        self, event: str, type_: type[R], /, *, idle: Duration | None = None, key: Key | None = None
+    ) -> AsyncIterator[tuple[Self, R]]: ...
+    @overload
+    def each(
+        self, event: str, type_: Any = Any, /, *, idle: Duration | None = None, key: Key | None = None
+    ) -> AsyncIterator[tuple[Self, Any]]: ...
+    def each(
+        self, event: str, type_: Any = Any, /, *, idle: Duration | None = None, key: Key | None = None
+    ) -> AsyncIterator[tuple[Self, Any]]:
+        """Yield every event of this name once, as `Flow.each` does. Use it with `async for`."""
+        return _EventIterator(
+            self._iterations(key), lambda turn: self._methods.next_message(event, type_, idle, turn._prefix)
+        )
+
+    async def again(self, /, *args: Any, **kwargs: Any) -> NoReturn:
+        """Restart the flow from its beginning with these arguments, as `Flow.again` does."""
+        await self._methods.again(args, kwargs)
+
+    @must_be_awaited
+    async def now(self, *, key: Key | None = None) -> datetime:
+        """Return the time at which the flow first reached this call, as `Flow.now` does."""
+        return await self._methods.now(self._full_key(key))
+
+
+class _EventIterator(AsyncIterator[tuple[R, Any]]):
+    """The async iterator over events that `AsyncFlow.each` returns.
+
+    An async generator is avoided on purpose. If the flow broke out of its loop, asyncio would start an extra task just
+    to close the generator.
+    """
+
+    def __init__(self, turns: Iterator[R], receive: Callable[[R], Awaitable[tuple[str, Any] | None]]) -> None:
+        self._iterations = turns
+        self._receive = receive
+
+    async def __anext__(self) -> tuple[R, Any]:
+        turn = next(self._iterations, None)
+        if turn is None or (message := await self._receive(turn)) is None:
+            self._iterations = iter(())
+            raise StopAsyncIteration
+        return turn, message[1]
+
+
+def run_synchronously(body: Coroutine[Any, Any, R]) -> R:
+    """Run a coroutine that never suspends, without an event loop.
+
+    This lets the synchronous `Flow` reuse the `async def` methods that implement `AsyncFlow`.
+    """
+    try:
+        body.send(None)
+    except StopIteration as end:
+        return end.value
+    raise AssertionError(
+        "Relet tried to await something inside a synchronous flow, which has no event loop. This is an internal error."
+    )

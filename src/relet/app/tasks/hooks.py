@@ -1,0 +1,296 @@
+"""Hooks that wrap each run (`app.around_run`), enqueue (`app.around_enqueue`) or worker process (`app.around_worker`).
+
+A hook is a generator function with one `yield`. The wrapped code runs at the `yield`, as with `@contextmanager`. The
+hook runs in the same `contextvars` context as the wrapped code, so a task sees the context variables that its hook
+sets.
+
+This module also has the wrapper behind `app.mock`, which replaces a function with its mock.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import AbstractContextManager
+from functools import wraps
+from typing import Any, Literal, ParamSpec, Protocol, TypeVar, cast
+
+from relet.context import Context, current
+from relet.context.tracing import Tracing
+from relet.errors import DefinitionError, UsageError, Verdict
+from relet.formats.textsafe import describe
+from relet.job.steps import StepRow
+from relet.logs import get_logger
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+HookKind = Literal["run", "enqueue", "worker"]
+StepHook = Callable[[Context, StepRow], AbstractContextManager[object]]
+"""A hook that wraps one attempt of a flow step. It takes the step's context and database row, and returns a context
+manager.
+"""
+
+_ARGUMENTS: Mapping[HookKind, str] = {
+    "run": "it is called with only the Context of the run",
+    "enqueue": "it is called with only the Enqueue",
+    "worker": "it is called without arguments",
+}
+
+
+class HookedTask(Protocol):
+    """The attributes of `Task` that are needed to decide whether an `around_run` hook applies to it."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def fn(self) -> Callable[..., Any]: ...
+    @property
+    def is_async(self) -> bool: ...
+
+
+class Hook:
+    """One hook: a generator function, and the tasks to which it applies."""
+
+    __slots__ = ("_fn", "_takes_argument", "is_async", "kind", "name", "tasks")
+
+    def __init__(self, fn: Callable[..., Any], kind: HookKind, tasks: Collection[str] = ()) -> None:
+        """Validate the hook's generator function `fn`. Raises DefinitionError.
+
+        `tasks` names the tasks to wrap. If it is empty, the hook wraps all tasks. An `around_worker` hook takes no
+        parameters, and the other kinds may take one.
+        """
+        self.kind = kind
+        self.name = getattr(fn, "__qualname__", None) or repr(fn)
+        self.is_async = inspect.isasyncgenfunction(fn)
+        if not self.is_async and not inspect.isgeneratorfunction(fn):
+            raise DefinitionError(
+                f"hook {self.name!r} is not a generator function. Write it with a single `yield` at the point where "
+                "the work should run, and do not decorate it with @contextmanager."
+            )
+        if self.is_async and kind == "enqueue":
+            raise DefinitionError(
+                f"hook {self.name!r} is async, but `enqueue` may be called without an event loop. Write the hook with "
+                "`def`. It then applies to `aenqueue` too."
+            )
+        without_default = [
+            parameter for parameter in inspect.signature(fn).parameters.values() if parameter.default is parameter.empty
+        ]
+        required = [
+            parameter
+            for parameter in without_default
+            if parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+        ]
+        allowed = 0 if kind == "worker" else 1
+        if len(required) > allowed or any(parameter.kind is parameter.KEYWORD_ONLY for parameter in required):
+            raise DefinitionError(
+                f"hook {self.name!r} has required parameters that Relet cannot fill: {_ARGUMENTS[kind]}. Remove the "
+                "parameters that Relet does not pass, or give them defaults."
+            )
+        self._fn = fn
+        self._takes_argument = bool(required)
+        self.tasks = frozenset(tasks)
+
+    def begin(self, argument: object = None) -> Any:
+        """Call the hook, which is a generator function, and return the generator.
+
+        A hook that takes a parameter receives `argument`, which defaults to the running job's `Context`.
+        """
+        if not self._takes_argument:
+            return self._fn()
+        return self._fn(current() if argument is None else argument)
+
+    def applies_to(self, task: HookedTask) -> bool:
+        """Return whether the hook applies to this task.
+
+        Raises DefinitionError if an async hook would wrap a sync task.
+        """
+        if self.tasks and task.name not in self.tasks:
+            return False
+        if self.is_async and not task.is_async:
+            raise DefinitionError(
+                f"hook {self.name!r} is async, and task {task.name!r} is a plain function, which runs in a thread "
+                "without an event loop. Write the hook with `def`, or name the async tasks that it is for: "
+                "@app.around_run(task, …)."
+            )
+        return True
+
+    def around(self, fn: Callable[..., Any], *, is_async: bool) -> Callable[..., Any]:
+        """Return `fn` wrapped so that this hook runs around each call."""
+        if self.is_async:
+
+            async def run_in_async_hook(*args: Any, **kwargs: Any) -> Any:
+                async with HookScope(self):
+                    return await fn(*args, **kwargs)
+
+            return run_in_async_hook
+        if is_async:
+
+            async def run_async(*args: Any, **kwargs: Any) -> Any:
+                with HookScope(self):
+                    return await fn(*args, **kwargs)
+
+            return run_async
+
+        def run(*args: Any, **kwargs: Any) -> Any:
+            with HookScope(self):
+                return fn(*args, **kwargs)
+
+        return run
+
+
+class Around:
+    """The hooks of one app, in the order in which they were declared. The first is the outermost."""
+
+    def __init__(self) -> None:
+        self.runs: list[Hook] = []
+        self.enqueues: list[Hook] = []
+        self.workers: list[Hook] = []
+        self.steps: dict[str, StepHook] = {}
+        """The hooks that wrap each attempt of a flow step, by the name of their integration, such as Sentry."""
+        self.tracing: Tracing | None = None
+        """The app's tracer, which traces each job run and each request to the HTTP API.
+
+        It traces enqueues too, through a hook that `set_tracing` registers.
+        """
+
+    def integrate(self, name: str, enqueue: Callable[..., Any], run: Callable[..., Any], step: StepHook) -> None:
+        """Register the hooks of an integration such as Sentry. They replace the hooks that it registered earlier.
+
+        The integration's hooks wrap the user's hooks. It therefore sees when a user's hook fails, or handles an error
+        by postponing the job (`Snooze`).
+        """
+        for hooks, hook in ((self.enqueues, Hook(enqueue, "enqueue")), (self.runs, Hook(run, "run"))):
+            hooks[:] = [hook, *(other for other in hooks if other.name != hook.name)]
+        self.steps[name] = step
+
+    def check(self, tasks: Iterable[HookedTask]) -> None:
+        """Raise DefinitionError if an async hook would wrap a synchronous task in `tasks`."""
+        for task in tasks:
+            self.of(task)
+
+    def of(self, task: HookedTask) -> list[Hook]:
+        """Return the hooks that wrap the runs of this task. Raises DefinitionError."""
+        return [hook for hook in self.runs if hook.applies_to(task)] if self.runs else []
+
+
+def wrap_in_hooks(fn: Callable[..., Any], hooks: Iterable[Hook], *, is_async: bool) -> Callable[..., Any]:
+    """Return `fn` wrapped in these hooks, with the first as the outermost. Without hooks, return `fn` itself."""
+    for hook in reversed([*hooks]):
+        fn = hook.around(fn, is_async=is_async)
+    return fn
+
+
+class HookScope:
+    """A context manager that runs a hook once. Use `with` for a synchronous hook and `async with` for an async one.
+
+    A hook cannot suppress an exception from the wrapped code, even by catching it. The hook can only replace that
+    exception with one that controls the job, such as `Snooze`.
+    """
+
+    __slots__ = ("_generator", "_hook")
+
+    def __init__(self, hook: Hook, argument: object = None) -> None:
+        self._hook = hook
+        self._generator = hook.begin(argument)
+
+    def __enter__(self) -> None:
+        for _ in self._generator:
+            return
+        raise _never_yielded_error(self._hook)
+
+    def __exit__(self, _kind: object, error: BaseException | None, _at: object) -> None:
+        generator = self._generator
+        traceback = None if error is None else error.__traceback__
+        try:
+            next(generator) if error is None else generator.throw(error)
+        except StopIteration:
+            pass
+        except BaseException as hook_error:  # noqa: BLE001  a hook may raise anything
+            _handle_hook_error(self._hook, error, hook_error)
+        else:
+            generator.close()
+            _log_hook_error(self._hook, _yielded_twice_error(self._hook))
+        if error is not None:
+            error.__traceback__ = traceback  # Restore the traceback, so that it does not include the hook's frames.
+
+    async def __aenter__(self) -> None:
+        async for _ in self._generator:
+            return
+        raise _never_yielded_error(self._hook)
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _at: object) -> None:
+        generator = self._generator
+        traceback = None if error is None else error.__traceback__
+        end: Awaitable[None] = anext(generator) if error is None else generator.athrow(error)
+        try:
+            await end
+        except StopAsyncIteration:
+            pass
+        except BaseException as hook_error:  # noqa: BLE001  a hook may raise anything
+            _handle_hook_error(self._hook, error, hook_error)
+        else:
+            await generator.aclose()
+            _log_hook_error(self._hook, _yielded_twice_error(self._hook))
+        if error is not None:
+            error.__traceback__ = traceback
+
+
+def _handle_hook_error(hook: Hook, error: BaseException | None, hook_error: BaseException) -> None:
+    """Ignore, raise or log the exception (`hook_error`) that a hook raised after its `yield`.
+
+    - Ignore it if it is `error`, the exception of the code that the hook wraps. That one propagates anyway.
+    - Raise it if it sets the job's outcome, like `Snooze`, or is an interruption, like KeyboardInterrupt.
+    - Log any other exception.
+    """
+    if hook_error is error or (
+        isinstance(error, (StopIteration, StopAsyncIteration)) and hook_error.__cause__ is error
+    ):
+        return
+    if (isinstance(hook_error, Verdict) and hook.kind != "enqueue") or not isinstance(hook_error, Exception):
+        raise hook_error
+    _log_hook_error(hook, hook_error)
+
+
+def _log_hook_error(hook: Hook, hook_error: Exception) -> None:
+    get_logger("relet.hooks").error(
+        "hook %s failed after its `yield`, which does not change the outcome of the work: %s",
+        hook.name,
+        describe(hook_error),
+        exc_info=hook_error,
+        extra={"event": "hook.failed"},
+    )
+
+
+def _never_yielded_error(hook: Hook) -> UsageError:
+    if hook.kind == "enqueue":
+        return UsageError(
+            f"hook {hook.name!r} ended before its `yield`, so nothing was enqueued. It must always yield."
+        )
+    return UsageError(
+        f"hook {hook.name!r} ended before its `yield`, so the function was not called. To postpone a job, raise Snooze."
+    )
+
+
+def _yielded_twice_error(hook: Hook) -> UsageError:
+    return UsageError(f"hook {hook.name!r} has more than one `yield`. The code after the second one did not run.")
+
+
+def mockable(stand_in: Callable[P, R], mocking: Callable[[], bool], real: Callable[P, R]) -> Callable[P, R]:
+    """Return a function that calls `stand_in` while `mocking()` is true, and otherwise `real`.
+
+    This is checked at each call.
+    """
+    if inspect.iscoroutinefunction(real):
+
+        @wraps(real)
+        async def call_async(*args: P.args, **kwargs: P.kwargs) -> Any:
+            return await cast("Any", stand_in if mocking() else real)(*args, **kwargs)
+
+        return cast("Callable[P, R]", call_async)
+
+    @wraps(real)
+    def call(*args: P.args, **kwargs: P.kwargs) -> R:
+        return (stand_in if mocking() else real)(*args, **kwargs)
+
+    return call

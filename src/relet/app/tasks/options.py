@@ -1,0 +1,539 @@
+"""The options of a task (`@app.task(…)`) and of a single call (`task.options(…)`).
+
+Options are validated as soon as they are given, and converted to base units such as microseconds and bytes.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
+from typing import Any, Literal, Protocol, TypedDict, TypeVar, cast
+from uuid import UUID
+
+import msgspec
+from msgspec.structs import replace
+
+from relet.app.migration_hints import advice_for_option
+from relet.app.tasks.limit import Limit, TaskLimit, parse_limits
+from relet.errors import DefinitionError, UsageError
+from relet.formats.duration import Duration, to_bytes, to_us
+from relet.formats.moment import to_at
+from relet.formats.names import label_name, queue_name
+from relet.formats.suggest import nearest
+from relet.job.error_matching import OUTAGE_ATTEMPTS
+from relet.job.job import MAX_CRASHES, OnConflict, Options
+from relet.job.keys import KeyTemplate
+from relet.job.priority import NORMAL, Priority, to_priority
+from relet.job.requirements import Scalar, tokens
+from relet.job.retry import Retry
+from relet.job.searchable import searchable
+from relet.rules.limits.breaker import Breaker
+from relet.rules.webhooks.webhook import checked_url
+
+OrderOnDead = Literal["hold", "continue"]
+
+Executor = Literal["auto", "thread", "process", "remote"]
+OnDepFailure = Literal["skip", "run", "hold"]
+
+Spec = TypeVar("Spec", bound=msgspec.Struct)
+
+
+class HasId(Protocol):
+    """Any object with an id, which in practice is a `Job` or `Batch` handle."""
+
+    @property
+    def id(self) -> UUID: ...
+
+
+Parent = HasId | UUID
+
+_EXECUTORS = ("auto", "thread", "process", "remote")
+_ON_CONFLICT = ("existing", "raise", "replace", "debounce")
+
+
+class TaskSpec(msgspec.Struct, frozen=True):
+    """The validated options of a task, from `@app.task(…)`.
+
+    They exist only in the process that declares the task. By contrast, options from `task.options(…)` are stored with
+    each job.
+    """
+
+    queue: str = "default"
+    priority: int = NORMAL
+    retry: Retry = msgspec.field(default_factory=Retry)
+    timeout_us: int | None = None
+    """The longest time that one run may take."""
+    expires_us: int | None = None
+    """The job is cancelled if it has not started this long after the enqueue."""
+    deadline_us: int | None = None
+    """The job becomes a dead letter if it has not finished this long after the enqueue."""
+    unique: KeyTemplate | None = None
+    on_conflict: OnConflict = "existing"
+    debounce_us: int = 0
+    max_wait_us: int | None = None
+    """The longest total time by which repeated enqueues can postpone a debounced job. None means ten times `debounce`.
+    """
+    rerun: bool | None = None
+    """Whether to run a job once more if an enqueue with the same unique key arrives while the job is running.
+
+    None selects the default, which is True with `debounce` and False without it.
+    """
+    limits: tuple[TaskLimit, ...] = ()
+    """The concurrency and rate limits (`Limit`) that the task shares with other tasks. A job waits until all of them
+    allow it.
+    """
+    fair_by: KeyTemplate | None = None
+    """A template such as "{customer_id}" that gives a job's tenant. Workers divide a queue fairly among its tenants."""
+    needs: tuple[str, ...] = ()
+    executor: Executor = "auto"
+    """Where the function runs.
+
+    With "auto", coroutines run on the event loop and plain functions in a thread. With "process", the function runs in
+    a child process.
+    """
+    memory_bytes: int | None = None
+    cpu_us: int | None = None
+    max_crashes: int = MAX_CRASHES
+    breaker: Breaker | None = None
+    idle_us: int | None = None
+    """For a task that a worker calls in a loop (`@app.routine(continuous=True)`), the pause between calls.
+
+    Otherwise None.
+    """
+    flow: Literal["", "flow", "undo"] = ""
+    """The kind of task: "flow" for a flow, "undo" for the task that undoes a flow's steps, or else ""."""
+    order: KeyTemplate | None = None
+    order_on_dead: OrderOnDead = "hold"
+    searchable: tuple[str, ...] = ()
+
+
+class TaskOptions(TypedDict, total=False):
+    """The options of `@app.task(...)`, besides `name`."""
+
+    queue: str
+    """The queue of the task's jobs; "default" if omitted."""
+    priority: Priority
+    """"low", "normal" (the default), "high", "critical", or a 16-bit integer. Higher priorities run first within a queue."""
+    retry: Retry | int
+    """A `Retry` policy, or the total number of attempts. The default is 3, or 10 if the error shows that a service is down."""
+    timeout: Duration
+    """How long one run may take. A run that takes longer is asked to stop, and counts as a failed attempt."""
+    expires: Duration
+    """Cancel the job if its first run has not started within this time after the enqueue."""
+    deadline: Duration
+    """The time allowed from the enqueue to the end of the job, retries included. After that the job is dead."""
+    unique: str
+    """A key built from the arguments, such as "order:{order_id}". The task has at most one unfinished job per key."""
+    on_conflict: OnConflict
+    """What an enqueue does if an unfinished job has the same unique key.
+
+    "existing" (the default) returns that job. The other choices are "raise", "replace" and "debounce".
+    """
+    debounce: Duration
+    """Merge repeated enqueues with the same unique key into one job, which starts this long after the last of them.
+
+    The job gets the arguments of that last enqueue.
+    """
+    max_wait: Duration
+    """The longest that repeated enqueues can postpone a debounced job, counted from the first one.
+
+    The default is ten times `debounce`.
+    """
+    rerun: bool
+    """Run a job once more if an enqueue with the same unique key arrives while the job is running.
+
+    If the existing job has not started yet, it takes the new enqueue's arguments and runs only once. With `debounce`,
+    this option is on by default.
+    """
+    order: str
+    """A key such as "account:{account_id}".
+
+    Jobs with the same key run one at a time, in the order in which their enqueues were committed.
+    """
+    order_on_dead: OrderOnDead
+    """What happens if a job fails permanently while later jobs with the same `order` key are waiting for it.
+
+    With "hold" (the default), the later jobs wait until an operator steps in. With "continue", they run.
+    """
+    searchable: Sequence[str]
+    """The arguments that you can still search for when job arguments are stored encrypted, such as ["user.id"]."""
+    limits: Sequence[Limit]
+    """Concurrency and rate limits (`Limit`) that the task shares with other tasks."""
+    fair_by: str
+    """A template for the job's tenant, such as "{customer_id}".
+
+    Workers alternate between the tenants of a queue, so a tenant with many jobs cannot starve the others.
+    """
+    requires: Mapping[str, Scalar]
+    """Run the task only on workers that offer these values, such as {"gpu": "a100"}. A worker lists them in its setting
+    `offers`.
+    """
+    executor: Executor
+    """Where the task's function runs: "auto", "thread", "process" (a child process) or "remote" (a worker that uses
+    HTTP).
+
+    With "auto", an async function runs on the event loop, and any other function runs in a thread.
+    """
+    memory: int | str
+    """The memory limit of the child process with `executor="process"`, in bytes or as "2G"."""
+    cpu: Duration
+    """The limit on processor time of the child process with `executor="process"`."""
+    max_crashes: int
+    """How many times a job may crash its worker before Relet gives up and makes it a dead letter. The default is 3."""
+    breaker: Breaker
+    """A circuit breaker that stops starting the task's jobs for a while when they keep failing."""
+
+
+class CallOptions(TypedDict, total=False):
+    """The options of `task.options(...)`.
+
+    An option that you set to None keeps the value that it already has. To turn off the task's `unique` or `fair_by`
+    option for one job, pass False, as in `send.options(unique=False)`.
+    """
+
+    delay: Duration | None
+    """Start the job no sooner than this long after the enqueue."""
+    at: datetime | None
+    """Start the job no sooner than this moment."""
+    priority: Priority | None
+    """The priority for this job, instead of the task's: "low", "normal", "high", "critical", or a 16-bit integer."""
+    queue: str | None
+    """The queue for this job, instead of the task's queue."""
+    unique: str | Literal[False] | None
+    """A template for the unique key, or False to enqueue without the task's unique key."""
+    on_conflict: OnConflict | None
+    """What the enqueue does if an unfinished job has the same unique key.
+
+    "existing" returns that job. The other choices are "raise", "replace" and "debounce".
+    """
+    debounce: Duration | None
+    """Merge repeated enqueues with the same unique key into one job, which starts this long after the last of them.
+
+    The job gets the arguments of that last enqueue.
+    """
+    max_wait: Duration | None
+    """The longest that repeated enqueues can postpone a debounced job, counted from the first one.
+
+    The default is ten times `debounce`.
+    """
+    rerun: bool | None
+    """Run a job once more if an enqueue with the same unique key arrives while the job is running.
+
+    If the existing job has not started yet, it takes the new enqueue's arguments and runs only once.
+    """
+    tx: object | None
+    """Your database connection or session. The job is committed, or rolled back, with its transaction."""
+    expires: Duration | None
+    deadline: Duration | None
+    timeout: Duration | None
+    max_attempts: int | None
+    """The total number of attempts, overriding the task's retry policy."""
+    tags: Mapping[str, str] | None
+    """String labels that are stored with the job. The task reads them in `ctx.tags`."""
+    requires: Mapping[str, Scalar] | None
+    fair_by: str | Literal[False] | None
+    """A template for the job's tenant, such as "{customer_id}". Workers divide a queue fairly among its tenants.
+
+    False enqueues the job without a tenant, even if the task has the option `fair_by`.
+    """
+    order: str | Literal[False] | None
+    """A key such as "account:{account_id}". Jobs with the same key run one at a time, in order. False turns off the
+    task's `order` option for this job.
+    """
+    order_on_dead: OrderOnDead | None
+    notify: str | None
+    """A URL that receives a webhook when the job ends."""
+    after: Parent | Iterable[Parent] | None
+    """Jobs and batches that must have ended before this job is ready."""
+    on_dep_failure: OnDepFailure | None
+    """What happens to this job if a job that it depends on (the option `after`) does not succeed.
+
+    "skip" (the default) cancels this job, and "run" runs it anyway. "hold" keeps this job waiting until the failed job
+    has been retried and has succeeded.
+    """
+
+
+class CallSpec(msgspec.Struct, frozen=True):
+    """The validated options of one call. A field that is None falls back to the task's option."""
+
+    queue: str | None = None
+    priority: int | None = None
+    needs: tuple[str, ...] | None = None
+    unique: KeyTemplate | Literal[False] | None = None
+    on_conflict: OnConflict | None = None
+    debounce_us: int | None = None
+    max_wait_us: int | None = None
+    rerun: bool | None = None
+    fair_by: KeyTemplate | Literal[False] | None = None
+    delay_us: int = 0
+    run_at: int | None = None
+    job_options: Options = msgspec.field(default_factory=Options)
+    """The options that are stored with the job."""
+    tx: object | None = None
+    after: tuple[bytes, ...] = ()
+    """The ids of the jobs and batches that the job depends on."""
+    on_dep_failure: OnDepFailure = "skip"
+    order: KeyTemplate | Literal[False] | None = None
+    order_on_dead: OrderOnDead | None = None
+
+
+def check_option_names(function: str, known: type[Any], given: Mapping[str, object]) -> None:
+    """Raise TypeError if `given` has a key that the TypedDict `known` lacks, as Python does for an unknown keyword
+    argument.
+    """
+    for name in sorted(given.keys() - known.__annotations__.keys()):
+        closest = nearest(name, known.__annotations__)
+        advice = f"; did you mean {closest!r}?" if closest else f"; it has {', '.join(known.__annotations__)}"
+        if instead := advice_for_option(name, known.__annotations__):
+            advice = f"; in Relet, write {instead}"
+        raise TypeError(f"{function} got an unexpected keyword argument {name!r}{advice}")
+
+
+def parse_task_options(task: str, signature: inspect.Signature, given: TaskOptions) -> TaskSpec:
+    """Validate a task's options and return them as a `TaskSpec`.
+
+    Raises DefinitionError, with the task's name in the message.
+    """
+    try:
+        spec = _apply_order_options(_build_task_spec(task, signature, given), task, signature, given)
+        check_order_conflict(spec.order, spec.on_conflict, spec.rerun)
+    except DefinitionError:
+        raise
+    except UsageError as error:
+        raise DefinitionError(f"Task {task!r} has an invalid option: {error}") from None
+    _check_task_spec(task, spec)
+    return spec
+
+
+def _build_task_spec(task: str, signature: inspect.Signature, given: TaskOptions) -> TaskSpec:
+    retry = given.get("retry", Retry(outage=OUTAGE_ATTEMPTS))
+    unique = given.get("unique")
+    template = KeyTemplate.parse(unique, signature, task) if unique is not None else None
+    fair_by = given.get("fair_by")
+    on_conflict, debounce_us = _parse_conflict_options(given.get("on_conflict"), given.get("debounce"))
+    if template is None and (on_conflict is not None or "rerun" in given):
+        raise UsageError(
+            "The options on_conflict, debounce and rerun only apply to a job with a unique key, by which Relet "
+            "recognizes duplicates. Set unique='…' too."
+        )
+    return TaskSpec(
+        queue=queue_name(given.get("queue", "default")),
+        priority=to_priority(given.get("priority", NORMAL)),
+        retry=Retry(retry) if isinstance(retry, int) else retry,
+        timeout_us=_parse_time_limit(given.get("timeout"), "timeout"),
+        expires_us=_parse_time_limit(given.get("expires"), "expires"),
+        deadline_us=_parse_time_limit(given.get("deadline"), "deadline"),
+        unique=template,
+        on_conflict=on_conflict or "existing",
+        debounce_us=debounce_us or 0,
+        max_wait_us=_parse_max_wait(given.get("max_wait"), debounce_us),
+        rerun=_check_rerun(given.get("rerun"), on_conflict),
+        limits=parse_limits(given.get("limits", ()), signature, task),
+        fair_by=KeyTemplate.parse(fair_by, signature, task) if fair_by is not None else None,
+        needs=tokens(given.get("requires", {})),
+        executor=given.get("executor", "auto"),
+        memory_bytes=to_bytes(given["memory"], name="memory") if "memory" in given else None,
+        cpu_us=_parse_time_limit(given.get("cpu"), "cpu"),
+        max_crashes=given.get("max_crashes", MAX_CRASHES),
+        breaker=given.get("breaker"),
+        searchable=searchable(given.get("searchable", ()), signature, task),
+    )
+
+
+def _check_task_spec(task: str, spec: TaskSpec) -> None:
+    if spec.executor not in _EXECUTORS:
+        raise DefinitionError(
+            f"task {task!r}: executor={spec.executor!r} is not valid. Use 'auto', 'thread', 'process' or 'remote'."
+        )
+    has_process_limits = spec.memory_bytes is not None or spec.cpu_us is not None
+    if has_process_limits and spec.executor != "process":
+        raise DefinitionError(
+            f"task {task!r}: the options memory and cpu can only limit a separate process. Set executor='process' too."
+        )
+    if not isinstance(spec.breaker, Breaker | None):  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
+        raise DefinitionError(f"task {task!r}: breaker={spec.breaker!r} is not valid. Pass a relet.Breaker object.")
+    if spec.max_crashes < 1:
+        raise DefinitionError(f"task {task!r}: max_crashes={spec.max_crashes} is too low. It must be at least 1.")
+
+
+def apply_call_options(before: CallSpec, task: str, signature: inspect.Signature, given: CallOptions) -> CallSpec:
+    """Validate the arguments of `task.options(…)` (`given`), and merge them into the earlier options (`before`).
+
+    Returns the merged options. Raises UsageError.
+    """
+    queue = given.get("queue")
+    priority = given.get("priority")
+    unique = given.get("unique")
+    needs = given.get("requires")
+    tx = given.get("tx")
+    on_conflict, debounce_us = _parse_conflict_options(given.get("on_conflict"), given.get("debounce"))
+    delay_us, run_at = _parse_start_time(before, given.get("delay"), given.get("at"))
+    template = KeyTemplate.parse(unique, signature, task) if isinstance(unique, str) else unique
+    fair_by = given.get("fair_by")
+    tenant = KeyTemplate.parse(fair_by, signature, task) if isinstance(fair_by, str) else fair_by
+    spec = replace(
+        before,
+        queue=before.queue if queue is None else queue_name(queue),
+        priority=before.priority if priority is None else to_priority(priority),
+        needs=before.needs if needs is None else tokens(needs),
+        unique=before.unique if template is None else template,
+        on_conflict=before.on_conflict if on_conflict is None else on_conflict,
+        debounce_us=before.debounce_us if on_conflict is None else debounce_us,
+        max_wait_us=_parse_time_limit(given.get("max_wait"), "max_wait")
+        or (before.max_wait_us if on_conflict is None else None),
+        rerun=before.rerun if given.get("rerun") is None else _check_rerun(given.get("rerun"), on_conflict),
+        fair_by=before.fair_by if tenant is None else tenant,
+        delay_us=delay_us,
+        run_at=run_at,
+        job_options=_apply_job_options(before.job_options, delay_us, given),
+        tx=before.tx if tx is None else tx,
+        after=before.after if given.get("after") is None else _parent_ids(given.get("after")),
+        on_dep_failure=_check_on_dep_failure(given.get("on_dep_failure")) or before.on_dep_failure,
+    )
+    return _apply_order_options(spec, task, signature, given)
+
+
+def _apply_order_options(spec: Spec, task: str, signature: inspect.Signature, given: Mapping[str, object]) -> Spec:
+    """Apply the options that make jobs run one after another (`order` and `order_on_dead`). Raises UsageError.
+
+    `given` holds the user's keyword arguments, and `spec` the options parsed so far. Returns an updated copy of `spec`.
+    """
+    order = given.get("order")
+    on_dead = given.get("order_on_dead")
+    if isinstance(order, str):
+        spec = replace(spec, order=KeyTemplate.parse(order, signature, task))
+    elif order is False:
+        spec = replace(spec, order=False)
+    elif order is not None:
+        raise UsageError(f"order={order!r} is not text. Give a key template, such as 'account:{{account_id}}'.")
+    if on_dead not in (None, "hold", "continue"):
+        raise UsageError(
+            f"order_on_dead={on_dead!r} is not valid. Use 'hold' or 'continue', to say whether later jobs wait or run "
+            "after a job fails permanently."
+        )
+    return spec if on_dead is None else replace(spec, order_on_dead=on_dead)
+
+
+def check_order_conflict(order: KeyTemplate | None, on_conflict: OnConflict, rerun: bool | None) -> None:
+    """Raise UsageError if the option `order` is combined with `debounce`, `rerun` or `on_conflict="replace"`.
+
+    With `order`, jobs run in the sequence in which they were enqueued. The other three options let a later enqueue
+    change an earlier job, which would break that sequence.
+    """
+    if order and (rerun or on_conflict in ("replace", "debounce")):
+        raise UsageError(
+            "The option order cannot be combined with debounce, rerun or on_conflict='replace'. With order, jobs run "
+            "in the sequence in which they were enqueued. Those options would break it, because they let a later "
+            "call change an earlier job. Use on_conflict='existing' or 'raise', or leave order out."
+        )
+
+
+def _parent_ids(given: object) -> tuple[bytes, ...]:
+    parents = cast("Iterable[object]", given) if isinstance(given, Iterable) else (given,)
+    return tuple(parent_id(parent) for parent in parents)
+
+
+def parent_id(parent: object) -> bytes:
+    """Return the id of a job or batch, given its handle or its UUID. Raises UsageError."""
+    uuid = getattr(parent, "id", parent)
+    if not isinstance(uuid, UUID):
+        raise UsageError(
+            "The option after= takes the jobs or batches to wait for, as objects or UUIDs, but got a "
+            f"{type(parent).__name__}. For calls that are enqueued together, write call.after(other_call)."
+        )
+    return uuid.bytes
+
+
+def _check_on_dep_failure(given: OnDepFailure | None) -> OnDepFailure | None:
+    if given is not None and given not in ("skip", "run", "hold"):
+        raise UsageError(
+            f"on_dep_failure={given!r} is not valid. Use 'skip', 'run' or 'hold', to say whether the job is "
+            "cancelled, runs anyway or keeps waiting when a job that it depends on fails."
+        )
+    return given
+
+
+def _apply_job_options(before: Options, delay_us: int, given: CallOptions) -> Options:
+    """Apply the arguments of `task.options(…)` that are stored in a job's `Options`, such as `timeout` and `tags`.
+
+    Returns a copy of `before`, updated with the values in `given`. Raises UsageError.
+    """
+    max_attempts = given.get("max_attempts")
+    notify = given.get("notify")
+    if max_attempts is not None and max_attempts < 1:
+        raise UsageError(f"max_attempts={max_attempts} is too low, because a job needs at least 1 attempt.")
+    tags = {label_name(key): label_name(value) for key, value in (given.get("tags") or {}).items()}
+    options = replace(
+        before,
+        timeout_us=_parse_time_limit(given.get("timeout"), "timeout") or before.timeout_us,
+        expires_us=_parse_time_limit(given.get("expires"), "expires") or before.expires_us,
+        deadline_us=_parse_time_limit(given.get("deadline"), "deadline") or before.deadline_us,
+        max_attempts=max_attempts or before.max_attempts,
+        tags={**before.tags, **tags},
+        notify=before.notify if notify is None else checked_url(notify),
+    )
+    for name, end_us in (("expires", options.expires_us), ("deadline", options.deadline_us)):
+        if end_us is not None and end_us <= delay_us:
+            raise UsageError(
+                f"The option {name} must be longer than the option delay. Otherwise the job would run out of time "
+                "before it may start."
+            )
+    return options
+
+
+def _parse_start_time(before: CallSpec, delay: Duration | None, at: datetime | None) -> tuple[int, int | None]:
+    """Return the job's delay in microseconds and its absolute start time. At most one of the two is set."""
+    if delay is not None and at is not None:
+        raise UsageError("The options `delay` and `at` both set the job's start time. Pass only one of them.")
+    if at is not None:
+        return 0, to_at(at, name="at")
+    if delay is not None:
+        return to_us(delay, name="delay"), None
+    return before.delay_us, before.run_at
+
+
+def _parse_conflict_options(
+    on_conflict: OnConflict | None, debounce: Duration | None
+) -> tuple[OnConflict | None, int | None]:
+    """Validate `on_conflict` and `debounce`, and return the action and the debounce window in microseconds.
+
+    Passing `debounce` implies `on_conflict="debounce"`.
+    """
+    if on_conflict is not None and on_conflict not in _ON_CONFLICT:
+        raise UsageError(f"on_conflict={on_conflict!r} is not valid. Use 'existing', 'raise', 'replace' or 'debounce'.")
+    if debounce is None:
+        if on_conflict == "debounce":
+            raise UsageError("on_conflict='debounce' needs a time window. Set one, such as debounce='10s'.")
+        return on_conflict, None
+    if on_conflict not in (None, "debounce"):
+        raise UsageError(f"debounce cannot be combined with on_conflict={on_conflict!r}. Pass only one of them.")
+    window_us = to_us(debounce, name="debounce")
+    if window_us == 0:
+        raise UsageError("The option debounce must be longer than zero. Set a time window, such as debounce='10s'.")
+    return "debounce", window_us
+
+
+def _parse_max_wait(given: Duration | None, window_us: int | None) -> int | None:
+    """Return the option `max_wait` in microseconds. Raises UsageError if it is given without `debounce`."""
+    if given is None:
+        return None
+    if window_us is None:
+        raise UsageError("max_wait only applies to a debounced job. Set debounce='…' too.")
+    return _parse_time_limit(given, "max_wait")
+
+
+def _check_rerun(given: bool | None, on_conflict: OnConflict | None) -> bool | None:
+    if given and on_conflict == "raise":
+        raise UsageError("rerun=True cannot be combined with on_conflict='raise'. Pass only one of them.")
+    return given
+
+
+def _parse_time_limit(duration: Duration | None, name: str) -> int | None:
+    """Convert an optional time limit to microseconds. Raises UsageError for zero, which would not allow any run."""
+    if duration is None:
+        return None
+    us = to_us(duration, name=name)
+    if us == 0:
+        raise UsageError(f"The duration {name} must be longer than zero.")
+    return us

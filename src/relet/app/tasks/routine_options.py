@@ -1,0 +1,247 @@
+"""The options of periodic jobs (`@app.routine` and `app.schedules`), and functions that validate them and build a
+`Schedule`.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypedDict, cast
+
+from msgspec.structs import replace
+
+from relet.app.tasks.limit import Limit
+from relet.app.tasks.options import Executor, TaskOptions
+from relet.app.tasks.task import Task
+from relet.errors import DefinitionError, UsageError
+from relet.formats.duration import Duration, to_us
+from relet.formats.names import task_name
+from relet.job.job import NewJob
+from relet.job.priority import Priority
+from relet.job.requirements import Scalar
+from relet.job.retry import Retry
+from relet.rules.limits.breaker import Breaker
+from relet.rules.schedules.recurrence import Catchup, Recurrence
+from relet.rules.schedules.schedule import Mode, Overlap, Schedule, ScheduleKind
+
+MAX_FAILURES = 5
+"""By default, a periodic task is disabled after this many of its jobs in a row have failed permanently."""
+
+
+class WhenOptions(TypedDict, total=False):
+    """The timing options of `@app.routine` and `app.schedules.upsert`. They set when a run is due, and what delays or
+    skips it.
+    """
+
+    every: Duration
+    """The interval between runs. The first run is due as soon as the periodic job is first written to the store."""
+    cron: str
+    """A cron expression with five fields, evaluated in the time zone `tz`."""
+    tz: str
+    """The time zone of `cron`, such as "Europe/Oslo". The default is UTC, or in Django the setting `cron_tz`."""
+    catchup: Catchup
+    """What to do about scheduled runs that were missed because no worker was running.
+
+    "latest" (the default) runs only the most recent one, and "skip" runs none. A number n runs the most recent n.
+    """
+    overlap: Overlap
+    """What to do if a run is due while the previous run has not finished.
+
+    "skip" (the default) drops the new run. "queue" starts it after the previous run. "allow" lets both run at once.
+    """
+    jitter: Duration
+    """The maximum pseudo-random delay before each run starts. All hosts compute the same delay for the same run."""
+    depends_on: Sequence[str]
+    """The names of other periodic tasks that must run first.
+
+    A run that is due waits until each of those tasks has succeeded since this task's previous run started.
+    """
+    enabled: bool
+    """Whether the periodic job is enabled at first.
+
+    This applies only when the job is first saved in the database. After that, operators enable and disable it.
+    """
+
+
+_RULE_OPTIONS = frozenset({"every", "cron", "tz", "catchup", "jitter"})
+
+
+def rule_options(given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options that define the recurrence rule, such as `every`, `cron` and `tz`."""
+    return {name: value for name, value in given.items() if name in _RULE_OPTIONS}
+
+
+def build_schedule(job: NewJob, name: str, kind: ScheduleKind, mode: Mode, given: WhenOptions, **more: Any) -> Schedule:
+    """Build the `Schedule` of a periodic job, which enqueues a copy of `job` whenever the timing options (`given`) say
+    so.
+
+    Extra keyword arguments are passed to `Schedule`. Raises UsageError.
+    """
+    return Schedule(
+        name=name,
+        kind=kind,
+        mode=mode,
+        task=job.task,
+        args=job.args,
+        queue=job.queue,
+        priority=job.priority,
+        options=replace(job.options, fingerprint=None),  # A schedule outlives the code that created it.
+        needs=job.needs,
+        rule=Recurrence.of(**rule_options(given)) if mode is Mode.SCHEDULED else None,
+        overlap=given.get("overlap", "skip"),
+        depends_on=_parse_names("depends_on", given.get("depends_on", ())),
+        enabled=given.get("enabled", True),
+        **more,
+    )
+
+
+def with_default_zone(schedule: Schedule, given: WhenOptions, zone_for: Callable[[ScheduleKind, str], str]) -> Schedule:
+    """Apply the app's default time zone to a cron schedule without `tz`. Return other schedules unchanged."""
+    if schedule.rule is None or not schedule.rule.cron or "tz" in given:
+        return schedule
+    return replace(schedule, rule=replace(schedule.rule, tz=zone_for(schedule.kind, schedule.name)))
+
+
+def _parse_names(option: str, names: Sequence[str]) -> tuple[str, ...]:
+    """Validate an option that lists other periodic tasks, such as `depends_on`, and return the names.
+
+    Raises UsageError.
+    """
+    if isinstance(names, str):
+        raise UsageError(f"{option}={names!r} is a string. Pass a list of names: [{names!r}].")
+    return tuple(task_name(name) for name in names)
+
+
+class RoutineOptions(WhenOptions, total=False):
+    """The options of `@app.routine`, which declares a periodic task.
+
+    Without `every`, `cron` or `continuous`, the task runs only when it is triggered.
+    """
+
+    continuous: bool
+    """If True, one worker calls the function in an endless loop. If that worker exits or dies, another worker takes
+    over.
+    """
+    idle: Duration
+    """With `continuous=True`: the pause between two calls of the function. The default is 1 second."""
+    replicas: int
+    """With `continuous=True`: how many copies of the loop run at the same time. The default is 1."""
+    standby: int
+    """With `continuous=True`: how many spare workers should be ready to take over the loop if its worker dies.
+
+    To see how many actually are, read `standing_by` in the periodic task's `status()`.
+    """
+    blocks: Sequence[str]
+    """The names of other periodic tasks that must never run at the same time as this one, on any worker."""
+    max_consecutive_failures: int | None
+    """Disable the periodic task after this many of its jobs in a row have failed permanently. None means never.
+
+    If you set a number, the disabled task stays off until you enable it. If you omit the option, the task is disabled
+    after 5 failures. In that default case, Relet still tries the task at its due times, with pauses of a few minutes,
+    and enables it again when a run succeeds.
+    """
+    queue: str
+    priority: Priority
+    retry: Retry | int
+    timeout: Duration
+    """How long one run may take. With `continuous=True`, the limit applies to each call of the function."""
+    deadline: Duration
+    limits: Sequence[Limit]
+    requires: Mapping[str, Scalar]
+    executor: Executor
+    memory: int | str
+    cpu: Duration
+    max_crashes: int
+    breaker: Breaker
+
+
+def task_options(given: RoutineOptions) -> TaskOptions:
+    """Return the options of `@app.routine` that `@app.task` also accepts, such as `queue` and `retry`."""
+    return cast("TaskOptions", {name: value for name, value in given.items() if name in TaskOptions.__annotations__})
+
+
+def build_routine_definition(task: Task[..., Any], name: str | None, given: RoutineOptions) -> Schedule:
+    """Build the `Schedule` that runs this task periodically, from the options of `@app.routine`.
+
+    Raises DefinitionError.
+    """
+    routine_name = task_name(name or task.fn.__name__.strip("_").replace("_", "-"))
+    required = [
+        parameter.name
+        for parameter in task.codec.signature.parameters.values()
+        if parameter.default is inspect.Parameter.empty
+    ]
+    if required:
+        raise DefinitionError(
+            f"routine {routine_name!r}: its function requires {', '.join(required)}, but a routine is called without "
+            "arguments, because Relet starts it by itself. It may only take a Context and parameters with defaults."
+        )
+    try:
+        task.spec = replace(task.spec, idle_us=idle_us(given))
+        if task.spec.idle_us is not None and task.spec.executor == "remote":
+            raise UsageError(
+                "continuous=True cannot be combined with executor='remote', because a remote worker cannot run a "
+                "continuous routine. Schedule the routine with every= or cron= instead."
+            )
+        if task.spec.idle_us is not None and task.spec.flow:
+            raise UsageError(
+                "a flow cannot have continuous=True. To run the flow repeatedly, enqueue it from a separate "
+                "@app.routine function, and set continuous=True on that function."
+            )
+        return _build_routine_schedule(task, routine_name, given)
+    except DefinitionError:
+        raise
+    except UsageError as error:
+        raise DefinitionError(f"Routine {routine_name!r} has an invalid option: {error}") from error
+
+
+def _build_routine_schedule(task: Task[..., Any], name: str, given: RoutineOptions) -> Schedule:
+    timing_options = rule_options(given)
+    has_rule = "every" in timing_options or "cron" in timing_options
+    if timing_options and not has_rule:
+        raise UsageError(
+            f"{', '.join(sorted(timing_options))} has no effect without every= or cron=, because the routine then has "
+            "no scheduled times. Add every= or cron=, or remove the option."
+        )
+    mode_without_rule = Mode.TRIGGERED if task.spec.idle_us is None else Mode.CONTINUOUS
+    return build_schedule(
+        task.new_job(bytes(16), (), {}),
+        name,
+        ScheduleKind.ROUTINE,
+        Mode.SCHEDULED if has_rule else mode_without_rule,
+        given,
+        replicas=given.get("replicas", 1),
+        standby=given.get("standby", 0),
+        blocks=_parse_names("blocks", given.get("blocks", ())),
+        max_failures=given.get("max_consecutive_failures", MAX_FAILURES),
+        recovers="max_consecutive_failures" not in given,
+    )
+
+
+DEFAULT_IDLE = "1s"
+"""The default pause between two calls of a task that runs in a loop (`@app.routine(continuous=True)`)."""
+
+_CONTINUOUS_ONLY_OPTIONS = frozenset({"idle", "replicas", "standby"})
+_NOT_FOR_CONTINUOUS_OPTIONS = ("every", "cron", "tz", "catchup", "jitter", "overlap", "depends_on", "deadline", "cpu")
+
+
+def idle_us(given: Mapping[str, Any]) -> int | None:
+    """Return the microseconds to pause between calls of a task that runs in a loop (`continuous=True`).
+
+    Returns None for any other periodic task. Raises UsageError for options that conflict.
+    """
+    if not given.get("continuous"):
+        if misplaced := sorted(_CONTINUOUS_ONLY_OPTIONS & given.keys()):
+            raise UsageError(
+                f"the option {', '.join(misplaced)} is for a routine with continuous=True, which this routine does not "
+                "set. Remove the option, or add continuous=True to keep the routine running all the time."
+            )
+        return None
+    if conflicting := [name for name in _NOT_FOR_CONTINUOUS_OPTIONS if name in given]:
+        raise UsageError(
+            f"The option {', '.join(conflicting)} cannot be used: a continuous routine runs all the time, so the "
+            "option does not apply to it. Leave it out, or use every= or cron= instead of continuous=True."
+        )
+    if given.get("standby", 0) < 0:
+        raise UsageError(f"standby={given['standby']} is below 0. Give 0 or more standby workers.")
+    return to_us(given.get("idle", DEFAULT_IDLE), name="idle")

@@ -1,0 +1,583 @@
+"""Tasks, which are functions that can also be enqueued, and the code that builds a job from a call of a task.
+
+@app.task(queue="billing", unique="order:{order_id}")
+async def charge(ctx: Context, order_id: int) -> Receipt: ...
+
+charge.enqueue(7)                              # Job[Receipt]
+charge.options(delay="5m").enqueue(7)          # the same task with options, of the same type
+charge.call(7)                                 # Call[Receipt]: for app.enqueue_many
+"""
+
+from __future__ import annotations
+
+import copy
+import functools
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from pkgutil import resolve_name
+from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack
+
+from msgspec.structs import replace
+
+from relet.app.handles import Job
+from relet.app.migration_hints import TaskAdvice
+from relet.app.tasks.awaitables import is_async
+from relet.app.tasks.hooks import Around
+from relet.app.tasks.limit import TaskLimit
+from relet.app.tasks.options import (
+    CallOptions,
+    CallSpec,
+    Parent,
+    TaskSpec,
+    apply_call_options,
+    check_option_names,
+    check_order_conflict,
+    parent_id,
+)
+from relet.app.tasks.run_now import Trial
+from relet.app.tasks.task_reference import import_name
+from relet.codec.task_codec import Codec
+from relet.context import Context
+from relet.context.prices import Prices
+from relet.context.run_info import ParentResult
+from relet.context.tracing import Tracing
+from relet.errors import UsageError
+from relet.job.job import After, NewJob, OnConflict, Options, ParentEnd
+from relet.job.keys import HashKey, KeyTemplate
+from relet.rules.limits.breaker import Breaker, queue_breaker, task_breaker
+from relet.runtime.forksafe import cached_property
+from relet.store.port.dependencies import ParentRow
+
+P = ParamSpec("P")
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+
+
+Arguments = Callable[[], Mapping[str, Any]]
+
+DEFAULT_MAX_WAIT_WINDOWS = 10
+"""By default, repeated enqueues can postpone a debounced job by at most this many times its `debounce` duration.
+
+Without such a limit (the option `max_wait`), a steady stream of enqueues would postpone the job forever.
+"""
+
+
+class Call(Generic[R_co]):
+    """A task together with its arguments, as `task.call(…)` returns it. Creating a `Call` does not enqueue a job.
+
+    Relet checks the arguments and converts them to JSON only when you enqueue the call.
+    """
+
+    __slots__ = ("args", "kwargs", "parents", "task")
+
+    def __init__(self, task: Task[..., R_co], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        self.task = task
+        self.args = args
+        self.kwargs = kwargs
+        self.parents: tuple[Call[Any] | bytes, ...] = ()
+        """The dependencies of this call: other calls in the same `enqueue_many`, and the ids of existing jobs and
+        batches.
+        """
+
+    def after(self, *parents: Call[Any] | Parent) -> Self:
+        """Make this call's job wait until other jobs have ended, and return this call.
+
+        Pass the jobs to wait for as `parents`. Each can be an existing job, a batch, or a `task.call(…)` that you
+        enqueue together with this one:
+
+            a, b = fetch.call(1), fetch.call(2)
+            app.enqueue_many([a, b, merge.call().after(a, b)])
+
+        `task.options(on_dep_failure=…)` decides what happens if a parent does not succeed.
+        """
+        self.parents += tuple(parent if isinstance(parent, Call) else parent_id(parent) for parent in parents)
+        return self
+
+    def __repr__(self) -> str:
+        return f"<Call of {self.task.name}>"
+
+
+CallResults = Call[Any] | list[Any]
+"""The source of a chain step's input: the previous task call, or a (possibly nested) list of parallel calls."""
+
+
+class PartialCall(Call[R_co]):
+    """A call that gets the result of the previous step of a chain as its first argument."""
+
+    __slots__ = ("input",)
+
+    def __init__(self, task: Task[..., R_co], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        super().__init__(task, args, kwargs)
+        self.input: CallResults | None = None
+        """The chain's previous step, whose result becomes this call's first argument. None if there is no previous
+        step.
+        """
+
+
+class Producer(Protocol):
+    """The attributes and methods of `App` that a `Task` needs, mainly to enqueue its jobs."""
+
+    tasks: dict[str, AnyTask]
+
+    breakers_of_code: dict[str, Breaker]
+    """The circuit breakers that the app declares in code, by name."""
+    prices: Prices
+    """The token prices of language models, from which `ctx.llm` computes a job's cost."""
+    around: Around
+    """The app's hooks."""
+
+    def submit(self, call: Call[R]) -> Job[R]:
+        """Enqueue one call."""
+        ...
+
+    async def asubmit(self, call: Call[R]) -> Job[R]:
+        """Enqueue one call from async code."""
+        ...
+
+    def try_out(self, call: Call[R]) -> Trial[R]:
+        """Run one call immediately in this process, without a store."""
+        ...
+
+    def enqueue_many(self, calls: Iterable[Call[R]], *, tx: object | None = None) -> list[Job[R]]:
+        """Enqueue all calls in one transaction, or none of them if one fails."""
+        ...
+
+    async def aenqueue_many(self, calls: Iterable[Call[R]], *, tx: object | None = None) -> list[Job[R]]:
+        """Enqueue all calls in one transaction, from async code."""
+        ...
+
+    def hash_key(self) -> str:
+        """Return the secret with which sensitive task arguments are hashed (the setting `hash_key`).
+
+        For example, the option `unique="{email:hash}"` deduplicates jobs by a hash of their `email` argument.
+        """
+        ...
+
+    def left_by_parents(self, job_id: bytes) -> list[ParentResult]:
+        """Return the results of the jobs that this job depends on."""
+        ...
+
+    def stored_parents(self, job_id: bytes) -> Sequence[ParentRow]:
+        """Return the stored outcomes and results of the jobs and batches that this job depends on."""
+        ...
+
+    def parent_result(self, row: ParentRow) -> ParentResult:
+        """Convert a parent's stored outcome to an item of `ctx.parents`."""
+        ...
+
+    def stored_parent_results(self, job_id: bytes) -> list[str]:
+        """Return the JSON results of the jobs that this job depends on, with null for each that did not succeed."""
+        ...
+
+    def keep_at(self, url: str) -> None:
+        """Switch the app to the store at `url`."""
+        ...
+
+    def context_of(self, task: str) -> Context:
+        """Return the context to pass when a task's function is called directly instead of being enqueued."""
+        ...
+
+
+class Task(TaskAdvice, Generic[P, R]):
+    """A function that can be enqueued, as `@app.task` returns it. Calling it directly just runs the function.
+
+    In the signatures below, `P` stands for the parameters of your function, which you pass when you enqueue it. If the
+    function's first parameter is a `Context`, leave that one out, because the worker fills it in.
+    """
+
+    def __init__(
+        self,
+        app: Producer,
+        fn: Callable[..., Any],
+        name: str,
+        spec: TaskSpec,
+        codec: Codec,
+        takes_context: bool = False,
+    ) -> None:
+        self.app = app
+        self.fn = fn
+        self.name = name
+        self.spec = spec
+        self.codec = codec
+        self.is_async = is_async(fn)
+        self.takes_context = takes_context
+        self._call_options = CallSpec()
+        functools.update_wrapper(self, fn)
+
+    @property
+    def prices(self) -> Prices:
+        """The app's token prices of language models, from which `ctx.llm` computes a job's cost."""
+        return self.app.prices
+
+    @property
+    def around(self) -> Around:
+        """The hooks of the task's app."""
+        return self.app.around
+
+    @property
+    def tracing(self) -> Tracing | None:
+        """The tracer of the task's app, if it has one."""
+        return self.app.around.tracing
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Call the function directly, without creating a job.
+
+        If the function takes a `Context` and the caller passes none, it receives the context of the running job.
+        Outside a job, it receives a dummy context, which writes nothing to the database.
+        """
+        return self.fn(*self._with_context(args), **kwargs)
+
+    def call(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
+        """Bundle the task with these arguments as a `Call`, without enqueuing it, like a Celery signature.
+
+        The returned `Call` describes a job that does not exist yet. Pass it to `app.enqueue_many`, add it to a batch or
+        a chain, or run it as a step of a workflow with `flow.step`.
+        """
+        return Call(self, args, kwargs)
+
+    def partial(self, *args: Any, **kwargs: Any) -> Call[R]:
+        """Return a `Call` for use in a chain, like Celery's `s()`.
+
+        In `chain(fetch.call(1), clean.partial("strict"))`, the task `clean` gets the result of `fetch` as its first
+        argument, and "strict" as its second. Where there is no previous task, at the start of a chain or outside one,
+        `partial` behaves like `call`.
+        """
+        return PartialCall(self, args, kwargs)
+
+    def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
+        """Store a job that calls the task with these arguments, and return its `Job`. Once it is committed, the job survives any
+        crash.
+
+        Raises PayloadError if an argument does not match its type hint, and StoreError if the database fails. Raises
+        Refused if an operator has closed (drained) the queue, so that it accepts no new jobs.
+
+        A task with the option `unique` allows only one unfinished job for each key. If you have also set
+        `on_conflict="raise"`, enqueuing a duplicate raises UniqueConflict.
+        """
+        return self.app.submit(Call(self, args, kwargs))
+
+    async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
+        """The async version of `enqueue`. If the await is cancelled, the job may still be written."""
+        return await self.app.asubmit(Call(self, args, kwargs))
+
+    def options(self, **given: Unpack[CallOptions]) -> Self:
+        """Return a copy of the task with options for its jobs: `send.options(delay="5m").enqueue(7)`.
+
+        Raises UsageError for an invalid value, or for options that cannot be combined.
+        """
+        check_option_names(f"{self.name}.options()", CallOptions, given)
+        task = copy.copy(self)
+        task._call_options = apply_call_options(self._call_options, self.name, self.codec.signature, given)
+        has_conflict_option = task._call_options.on_conflict is not None or task._call_options.rerun is not None
+        if has_conflict_option and unique_key_template(self.spec, task._call_options) is None:
+            raise UsageError(
+                f"task {self.name!r}: the options on_conflict, debounce and rerun only apply to a job with a unique "
+                "key, by which Relet recognizes duplicates. Set unique='…' too."
+            )
+        if task._call_options.max_wait_us is not None and conflict_action(self.spec, task._call_options) != "debounce":
+            raise UsageError(f"task {self.name!r}: max_wait only applies to a debounced job. Set debounce='…' too.")
+        return task
+
+    def run_now(self, *args: P.args, **kwargs: P.kwargs) -> Trial[R]:
+        """For unit tests: run the function immediately, and return its result with the progress, logs and usage that it
+        reported.
+
+        The arguments are encoded to JSON and decoded again, as for a real job. The function's exceptions propagate.
+        Nothing is stored or retried.
+        """
+        self._raise_if_flow()
+        return self.app.try_out(Call(self, args, kwargs))
+
+    def spares(self, queue: str, error: BaseException) -> tuple[str, ...]:
+        """Return the names of the circuit breakers that are configured not to count `error` as a failure.
+
+        Two breakers are checked: that of this task, and that of the queue `queue`.
+        """
+        declared = self.app.breakers_of_code
+        names = (task_breaker(self.name), queue_breaker(queue))
+        return tuple([name for name in names if name in declared and not declared[name].counts(error)])
+
+    def left_by_parents(self, job_id: bytes, reader: object = None) -> list[ParentResult]:  # noqa: ARG002  released signature
+        """Return the results of the jobs that this job depends on. This implements `ctx.parents`."""
+        return self.app.left_by_parents(job_id)
+
+    def keep_at(self, url: str) -> None:
+        """Switch the app to the store at `url`.
+
+        A child process calls this to use its worker's store instead of the one in the app's settings.
+        """
+        self.app.keep_at(url)
+
+    def bonds(self, parents: Iterable[bytes]) -> tuple[After, ...]:
+        """Return the dependencies of a new job, which are the jobs and batches that it must wait for.
+
+        The ids from `task.options(after=…)` come first, followed by the ids in `parents`.
+        """
+        return build_dependencies((*self._call_options.after, *parents), self._call_options)
+
+    @property
+    def said(self) -> CallSpec:
+        """The call options that were set with `task.options(…)`."""
+        return self._call_options
+
+    @property
+    def tx(self) -> object | None:
+        """The database connection in whose transaction jobs are enqueued, if one was given by `options(tx=…)`."""
+        return self._call_options.tx
+
+    def new_job(self, job_id: bytes, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NewJob:
+        """Encode the arguments and build the job for one call, without any I/O. Raises PayloadError and UsageError."""
+        encoded = self.codec.encode_args(args, kwargs)
+        return build_job(
+            job_id,
+            self.name,
+            self.spec,
+            self._call_options,
+            encoded,
+            lambda: self._arguments_by_name(args, kwargs),
+            self.app.hash_key,
+            self.codec.fingerprint,
+        )
+
+    def new_job_with_input(self, job_id: bytes, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NewJob:
+        """Build a job for a chain. The job will receive the previous job's result as its first argument.
+
+        Raises PayloadError and UsageError.
+        """
+        first = self.codec.input_parameter
+        if first is None or self.spec.flow:
+            reason = "it is a flow" if self.spec.flow else "it has no positional parameter"
+            raise UsageError(
+                f"{self.name} cannot take the previous result of a chain, because {reason}. Nothing was enqueued. "
+                "Write call(…) instead of partial(…)."
+            )
+        if unique_key_template(self.spec, self._call_options) is not None:
+            raise UsageError(
+                f"{self.name} has a unique key, so it cannot take the previous result of a chain: the call could be "
+                "dropped as a duplicate of a job from another chain. Nothing was enqueued. Write "
+                "options(unique=False).partial(…)."
+            )
+        codec = self.codec.without_input
+        codec.max_bytes = self.codec.max_bytes
+        encoded = codec.encode_args(args, kwargs)
+        job = self.job_of(
+            job_id, encoded, lambda: _ArgumentsWithoutInput(self.name, first.name, codec.arguments(encoded))
+        )
+        return replace(job, options=replace(job.options, input_name=first.name))
+
+    def job_of(self, job_id: bytes, encoded: str, arguments: Callable[[], Mapping[str, Any]]) -> NewJob:
+        """Build a job from arguments that are already encoded.
+
+        `arguments` is a function that returns the decoded arguments by name. It is called only if a template such as
+        `unique="order:{order_id}"` needs their values.
+        """
+        return build_job(job_id, self.name, self.spec, self._call_options, encoded, arguments, self.app.hash_key)
+
+    def _with_context(self, args: tuple[Any, ...]) -> tuple[Any, ...]:
+        if not self.takes_context or (args and isinstance(args[0], Context)):
+            return args
+        self._raise_if_flow()
+        return (self.app.context_of(self.name), *args)
+
+    def _raise_if_flow(self) -> None:
+        if self.spec.flow:
+            raise UsageError(
+                f"{self.name} is a flow and cannot be called directly, because it needs a store to record its steps. "
+                "Enqueue it instead. In another flow, use flow.run(…). In a test, enqueue it under "
+                "relet.testing.relet_test(app) or app.inline()."
+            )
+
+    def _arguments_by_name(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return the call's arguments by parameter name. They need no validation, because encoding them has already
+        checked them.
+        """
+        if self._parameter_names is None:
+            return self.codec.signature.bind(*args, **kwargs).arguments
+        return dict(zip(self._parameter_names, args, strict=False), **kwargs)
+
+    @cached_property
+    def _parameter_names(self) -> tuple[str, ...] | None:
+        """The names of the function's parameters, or None if it takes `*args` or `**kwargs`."""
+        parameters = self.codec.signature.parameters
+        return (
+            None if any(p.kind in (p.VAR_POSITIONAL, p.VAR_KEYWORD) for p in parameters.values()) else tuple(parameters)
+        )
+
+    def __repr__(self) -> str:
+        return f"<Task {self.name}>"
+
+    def __reduce__(self) -> tuple[Callable[[str], Any], tuple[str]]:
+        """Pickle the task by its name, as Python does for a function, so that a process pool can call it."""
+        return resolve_name, (import_name(self),)
+
+    def __copy__(self) -> Self:
+        other = object.__new__(type(self))
+        vars(other).update(vars(self))
+        return other
+
+    def __deepcopy__(self, _memo: object) -> Self:
+        return self
+
+
+class AsyncTask(Task[P, R]):
+    """A task whose function is `async def`.
+
+    Calling it directly returns a coroutine, and everything else works as for `Task`.
+    """
+
+    def __call__(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]  R is the type of the awaited result
+        self, *args: P.args, **kwargs: P.kwargs
+    ) -> Coroutine[Any, Any, R]:
+        """Call the function directly, and return the coroutine to await."""
+        return self.fn(*self._with_context(args), **kwargs)
+
+
+AnyTask = Task[..., Any]
+
+
+class _ArgumentsWithoutInput(Mapping[str, Any]):
+    """The arguments of a chained job, without the first one, which will be the result of the previous job.
+
+    Templates such as `order="{order_id}"` are filled in from this mapping at enqueue. The first argument is not known
+    yet, so reading it raises UsageError.
+    """
+
+    def __init__(self, task: str, missing: str, values: Mapping[str, Any]) -> None:
+        self._task = task
+        self._missing = missing
+        self._values = values
+
+    def __getitem__(self, name: str) -> Any:
+        if name == self._missing:
+            raise UsageError(
+                f"Task {self._task} cannot use the parameter {name!r} in order=, fair_by= or limits=. Those options "
+                "need its value when the job is enqueued, but the value is the previous result of the chain, which is "
+                "not known yet. Nothing was enqueued. Use another parameter in that option."
+            )
+        return self._values[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._values)
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+
+def _render_key_templates(
+    options: Options,
+    key: KeyTemplate | None,
+    tenant: KeyTemplate | None,
+    limits: Sequence[TaskLimit],
+    arguments: Mapping[str, Any],
+    hash_key: HashKey,
+) -> Options:
+    """Fill the call's arguments into the templates for its unique key, its tenant and its limits.
+
+    A template is a string such as "order:{order_id}". Returns a copy of `options` with the resulting values.
+    """
+    return replace(
+        options,
+        unique=None if key is None else key.render(arguments, hash_key),
+        fair=None if tenant is None else tenant.render(arguments, hash_key),
+        gates=tuple([limit.gate(arguments, hash_key) for limit in limits]),
+    )
+
+
+def unique_key_template(spec: TaskSpec, call_options: CallSpec) -> KeyTemplate | None:
+    """Return the template for the job's unique key, or None if there is none.
+
+    A value from `task.options(…)` overrides the one from `@app.task(…)`.
+    """
+    return spec.unique if call_options.unique is None else call_options.unique or None
+
+
+def conflict_action(spec: TaskSpec, call_options: CallSpec) -> OnConflict:
+    """Return the call's `on_conflict` action, which applies if another job has the same unique key.
+
+    A value from `task.options(…)` overrides the one from `@app.task(…)`.
+    """
+    return spec.on_conflict if call_options.on_conflict is None else call_options.on_conflict
+
+
+def tenant_template(spec: TaskSpec, call_options: CallSpec) -> KeyTemplate | None:
+    """Return the template that gives the job's tenant (the option `fair_by`), or None if there is none.
+
+    A value from `task.options(…)` overrides the one from `@app.task(…)`.
+    """
+    return spec.fair_by if call_options.fair_by is None else call_options.fair_by or None
+
+
+def build_job(
+    job_id: bytes,
+    name: str,
+    spec: TaskSpec,
+    call_options: CallSpec,
+    encoded: str,
+    arguments: Arguments,
+    hash_key: HashKey,
+    fingerprint: str | None = None,
+) -> NewJob:
+    """Build a job from the task's options (`spec`), the call's options and the encoded arguments.
+
+    `arguments` is a function that returns the decoded arguments by name. It is called only if a template such as
+    `unique="order:{order_id}"` needs their values.
+    """
+    key = unique_key_template(spec, call_options)
+    tenant = tenant_template(spec, call_options)
+    options = call_options.job_options
+    order = spec.order if call_options.order is None else call_options.order
+    if key is not None or tenant is not None or spec.limits:
+        options = _render_key_templates(options, key, tenant, spec.limits, arguments(), hash_key)
+    if spec.searchable or fingerprint:
+        options = replace(options, searchable=spec.searchable, fingerprint=fingerprint)
+    if order:
+        continues = (call_options.order_on_dead or spec.order_on_dead) == "continue"
+        options = replace(options, order=order.render(arguments(), hash_key), order_continues=continues)
+    job = NewJob(
+        job_id,
+        name,
+        spec.queue if call_options.queue is None else call_options.queue,
+        spec.priority if call_options.priority is None else call_options.priority,
+        encoded,
+        options,
+        spec.needs if call_options.needs is None else call_options.needs,
+        call_options.delay_us,
+        call_options.run_at,
+        conflict_action(spec, call_options),
+        spec.debounce_us if call_options.debounce_us is None else call_options.debounce_us,
+        None,
+        build_dependencies(call_options.after, call_options) if call_options.after else (),
+    )
+    if key is not None:
+        job = _with_conflict_policy(job, spec, call_options)
+    if order:
+        check_order_conflict(order, job.on_conflict, job.rerun)
+    return job
+
+
+def _with_conflict_policy(job: NewJob, spec: TaskSpec, call_options: CallSpec) -> NewJob:
+    """Return `job` with the options that the store needs if `job` turns out to duplicate an existing job.
+
+    - `rerun`: whether the existing job runs once more.
+    - `max_wait`: how long debouncing may postpone the existing job.
+    - `expires` and `deadline`: as declared on the task.
+    """
+    debounces = job.on_conflict == "debounce"
+    rerun = spec.rerun if call_options.rerun is None else call_options.rerun
+    if rerun is None:
+        rerun = debounces
+    if not (rerun or debounces or spec.expires_us or spec.deadline_us):
+        return job
+    task_max_wait_us = spec.max_wait_us if call_options.on_conflict is None else None
+    max_wait_us = (
+        (call_options.max_wait_us or task_max_wait_us or DEFAULT_MAX_WAIT_WINDOWS * job.debounce_us) if debounces else 0
+    )
+    return replace(job, rerun=rerun, max_wait_us=max_wait_us, expires_us=spec.expires_us, deadline_us=spec.deadline_us)
+
+
+def build_dependencies(parents: Iterable[bytes], call_options: CallSpec) -> tuple[After, ...]:
+    """Return the dependencies that make a new job wait for the jobs or batches in `parents`.
+
+    The call's option `on_dep_failure` decides what happens to the new job if one of them fails.
+    """
+    need = ParentEnd.END if call_options.on_dep_failure == "run" else ParentEnd.SUCCESS
+    return tuple(After(parent, need, call_options.on_dep_failure == "hold") for parent in parents)

@@ -1,0 +1,1 @@
+"""The commands that inspect or change what is in a store."""

@@ -1,0 +1,88 @@
+"""`relet customers`: show jobs and costs by customer, and pause, throttle or resume a customer."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections.abc import Sequence
+
+from relet.cli.host import CommandHost
+from relet.cli.output import Output
+from relet.cli.parser import Parser, Subcommands, positive_int
+from relet.cli.table import Column
+from relet.operations import customers
+from relet.operations.matching import PENDING_STATES
+from relet.records.admin import HoldInfo
+from relet.records.formatting import clock
+from relet.rules.costs.costs import spent_text
+
+
+def configure(parser: Parser) -> None:
+    subcommands = Subcommands(parser)
+    ls = subcommands.add("ls", "list the waiting, running and dead jobs and the costs of each customer", run_ls)
+    ls.add_argument("--since", default="24h", metavar="WHEN", help="count dead letters and costs since WHEN (24h)")
+    ls.add_argument("--limit", type=positive_int, default=50, help="list at most this many (50)")
+    subcommands.add("holds", "list the customers that are paused or throttled", run_holds)
+    pause = subcommands.add("pause", "start no more jobs of a customer; running jobs continue", run_hold)
+    throttle = subcommands.add("throttle", "limit the rate at which a customer's jobs start", run_hold)
+    throttle.add_argument("--rate", required=True, help='the maximum start rate, such as "10/min"')
+    resume = subcommands.add("resume", "end the pause or the throttle", run_resume)
+    for subparser in (pause, throttle):
+        subparser.add_argument(
+            "--until", metavar="WHEN", help='resume automatically: "2h" from now, or an ISO 8601 time'
+        )
+        subparser.add_argument("--reason", default="", help="a reason, kept with the pause or throttle")
+    for subparser in (pause, throttle, resume):
+        subparser.add_argument("value", metavar="CUSTOMER", help="a customer, as listed by `relet customers ls`")
+    for subparser in (ls, pause, throttle, resume):
+        subparser.add_argument(
+            "--field", default="customer", help="customer (the default), tenant, or an argument: args.shop"
+        )
+
+
+def run_ls(host: CommandHost, args: Namespace, out: Output) -> None:
+    page = host.perform(customers.ls, field=args.field, since=args.since, limit=args.limit)
+    more = "+" if any(state in page.capped for state in PENDING_STATES) else ""
+    columns = [
+        Column(args.field, lambda customer: customer.value, flexible=True),
+        Column("waiting", lambda customer: f"{customer.waiting:,}{more}", right=True),
+        Column("running", lambda customer: f"{customer.running:,}", right=True),
+        Column("dead", lambda customer: f"{customer.dead:,}", right=True),
+        Column("cost", lambda customer: spent_text({cost.unit: cost.amount for cost in customer.costs}), optional=True),
+        Column("hold", lambda customer: customer.hold and (customer.hold.rate or "paused")),
+        Column("error", lambda customer: customer.error, flexible=True),
+    ]
+    empty = f"no job has a value for {args.field}"
+    out.records("customers", page.customers, columns, empty, total=page.total, capped=page.capped)
+    if page.capped:
+        out.info(
+            f"only the newest {customers.MAX_COUNTED:,} jobs, and some of the oldest, were counted "
+            f"in these states: {', '.join(page.capped)}"
+        )
+
+
+def run_holds(host: CommandHost, _args: Namespace, out: Output) -> None:
+    _print_holds(out, host.perform(customers.holds).holds)
+
+
+def run_hold(host: CommandHost, _args: Namespace, out: Output) -> None:
+    change = host.perform_with_args(customers.hold)
+    _print_holds(out, [change])
+    out.info(change.summary)
+
+
+def run_resume(host: CommandHost, args: Namespace, out: Output) -> None:
+    change = host.perform(customers.resume, value=args.value, field=args.field)
+    out.info(f"resumed {change.value}. {change.summary}")
+    _print_holds(out, host.perform(customers.holds).holds)
+
+
+def _print_holds(out: Output, holds: Sequence[HoldInfo]) -> None:
+    columns = [
+        Column("field", lambda hold: hold.field),
+        Column("value", lambda hold: hold.value, flexible=True),
+        Column("hold", lambda hold: hold.rate or "paused"),
+        Column("until", lambda hold: clock(hold.until)),
+        Column("by", lambda hold: hold.created_by, flexible=True, optional=True),
+        Column("reason", lambda hold: hold.reason, flexible=True),
+    ]
+    out.records("holds", holds, columns, "no customer is paused or throttled")

@@ -1,0 +1,181 @@
+"""`relet doctor`: check the store, the host and the jobs, and suggest fixes. Exits with status 6 if a check fails."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
+from pathlib import Path
+
+from relet.app.tasks.task import AnyTask
+from relet.cli.exits import CommandError, Exit, to_command_error
+from relet.cli.host import CommandHost
+from relet.cli.lookup import find_app
+from relet.cli.output import Output
+from relet.cli.parser import Parser
+from relet.cli.target import resolve_settings
+from relet.errors import ReletError, StoreMoved, TablesMissing
+from relet.operations.doctor.engine import missing_tables_finding, schema_finding
+from relet.operations.doctor.examine import (
+    check_host,
+    check_store,
+    has_fixable_warning,
+    run_checklist,
+    summarize_findings,
+)
+from relet.operations.doctor.findings import Findings, bad, note, ok
+from relet.operations.doctor.tasks import check_timeouts, check_waiting
+from relet.operations.problems.snapshot import read_snapshot
+from relet.records.formatting import clock as format_time
+from relet.records.formatting import plural
+from relet.records.queues import CAP
+from relet.records.status import Finding
+from relet.runtime.clock import Clock, SystemClock
+from relet.runtime.platform.processes import HAS_POSIX_PROCESSES
+from relet.settings import Settings
+from relet.settings.sources import project_dir
+from relet.store.open import open_store, sqlite_file
+from relet.store.schema import read_schema_state
+
+_LEVEL_MARKS = {
+    "ok": ("✓", "ok", "32"),
+    "note": ("·", "note", "2"),
+    "warning": ("!", "warning", "33"),
+    "bad": ("✕", "bad", "31"),
+}
+
+
+def configure(parser: Parser) -> None:
+    parser.set_store_handler(run)
+    parser.add_argument(
+        "--checklist",
+        metavar="LIST",
+        choices=("daily", "weekly", "monthly"),
+        help="run a periodic checklist instead: daily, weekly, monthly",
+    )
+    parser.add_argument(
+        "--strict", action="store_true", help="exit with status 6 for warnings too, except the one about Alembic"
+    )
+
+
+def run(_host: CommandHost, args: Namespace, out: Output) -> int:
+    settings = _settings(args, out)
+    clock = SystemClock()
+    findings = list[Finding]()
+    tasks = dict[str, AnyTask]()
+    if not args.checklist:
+        app_findings, tasks = _check_app(settings.override({"app": args.app}) if args.app else settings)
+        findings = [*check_host(settings, clock), *app_findings, *_check_supervisor()]
+    status = Exit.OK
+    try:
+        findings += _check_store(settings, clock, args.checklist, tasks)
+    except TablesMissing as error:
+        findings.append(missing_tables_finding(error))
+    except StoreMoved as error:
+        summary, advice = to_command_error(error).lines[:2]
+        findings.append(bad("store", summary, f"{advice} The URL came from: {settings.source('url')}"))
+    except ReletError as error:
+        failure = to_command_error(error)
+        findings.append(
+            bad("store", failure.lines[0], f"start it, or correct the URL (from: {settings.source('url')})")
+        )
+        status = failure.status
+    _print_findings(findings, settings, out)
+    levels = {finding.level for finding in findings}
+    unhealthy = "bad" in levels or (args.strict and has_fixable_warning(findings))
+    return status or (Exit.UNHEALTHY if unhealthy else Exit.OK)
+
+
+def _settings(args: Namespace, out: Output) -> Settings:
+    """Load the settings, importing the App if that is needed to find the store.
+
+    If the import fails, use only the flags, environment and files, so that the other checks can still run. The import
+    error is reported later.
+    """
+    try:
+        return resolve_settings(args, out)
+    except CommandError:
+        return Settings.load({"url": args.url, "app": args.app})
+
+
+def _check_app(settings: Settings) -> tuple[list[Finding], dict[str, AnyTask]]:
+    """Check the user's App, and return the findings and the App's tasks.
+
+    The App is imported only if the user named it explicitly. A guessed module could be an unrelated program, and
+    importing it would run that program.
+    """
+    if not settings.app:
+        return [], {}
+    try:
+        found = find_app(settings)
+    except CommandError as problem:
+        return [bad("app", problem.lines[0], problem.lines[-1].removeprefix("Next: "))], {}
+    tasks = found.app.tasks
+    return [
+        ok("app", f"{found.import_path} ({found.rule}): {plural(len(tasks), 'task')}"),
+        *check_timeouts(tasks),
+    ], tasks
+
+
+def _check_supervisor() -> Findings:
+    """Check the processes of `relet up`, if it was ever started in this project."""
+    if not HAS_POSIX_PROCESSES:
+        return
+    from relet.supervise.control import AskStatus, call_supervisor
+    from relet.supervise.state_dir import FOLDER, StateDirectory
+
+    state_dir = StateDirectory(project_dir(Path.cwd()) / FOLDER)
+    if not state_dir.folder.exists():
+        return
+    if not state_dir.answers():
+        yield note("supervisor", f"no supervisor is running in {state_dir.folder}", "relet up")
+        return
+    slots = call_supervisor(state_dir, AskStatus()).slots
+    errored = [slot for slot in slots if slot.state == "errored"]
+    for slot in errored:
+        yield bad("supervisor", f"{slot.name} is no longer restarted: {slot.trouble}", f"relet up logs {slot.name}")
+    if not errored:
+        yield ok("supervisor", f"{plural(len(slots), 'slot')}, none has failed permanently")
+
+
+def _check_store(settings: Settings, clock: Clock, checklist: str | None, tasks: Mapping[str, AnyTask]) -> Findings:
+    """Check the store, without creating or migrating it."""
+    file = sqlite_file(settings.url)
+    if file is not None and not file.exists():
+        yield bad("store", f"there is no file {file} yet", "create it: relet migrate")
+        return
+    state = read_schema_state(settings.url)
+    if not state.usable:
+        yield schema_finding(state)
+        return
+    with closing(open_store(settings.url, keys=settings.keys, listen_url=settings.listen_url)) as store:
+        if checklist:
+            yield from run_checklist(checklist, store, settings, clock)
+        else:
+            snapshot = read_snapshot(store, settings.url, schedules=CAP, project=project_dir(Path.cwd()))
+            yield from check_store(store, settings, clock, snapshot)
+        if tasks:
+            yield from check_waiting(tasks, store.insights)
+
+
+def _print_findings(findings: Sequence[Finding], settings: Settings, out: Output) -> None:
+    report = summarize_findings(findings, settings)
+    if out.form == "text":
+        for line in _finding_lines(findings, out):
+            out.line(line)
+        levels = Counter(finding.level for finding in findings)
+        out.info(f"{plural(len(findings), 'check')}: {levels['bad']} bad, {plural(levels['warning'], 'warning')}")
+    else:
+        out.records("findings", findings, (), url=report.url, healthy=report.healthy)
+
+
+def _finding_lines(findings: Sequence[Finding], out: Output) -> Iterator[str]:
+    check_width = max(len(finding.check) for finding in findings)
+    for finding in findings:
+        glyph, word, colour = _LEVEL_MARKS[finding.level]
+        mark = out.style.paint(f"{glyph if out.style.glyphs else word:<{1 if out.style.glyphs else 7}}", colour)
+        since = out.style.dim(f" (since {format_time(finding.since)})") if finding.since else ""
+        yield f"{mark} {finding.check.ljust(check_width)}  {finding.found}{since}"
+        if finding.next:
+            yield f"{' ' * (check_width + (4 if out.style.glyphs else 10))}→ {finding.next}"

@@ -1,0 +1,296 @@
+"""`relet up`: run workers and the web server under a supervisor. Its subcommands control the running supervisor."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from argparse import Namespace
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing
+from functools import partial
+from importlib.util import find_spec
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from relet.cli.exits import CommandError, Exit
+from relet.cli.output import Output
+from relet.cli.parser import Parser, Subcommands, add_message_flags, add_output_flags, add_store_flags, positive_int
+from relet.cli.processes.up_dev import AutoReloader, DevEnvironment
+from relet.cli.processes.up_files import configure_import, configure_systemd
+from relet.cli.processes.up_logs import Console, ConsolePrinter, add_log_subcommands
+from relet.cli.processes.up_status import print_slots, run_describe, run_status, send_request, state_dir_of
+from relet.errors import ReletError, SettingsError, UsageError
+from relet.runtime.clock import MS, SECOND, SystemClock, pause
+from relet.settings import Settings
+from relet.settings.sources import find_other_table, project_dir
+from relet.supervise.control import (
+    AskStatus,
+    Delete,
+    End,
+    Reload,
+    Request,
+    Restart,
+    Scale,
+    Start,
+    Stop,
+    call_supervisor,
+)
+from relet.supervise.program import Program
+from relet.supervise.state_dir import FOLDER
+
+DAEMON_START_TIMEOUT_US = 60 * SECOND
+"""How long `--daemon` waits for the processes to start."""
+
+_CONTROL_SUBCOMMANDS: tuple[tuple[str, str, Callable[[tuple[str, ...]], Request]], ...] = (
+    ("reload", "reread the configuration, and replace processes one by one without downtime", Reload),
+    ("restart", "stop processes, and start them again", Restart),
+    ("start", "start processes that are stopped or errored", Start),
+    ("stop", "stop processes; without a name, stop all of them and the supervisor", Stop),
+    ("delete", "stop processes, and remove them until the configuration is reread", Delete),
+)
+
+
+def configure(parser: Parser) -> None:
+    parser.set_handler(run)
+    parser.add_argument("--only", action="append", metavar="PROGRAM", help="run only this program; may be repeated")
+    parser.add_argument("--no-node", action="store_true", help="do not start the cluster node, which runs separately")
+    how = parser.add_mutually_exclusive_group()
+    how.add_argument(
+        "--dev", action="store_true", help="development mode: reload on code changes, read .env.local, turn mocks on"
+    )
+    how.add_argument("--daemon", action="store_true", help="run in the background; see relet up logs")
+    _add_folder(parser)
+    add_store_flags(parser)
+    add_message_flags(parser.add_argument_group("output"))
+    _add_subcommands(parser)
+
+
+def _add_subcommands(parser: Parser) -> None:
+    def add_shared(subparser: Parser) -> None:
+        _add_folder(subparser)
+        add_output_flags(subparser)
+        subparser.inherit_defaults(parser)
+
+    def add_names(subparser: Parser) -> None:
+        subparser.add_argument(
+            "names", nargs="*", metavar="NAME", help="a program or one of its processes (default: all)"
+        )
+        add_shared(subparser)
+
+    subcommands = Subcommands(parser, required=False)
+    status = subcommands.add("status", "show the state of each process").set_handler(run_status)
+    status.add_argument("--watch", action="store_true", help="keep refreshing until you press q")
+    status.add_argument("--ready", action="store_true", help="exit with status 6 unless all processes are ready")
+    add_names(status)
+    add_names(subcommands.add("describe", "show the details of processes").set_handler(run_describe))
+    add_log_subcommands(subcommands, add_names)
+    for name, summary, request in _CONTROL_SUBCOMMANDS:
+        add_names(subcommands.add(name, summary).set_handler(partial(_run_control_command, request)))
+    scale = subcommands.add("scale", "change how many processes a program has").set_handler(run_scale)
+    scale.add_argument("name", metavar="PROGRAM")
+    scale.add_argument("instances", type=positive_int, metavar="N", help="the number of processes")
+    add_shared(scale)
+    systemd = subcommands.add("systemd", "print a systemd unit that runs relet up")
+    configure_systemd(systemd)
+    add_shared(systemd)
+    imported = subcommands.add("import", "translate a PM2 ecosystem file or a Procfile into sections of relet.toml")
+    configure_import(imported)
+    add_message_flags(imported.add_argument_group("output"))
+
+
+def _add_folder(parser: Parser) -> None:
+    parser.add_argument(
+        "--folder", metavar="PATH", help=f"folder of the lock, control socket and logs ({FOLDER} beside the settings)"
+    )
+
+
+# ── run ───────────────────────────────────────────────────────────────────────────────────────────────────────────────
+def run(args: Namespace, out: Output) -> int | None:
+    for name, value in (("RELET_URL", args.url), ("RELET_APP", args.app)):
+        if value:
+            os.environ[name] = value  # Set the variable in this process, so that all supervised processes inherit it.
+    try:
+        read = _make_config_reader(args, out)
+        names = {program.name for program in read()}
+        settings = Settings.load()
+    except UsageError as error:
+        raise CommandError(Exit.CONFIGURATION, *str(error).split("\n", 2)) from None
+    if names == {"primary", "backup"} and find_spec("uvicorn") is None:
+        out.info("starting without the dashboard; to add it: pip install 'relet[web]'")
+    if args.dev:
+        mocks = "off" if settings.mock == "0" else "on (RELET_MOCK=0 turns them off)"
+        out.info(f"development: mocks are {mocks}; new processes take over when a file changes")
+    elif settings.mock == "1":
+        raise CommandError(
+            Exit.CONFIGURATION,
+            f"mocks are on, by {settings.source('mock')}, and this is not development",
+            "Jobs would succeed without calling the real services. Nothing was started.",
+            "Unset it, use relet up --dev, or set RELET_MOCK=always to allow mocks here.",
+        )
+    return _start_daemon(args, out) if args.daemon else _supervise(args, read, settings, out)
+
+
+def _make_config_reader(args: Namespace, out: Output) -> Callable[[], list[Program]]:
+    """Return a function that reads the programs to run, at startup and on each reload.
+
+    Raises SettingsError or UsageError if the configuration is invalid.
+    """
+    from relet.supervise.config import TABLE
+
+    config_source = find_other_table(TABLE, Path.cwd())
+    variables = DevEnvironment(project_dir(Path.cwd()), os.environ, colour=out.style.colour) if args.dev else None
+
+    def read() -> list[Program]:
+        # The configuration file may be missing briefly, for example during a git checkout.
+        # Refuse to reload without it, instead of switching to the default programs.
+        if config_source is not None and not config_source[1].exists():
+            raise SettingsError(
+                f"The configuration file {config_source[1]} is missing.\nNothing was changed.\nRestore it, and reload."
+            )
+        if variables is not None:
+            variables.read()
+        return _select_programs(args.only)
+
+    return read
+
+
+def _select_programs(only: Sequence[str] | None) -> list[Program]:
+    """Return the programs that `relet up` is configured to run, or only the ones named in `only`.
+
+    Raises SettingsError.
+    """
+    from relet.supervise.config import programs
+
+    by_name = {program.name: program for program in programs(Path.cwd())}
+    for name in only or ():
+        if name not in by_name:
+            raise SettingsError(
+                f"There is no program {name!r}.\nNothing was started.\nChoose from: {', '.join(by_name)}."
+            )
+    return [program for program in by_name.values() if not only or program.name in only]
+
+
+def _supervise(args: Namespace, read: Callable[[], list[Program]], settings: Settings, out: Output) -> int:
+    """Run the supervisor in this process, and return its exit status.
+
+    On a terminal, output is both shown and written to log files. Without a terminal it goes only to stderr, where a
+    service manager such as systemd collects it. With `--quiet` it goes only to log files.
+    """
+    from relet.cli.processes.process_log import logging_to
+    from relet.supervise.logfiles import LogFolder
+    from relet.supervise.supervisor import Supervisor
+
+    state_dir = state_dir_of(args)
+    console = None if out.quiet else Console(out.stderr, out.style)
+    logs = LogFolder(state_dir.logs) if out.quiet or out.stderr.isatty() else None
+    with ExitStack() as stack:
+        printer = stack.enter_context(closing(ConsolePrinter(console, logs)))
+        emit = stack.enter_context(logging_to(settings, replace(out, stderr=printer.supervisor_stream)))
+        # Recognize a cluster by its URL prefix, because the supervisor process must not import Relet's database code.
+        if settings.url.startswith("cluster:"):
+            from relet.cli.processes.up_node import keep_node_running, wait_until_joined
+
+            if not args.no_node:
+                stack.enter_context(keep_node_running(settings.url, printer))
+            # `relet up --daemon` has a startup timeout, so spend at most half of it waiting for the other nodes.
+            wait_until_joined(settings.url, out, DAEMON_START_TIMEOUT_US // 2 if out.quiet else None)
+        supervisor = Supervisor(read, state_dir, printer, emit, patient=args.dev)
+        if args.dev:
+            stack.enter_context(closing(AutoReloader(project_dir(Path.cwd()), supervisor.post, emit, supervisor.clock)))
+        return supervisor.run()
+
+
+def _start_daemon(args: Namespace, out: Output) -> None:
+    """Start the supervisor as a background process in a new session, and wait until its processes are up or have
+    failed.
+    """
+    state_dir = state_dir_of(args)
+    clock = SystemClock()
+    state_dir.prepare()
+    if state_dir.answers():
+        raise CommandError(
+            Exit.REFUSED, f"a supervisor is already running in {state_dir.folder}", "See: relet up status"
+        )
+    only = [word for name in args.only or () for word in ("--only", name)]
+    command = [sys.executable, "-m", "relet", "up", "--quiet", "--folder", str(state_dir.folder), *only]
+    command += ["--no-node"] if args.no_node else []
+    with state_dir.output.open("wb") as output:
+        daemon = subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
+        )
+    deadline = clock.steady() + DAEMON_START_TIMEOUT_US
+    while clock.steady() < deadline:
+        pause(100 * MS)
+        if daemon.poll() is not None:
+            output_lines = state_dir.output.read_text(errors="replace").strip().splitlines()
+            status = Exit(daemon.returncode) if daemon.returncode in set(Exit) else Exit.JOB_FAILED
+            raise CommandError(
+                status,
+                f"the supervisor exited with status {daemon.returncode}",
+                *(output_lines[-2:] or ["See: relet up logs"]),
+            )
+        answer = call_supervisor(state_dir, AskStatus()) if state_dir.answers() else None
+        if answer is not None and not any(slot.state == "launching" for slot in answer.slots):
+            break
+    daemon.returncode = 0  # The daemon outlives this command, so keep Popen from warning that it is still running.
+    print_slots(call_supervisor(state_dir, AskStatus()), out)
+    out.info("running in the background; stop it with `relet up stop`")
+
+
+# ── subcommands ───────────────────────────────────────────────────────────────────────────────────────────────────────
+def _run_control_command(request: Callable[[tuple[str, ...]], Request], args: Namespace, out: Output) -> None:
+    names = tuple(args.names)
+    if request is Stop and not names:
+        _stop_supervisor(args, out)
+        return
+    if request in (Reload, Restart):
+        warn_about_incompatible_jobs(out)
+    answer = send_request(args, request(names))
+    if request is Delete and out.form == "text":
+        out.info(f"deleted {', '.join(names) or 'all'}, until the configuration is reloaded: relet up reload")
+    else:
+        print_slots(answer, out)
+
+
+def run_scale(args: Namespace, out: Output) -> None:
+    print_slots(send_request(args, Scale(args.name, args.instances)), out)
+
+
+def _stop_supervisor(args: Namespace, out: Output) -> None:
+    if state_dir_of(args).answers():
+        out.info("draining; repeat the command to requeue the running jobs instead")
+    send_request(args, End())
+    out.info("stopped")
+
+
+def warn_about_incompatible_jobs(out: Output) -> None:
+    """Warn about pending jobs that the current task code cannot run. If the check itself fails, continue silently."""
+    try:
+        problems = _find_incompatible_jobs(Settings.load())
+    except (CommandError, ReletError):
+        return
+    for problem, remedy in problems:
+        out.info(f"{problem}\n  {remedy}")
+
+
+def _find_incompatible_jobs(settings: Settings) -> list[tuple[str, str]]:
+    """Return (problem, remedy) pairs for pending jobs that the current task code cannot run.
+
+    The imports are inside the function, because the supervisor process does not need them.
+    """
+    from relet.cli.lookup import find_app
+    from relet.operations.doctor.tasks import check_waiting
+    from relet.store.open import open_store
+    from relet.store.schema import read_schema_state
+
+    if not settings.app or not read_schema_state(settings.url).usable:
+        return []
+    tasks = find_app(settings).app.tasks
+    with closing(open_store(settings.url, keys=settings.keys)) as store:
+        return [
+            (finding.found, finding.next)
+            for finding in check_waiting(tasks, store.insights)
+            if finding.level == "warning"
+        ]

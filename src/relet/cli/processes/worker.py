@@ -1,0 +1,290 @@
+"""`relet worker`: run jobs until the process is stopped, or with `--burst` until nothing is due.
+
+After the first stop signal, the worker finishes its running jobs and exits. A second signal requeues those jobs
+instead, and a third exits immediately.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import sys
+from argparse import Namespace
+from contextlib import closing
+from typing import TYPE_CHECKING, Any
+
+from relet.cli.exits import Exit
+from relet.cli.output import Output
+from relet.cli.parser import Parser, add_message_flags
+from relet.cli.processes.process_log import copying_to_node_log, logging_to
+from relet.cli.target import warn_about_sqlite_library
+from relet.errors import StoreUnavailable, UsageError
+from relet.formats.duration import format_us, to_us
+from relet.logs.output import print_at_once
+from relet.records.formatting import plural
+from relet.rules.schedules.schedule import Mode
+from relet.runtime.clock import SECOND, SystemClock, pause
+from relet.runtime.events import tee
+from relet.runtime.version import __version__
+from relet.settings import Settings, table
+from relet.work.signals import WorkerLifecycle, enable_stack_dumps, refuse_late_monkey_patching
+
+if TYPE_CHECKING:
+    from relet.app import App
+    from relet.work.burst import Burst
+    from relet.work.supervised.worker import SupervisedWorker
+    from relet.work.worker import Worker
+
+SWITCH_SECONDS = 0.0005
+"""The value that a worker passes to `sys.setswitchinterval`.
+
+With Python's default of 5 ms, CPU-bound tasks hold the GIL for too long. They would delay job starts and lease renewals
+by many times that interval.
+"""
+
+GC_THRESHOLDS = (20_000, 20, 50)
+"""Garbage collector thresholds for a worker, as passed to `gc.set_threshold`.
+
+Fetching 500 jobs creates thousands of small objects that live until the next fetch. With the default threshold of 700,
+scanning those objects took a fifth of the worker's time.
+"""
+
+RETRY_US = 2 * SECOND
+
+COMMON_SETTINGS = ("app", "url", "queues", "slots", "worker", "grace", "log_level")
+"""The worker settings that `relet worker --help` describes, in this order."""
+
+_LIFECYCLE_MESSAGES = {
+    "drain": "draining: no new jobs; running jobs have {grace} to finish. Signal again to requeue them now",
+    "stop": "requeueing the running jobs, without using an attempt. Signal again to exit immediately",
+    "rest": "paused: no new jobs; running jobs continue. To resume: kill -CONT {pid}. To exit: Ctrl-C",
+    "go on": "resumed",
+}
+
+
+def configure(parser: Parser) -> None:
+    parser.set_handler(run)
+    parser.suggests_app_flag = True
+    parser.usage = "relet worker [-A MODULE[:ATTR]] [-q QUEUE=SHARE] [--slots NUMBER] [--burst] [option …]"
+    common = parser.add_argument_group(
+        "common settings", "also settable in the environment (RELET_SLOTS=20) or in relet.toml"
+    )
+    others = parser.add_rare_group("all other settings")
+    short = {"app": ["-A"], "queues": ["-q"]}
+    for row in sorted(
+        table(),
+        key=lambda row: COMMON_SETTINGS.index(row.name) if row.name in COMMON_SETTINGS else len(COMMON_SETTINGS),
+    ):
+        group = common if row.name in COMMON_SETTINGS else others
+        options: dict[str, Any] = {"action": "append"} if row.name == "queues" else {}
+        help_text = f"{row.description.replace('`', '').replace('%', '%%')} ({row.default.replace('%', '%%')})"
+        group.add_argument(*short.get(row.name, []), row.flag, metavar=_metavar(row.unit), help=help_text, **options)
+    others.add_argument(
+        "--patience",
+        metavar="DURATION",
+        default="30s",
+        help="how long to wait for an unreachable store at start, and during a burst (30s)",
+    )
+    parser.add_argument("--burst", action="store_true", help="run everything that is due, and exit")
+    output = parser.add_argument_group("output")
+    output.add_argument(
+        "--json", dest="form", action="store_const", const="json", default="text", help="with --burst: a JSON summary"
+    )
+    add_message_flags(output)
+
+
+def _metavar(unit: str) -> str:
+    """Convert a setting's unit to a metavar for the help text, such as DURATION, KEY=VALUE or pretty|json."""
+    words = unit.split(" or ")
+    return "|".join(words) if len(words) > 1 else unit.partition(",")[0].upper()
+
+
+def settings_from_flags(args: Namespace) -> dict[str, object]:
+    """Extract the settings from the parsed arguments."""
+    flags: dict[str, object] = {row.name: getattr(args, row.name, None) for row in table()}
+    if args.queues is not None:
+        flags["queues"] = ",".join(args.queues)
+    return flags
+
+
+def run(args: Namespace, out: Output) -> int:
+    if args.form != "text" and not args.burst:
+        raise UsageError(
+            "--json requires --burst, because it only formats the summary that --burst prints on exit. For log lines "
+            "as JSON, use --log-format json."
+        )
+    flags = settings_from_flags(args)
+    patience_us = to_us(args.patience, name="--patience")
+    from relet.cli.lookup import find_app
+    from relet.work.burst import Burst
+
+    enable_stack_dumps()
+    supervision = _connect_to_supervisor()
+    found = find_app(Settings.load(flags))
+    refuse_late_monkey_patching()
+    found.app.settings = found.app.settings.override(flags)
+    _await_store(found.app, patience_us, out)
+    burst = Burst(patience_us) if args.burst else None
+    status = _run_worker(found.app, f"{found.import_path} ({found.rule})", supervision, burst, out)
+    if supervision.supervisor_client is not None:
+        supervision.supervisor_client.close()
+    return status
+
+
+def _connect_to_supervisor() -> SupervisedWorker:
+    """Connect to the supervisor, if this process has one, to report status and receive commands."""
+    from relet.work.supervised.client import SupervisorClient, inherited_supervisor_socket
+    from relet.work.supervised.worker import SupervisedWorker
+
+    supervision = SupervisedWorker()
+    sock = inherited_supervisor_socket(os.environ)
+    if sock is not None:
+        supervision.supervisor_client = SupervisorClient(sock, supervision)
+        supervision.supervisor_client.start()
+    return supervision
+
+
+def _await_store(app: App, timeout_us: int, out: Output) -> None:
+    """At startup, wait until the database is reachable. Raise StoreUnavailable if that takes longer than `timeout_us`.
+
+    A worker that is already running waits for the database indefinitely. At startup there is a limit, because the
+    likely cause is a wrong URL.
+    """
+    clock = SystemClock()
+    deadline = clock.steady() + timeout_us
+    while True:
+        try:
+            app.open_store().close()
+            return
+        except StoreUnavailable as error:
+            if clock.steady() >= deadline:
+                raise
+            out.info(str(error))
+            out.info(f"trying again for {format_us(deadline - clock.steady())}")
+            pause(min(RETRY_US, max(0, deadline - clock.steady())))
+
+
+def _run_worker(app: App, app_label: str, supervision: SupervisedWorker, burst: Burst | None, out: Output) -> int:
+    clock = SystemClock()
+    started_at = clock.steady()
+    # Print directly only before the logging thread starts and after it stops, or lines could appear out of order.
+    print_at_once()
+    with logging_to(app.settings, out, app.settings.worker) as emit, copying_to_node_log(app.settings):
+        tune_interpreter(app)
+        if app.settings.mock != "0":
+            os.environ["RELET_MOCK"] = app.settings.mock  # Pass mock mode on to the child processes that run tasks.
+        workers: list[Worker] = []
+
+        def start_worker() -> Worker:
+            workers.append(app.worker(emit=tee(emit, supervision.on_event), burst=burst))
+            supervision.start(workers[-1], app.open_store)
+            return workers[-1]
+
+        supervised = supervision.supervisor_client is not None
+        grace = format_us(app.settings.grace_us)
+        lifecycle = WorkerLifecycle(
+            start_worker, lambda phase: out.info(_LIFECYCLE_MESSAGES[phase].format(grace=grace, pid=os.getpid()))
+        )
+        # Install the signal handlers first, so that a signal during startup also stops the worker gracefully.
+        _install_signal_handlers(lifecycle, supervised=supervised)
+        _print_banner(app, app_label, out, supervised=supervised)
+        if burst is not None:
+            _note_continuous_routines(app, out)
+        try:
+            lifecycle.run()
+        finally:
+            app.close()
+    requeued = any(worker.gave_back for worker in workers)
+    out.info("stopped; unfinished jobs were requeued" if requeued else "stopped")
+    status = Exit.UNFINISHED if requeued else Exit.OK
+    if burst is not None:
+        from relet.cli.processes.burst import report_burst
+
+        with closing(app):
+            status = report_burst(app, burst, workers, clock.steady() - started_at, out)
+    return Exit.FORCED if lifecycle.shutdown_requests > 1 else status
+
+
+def _note_continuous_routines(app: App, out: Output) -> None:
+    if names := [name for name, task in app.tasks.items() if task.spec.idle_us is not None]:
+        out.info(f"a burst does not run continuous routines, because they never end: {', '.join(names)}")
+
+
+def _install_signal_handlers(lifecycle: WorkerLifecycle, *, supervised: bool) -> None:
+    """Install the worker's signal handlers.
+
+    Without them, Ctrl-Z would suspend the worker, and a signal from a log rotation tool would kill it. The worker would
+    stop renewing its lease, and other workers would take over its jobs.
+
+    A worker under `relet up` ignores Ctrl-Z, and pauses only at its supervisor's request.
+    """
+    lifecycle.install_handlers({"SIGTERM": lifecycle.end, "SIGINT": lifecycle.end, "SIGBREAK": lifecycle.end})
+    on_suspend, on_continue = (None, None) if supervised else (lifecycle.pause, lifecycle.resume)
+    others = {"SIGTSTP": on_suspend, "SIGCONT": on_continue, "SIGTTIN": None, "SIGTTOU": None, "SIGUSR1": None}
+    lifecycle.install_handlers({"SIGHUP": lifecycle.end, **others}, only_if_default=True)
+
+
+def tune_interpreter(app: App) -> None:
+    """Tune the interpreter for a worker: collect garbage less often, and switch threads more often if tasks use
+    threads.
+    """
+    gc.collect()
+    gc.freeze()
+    gc.set_threshold(*GC_THRESHOLDS)
+    if any(not task.is_async and task.spec.executor != "process" for task in app.tasks.values()):
+        sys.setswitchinterval(SWITCH_SECONDS)
+
+
+def routines_without_timeout(app: App) -> list[str]:
+    """Return the names of the routines (scheduled tasks) that have no timeout."""
+    return [
+        name
+        for name, schedule in app.schedules_of_code.items()
+        if schedule.options.timeout_us is None
+        and schedule.task in app.tasks
+        and app.tasks[schedule.task].spec.timeout_us is None
+    ]
+
+
+def routines_without_schedule(app: App) -> list[str]:
+    """Return the names of the `@app.routine` tasks that have no schedule and run only when triggered."""
+    return [name for name, schedule in app.schedules_of_code.items() if schedule.mode is Mode.TRIGGERED]
+
+
+def _print_banner(app: App, app_label: str, out: Output, *, supervised: bool) -> None:
+    """Print the worker's configuration.
+
+    A supervised worker prints one line, because it shares the terminal with others.
+    """
+    settings = app.settings
+    tasks = plural(len(app.tasks), "task")
+    queues = ", ".join(f"{queue} ({share})" for queue, share in settings.queues.items()) or "all"
+    mocked = f"these functions are not called: {', '.join(app.mocked)}" if app.mocked else "the app declares none"
+    mocks = "" if settings.mock == "0" else mocked
+    endless = ", ".join(routines_without_timeout(app))
+    unscheduled = ", ".join(routines_without_schedule(app))
+    if supervised:
+        out.info(
+            f"{app_label}: {tasks}; {settings.whole_url}; queues: {queues}"
+            + (f"; MOCKS are on: {mocks}" if mocks else "")
+            + (f"; routines without a timeout: {endless}" if endless else "")
+            + (f"; routines that run only when triggered: {unscheduled}" if unscheduled else "")
+        )
+        return
+    out.info(f"relet {__version__}, worker {settings.worker}, pid {os.getpid()}")
+    out.info(f"  app     {app_label}: {tasks}")
+    out.info(f"  store   {settings.whole_url} ({settings.source('url')})")
+    out.info(f"  queues  {queues}; {plural(settings.slots, 'slot')}")
+    heartbeat = format_us(settings.heartbeat_us)
+    out.info(
+        f"  lease   {format_us(settings.lease_us)}, renewed every {heartbeat}; "
+        f"on a signal jobs get {format_us(settings.grace_us)}"
+    )
+    if endless:
+        out.info(f"  note    routines without a timeout, so a run that hangs blocks later runs: {endless}")
+    if unscheduled:
+        out.info(f"  note    routines without every= or cron=, which run only when triggered: {unscheduled}")
+    if mocks:
+        out.info(f"  MOCKS   are on: {mocks}")
+    warn_about_sqlite_library(settings, out)
+    out.info("Ctrl-C: finish running jobs and exit. Twice: requeue them and exit. Three times: exit immediately")

@@ -1,0 +1,1 @@
+"""The commands that set up, migrate, back up or move an installation."""

@@ -1,0 +1,214 @@
+"""`relet import celery`: convert Celery's `beat_schedule` to Python source that creates the same schedules in Relet.
+
+If an entry would behave differently in Relet, it is either rejected or converted with a warning comment.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from argparse import Namespace
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import redirect_stdout
+from datetime import timedelta
+from importlib import import_module
+from importlib.util import find_spec
+from itertools import groupby
+from typing import Any, NamedTuple
+
+import msgspec
+
+from relet.cli.exits import CommandError, Exit
+from relet.cli.output import Output
+from relet.cli.parser import Parser, Subcommands, add_message_flags
+from relet.codec.by_name import encode_by_name
+from relet.errors import UsageError
+from relet.formats.names import queue_name, task_name
+from relet.formats.textsafe import describe
+from relet.records.output import safe_text
+from relet.rules.schedules.recurrence import Recurrence
+
+_DAYS_BY_WEEK = {n: set(range(7 * n - 6, min(7 * n, 31) + 1)) for n in range(1, 6)}
+"""The days in each seven-day week of a month. For example, week 2 is days 8 to 14, which contain the second Monday."""
+
+_SUPPORTED_OPTIONS = ("queue", "expires", "time_limit")
+
+
+def configure(parser: Parser) -> None:
+    celery = (
+        Subcommands(parser)
+        .add("celery", "print Celery's beat_schedule as schedules; changes nothing")
+        .set_handler(run_celery)
+    )
+    celery.add_argument("-A", "--app", required=True, metavar="MODULE[:ATTR]", help="the Celery app, as for celery -A")
+    add_message_flags(celery.add_argument_group("output"))
+
+
+def run_celery(args: Namespace, out: Output) -> None:
+    with redirect_stdout(sys.stderr):  # Keep the project's own output out of the generated source.
+        celery = _load_or_fail(args.app)
+        converted = list(entries(celery))
+    for entry in converted:
+        if entry.note:
+            out.line(safe_text(f"# {'' if entry.source else 'NOT IMPORTED '}{entry.name!r}: {entry.note}"))
+        if entry.source:
+            out.line(entry.source)
+    out.flush()
+    refused = [repr(entry.name) for entry in converted if not entry.source]
+    out.info(f"translated {len(converted) - len(refused)} of {len(converted)} entries of beat_schedule")
+    out.info("schedules that are kept in a database (django-celery-beat, RedBeat) are not read")
+    if refused:
+        raise CommandError(
+            Exit.REFUSED, f"not imported: {', '.join(refused)}", "Next: see the comments in the output for the reasons."
+        )
+
+
+def _load_or_fail(name: str) -> Any:
+    if find_spec("celery") is None:
+        raise CommandError(
+            Exit.USAGE, "Celery is not installed here", "Next: run this in the environment of your project."
+        )
+    try:
+        return load(name)
+    except (Exception, SystemExit) as error:  # The project's code may raise anything.
+        raise CommandError(
+            Exit.USAGE,
+            f"the Celery app {name!r} cannot be loaded: {describe(error, 500)}",
+            "Next: run this where you run celery, with the same -A and environment.",
+        ) from error
+
+
+class BeatEntry(NamedTuple):
+    """The result of converting one `beat_schedule` entry."""
+
+    name: str
+    source: str
+    """The generated statement, or "" if the entry cannot be converted. In that case `note` gives the reason."""
+    note: str
+
+
+def load(name: str) -> Any:
+    """Load the app as `celery -A name` does, with its tasks and periodic tasks. Exceptions from its code propagate."""
+    celery = import_module("celery.app.utils").find_app(name)
+    if not isinstance(celery, import_module("celery").Celery):
+        raise TypeError(f"expected a celery.Celery app, but found a {type(celery).__module__}.{type(celery).__name__}")
+    celery.loader.import_default_modules()
+    celery.finalize()
+    return celery
+
+
+def entries(celery: Any) -> Iterator[BeatEntry]:
+    """Convert each entry of the app's `beat_schedule`, without connecting to a broker."""
+    for name, entry in celery.conf.beat_schedule.items():
+        try:
+            yield _convert_entry(celery, name, entry)
+        except UsageError as unsupported:
+            yield BeatEntry(name, "", str(unsupported))
+        except (KeyError, TypeError, ValueError, AttributeError) as error:
+            yield BeatEntry(name, "", describe(error))
+
+
+def _convert_entry(celery: Any, name: str, entry: Mapping[str, Any]) -> BeatEntry:
+    when = _convert_schedule(celery, entry["schedule"], relative=entry.get("relative", False))
+    Recurrence.of(**when)
+    options = _options(celery, entry)
+    parts = [*map(repr, (task_name(name), task_name(entry["task"]), _arguments(celery, entry)))]
+    parts += [f"{key}={value!r}" for key, value in {**when, "overlap": "allow", "options": options}.items() if value]
+    dropped = sorted(set(entry.get("options") or ()).difference(_SUPPORTED_OPTIONS))
+    note = f"options that were left out: {', '.join(dropped)}" if dropped else ""
+    return BeatEntry(name, f"app.schedules.upsert_by_name({', '.join(parts)})", note)
+
+
+def _convert_schedule(celery: Any, beat_schedule: Any, *, relative: bool) -> dict[str, Any]:
+    schedules = import_module("celery.schedules")
+    schedule: Any = schedules.maybe_schedule(beat_schedule, relative, celery)
+    if schedule.__class__ is schedules.crontab:
+        if schedule.nowfun is not None:
+            raise UsageError(
+                "the Celery crontab uses a custom clock (nowfun), which cannot be imported; write it with cron= and tz= by hand"
+            )
+        if not (celery.conf.timezone or celery.conf.enable_utc):
+            raise UsageError(
+                "the schedule has no time zone, so it uses the local time of the host that runs Celery beat; set "
+                "Celery's timezone, and import again"
+            )
+        return {"cron": cron_of(schedule), "tz": str(celery.conf.timezone or "UTC")}
+    if schedule.__class__ is not schedules.schedule:
+        raise UsageError(
+            f"a {schedule.__class__.__name__} schedule is neither an interval nor a crontab, so it cannot be imported"
+        )
+    if schedule.relative:
+        raise UsageError(
+            "the Celery option relative=True cannot be imported, because every= cannot round run times to the clock; "
+            "rewrite this schedule with cron="
+        )
+    return {"every": _seconds(schedule.run_every)}
+
+
+def cron_of(crontab: Any) -> str:
+    """Convert a Celery crontab to a cron expression. Raises UsageError if there is no equivalent.
+
+    Celery requires a day to match both day fields, whereas cron requires only one of them.
+    """
+    days = _cron_field(crontab.day_of_month, 1, 31)
+    weekdays = _cron_field(crontab.day_of_week, 0, 6)
+    if days != "*" and weekdays != "*":
+        weeks = [n for n, week in _DAYS_BY_WEEK.items() if week <= crontab.day_of_month]
+        if sum(len(_DAYS_BY_WEEK[n]) for n in weeks) != len(crontab.day_of_month):
+            raise UsageError(
+                "the Celery crontab needs both day_of_month and day_of_week to match, but cron runs when either "
+                "does; schedule it by one of "
+                "them, and check the other in the task"
+            )
+        days, weekdays = "*", ",".join(f"{day}#{n}" for day in sorted(crontab.day_of_week) for n in weeks)
+    months = _cron_field(crontab.month_of_year, 1, 12)
+    return f"{_cron_field(crontab.minute, 0, 59)} {_cron_field(crontab.hour, 0, 23)} {days} {months} {weekdays}"
+
+
+def _cron_field(values: Collection[int], first: int, last: int) -> str:
+    ordered = sorted(values)
+    if len(ordered) > 2 and ordered == list(range(first, last + 1, step := ordered[1] - ordered[0])):
+        return "*" if step == 1 else f"*/{step}"
+    runs = [[value for _, value in run] for _, run in groupby(enumerate(ordered), lambda pair: pair[1] - pair[0])]
+    return ",".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs)
+
+
+def _arguments(celery: Any, entry: Mapping[str, Any]) -> Any:
+    """Return the entry's arguments by name, as JSON-compatible values."""
+    name = entry["task"]
+    args = entry.get("args") or ()
+    named = dict[str, Any](entry.get("kwargs") or ())
+    if name in celery.tasks:
+        named = inspect.signature(celery.tasks[name].run).bind(*args, **named).arguments
+    elif args:
+        raise UsageError(
+            f"task {name!r} is not registered in the Celery app, so its positional args cannot be matched to parameter "
+            "names; give them as kwargs"
+        )
+    # The size is checked against `max_payload` when the schedule is built.
+    return msgspec.json.decode(encode_by_name(named, task=name, max_bytes=sys.maxsize))
+
+
+def _options(celery: Any, entry: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert the options of a Celery beat schedule entry to Relet job options.
+
+    The entry's own options override those of the Celery task and of `task_routes`.
+    """
+    task = celery.tasks.get(entry["task"])
+    celery_options = {key: getattr(task, key, None) for key in _SUPPORTED_OPTIONS} | dict[str, Any](
+        entry.get("options") or ()
+    )
+    route = {"queue": celery_options["queue"]} if celery_options["queue"] else {}
+    queue = celery.amqp.router.route(route, entry["task"], entry.get("args") or (), entry.get("kwargs") or {})[
+        "queue"
+    ].name
+    options = {} if queue == celery.conf.task_default_queue else {"queue": queue_name(queue)}
+    limits = {"expires": celery_options["expires"], "timeout": celery_options["time_limit"]}
+    return options | {key: _seconds(value) for key, value in limits.items() if value}
+
+
+def _seconds(value: object) -> float:
+    seconds = value.total_seconds() if isinstance(value, timedelta) else value
+    if not isinstance(seconds, int | float):
+        raise UsageError(f"the Celery option expires or time_limit is {value!r}, which is not a duration")
+    return int(seconds) if seconds == int(seconds) else seconds

@@ -1,0 +1,168 @@
+"""Convert between a task's Python parameters and the JSON object in which a job's arguments are stored."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Collection, Mapping
+from typing import Annotated, Any, Union, get_args, get_origin
+
+import msgspec
+from msgspec import UNSET, Struct, UnsetType
+
+from relet.codec.type_hints import UNTYPED, HintError, required_checks, with_int64_bounds
+from relet.errors import DefinitionError
+
+_POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
+_INJECTION_MARKERS = ("Provide", "Provider", "Closing", "Depends", "Dependant")
+"""The classes with which dependency-injector and FastDepends mark a parameter inside `Annotated`."""
+
+
+class CallPlan(msgspec.Struct, frozen=True):
+    """A precomputed plan for passing decoded arguments to the task's function."""
+
+    positional: tuple[inspect.Parameter, ...]
+    var_positional: str | None
+    var_keyword: str | None
+    is_direct: bool
+    """Whether the task's arguments can be passed unchanged to the msgspec struct that serializes them."""
+    is_flat: bool
+    """Whether every parameter of the task's function is positional and required."""
+
+    @classmethod
+    def of(cls, signature: inspect.Signature) -> CallPlan:
+        parameters = signature.parameters.values()
+        kinds = {p.kind: p.name for p in parameters}
+        positional = tuple(p for p in parameters if p.kind in _POSITIONAL)
+        rest = kinds.get(inspect.Parameter.VAR_POSITIONAL)
+        named = kinds.get(inspect.Parameter.VAR_KEYWORD)
+        return cls(
+            positional=positional,
+            var_positional=rest,
+            var_keyword=named,
+            is_direct=not (rest or named) and inspect.Parameter.POSITIONAL_ONLY not in kinds,
+            is_flat=len(positional) == len(parameters) and all(p.default is p.empty for p in positional),
+        )
+
+    def spread(self, record: Struct) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        given = passed_arguments(record)
+        rest = given.pop(self.var_positional, ()) if self.var_positional else ()
+        named: dict[str, Any] = given.pop(self.var_keyword, {}) if self.var_keyword else {}
+        args = [given.pop(p.name, p.default) for p in self.positional[: self._positional_count(given, bool(rest))]]
+        return (*args, *rest), given | named
+
+    def _positional_count(self, given: Mapping[str, Any], has_rest: bool) -> int:
+        """Return how many arguments to pass to the task's function by position rather than by keyword.
+
+        Arguments are passed by position up to the first omitted one. For example, if `f(a, b=0, c=0)` gets only `a` and
+        `c`, the call is `f(a, c=c)` and the result is 1. There are two exceptions:
+
+        - A positional-only argument is always passed by position.
+        - If there are values for `*args` (`has_rest`), every parameter before `*args` is passed by position.
+        """
+        if has_rest:
+            return len(self.positional)
+        count = 0
+        for n, parameter in enumerate(self.positional):
+            is_given = parameter.name in given
+            if is_given and (n == count or parameter.kind is parameter.POSITIONAL_ONLY):
+                count = n + 1
+        return count
+
+
+def passed_arguments(record: Struct) -> dict[str, Any]:
+    """Return the arguments that the caller passed, by parameter name."""
+    return {name: value for name, value in msgspec.structs.asdict(record).items() if value is not UNSET}
+
+
+def injected_parameters(signature: inspect.Signature) -> dict[str, str]:
+    """Find the task's parameters whose values are not stored with a job, and which a caller therefore cannot pass.
+
+    Return the reason for each, by parameter name. There are two kinds:
+
+    - parameters that a dependency injection library fills in
+    - parameters that have a default, and whose type cannot be represented in JSON
+    """
+    parameters = signature.parameters.values()
+    # With `*args`, every parameter before it must be passed by position, so none of them can be left out.
+    has_rest = any(p.kind is p.VAR_POSITIONAL for p in parameters)
+    reasons = {
+        p.name: _why_injected(p)
+        for p in parameters
+        if p.kind is p.KEYWORD_ONLY or (p.kind is p.POSITIONAL_OR_KEYWORD and not has_rest)
+    }
+    return {name: reason for name, reason in reasons.items() if reason}
+
+
+def _why_injected(parameter: inspect.Parameter) -> str:
+    if parameter.default is parameter.empty:
+        markers = get_args(parameter.annotation)[1:] if get_origin(parameter.annotation) is Annotated else ()
+        is_marked = any(type(marker).__name__ in _INJECTION_MARKERS for marker in markers)
+        return "it is injected when the task runs" if is_marked else ""
+    try:
+        required_checks(parameter.annotation)
+    except HintError as flaw:
+        return str(flaw)
+    return ""
+
+
+def payload_signature(signature: inspect.Signature, skip_first: bool, leave_out: Collection[str]) -> inspect.Signature:
+    """Return the task's signature with only the parameters whose arguments are stored with a job.
+
+    `skip_first` removes the first parameter, which is the `Context`. `leave_out` names the parameters to remove because
+    their values are injected at run time. If one of those is positional, the parameters after it become keyword-only.
+    """
+    carried: list[inspect.Parameter] = []
+    gap = False
+    for parameter in list(signature.parameters.values())[1 if skip_first else 0 :]:
+        if parameter.name in leave_out:
+            gap = gap or parameter.kind in _POSITIONAL
+        elif gap and parameter.kind in _POSITIONAL:
+            carried.append(parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY))
+        else:
+            carried.append(parameter)
+    carried.sort(key=lambda p: p.kind)
+    return signature.replace(parameters=carried, return_annotation=signature.empty)
+
+
+def arguments_struct(task: str, signature: inspect.Signature) -> type[Struct]:
+    """Build a struct with one field per parameter, so that msgspec binds, encodes and decodes arguments in C."""
+    parameters = signature.parameters.values()
+    try:
+        positional = msgspec.defstruct(
+            "Arguments", [_struct_field(p) for p in parameters if p.kind in _POSITIONAL], forbid_unknown_fields=True
+        )
+        return msgspec.defstruct(
+            "Arguments",
+            [_struct_field(p) for p in parameters if p.kind not in _POSITIONAL],
+            bases=(positional,),
+            kw_only=True,
+            forbid_unknown_fields=True,
+        )
+    except (TypeError, ValueError, RuntimeError) as error:
+        advice = "rename parameters that begin with two underscores"
+        raise DefinitionError(f"task {task!r}: its parameters are not supported ({error}); {advice}.") from None
+
+
+def _struct_field(parameter: inspect.Parameter) -> tuple[str, Any] | tuple[str, Any, Any]:
+    hint = decoder_type(parameter.annotation)
+    if parameter.kind is parameter.VAR_POSITIONAL:
+        return parameter.name, Union[list[hint], UnsetType], UNSET  # noqa: UP007  the union is built at run time
+    if parameter.kind is parameter.VAR_KEYWORD:
+        return parameter.name, Union[dict[str, hint], UnsetType], UNSET  # noqa: UP007  the union is built at run time
+    if parameter.default is parameter.empty:
+        return parameter.name, hint
+    return parameter.name, Union[hint, UnsetType], UNSET  # noqa: UP007  the union is built at run time
+
+
+def decoder_type(hint: Any) -> Any:
+    """Return the type to pass to msgspec's decoder for values with this type hint."""
+    return Any if any(hint is bare for bare in UNTYPED) else with_int64_bounds(hint)
+
+
+def binding_error(signature: inspect.Signature, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
+    """Return Python's own error message for arguments that do not fit the signature, or an empty string."""
+    try:
+        signature.bind(*args, **kwargs)
+    except TypeError as error:
+        return str(error)
+    return ""

@@ -1,0 +1,1 @@
+"""Compute costs, and compare them with budgets."""

@@ -1,0 +1,1 @@
+"""Decide which jobs may start under limits, circuit breakers and customer pauses."""

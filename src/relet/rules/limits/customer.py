@@ -1,0 +1,190 @@
+"""Identify the customer that a job belongs to, and keep the jobs of paused or throttled customers from starting.
+
+The code calls such a pause or throttle a "hold". This module does no I/O.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from relet.errors import UsageError
+from relet.formats.redact import is_secret_name
+from relet.job.job import Claim, options_of
+from relet.job.outcome import Ended, Outcome
+from relet.rules.costs.costs import tenant_of
+from relet.runtime.clock import DAY
+
+CUSTOMER = "customer"
+TENANT = "tenant"
+ARGS = "args."
+CUSTOMER_ARGUMENTS = tuple(
+    name + end for name in ("customer", "tenant", "account", "organization", "org", "client") for end in ("", "_id")
+)
+"""The argument names, such as `customer_id`, that identify a job's customer if the job has no tenant.
+
+The first name that occurs in the job's arguments is used.
+"""
+HOLD = "hold:"
+"""The prefix of the database key that records that a customer's jobs are paused or throttled."""
+PARKED_US = DAY
+"""How long a job is postponed when its customer is paused or throttled.
+
+If the pause or throttle ends sooner, the job is woken early. If it lasts longer, the job is postponed again.
+"""
+
+
+def checked_field(field: str) -> str:
+    """Validate and return a field to group jobs by: `customer`, `tenant` or `args.PATH`. Raises UsageError."""
+    path = field.removeprefix(ARGS).split(".")
+    if field not in (CUSTOMER, TENANT) and not (field.startswith(ARGS) and all(path) and "=" not in field):
+        raise UsageError(
+            f"Jobs cannot be grouped by {field!r}. Use customer, tenant, or an argument, like args.user.id."
+        )
+    if any(map(is_secret_name, path)):
+        raise UsageError(
+            f"Jobs cannot be grouped by {field!r}, because that name suggests a secret, and Relet hides such values. "
+            "Use another argument."
+        )
+    return field
+
+
+def argument(args: Any, path: Iterable[str], default: Any = None) -> Any:
+    """Return the value at `path` in decoded arguments, or `default` if it is missing."""
+    for step in path:
+        if not isinstance(args, dict) or step not in args:
+            return default
+        args = cast("dict[str, Any]", args)[step]
+    return args
+
+
+def field_value(field: str, args: str, options: str | None) -> str:
+    """Return a stored job's value for `field`, which is `customer`, `tenant` or `args.PATH`.
+
+    Return an empty string if the value is missing, or is not text, a number or a boolean.
+    """
+    return field_values(field, (args,), (options,))[0]
+
+
+def field_values(field: str, args: Sequence[str], options: Sequence[str | None]) -> list[str]:
+    """Return the value of `field` (`customer`, `tenant` or `args.PATH`) for each of several stored jobs."""
+    if field.startswith(ARGS):
+        first, *path = field.removeprefix(ARGS).split(".")
+        values = [arguments.get(first) for arguments in _decode_arguments(args)]
+        return list(map(_scalar_text, [argument(item, path) for item in values] if path else values))
+    tenants = {item: tenant_of(options_of(item)) if item else "" for item in set(options)}
+    values = [tenants[item] for item in options]
+    if field == TENANT or all(values):
+        return values
+    decoded = _decode_arguments(args)
+    # Skip argument names that none of the jobs use, which is much faster for thousands of jobs.
+    names_in_use = set[str]().union(*decoded)
+    for name in CUSTOMER_ARGUMENTS:
+        if name in names_in_use:
+            values = [
+                value or _scalar_text(arguments.get(name, "")) for value, arguments in zip(values, decoded, strict=True)
+            ]
+    return values
+
+
+def _scalar_text(value: object) -> str:
+    if isinstance(value, str):
+        return value
+    if type(value) is int:
+        return str(value)
+    return msgspec.json.encode(value).decode() if isinstance(value, bool | float) else ""
+
+
+def _decode_arguments(args: Sequence[str]) -> list[dict[str, Any]]:
+    try:
+        return list(map(_ARGUMENTS.decode, args))
+    except (msgspec.MsgspecError, RecursionError):
+        return [_decode_arguments((text,))[0] for text in args] if len(args) > 1 else [{}]
+
+
+_ARGUMENTS = msgspec.json.Decoder(dict[str, Any])
+
+
+class CustomerHold(NamedTuple):
+    """An operator's pause or throttle of one customer's jobs.
+
+    It applies to the jobs in which `field` (such as `tenant` or `args.user.id`) equals `value`. These jobs do not start
+    at all, or start no faster than `rate`.
+    """
+
+    name: str
+    field: str
+    value: str
+    rate: str
+    """The allowed start rate, or an empty string if the customer is paused."""
+    reason: str
+    created_by: str
+    created_at: int
+    until_at: int | None
+    next_at: int
+    """The time at which the throttle allows the customer's next job to start."""
+
+    def is_active(self, now: int) -> bool:
+        """Return whether the pause or throttle is still in effect at time `now`."""
+        return self.until_at is None or now < self.until_at
+
+    @property
+    def ticket(self) -> str:
+        """The id of this throttle (a rate limit on one customer's jobs).
+
+        When the throttle lets a job through, this id is saved on the job, so that the job is not throttled twice. The
+        id contains the time at which the throttle was set. So if an operator changes the throttle, its id changes, and
+        the job has to pass it again.
+        """
+        return f"{self.name}@{self.created_at}"
+
+    def blocks_job(self, args: str, options: str | None) -> bool:
+        """Return whether the job must wait because this customer is paused or throttled.
+
+        Customer ids are compared by hash, because the stored id (`self.value`) may be encrypted.
+        """
+        return (
+            hold_name(self.field, field_value(self.field, args, options)) == self.name
+            and self.ticket not in options_of(options).admitted
+        )
+
+    @property
+    def outcome(self) -> Outcome:
+        """The run outcome that postpones a job because its customer is paused or throttled.
+
+        It does not count as an attempt.
+        """
+        why = f"its customer is {'throttled' if self.rate else 'paused'}"
+        return Outcome(Ended.SNOOZE, error=why, delay_us=PARKED_US, breaker=self.name, started=False)
+
+
+def apply_holds(claims: Iterable[Claim], holds: Iterable[CustomerHold]) -> tuple[Claim, ...]:
+    """Return all of the jobs that a worker has claimed, marking those whose customer is paused or throttled.
+
+    The mark is `Claim.hold`, which makes the worker postpone the job instead of running it.
+    """
+    by_name = {hold.name: hold for hold in holds}
+    if not by_name:
+        return tuple(claims)
+    fields = sorted({hold.field for hold in by_name.values()})
+
+    def checked(claim: Claim) -> Claim:
+        for field in fields:
+            hold = by_name.get(hold_name(field, field_value(field, claim.args, claim.options)))
+            if hold is not None and hold.blocks_job(claim.args, claim.options):
+                return replace(claim, hold=hold.outcome)
+        return claim
+
+    return tuple(map(checked, claims))
+
+
+def hold_name(field: str, value: str) -> str:
+    """Return the name under which a customer's pause or throttle is stored.
+
+    `field` and `value` identify the customer, and the name contains their hash. Pauses and throttles get the same name,
+    so a customer can have only one of them at a time.
+    """
+    from hashlib import blake2b
+
+    return HOLD + blake2b(f"{field}\0{value}".encode(), digest_size=8).hexdigest()

@@ -1,0 +1,352 @@
+"""Concurrency limits, rate limits and tenant weights.
+
+A rate such as "50/min" is a sliding window. At most 50 jobs start in any 60 seconds, not just in each calendar minute.
+
+Job starts are counted in time buckets (`step` in the code), each one sixtieth of the window long. To decide whether a
+job may start, the current bucket and the sixty before it are added up. A start therefore stops counting after one
+window plus at most one bucket.
+
+Times are microseconds since the Unix epoch, on the store's clock. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from relet.errors import UsageError
+from relet.formats.duration import exact_us, to_us, without_separators
+from relet.formats.names import checked_name, unique_key
+from relet.formats.textsafe import shown
+from relet.runtime.clock import DAY, SECOND
+
+STEPS = 60
+"""The number of time buckets in which a rate limit counts job starts. For "50/min", each bucket is one second."""
+
+SHORTEST_US = SECOND // 100
+LONGEST_US = 366 * DAY
+MAX_LIMIT = 1_000_000_000
+"""The largest allowed value of a limit. It also represents "unlimited"."""
+
+MAX_RATES = 8
+
+BY_MAX_BACKLOG = "max_backlog"
+"""The name that is recorded as the author when Relet closes a queue because it is full."""
+
+_FORMAT_ADVICE = 'Use a rate such as "50/min", "10/s", "5/30s" or "500/min;20000/day".'
+_COUNT = re.compile(r"\d{1,20}")
+_RATE = re.compile(
+    r"([0-9]{1,10})(?: jobs?)?(?: ?/ ?| (?:per|an?|every|each) )([0-9][0-9a-z. ]*|[a-z]+)", re.ASCII | re.IGNORECASE
+)
+_RATE_IN_LIST = re.compile(r"(?:^|[;,]) ?((?:[0-9]{1,3}(?:,[0-9]{3})+)?[^;,]*)")
+"""Matches one rate in a list such as "5/s, 1,000/min". A comma separates rates, unless it is a thousands separator."""
+_NAME_BY_WINDOW = {SECOND: "s", 60 * SECOND: "min", 3600 * SECOND: "hour", DAY: "day", 7 * DAY: "week"}
+
+
+class Rate(NamedTuple):
+    """A rate limit that allows at most `units` units in any window of `window_us` microseconds."""
+
+    units: int
+    window_us: int
+
+    def __str__(self) -> str:
+        return f"{self.units}/{_NAME_BY_WINDOW.get(self.window_us) or exact_us(self.window_us)}"
+
+    def step(self, now: int) -> int:
+        """Return the index of the time bucket that contains `now`. A rate limit counts job starts per bucket."""
+        return now * STEPS // self.window_us
+
+
+class LimitTally(NamedTuple):
+    """The number of units that jobs have used from a rate limit during one time bucket.
+
+    A limit can have several rates, such as 5/s and 100/min. `window_us`, the length of the rate's window, says which of
+    them this count belongs to.
+    """
+
+    window_us: int
+    step: int
+    units: int
+
+
+class QueueRule(NamedTuple):
+    """The concurrency and rate limits of a queue. The defaults mean no limit."""
+
+    concurrency: int | None = None
+    """The maximum number of jobs running at once, across all workers."""
+    per_worker: int | None = None
+    """The maximum number of jobs running at once in one worker."""
+    rates: tuple[Rate, ...] = ()
+
+    @property
+    def active(self) -> bool:
+        """Whether any limit is set."""
+        return self.concurrency is not None or self.per_worker is not None or bool(self.rates)
+
+    def __str__(self) -> str:
+        """Format the rule for display, for example "5 at once, 50/min, 2 per worker"."""
+        parts = [f"{self.concurrency} at once"] if self.concurrency is not None else []
+        parts += map(str, self.rates)
+        parts += [f"{self.per_worker} per worker"] if self.per_worker is not None else []
+        return ", ".join(parts)
+
+
+class LimitCapacity(NamedTuple):
+    """How many more jobs of a queue may start now.
+
+    `slots` is the number that its concurrency limits allow, and `units` is the number that its rate limits allow.
+    """
+
+    slots: int
+    units: int
+    next_at: int | None
+    """The time at which the queue's rate limits allow the next job to start, or None if they allow one now."""
+
+    @property
+    def free(self) -> int:
+        """The number of jobs that may start now."""
+        return max(0, min(self.slots, self.units))
+
+
+class QueueLimit(NamedTuple):
+    """A queue's limits together with their current usage."""
+
+    rule: QueueRule
+    running: int
+    """The number of running jobs in the queue."""
+    by_session: dict[bytes, int]
+    """The number of the queue's jobs that each worker is running, by worker id."""
+    used: tuple[int, ...]
+    """For each rate limit of the queue, the number of job starts counted in its current window."""
+    next_at: int | None
+    """The time at which the next job may start, or None if no rate is exhausted."""
+    origin: str
+    """The source of the limits: "code" if the app declared them, or "person" if an operator set them."""
+    changed_by: str
+    changed_at: int
+
+    @property
+    def full(self) -> bool:
+        """Whether the limits currently prevent every worker from starting a job of this queue."""
+        concurrency = self.rule.concurrency
+        return self.next_at is not None or (concurrency is not None and self.running >= concurrency)
+
+    @property
+    def in_use(self) -> str:
+        """The usage for display, for example "3 of 5 at once, 20 of 50/min"."""
+        rule = self.rule
+        parts = [f"{self.running} of {rule.concurrency} at once"] if rule.concurrency is not None else []
+        parts += [f"{used} of {rate}" for used, rate in zip(self.used, rule.rates, strict=True)]
+        parts += [f"{rule.per_worker} per worker"] if rule.per_worker is not None else []
+        return ", ".join(parts)
+
+
+def rule_of(concurrency: int | None = None, rate: str | None = None, per_worker: int | None = None) -> QueueRule:
+    """Validate limits given by a user and return them as a rule. Raises UsageError."""
+    return QueueRule(
+        checked_job_count(concurrency, "concurrency"),
+        checked_job_count(per_worker, "per_worker"),
+        () if rate is None else parse_rates(rate),
+    )
+
+
+def parse_rule(text: str) -> QueueRule:
+    """Parse a rule from text such as "5 50/min 2/worker". Raises UsageError."""
+    words = re.split(r"[\s;]+", text.strip())
+    if words == [""]:
+        raise UsageError(
+            'The limit is empty. Write it like "5 50/min 2/worker" (5 jobs at once, 50 a minute, 2 on each worker).'
+        )
+    counts = [word for word in words if _COUNT.fullmatch(word)]
+    per_worker = [word.partition("/")[0] for word in words if word.endswith("/worker")]
+    rates = [word for word in words if word not in counts and not word.endswith("/worker")]
+    if len(counts) > 1 or len(per_worker) > 1 or not all(map(_COUNT.fullmatch, per_worker)):
+        raise UsageError(
+            f'{shown(text)} is not a valid limit. Write it like "5 50/min 2/worker" (5 at once, 50 a minute, 2 per worker).'
+        )
+    return rule_of(
+        int(counts[0]) if counts else None, ";".join(rates) or None, int(per_worker[0]) if per_worker else None
+    )
+
+
+def format_rule(rule: QueueRule) -> str:
+    """Format a rule as text that `parse_rule` accepts."""
+    parts = [str(rule.concurrency)] if rule.concurrency is not None else []
+    parts += map(str, rule.rates)
+    parts += [f"{rule.per_worker}/worker"] if rule.per_worker is not None else []
+    return " ".join(parts)
+
+
+def checked_job_count(count: int | None, name: str) -> int | None:
+    """Validate and return an optional number of jobs. Raises UsageError unless it is an integer in the valid range."""
+    if count is None:
+        return None
+    if not isinstance(count, int) or isinstance(count, bool) or not 1 <= count <= MAX_LIMIT:  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
+        advice = "Write the number without quotes." if isinstance(count, str) else "To stop a queue, pause it."
+        raise UsageError(f"{name}={shown(count)} is not a number of jobs from 1 to {MAX_LIMIT:,}. {advice}")
+    return count
+
+
+def parse_rates(text: str) -> tuple[Rate, ...]:
+    """Parse rates such as "50/min" or "300 per minute", separated by ";" or ",".
+
+    Return the shortest window first. Raises UsageError.
+    """
+    parts = _RATE_IN_LIST.findall(" ".join(text.split())) if isinstance(text, str) else []  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
+    rates = [_parse_rate(part.strip(), text) for part in parts]
+    if not rates or len(rates) > MAX_RATES:
+        raise UsageError(f"rate={shown(text)} is not a rate or a list of up to {MAX_RATES} rates. {_FORMAT_ADVICE}")
+    if len({rate.window_us for rate in rates}) < len(rates):
+        raise UsageError(f"rate={shown(text)} has two rates for the same period. {_FORMAT_ADVICE}")
+    return tuple(sorted(rates, key=lambda rate: rate.window_us))
+
+
+def _parse_rate(part: str, text: str) -> Rate:
+    match = _RATE.fullmatch(without_separators(part))
+    if match is None:
+        raise UsageError(f"rate={shown(text)} is not a rate. {_FORMAT_ADVICE}")
+    try:
+        window_us = to_us(f"1{match[2]}" if match[2].isalpha() else match[2], name="rate")
+    except UsageError:
+        raise UsageError(f"rate={shown(text)}: {match[2]!r} is not a duration. {_FORMAT_ADVICE}") from None
+    units = int(match[1])
+    if not 1 <= units <= MAX_LIMIT or not SHORTEST_US <= window_us <= LONGEST_US:
+        raise UsageError(
+            f"rate={shown(text)}: a rate is 1 to {MAX_LIMIT:,} jobs in a period of 10ms to 366d. To stop a queue, "
+            "pause it. "
+            f"{_FORMAT_ADVICE}"
+        )
+    return Rate(units, window_us)
+
+
+def format_rates(rates: Sequence[Rate]) -> str:
+    """Format rates as text that `parse_rates` accepts."""
+    return ";".join(map(str, rates))
+
+
+def encode_rates(rates: Sequence[Rate]) -> str:
+    """Encode rates as JSON for the store: `[[50, 60000000]]`."""
+    return msgspec.json.encode(rates).decode()
+
+
+def decode_rates(text: str) -> tuple[Rate, ...]:
+    """Decode rates from their stored JSON."""
+    return tuple(Rate(int(units), int(window_us)) for units, window_us in msgspec.json.decode(text))
+
+
+def is_in_window(rate: Rate, tally: LimitTally, now: int) -> bool:
+    """Return whether the job starts counted in `tally` are recent enough to count against the rate limit.
+
+    Starts that are dated slightly after `now` count too, because the clock may have been set back.
+    """
+    return tally.window_us == rate.window_us and abs(tally.step - rate.step(now)) <= STEPS
+
+
+def used(rate: Rate, tallies: Iterable[LimitTally], now: int) -> int:
+    """Return how much of the rate limit was used in the sliding window that ends at `now`."""
+    return sum(tally.units for tally in tallies if is_in_window(rate, tally, now))
+
+
+def next_at(rate: Rate, tallies: Iterable[LimitTally], now: int, units: int = 1) -> int | None:
+    """Return the time at which the rate limit will have `units` units free, or None if it has them now."""
+    counted = sorted((tally for tally in tallies if is_in_window(rate, tally, now)), key=lambda tally: tally.step)
+    over = sum(tally.units for tally in counted) + units - rate.units
+    if over <= 0:
+        return None
+    for tally in counted:
+        over -= tally.units
+        if over <= 0:
+            return -(-(tally.step + STEPS + 1) * rate.window_us // STEPS)
+    return None
+
+
+def remaining_capacity(
+    rule: QueueRule, running: int, mine: int, tallies: Sequence[LimitTally], now: int
+) -> LimitCapacity:
+    """Return how many more jobs of a queue a worker may start.
+
+    `running` is the number of the queue's jobs that run on all workers, and `mine` is the number on this worker.
+    """
+    bounds = [
+        limit - count for limit, count in ((rule.concurrency, running), (rule.per_worker, mine)) if limit is not None
+    ]
+    units = [rate.units - used(rate, tallies, now) for rate in rule.rates]
+    waits = [at for rate in rule.rates if (at := next_at(rate, tallies, now)) is not None]
+    return LimitCapacity(min(bounds, default=MAX_LIMIT), min(units, default=MAX_LIMIT), max(waits, default=None))
+
+
+QUEUE = "queue:"
+"""The name prefix under which the limits of queues are stored."""
+
+
+def queue_of(name: str) -> str | None:
+    """Return the queue name from a stored limit name such as "queue:mail", or None if it is not a queue's limit."""
+    return name.removeprefix(QUEUE) if name.startswith(QUEUE) else None
+
+
+BLOCK = "block:"
+"""The name prefix of the internal concurrency limits that implement the schedule option `blocks`.
+
+That option keeps two schedules from running at the same time. The concurrency is always 1, so it is not stored.
+"""
+
+LIMIT_BYTES = 128
+
+
+def limit_name(text: str) -> str:
+    """Validate and return a limit name. Names with a colon are reserved for Relet. Raises UsageError."""
+    if ":" in checked_name("limit name", text, LIMIT_BYTES):
+        raise UsageError(
+            f"limit name {shown(text)} is not valid, because names with a colon are reserved for Relet. Remove the "
+            "colon."
+        )
+    return text
+
+
+ROUTINES = "routines:running"
+"""The name of the limit on how many routines (scheduled tasks) may run at once."""
+
+
+def default_rule(name: str) -> QueueRule | None:
+    """Return the default settings of the limit `name`, for use when the database has no settings for it.
+
+    Only the limits that Relet creates to keep two schedules from overlapping have a default, which is one job at a
+    time. For any other limit the result is None, and its jobs wait until the limit is configured.
+    """
+    return QueueRule(concurrency=1) if name.startswith(BLOCK) else None
+
+
+def rule_name(queue: str) -> str:
+    """Return the name under which a queue's limits are stored."""
+    return QUEUE + queue
+
+
+MAX_WEIGHT = 1_000
+
+NO_TENANT = ""
+"""The tenant name used for jobs that have no tenant, in a queue where tenants take turns."""
+
+
+def weight_of(weight: object) -> int:
+    """Validate and return a tenant's weight, which sets its share of a queue. Raises UsageError.
+
+    A tenant with weight 3 may start three jobs for each job of a tenant with weight 1. The algorithm is start-time fair
+    queueing (Goyal, Vin, Cheng 1996). See docs/decisions/0014-fair-share-positions.md.
+    """
+    if not isinstance(weight, int) or isinstance(weight, bool) or not 1 <= weight <= MAX_WEIGHT:
+        raise UsageError(
+            f"weight={weight!r}: a tenant's weight must be a whole number from 1 to {MAX_WEIGHT:,}. Nothing was changed."
+        )
+    return weight
+
+
+def tenant_of(text: str) -> str:
+    """Validate and return a tenant name. Raises UsageError.
+
+    A job's tenant comes from its task's `fair_by` option, a template such as "{customer_id}". An empty string stands
+    for the jobs without a tenant.
+    """
+    return NO_TENANT if text == NO_TENANT else unique_key(text)

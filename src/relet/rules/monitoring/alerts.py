@@ -1,0 +1,148 @@
+"""Decide which alerts and "resolved" messages to send to a channel, given the current problems.
+
+This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from relet.rules.monitoring.severity import RANKS, Severity
+from relet.runtime.clock import HOUR, MINUTE, SECOND
+
+ALERT_AFTER_US = 30 * SECOND
+"""How long a problem must last before an alert is sent, so that a quick worker restart triggers none."""
+RECOVER_AFTER_US = MINUTE
+RECOVER_FLAPPING_AFTER_US = 30 * MINUTE
+"""How long a flapping problem must stay away before it is reported as resolved.
+
+A problem is flapping if it came back within an hour of being resolved.
+"""
+AFTERMATH_US = 20 * MINUTE
+"""How long a side effect may outlast the problem that caused it before it gets an alert of its own.
+
+For example, an alert reports that no worker is running. The workers come back, but need time to clear the backlog. That
+backlog causes no second alert during this period.
+"""
+MAX_ALERTS_PER_HOUR = 20
+"""The hourly limit on alerts. It applies per severity, so that a flood of warnings cannot block a critical alert."""
+MAX_UNSENT = 200
+FLOOD_KEY = "too_many_alerts"
+
+
+class Alert(msgspec.Struct, frozen=True):
+    """A notification that a problem has begun or ended. It has the same fields as `ProblemInfo`."""
+
+    key: str
+    severity: Severity
+    what: str
+    next: str
+    page: str
+    since_at: int
+    effects: tuple[str, ...] = ()
+    noticed_at: int = 0
+    """The time at which the health check raised this alert. It tells apart repeated alerts about the same problem."""
+    ended_at: int | None = None
+    """The time at which the problem was first seen to be gone. If set, this is a "resolved" message."""
+    reduced_to: Severity | None = None
+    """The new, lower severity, if the problem still exists but has become too minor for an alert.
+
+    Such a problem is reported as resolved.
+    """
+
+
+class AlertState(msgspec.Struct):
+    """The sent and unsent alerts of one alert channel, such as a Slack chat. Stored as JSON."""
+
+    first_seen: dict[str, int] = {}
+    """The problems for which no alert has been sent yet, as {problem key: time when it was first seen}."""
+    announced: dict[str, Alert] = {}
+    recovered: dict[str, int] = {}
+    """When each problem was last reported as resolved, by problem key.
+
+    This detects flapping. If a problem comes back soon, it must stay away longer before it is reported as resolved
+    again.
+    """
+    explained: dict[str, int] = {}
+    """The problems that need no alert, because they are side effects of a problem that was already reported.
+
+    An example is a backlog that has built up because no worker is running. Each entry is {problem key: time last seen}.
+    """
+    recent: list[tuple[int, Severity]] = []
+    """The time and severity of each alert of the last hour."""
+    unsent: list[Alert] = []
+    """The alerts and "resolved" messages that have not been delivered to the channel yet, in order."""
+
+    def observe(self, problems: Sequence[Alert], ongoing: Collection[str], threshold: Severity, now: int) -> None:
+        """Queue an alert for each new problem, and a "resolved" message for each problem that has gone.
+
+        - `problems`: the current problems, most urgent first. A problem gets a second alert if it becomes critical.
+        - `ongoing`: the keys of problems that may still exist although `problems` does not list them. They get no
+          "resolved" message.
+        - `threshold`: the lowest severity to report. A problem that drops below it counts as resolved, and is reported
+          again if it gets worse.
+        """
+        if len(self.unsent) >= MAX_UNSENT:
+            return
+        self.recent = [(at, severity) for at, severity in self.recent if 0 <= now - at < HOUR]
+        self.recovered = {key: at for key, at in self.recovered.items() if now - at < HOUR or key in self.announced}
+        wanted = [problem for problem in problems if RANKS[problem.severity] <= RANKS[threshold]]
+        present = {*ongoing, *(problem.key for problem in wanted)}
+        if held_back := self._announce_new(wanted, now):
+            present.add(FLOOD_KEY)
+            what = f"more than {MAX_ALERTS_PER_HOUR} problems began within an hour, so further alerts are delayed"
+            flood = Alert(FLOOD_KEY, held_back[0].severity, what, "relet status", "", now)
+            if self._needs_alert(flood):
+                self._announce(flood)
+        self._recover_absent(present, {problem.key: problem.severity for problem in problems}, now)
+
+    def note_effects(self, effects: Mapping[str, Sequence[str]], now: int) -> None:
+        """Remember which problems are side effects of a reported problem, and so need no alert of their own.
+
+        `effects` maps the key of each root problem to the keys of its side effects.
+        """
+        self.explained = {key: at for key, at in self.explained.items() if 0 <= now - at < AFTERMATH_US}
+        self.explained |= {key: now for cause in self.announced for key in effects.get(cause, ())}
+
+    def _announce_new(self, problems: Sequence[Alert], now: int) -> list[Alert]:
+        """Queue alerts for new problems, once they have lasted for `ALERT_AFTER_US`.
+
+        Returns the problems that got no alert because the maximum number of alerts per hour was reached.
+        """
+        new = [problem for problem in problems if self._needs_alert(problem)]
+        self.first_seen = {problem.key: min(now, self.first_seen.get(problem.key, now)) for problem in new}
+        held_back: list[Alert] = []
+        for problem in new:
+            is_aftermath = problem.key in self.explained and problem.severity != "critical"
+            if is_aftermath or now - self.first_seen[problem.key] < ALERT_AFTER_US:
+                continue
+            if sum(severity == problem.severity for _, severity in self.recent) >= MAX_ALERTS_PER_HOUR:
+                held_back.append(problem)
+            else:
+                self.recent.append((now, problem.severity))
+                self._announce(problem)
+        return held_back
+
+    def _needs_alert(self, problem: Alert) -> bool:
+        """Return whether this problem needs an alert: none was sent for it yet, or it has since become critical."""
+        earlier = self.announced.get(problem.key)
+        return earlier is None or (problem.severity == "critical" and earlier.severity != "critical")
+
+    def _announce(self, alert: Alert) -> None:
+        self.first_seen.pop(alert.key, None)
+        self.announced[alert.key] = alert
+        self.unsent.append(alert)
+
+    def _recover_absent(self, present: Collection[str], severities: Mapping[str, Severity], now: int) -> None:
+        for key, alert in list(self.announced.items()):
+            if key in present:
+                self.announced[key] = replace(alert, ended_at=None)
+            # Record when the problem disappeared. Overwrite a future time, which means that the clock was set back.
+            elif alert.ended_at is None or alert.ended_at > now:
+                self.announced[key] = replace(alert, ended_at=now)
+            elif now - alert.ended_at >= (RECOVER_FLAPPING_AFTER_US if key in self.recovered else RECOVER_AFTER_US):
+                self.recovered[key] = now
+                self.unsent.append(replace(self.announced.pop(key), reduced_to=severities.get(key)))

@@ -1,0 +1,141 @@
+"""Group failures by cause.
+
+Two failures have the same cause if they have the same task and the same first error line, after masking the parts that
+vary from job to job.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from functools import lru_cache
+
+import msgspec
+
+from relet.formats.envelope import PREFIX, key_of
+from relet.formats.redact import redact
+
+LINE_CHARS = 300
+"""The number of characters of an error's first line that are compared when failures are grouped by cause."""
+
+_SHORT_CHARS = 400
+"""An error text longer than this is cut to its first line before it is used as a cache key for grouping failures.
+
+Shorter texts are used as they are, because cutting them would cost more time than it saves.
+"""
+
+UNREADABLE = "[encrypted]"
+"""The text shown for an error that this process cannot decrypt. All such errors of a task are grouped together."""
+
+_QUOTED = re.compile(r"'[^']{0,200}'|\"[^\"]{0,200}\"|`[^`]{0,200}`")
+_NUMBERED = re.compile(
+    r"\b0x[0-9a-fA-F]+\b|\b[0-9a-fA-F]{8}-[0-9a-fA-F-]{27}\b|\b(?=\w*\d)[0-9a-fA-F]{8,}\b|\d+(?:[.,:]\d+)*"
+)
+
+
+def mask_error(error: str) -> str:
+    """Return the first line of an error, with quoted text, ids and numbers replaced by placeholders."""
+    line = _first_line(error)
+    return _NUMBERED.sub("#", _QUOTED.sub("'…'", line))
+
+
+def _display_line(error: str) -> str:
+    """Return the first line of an error with secrets hidden.
+
+    Do not pass the output of `mask_error`. A secret is recognized by the name beside it, as in `"password": hunter2`,
+    and `mask_error` replaces quoted names with placeholders.
+    """
+    return UNREADABLE if _first_line(error) == UNREADABLE else _first_line(redact(error))
+
+
+def cause_key(task: str, error: str) -> str:
+    """Return a short hash that groups failures of the same task with a similar first error line."""
+    return _cached_key(task, error if len(error) <= _SHORT_CHARS else _first_line(error))
+
+
+def _first_line(error: str) -> str:
+    return UNREADABLE if error.startswith(PREFIX) and key_of(error) else error.strip().partition("\n")[0][:LINE_CHARS]
+
+
+@lru_cache(maxsize=20_000)
+def _cached_key(task: str, error: str) -> str:
+    """Hash the task name and the error's first line, ignoring ids, numbers and quoted text in that line.
+
+    Results are cached, because every listing of failures groups the same errors again.
+    """
+    from hashlib import blake2b
+
+    return blake2b(f"{task}\0{mask_error(_first_line(error))}".encode(), digest_size=8).hexdigest()
+
+
+class Cause(msgspec.Struct):
+    """A group of similar failures: the same task, and the same first error line apart from ids and other values."""
+
+    key: str
+    task: str
+    line: str
+    """The first line of the error, with quoted text, ids and numbers replaced by placeholders."""
+    jobs: list[bytes] = msgspec.field(default_factory=list[bytes])
+    """The ids of all jobs in this group of similar failures, newest first."""
+    times: list[int] = msgspec.field(default_factory=list[int])
+    """The time of each failure, in the same order as `jobs`."""
+    message: str = ""
+    """The first line of the newest error in this group of failures, with secrets hidden but otherwise unchanged."""
+
+    @property
+    def first_at(self) -> int:
+        """The time of the first failure."""
+        return min(self.times)
+
+    @property
+    def last_at(self) -> int:
+        """The time of the most recent failure."""
+        return max(self.times)
+
+
+class CauseHistory(msgspec.Struct, frozen=True):
+    """The stored history of a group of similar failures, which have the same task and a similar error.
+
+    The history is kept even after the failed jobs have been deleted.
+    """
+
+    key: str
+    first_at: int
+    last_at: int
+    returned_at: int | None = None
+    """The time at which this error last reappeared, after all earlier jobs with the error had been dealt with."""
+    note: str = ""
+    noted_by: str = ""
+
+
+def update_history(known: CauseHistory | None, cause: Cause, *, complete: bool) -> CauseHistory:
+    """Return the updated record of when an error first occurred, last occurred and came back.
+
+    An error "comes back" when it occurs again after all its earlier failures were resolved.
+
+    - `known`: the error's record so far, or None if the error is new.
+    - `cause`: the unresolved failures that have this error.
+    - `complete`: True if `cause` includes every such failure. Only then can this function tell that the error has come
+      back.
+    """
+    if known is None:
+        return CauseHistory(cause.key, cause.first_at, cause.last_at)
+    returned_at = cause.first_at if complete and cause.first_at > known.last_at else known.returned_at
+    return msgspec.structs.replace(known, last_at=max(known.last_at, cause.last_at), returned_at=returned_at)
+
+
+def group_by_cause(failures: Iterable[tuple[bytes, str, str, int]]) -> list[Cause]:
+    """Group failures by cause, and return the causes with the most jobs first.
+
+    Each failure is a tuple of job id, task, error and time. The failures must be ordered newest first.
+    """
+    causes: dict[str, Cause] = {}
+    for job_id, task, error, at in failures:
+        key = cause_key(task, error)
+        cause = causes.get(key)
+        if cause is None:
+            message = _display_line(error)
+            cause = causes[key] = Cause(key, task, mask_error(message), message=message)
+        cause.jobs.append(job_id)
+        cause.times.append(at)
+    return sorted(causes.values(), key=lambda cause: (-len(cause.jobs), -cause.last_at))

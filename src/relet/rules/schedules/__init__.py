@@ -1,0 +1,1 @@
+"""Decide when periodic jobs are due."""

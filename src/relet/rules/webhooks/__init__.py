@@ -1,0 +1,1 @@
+"""The messages, signatures and permitted addresses of outgoing and incoming webhooks."""

@@ -1,0 +1,111 @@
+"""Build the sentences that `relet why` prints about a flow (a durable workflow).
+
+They explain what the flow is waiting for, and whether its steps have been undone. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from shlex import quote
+from uuid import UUID
+
+from relet.errors import NotFound
+from relet.formats.ids import id_text
+from relet.job.state import State
+from relet.job.steps import StepKind, StepRow, StepState
+from relet.rules.why.words import MAX_LISTED, format_time, in_parentheses, listed
+
+
+def waiting_for(row: StepRow) -> str:
+    """Return a short phrase that describes what an unfinished step of a flow is waiting for."""
+    due = "" if row.due_at is None else format_time(row.due_at)
+    match row.kind:
+        case StepKind.SLEEP:
+            return f"sleeps until {due}"
+        case StepKind.WAIT:
+            return f"waits for the event{f' until {due}' if due else ', without a timeout'}"
+        case StepKind.RUN:
+            return "waits for its job" if row.child_id else "waits until its job can be enqueued"
+        case _:
+            return f"runs again at {due}" if due else "was interrupted, and runs again"
+
+
+def explain_waits(job_id: UUID, rows: Sequence[StepRow]) -> Iterator[str]:
+    """Yield sentences that describe what a flow is waiting for.
+
+    The first few unfinished steps get one sentence each. One further sentence lists the unfinished child jobs.
+    """
+    others = [row for row in rows if row.child_id is None]
+    for row in others[:MAX_LISTED]:
+        yield _explain_wait(job_id, row)
+    if len(others) > MAX_LISTED:
+        yield (
+            f"Also unfinished: {listed([row.label for row in others[MAX_LISTED:]])}. See them: "
+            f"relet flows watch {job_id}"
+        )
+    if children := {row.label: row.child_id for row in rows if row.child_id}:
+        first = id_text(next(iter(children.values())))
+        yield f"It waits for its jobs: {listed([*children])}. See why the first has not finished: relet why {first}"
+
+
+def _explain_wait(job_id: UUID, row: StepRow) -> str:
+    if row.kind is not StepKind.WAIT:
+        subject = "It" if row.kind is StepKind.SLEEP else f"Its step {row.label}"
+        return f"{subject} {waiting_for(row)}{in_parentheses(row.error)}. See its steps: relet flows watch {job_id}"
+    until = "without a timeout" if row.due_at is None else f"until {format_time(row.due_at)}"
+    refused = f" It rejected a value{in_parentheses(row.error)}." if row.error else ""
+    command = f"relet flows emit {quote(row.event)}{' VALUE' if row.args else ''}"
+    return f"It waits for the event {row.event!r} {until}.{refused} Emit it: {command}"
+
+
+def find_step(rows: Sequence[StepRow], step: str, noun: str) -> StepRow:
+    """Return the flow step with the label `step`, such as `mail[ann]`, or just `mail` if that is unambiguous.
+
+    Raises NotFound with a list of the labels to choose from. `noun` is the word for the steps in that message.
+    """
+    if row := next((row for row in rows if row.label == step), None):
+        return row
+    named = [row for row in rows if row.event == step]
+    if len(named) == 1:
+        return named[0]
+    no_step_or_several = f"more than one {noun}" if named else f"no {noun}"
+    valid_choices = f" Choose one of: {listed([row.label for row in named or rows])}." if rows else ""
+    raise NotFound(f"The flow has {no_step_or_several} named {step!r}. Nothing was changed.{valid_choices}")
+
+
+def steps_to_undo(rows: Sequence[StepRow]) -> list[StepRow]:
+    """Return the steps of a flow that its undo job must reverse.
+
+    These are the steps that have an `undo` task, and that either succeeded or may have taken effect before they were
+    interrupted.
+    """
+    return [
+        row
+        for row in rows
+        if row.undo and (row.has_succeeded or row.doubt or (row.state is StepState.OPEN and not row.due_at))
+    ]
+
+
+def explain_undo(job_id: UUID, undo_id: bytes, state: State, rows: Sequence[StepRow]) -> Iterator[str]:
+    """Yield a sentence that reports whether the steps of a failed or cancelled flow have been undone.
+
+    `undo_id` and `state` are the id and the state of the flow's undo job.
+    """
+    children = [row.label for row in rows if row.child_id and row.state is StepState.OPEN]
+    if children and state is State.WAITING:
+        yield (
+            f"These child jobs were not cancelled, and go on: {listed(children)}. To cancel them and undo the flow: "
+            f"relet dead undo {job_id}"
+        )
+    steps = listed([row.label for row in steps_to_undo(rows)])
+    if not steps:
+        return
+    match state:
+        case State.WAITING:
+            yield f"Not undone: {steps}. A retry continues the flow. To undo it instead: relet dead undo {job_id}"
+        case State.SUCCEEDED:
+            yield f"It was undone: {steps}. See the steps: relet flows watch {job_id}"
+        case State.DEAD | State.CANCELLED:
+            yield f"Its undo job is {state}, so some steps were not undone. See why: relet why {id_text(undo_id)}"
+        case _:
+            yield f"It is being undone. Follow it: relet flows watch {job_id}"

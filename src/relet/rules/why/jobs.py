@@ -1,0 +1,455 @@
+"""Explain why a job is not running. The decisive reason comes first, and each reason suggests what to do.
+
+`JobSituation` holds the facts about the job, its queue and the workers, read in one snapshot of the store. All times
+are microseconds since the Unix epoch. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from shlex import quote
+from uuid import UUID
+
+import msgspec
+
+from relet.formats.duration import format_us
+from relet.formats.envelope import NEED, key_of
+from relet.formats.textsafe import one_line
+from relet.job.job import SOLO_SUSPICIONS, Fired
+from relet.job.newer_code import is_left_to_newer_code
+from relet.job.outcome import Ended
+from relet.job.requirements import CURRENT_FLOWS
+from relet.job.settlement import DeadReason
+from relet.job.state import State
+from relet.rules.limits.customer import HOLD
+from relet.rules.limits.limits import QueueLimit
+from relet.rules.monitoring.run_conditions import ClaimLease, Closed, LiveWorker, Pause
+from relet.rules.why.limited import (
+    LimitWait,
+    Share,
+    TrippedBreaker,
+    explain_breakers,
+    explain_keyed_limit,
+    explain_postponement,
+    explain_queue_limit,
+    tenant_clause,
+)
+from relet.rules.why.ordered import (
+    Dependency,
+    OrderPosition,
+    explain_dependencies,
+    explain_jobs_behind,
+    explain_order_wait,
+    explain_origin,
+)
+from relet.rules.why.words import ago, format_time, in_parentheses, listed
+
+MAX_LISTED = 5
+"""The number of workers or tasks that a sentence lists before it ends with "and 7 more"."""
+
+
+class JobSituation(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of a job, and all conditions that decide whether it can run now."""
+
+    job_id: bytes
+    task: str
+    queue: str
+    state: State
+    now: int
+    needs: tuple[str, ...] = ()
+    attempt: int = 0
+    """The number of failed attempts."""
+    suspicions: int = 0
+    max_attempts: int | None = None
+    """The job's maximum number of attempts, or None if it uses its task's default and that is not known here."""
+    expires_at: int | None = None
+    """The time by which the job must start. None if it has already started or never expires."""
+    deadline_at: int | None = None
+    """The job's deadline. No attempt may keep running after this time."""
+    run_at: int | None = None
+    ready_at: int | None = None
+    worker: str | None = None
+    """The worker on which the job finished."""
+    ended_at: int | None = None
+    error: str = ""
+    """The error or the reason with which the job, or its last run, ended."""
+    last_ended: str = ""
+    """The way in which the job's last run ended, such as a failure or a snooze. It is a value of the enum `Ended`."""
+    dead_reason: str = ""
+    resolved: bool = False
+    cancel_asked: str | None = None
+    lease: ClaimLease | None = None
+    paused: Pause | None = None
+    closed: Closed | None = None
+    limit: QueueLimit | None = None
+    """The limits of the job's queue and their current usage."""
+    breakers: tuple[TrippedBreaker, ...] = ()
+    """The open or half-open circuit breakers that block the job.
+
+    Each belongs to the job's task, to its queue, or to a call that the job tried to make.
+    """
+    snoozed_by: str = ""
+    """The name of the circuit breaker, customer pause or customer throttle that postponed the job, or ""."""
+    ahead: int = 0
+    """The number of ready jobs ahead of this one in its queue."""
+    ahead_capped: bool = False
+    """Whether counting the jobs ahead of this one in its queue stopped at a maximum, so that there may be more."""
+    share: Share | None = None
+    """The job's tenant, and how many of that tenant's jobs are ahead of it. None if the queue has no tenants."""
+    workers: tuple[LiveWorker, ...] = ()
+    dependencies: tuple[Dependency, ...] = ()
+    """The first few unfinished jobs or batches that this job depends on."""
+    dependencies_left: int = 0
+    dependencies_total: int = 0
+    line: LimitWait | None = None
+    """If the job is waiting for a named concurrency or rate limit, that limit's state and the number of jobs ahead."""
+    order: OrderPosition | None = None
+    fire: Fired | None = None
+    """The schedule and the due time for which the job was created, or None if no schedule created it."""
+    remote: bool = False
+    """Whether the job's task is known to be run by remote workers over HTTP."""
+    flow_waits: tuple[str, ...] = ()
+    """For a flow, sentences that describe what it is waiting for."""
+
+    @property
+    def id(self) -> UUID:
+        """The job id as a UUID, for display."""
+        return UUID(bytes=self.job_id)
+
+
+def explain(job: JobSituation) -> list[str]:
+    """Return sentences that explain the job's state: why it is not running, that it is running, or how it finished.
+
+    If a schedule created the job, one sentence names that schedule. The list is never empty.
+    """
+    return [*_explain_state(job), *explain_jobs_behind(job.order), *explain_origin(job.fire)]
+
+
+def _explain_state(job: JobSituation) -> list[str]:
+    if job.state.ended:
+        return [_explain_finished(job)]
+    if job.state is State.RUNNING:
+        return [*_explain_running(job)]
+    if job.order is not None and not job.order.is_head:
+        return [*_explain_cancelled_or_expired(job), explain_order_wait(job.order)]
+    if job.state is State.WAITING:
+        at_limit = [] if job.line is None else [explain_keyed_limit(job.line, job.now)]
+        return [
+            *_explain_cancelled_or_expired(job),
+            *(
+                at_limit
+                or explain_dependencies(job.dependencies, job.dependencies_left, job.dependencies_total, job.id)
+            ),
+        ]
+    if job.state is State.SCHEDULED:
+        return [
+            *_explain_cancelled_or_expired(job),
+            *([] if job.snoozed_by.startswith(HOLD) else job.flow_waits or [_explain_due_time(job)]),
+            *_explain_queue_pause(job),
+            *explain_breakers(job.breakers, job.now),
+            *explain_postponement(job.snoozed_by, job.breakers),
+            *_explain_no_capable_worker(job),
+            *_remarks(job),
+        ]
+    blockers = [
+        *_explain_cancelled_or_expired(job),
+        *_explain_queue_pause(job),
+        *explain_breakers(job.breakers, job.now),
+        *_explain_queue_limits(job),
+        *(_explain_no_capable_worker(job) or _explain_no_free_worker(job)),
+        *_explain_backlog(job),
+    ]
+    return [*(blockers or [_explain_next_to_run(job)]), *_explain_wait_for_newer_code(job), *_remarks(job)]
+
+
+# ── finished jobs ──
+_DEAD_REASON_TEXT: dict[str, str] = {
+    DeadReason.ATTEMPTS: "it had no retries left",
+    DeadReason.PERMANENT: "it failed with an error that is not retried",
+    DeadReason.REJECTED: "its task rejected it",
+    DeadReason.POISON: "it crashed its worker process too often",
+    DeadReason.DEADLINE: "its deadline passed",
+}
+_DEAD_DEPENDENCY = re.compile(r"skipped: its dependency (?P<id>[0-9a-f-]{36}) is dead")
+"""Matches the error of a job that was cancelled because its dependency failed.
+
+The error may be outdated, because a user may have retried the dependency since.
+"""
+
+
+def _explain_finished(job: JobSituation) -> str:
+    when = f"{ago(job.now, job.ended_at)}{_on_worker(job.worker)}"
+    if job.state is State.SUCCEEDED:
+        return f"It succeeded {when}. See its result: relet jobs show {job.id}"
+    if job.state is State.CANCELLED:
+        if dependency := _DEAD_DEPENDENCY.fullmatch(job.error):
+            return (
+                f"It was cancelled {when}, because its dependency {dependency['id']} had failed. It stays cancelled "
+                "even if a retry of the dependency succeeds, so enqueue this job or its chain again. With "
+                f'on_dep_failure="hold", a job waits for such a retry. Check the dependency: relet why {dependency["id"]}'
+            )
+        return f"It was cancelled {when}{in_parentheses(job.error)}. See its history: relet jobs show {job.id}"
+    reason = _DEAD_REASON_TEXT.get(job.dead_reason, job.dead_reason or "it failed")
+    dead = f"It went to the dead letters {when}: {reason}{_after_attempts(job.attempt)}{in_parentheses(job.error)}."
+    resolved = " It is marked as resolved." if job.resolved else ""
+    return f"{dead}{resolved} Inspect it, then run it again: relet dead show {job.id}; relet dead retry {job.id}"
+
+
+def _after_attempts(failed: int) -> str:
+    return f", after {failed} failed {'attempt' if failed == 1 else 'attempts'}" if failed else ""
+
+
+# ── running jobs ──
+def _explain_running(job: JobSituation) -> Iterator[str]:
+    if job.lease is None:
+        yield f"It is running. See it: relet jobs show {job.id}"
+    elif job.lease.live:
+        yield _explain_valid_lease(job, job.lease)
+    else:
+        yield _explain_expired_lease(job, job.lease)
+        if not job.workers:
+            yield f"No worker is running to reclaim it or to run it. Start one: {_start_command(job)}"
+    if job.cancel_asked is not None:
+        consequence = (
+            "its worker is notified within a second"
+            if job.lease and job.lease.live
+            else "it is cancelled when it is reclaimed"
+        )
+        yield f"Its cancellation was requested{in_parentheses(job.cancel_asked)}: {consequence}."
+
+
+def _explain_valid_lease(job: JobSituation, lease: ClaimLease) -> str:
+    renewed = lease.renewed_at or lease.claimed_at
+    return (
+        "It is running: "
+        f"leased to worker {one_line(lease.worker)} for {format_us(max(0, job.now - lease.claimed_at))}, "
+        f"until {format_time(renewed + lease.lease_us)} (renewed {ago(job.now, renewed)}). "
+        f"To stop it: relet jobs cancel {job.id}"
+    )
+
+
+def _explain_expired_lease(job: JobSituation, lease: ClaimLease) -> str:
+    advice = "Any live worker will reclaim it, so that it runs again. Reclaim it now: relet recover"
+    if lease.renewed_at is None:
+        return f"The worker that held it is gone. {advice}"
+    last_seen = f"its last heartbeat was {ago(job.now, lease.renewed_at)}"
+    return f"Worker {one_line(lease.worker)} holds it, but has exited or lost its lease: {last_seen}. {advice}"
+
+
+# ── jobs that are not running yet ──
+_RETRIED = frozenset({Ended.FAILURE, Ended.TIMEOUT, Ended.RETRY_LATER, Ended.CHILD_DIED, Ended.CRASH})
+
+
+def _explain_cancelled_or_expired(job: JobSituation) -> Iterator[str]:
+    if job.cancel_asked is not None:
+        yield (
+            f"Its cancellation was requested{in_parentheses(job.cancel_asked)}: "
+            "it ends as cancelled instead of running again."
+        )
+    if job.expires_at is not None and job.expires_at <= job.now:
+        yield (
+            f"It had to be started by {format_time(job.expires_at)}, {ago(job.now, job.expires_at)}: "
+            "it will be cancelled when a worker claims it. Enqueue it again with a later expiry if it is still needed."
+        )
+    if job.deadline_at is not None and job.deadline_at <= job.now:
+        yield (
+            f"Its deadline was {format_time(job.deadline_at)}, {ago(job.now, job.deadline_at)}: "
+            "it goes to the dead letters "
+            "when a worker claims it. Enqueue it again with a later deadline if it is still needed."
+        )
+
+
+def _explain_due_time(job: JobSituation) -> str:
+    run_at = job.run_at or job.now
+    if run_at <= job.now:
+        when = f"It was due {ago(job.now, run_at)} and becomes ready when a worker next checks for due jobs"
+    else:
+        when = f"It is due in {format_us(run_at - job.now)}, at {format_time(run_at)}"
+    return f"{when}: {_delay_reason(job)}. See it: relet jobs show {job.id}"
+
+
+def _delay_reason(job: JobSituation) -> str:
+    if job.last_ended == Ended.WAIT:
+        return "it is a flow that continues after a wait"
+    if job.last_ended in _RETRIED:
+        # Attempts can exceed `max_attempts`, because a retry policy may allow more while a service is down.
+        known = job.max_attempts is not None and job.attempt < job.max_attempts
+        of = f" of {job.max_attempts}" if known else ""
+        return f"attempt {job.attempt + 1}{of}, after the last one failed{in_parentheses(job.error)}"
+    if is_left_to_newer_code(job.last_ended, job.error):
+        return one_line(job.error)
+    if job.last_ended == Ended.SNOOZE:
+        # Only the reason shows whether the task postponed the job, or a worker did, for example to wait for newer code.
+        if (key_id := key_of(job.error)) is not None:
+            return f"it was postponed, and the reason is encrypted with key {key_id}"
+        return f"its task postponed it{in_parentheses(job.error)}"
+    return "it was enqueued with a delay"
+
+
+def _explain_wait_for_newer_code(job: JobSituation) -> Iterator[str]:
+    if is_left_to_newer_code(job.last_ended, job.error):
+        yield f"It was put back in the queue: {one_line(job.error)}. See it: relet jobs show {job.id}"
+
+
+def _explain_queue_pause(job: JobSituation) -> Iterator[str]:
+    if job.paused is None:
+        return
+    until = job.paused.resume_at
+    end = f" until {format_time(until)} (in {format_us(until - job.now)})" if until is not None else ""
+    yield (
+        f"Queue {one_line(job.queue)} is paused by {one_line(job.paused.by or 'an unknown user')} since "
+        f"{format_time(job.paused.at)}"
+        f"{end}{in_parentheses(job.paused.reason)}. Resume it: relet queues resume {quote(job.queue)}"
+    )
+
+
+def _explain_queue_limits(job: JobSituation) -> Iterator[str]:
+    if job.limit is not None:
+        able = [worker for worker in _capable_workers(job) if not worker.verb]
+        yield from explain_queue_limit(job.queue, job.limit, job.now, {worker.name: worker.of_queue for worker in able})
+
+
+def _explain_no_capable_worker(job: JobSituation) -> list[str]:
+    """Explain why none of the running workers can run the job. Return an empty list if one of them can."""
+    if not job.workers:
+        return [f"No worker is running. Start one: {_start_command(job)}"]
+    serving = [worker for worker in job.workers if worker.serves(job.queue)]
+    if not serving:
+        advice = f"Start one: {_start_command(job)}"
+        return [f"No live worker serves queue {one_line(job.queue)} (alive: {_names(job.workers)}). {advice}"]
+    with_task = [worker for worker in serving if job.task in worker.tasks]
+    if not with_task:
+        return [_explain_unknown_task(job, serving)]
+    return [] if _capable_workers(job) else [_explain_unmet_requirements(job, with_task)]
+
+
+def _capable_workers(job: JobSituation) -> list[LiveWorker]:
+    return [worker for worker in job.workers if worker.can_run(job.task, job.queue, job.needs)]
+
+
+def _explain_unknown_task(job: JobSituation, serving: Sequence[LiveWorker]) -> str:
+    elsewhere = [worker for worker in job.workers if job.task in worker.tasks]
+    known = sorted({task for worker in serving for task in worker.tasks})
+    hint = f" {_names(elsewhere)} knows it, but serves other queues." if elsewhere else ""
+    return (
+        f"No live worker of queue {one_line(job.queue)} knows task {one_line(job.task)}: {_names(serving)} "
+        f"{'knows' if len(serving) == 1 else 'know'} {_list(known)}.{hint} Start one whose app has that task: "
+        f"{_start_command(job)}"
+    )
+
+
+def _explain_unmet_requirements(job: JobSituation, with_task: Sequence[LiveWorker]) -> str:
+    offered = frozenset[str]().union(*(worker.offers for worker in with_task))
+    missing = [need for need in job.needs if need not in offered]
+    for key in (need.removeprefix(NEED) for need in missing if need.startswith(NEED)):
+        return (
+            f"It is encrypted with key {key}, which none of the live workers that know its task ({_names(with_task)}) "
+            "has. "
+            f"Set RELET_KEYS, and start one: {_start_command(job)}"
+        )
+    if CURRENT_FLOWS in missing:
+        return (
+            f"This job uses features that the live workers that know its task ({_names(with_task)}) are too old for. "
+            f"Upgrade Relet, and start one: {_start_command(job)}"
+        )
+    own = [need for need in job.needs if not need.startswith(NEED) and need != CURRENT_FLOWS]
+    lack = f"none offers {_list(missing)}" if missing else "no single one offers all of that"
+    return (
+        f"It needs {_list(job.needs)}, and of the live workers that know its task ({_names(with_task)}) {lack}. "
+        f"Start one that does: {_start_command(job)} --offers {quote(','.join(own))}"
+    )
+
+
+def _explain_no_free_worker(job: JobSituation) -> list[str]:
+    """Explain why all the workers that could run the job are unavailable. Return an empty list if one is available."""
+    able = _capable_workers(job)
+    staying = [worker for worker in able if not worker.verb]
+    if not staying:
+        return [
+            f"Every worker that could take it is shutting down: {_names(able)}. Start another: {_start_command(job)}"
+        ]
+    claiming = [worker for worker in staying if not worker.standby]
+    if not claiming:
+        return [_explain_standby_seat(staying)]
+    free = [worker for worker in claiming if worker.held < worker.slots]
+    if not free:
+        full = [f"{one_line(worker.name)} ({worker.held} of {worker.slots} slots)" for worker in claiming]
+        advice = f"Wait, or start another: {_start_command(job)}"
+        return [f"Every worker that could take it is busy: {listed(full, MAX_LISTED)}. {advice}"]
+    return [] if any(worker.tier == 0 for worker in free) else [_explain_standby_tier(job, free)]
+
+
+def _explain_standby_seat(waiting: Sequence[LiveWorker]) -> str:
+    first = waiting[0]
+    seat = f"the active role (seat {one_line(first.seat)})"
+    standbys = f"Every worker that could take it is a standby ({_names(waiting)})"
+    if not first.holder:
+        return f"{standbys}, and no worker has {seat}. One of them becomes active within a second."
+    return (
+        f"{standbys}, because {one_line(first.holder)} has {seat}. "
+        f"Make a standby active: relet workers promote {quote(first.name)}"
+    )
+
+
+def _explain_standby_tier(job: JobSituation, free: Sequence[LiveWorker]) -> str:
+    return (
+        f"Only standby workers have a free slot ({_names(free)}), and they take a job only after their tier's delay"
+        f"{_waited(job)}. Wait, or start a worker of tier 0: {_start_command(job)}"
+    )
+
+
+def _explain_backlog(job: JobSituation) -> Iterator[str]:
+    if job.ahead:
+        count = f"{job.ahead:,}{'+' if job.ahead_capped else ''}"
+        jobs = "job is" if job.ahead == 1 else "jobs are"
+        command = "queues ls" if job.share is None else f"queues shares {quote(job.queue)}"
+        where = f"{one_line(job.queue)}{tenant_clause(job.share)}"
+        yield f"{count} {jobs} ahead of it in queue {where}. See the queue: relet {command}"
+
+
+def _explain_next_to_run(job: JobSituation) -> str:
+    able = [
+        worker for worker in _capable_workers(job) if not (worker.verb or worker.standby) and worker.held < worker.slots
+    ]
+    return (
+        f"Nothing is in its way: {_names(able)} should take it within a second{_waited(job)}. See it: "
+        f"relet jobs show {job.id}"
+    )
+
+
+def _remarks(job: JobSituation) -> Iterator[str]:
+    """Yield additional notes about conditions that do not block the job."""
+    if job.suspicions >= SOLO_SUSPICIONS:
+        yield (
+            f"It was held by {job.suspicions} workers that died, so it will run alone, in a child process of its own. "
+            f"If you know that it kills workers, cancel it: relet jobs cancel {job.id}"
+        )
+    if job.closed is not None:
+        yield (
+            f"Queue {one_line(job.queue)} was closed by {one_line(job.closed.by or 'an unknown user')} "
+            f"{ago(job.now, job.closed.at)}"
+            f"{in_parentheses(job.closed.reason)}: it accepts no new jobs, but its existing jobs still run. "
+            f"Open it: relet queues resume {quote(job.queue)}"
+        )
+
+
+# ── phrases ──
+def _start_command(job: JobSituation) -> str:
+    return f"a remote worker for {one_line(job.task)}" if job.remote else f"relet worker -q {quote(job.queue)}"
+
+
+def _on_worker(worker: str | None) -> str:
+    return f" on worker {one_line(worker)}" if worker else ""
+
+
+def _waited(job: JobSituation) -> str:
+    return f" (it has waited for {format_us(max(0, job.now - job.ready_at))})" if job.ready_at is not None else ""
+
+
+def _names(workers: Sequence[LiveWorker]) -> str:
+    return _list(sorted({worker.name for worker in workers}))
+
+
+def _list(items: Sequence[str]) -> str:
+    return listed([one_line(word) for word in items], MAX_LISTED) or "nothing"

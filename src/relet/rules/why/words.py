@@ -1,0 +1,36 @@
+"""Formatting helpers shared by the explanations of `relet why`. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from relet.formats.duration import format_us
+from relet.formats.moment import from_at
+from relet.formats.textsafe import one_line
+
+ERROR_CHARS = 200
+MAX_LISTED = 3
+"""The number of jobs, workers or tasks that a sentence lists before it ends with "and 7 more"."""
+
+
+def format_time(at: int) -> str:
+    """Format a timestamp for display, such as "2026-01-31 09:30:00 UTC"."""
+    return from_at(at).strftime("%Y-%m-%d %H:%M:%S UTC")
+
+
+def ago(now: int, at: int | None) -> str:
+    """Format the time since `at`, such as "5m ago"."""
+    return f"{format_us(max(0, now - at))} ago" if at is not None else "some time ago"
+
+
+def in_parentheses(text: str) -> str:
+    """Return the first line of a reason or an error in parentheses, to append to a sentence. Empty text gives ""."""
+    stripped = text.strip()
+    line = stripped.splitlines()[0] if stripped else ""
+    return f" ({one_line(line[:ERROR_CHARS])}{'…' * (len(line) > ERROR_CHARS)})" if stripped else ""
+
+
+def listed(words: Sequence[str], most: int = MAX_LISTED) -> str:
+    """Join the first `most` items with commas, followed by "and N more" if there are others."""
+    rest = len(words) - most
+    return ", ".join(words[:most]) + (f" and {rest:,} more" if rest > 0 else "")

@@ -1,0 +1,181 @@
+"""`relet enqueue --file` enqueues one job for each row of a CSV or JSON Lines file."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from relet import App
+from relet.cli.admin import enqueue_file
+from tests.cli.conftest import Cli, CommandResult
+
+TASKS = """
+import signal
+from decimal import Decimal
+from relet import App
+
+app = App()
+
+
+@app.task(queue="billing")
+def bill(order_id: int, postcode: str | None, total: Decimal = Decimal(0), paid: bool = False) -> None: ...
+
+
+@app.around_enqueue
+def interrupt(enqueue):
+    if enqueue.jobs[0].queue == "interrupted":
+        signal.raise_signal(signal.SIGINT)
+    yield
+"""
+HEADER = "order_id,postcode,total,paid\n"
+PLAIN = HEADER + "1,12345,19.90,true\n2,,,\n"
+EXPECTED = [{"order_id": 1, "postcode": "12345", "total": "19.90", "paid": True}, {"order_id": 2, "postcode": None}]
+FIVE_ROWS = "order_id,postcode\n" + "".join(f"{number},\n" for number in range(5))
+
+pytestmark = pytest.mark.usefixtures("fresh_modules")
+
+
+class Project:
+    """A folder with the tasks, and the store into which the command enqueues."""
+
+    def __init__(self, cli: Cli, app: App) -> None:
+        self.cli = cli
+        self.app = app
+        Path("billing.py").write_text(TASKS)
+
+    def enqueue(self, content: str | bytes, *flags: str) -> CommandResult:
+        Path("rows").write_bytes(content.encode() if isinstance(content, str) else content)
+        return self.cli("enqueue", "bill", *flags, "--file", "rows", "-A", "billing", "--url", self.app.url)
+
+    def arguments(self) -> list[Any]:
+        return [job.args for job in self.app.jobs.list()][::-1]
+
+
+@pytest.fixture
+def project(cli: Cli, shared_url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Project]:
+    monkeypatch.setattr(enqueue_file, "ROWS_PER_TRANSACTION", 2)
+    with App(shared_url) as app:
+        yield Project(cli, app)
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        pytest.param(PLAIN, id="plain"),
+        pytest.param(PLAIN.replace(",", "\t").replace("\n", "\r\n").encode("utf-16"), id="unicode-text"),
+        pytest.param("Orders\n\nOrder ID;Postcode;TOTAL;Paid;\n001;12345;19,90;TRUE;\n;;;;\n2.0;;;;", id="spreadsheet"),
+        pytest.param(PLAIN.replace("\n2", f"\n{HEADER}2"), id="concatenated"),
+        pytest.param(
+            '{"order_id": 1, "postcode": "12345", "total": "19.90", "paid": true}\n\n{"order_id": 2, "postcode": null}',
+            id="json-lines",
+        ),
+    ],
+)
+def test_each_row_of_an_argument_file_becomes_a_job_in_the_queue_of_its_task(
+    project: Project, content: str | bytes
+) -> None:
+    assert project.enqueue(content, "--json").json == {"task": "billing.bill", "rows": 2, "created": 2}
+    assert project.arguments() == EXPECTED
+    assert {job.queue for job in project.app.jobs.list()} == {"billing"}
+
+
+@pytest.mark.slow
+def test_invalid_argument_file_is_rejected_with_the_reason_and_nothing_is_enqueued(project: Project) -> None:
+    for content, message in (
+        (PLAIN + '3,"a\nb",,\nfour,,,\n', "line 6: order_id is not a plain number"),
+        (PLAIN + "3,,,maybe\n", "line 4: the arguments of task 'billing.bill', at paid"),
+        (PLAIN + "3,,NaN,\n", "line 4: total is not a plain number"),
+        (PLAIN + "1.23457E+11,,,\n", "may have rounded"),
+        (PLAIN + "3,a,b,1,true\n", "line 4: the row has 5 cells"),
+        (PLAIN + "3,a\n", "line 4: the row has 2 cells"),
+        (PLAIN + '3,"a,,\n4,,,\n', "Line 4 is not valid CSV"),
+        (PLAIN + "1.000,,,\n", "thousands separator"),
+        ("order_id;postcode;total\n1;;1.234\n", "thousands separator"),
+        ("order_id,postcode,totl\n1,,5\n", "--ignore 'totl'"),
+        ("order_id,postcode,\n1,,5\n", "without a title"),
+        ("order_id,Order ID\n1,2\n", "two columns"),
+        ('{"order_id": 1, "postcode": null}\n{"order_id": 2', "line 2: each line must hold one JSON object"),
+        ("[{}]", "JSON array"),
+        (b"PK\x03\x04\0", "Save it as CSV"),
+        ("\n", "empty"),
+    ):
+        result = project.enqueue(content)
+        assert result.status == 2
+        assert message in result.err
+    assert "also given on the command line" in project.enqueue(PLAIN, "paid=true").err
+    assert project.arguments() == []
+
+
+def test_command_line_arguments_and_options_apply_to_every_row_of_the_file(project: Project) -> None:
+    flags = ("postcode=N1", "--ignore", "note", "--unique", "order:{order_id}", "--json")
+    assert project.enqueue("order_id,Note\n1,a\n1,b\n2,c\n", *flags).json["created"] == 2
+    assert project.arguments() == [{"order_id": 1, "postcode": "N1"}, {"order_id": 2, "postcode": "N1"}]
+    assert [(entry.act, entry.outcome) for entry in project.app.audit()] == [("jobs.enqueue", "done")]
+
+
+def test_interrupted_file_enqueue_prints_the_flags_that_resume_it_without_duplicates(project: Project) -> None:
+    stopped = project.enqueue(FIVE_ROWS, "--queue", "interrupted")
+    assert stopped.status == 130
+    assert "after enqueueing 2 rows" in stopped.err
+    assert project.enqueue(FIVE_ROWS, *stopped.err.split()[-2:]).status == 0
+    assert [arguments["order_id"] for arguments in project.arguments()] == [0, 1, 2, 3, 4]
+
+
+def test_file_enqueue_that_fails_midway_reports_how_many_rows_were_already_enqueued(project: Project) -> None:
+    refused = project.enqueue(FIVE_ROWS + "0,\n", "--unique", "{order_id}", "--on-conflict", "raise")
+    assert refused.status == 4
+    assert "stopped before line 6, after enqueueing 4 rows" in refused.err
+    assert len(project.arguments()) == 4
+
+
+def test_file_enqueue_prints_progress_while_it_checks_and_writes_rows(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(enqueue_file, "PROGRESS_INTERVAL_US", 0)
+    assert "checked 4 rows\nenqueued 2 of 5 rows\n" in project.enqueue(FIVE_ROWS).err
+
+
+def test_csv_rows_from_stdin_can_be_enqueued_by_task_name_without_importing_the_app(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"sep=;\nid;code\n7;007\n")))
+    assert project.cli("enqueue", "--by-name", "other", "--file", "-", "--url", project.app.url).status == 0
+    assert project.arguments() == [{"id": 7, "code": "007"}]
+
+
+def test_ignore_flag_leaves_a_json_field_out_of_the_job_arguments(project: Project) -> None:
+    assert project.enqueue('{"order_id": 1, "postcode": null, "paid": true}', "--ignore", "paid").status == 0
+    assert project.arguments() == [{"order_id": 1, "postcode": None}]
+
+
+def test_single_column_csv_may_contain_a_value_equal_to_its_header(project: Project) -> None:
+    assert project.enqueue("postcode\nN1\npostcode\n", "order_id=1").status == 0
+    assert [arguments["postcode"] for arguments in project.arguments()] == ["N1", "postcode"]
+
+
+def test_csv_number_is_rejected_if_its_comma_could_be_a_thousands_separator(project: Project) -> None:
+    """A point before three digits is read as a decimal point."""
+    assert "thousands separator" in project.enqueue(HEADER + '1,,"1,234",\n').err
+    assert project.enqueue(HEADER + "1,,1.234,\n").status == 0
+    assert [arguments["total"] for arguments in project.arguments()] == ["1.234"]
+
+
+def test_csv_cells_are_converted_according_to_annotated_and_literal_type_hints(project: Project) -> None:
+    """An empty cell for a `str` parameter stays an empty string."""
+    Path("billing.py").write_text(
+        "from typing import Annotated, Literal\nfrom relet import App\napp = App()\n@app.task\n"
+        "def bill(paid: Annotated[bool, 'a flag'], plan: Literal[1, 2], note: str) -> None: ...\n"
+    )
+    assert project.enqueue("paid,plan,note\nyes,02,\n").status == 0
+    assert project.arguments() == [{"paid": True, "plan": 2, "note": ""}]
+
+
+def test_flag_that_would_have_no_effect_is_rejected(project: Project) -> None:
+    assert project.enqueue(PLAIN, "--wait").status == 2
+    for flag in ("--ignore", "--start-line"):
+        assert project.cli("enqueue", "--by-name", "other", flag, "2", "--url", project.app.url).status == 2
+    assert project.arguments() == []

@@ -1,0 +1,59 @@
+"""`relet limits` sets, pauses, resumes and removes several limits at once."""
+
+from __future__ import annotations
+
+import pytest
+
+from relet.records.limits import LimitInfo
+from relet.rules.limits.limits import QueueRule, rule_of
+from tests.cli.conftest import Cli, SampleStore
+from tests.cli.schema_check import conforms
+
+
+@pytest.fixture(autouse=True)
+def declared(shop: SampleStore) -> None:
+    shop.store.declare_limits({"stripe": rule_of(1, "3/5s"), "mailer": rule_of(5)}, "code")
+
+
+def test_ls_and_show_print_the_concurrency_and_rate_of_a_limit_in_readable_form(cli: Cli) -> None:
+    assert "1 at once, 3/5s" in cli("limits", "ls").out
+    assert "1 at once, 3/5s" in cli("limits", "show", "stripe").out
+
+
+def test_limits_commands_accept_several_limit_names_at_once(cli: Cli, shop: SampleStore) -> None:
+    for argv, said in (
+        (("set", "--rate", "9/min"), "set 2 limits"),
+        (("pause", "--for", "5m"), "paused 2 limits"),
+        (("resume",), "resumed 2 limits"),
+        (("resume",), "nothing was changed: already resumed"),
+        (("pause", "--key", "7"), "paused key 7 of 2 limits"),
+        (("forget",), "removed 2 limits"),
+    ):
+        ran = cli("limits", argv[0], "stripe", "mailer", *argv[1:], "--json")
+        assert said in ran.err
+        assert [one["name"] for one in ran.json["limits"]] == ["stripe", "mailer"]
+        assert all(conforms(one, LimitInfo) for one in ran.json["limits"])
+    assert {row.rule for row in shop.store.insights.limits()} == {QueueRule()}
+
+
+def test_no_limit_is_paused_when_one_of_the_given_names_is_unknown(cli: Cli, shop: SampleStore) -> None:
+    ran = cli("limits", "pause", "stripe", "mialer")
+    assert ran.status != 0
+    assert "Did you mean 'mailer'?" in ran.err
+    assert not any(row.paused_until for row in shop.store.insights.limits())
+
+
+def test_creating_a_limit_with_a_name_close_to_an_existing_one_prints_a_typo_hint(cli: Cli) -> None:
+    slip = cli("limits", "set", "strype", "--concurrency", "2").err
+    assert "limit strype is new: no worker has declared it" in slip
+    assert "did you mean stripe? To undo this: relet limits forget strype" in slip
+    assert "did you mean" not in cli("limits", "set", "elsewhere", "--concurrency", "2").err
+    assert "is new" not in cli("limits", "set", "strype", "stripe", "--concurrency", "3").err
+
+
+def test_ls_and_show_mark_which_limits_are_paused(cli: Cli) -> None:
+    cli("limits", "pause", "stripe", "--for", "5m")
+    cli("limits", "pause", "mailer", "--key", "acme")
+    assert [row[0] for row in cli("limits", "ls").rows if "resumes" in row] == ["stripe"]
+    lines = cli("limits", "show", "mailer").out.splitlines()
+    assert [line.split()[0] for line in lines if "paused" in line] == ["acme"]
