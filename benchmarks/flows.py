@@ -105,7 +105,7 @@ def _baseline_step_us(testbed: Testbed, count: int) -> float:
 
 def _run_flows(testbed: Testbed, url: str, task: AnyTask, count: int, state: State) -> DrainResult:
     """Run `count` flows until they reach the given state, and return the rate and the CPU cost."""
-    jobs = [task.new_job(job_id, (STEPS,), {}) for job_id in raw.IDS.jobs(count)]
+    jobs = [task._new_job(job_id, (STEPS,), {}) for job_id in raw.IDS.jobs(count)]
     result = drain_jobs(testbed, url, jobs)
     with testbed.open_store(url) as store:
         last = store.insights.job(jobs[-1].id)

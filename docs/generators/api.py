@@ -92,62 +92,7 @@ PUBLIC_OBJECTS = (
 
 
 INTERNAL = {
-    "app": {
-        *(
-            "submit",
-            "asubmit",
-            "submit_batch",
-            "asubmit_batch",
-            "left_by_parents",
-            "stored_parents",
-            "parent_result",
-            "stored_parent_results",
-            "hash_key",
-            "keep_at",
-            "warn_on_loop",
-            "try_out",
-            "context_of",
-            "moved",
-        ),
-        *(
-            "rehearse",
-            "follow",
-            "open_store",
-            "transactions",
-            "who",
-            "threads",
-            "patience",
-            "around",
-            "mocked",
-            "default_cron_zone",
-            "when_enqueued",
-            "write_jobs",
-        ),
-        *(
-            "inbound_hooks",
-            "queue_limits_of_code",
-            "limits_of_code",
-            "weights_of_code",
-            "breakers_of_code",
-            "budgets_of_code",
-        ),
-        *("schedules_of_code", "tracing"),
-    },
     "call": {"args", "kwargs", "parents", "task"},
-    "task": {
-        "said",
-        "around",
-        "new_job",
-        "job_of",
-        "tx",
-        "left_by_parents",
-        "new_job_with_input",
-        "keep_at",
-        "bonds",
-        "spares",
-        "prices",
-        "tracing",
-    },
     "chain(…)": {"steps"},
     "group(…)": {"steps"},
     "routine": {"kind"},
@@ -333,14 +278,14 @@ def _public_members(kind: type[Any]) -> dict[str, object]:
     for cls in kind.__mro__:
         if cls.__module__.startswith("relet") and cls is not AdminMixin:
             for name, value in {**vars(cls), **dict(instance_attributes(cls))}.items():
-                if not name.startswith("_") and not _is_migration_hint(value):
+                if not name.startswith("_") and not _is_hidden(value):
                     members.setdefault(name, value)
     return members
 
 
-def _is_migration_hint(value: object) -> bool:
-    """Return whether a member only mimics another job queue's API, in order to point to Relet's equivalent."""
-    return type(value).__module__ == "relet.app.migration_hints"
+def _is_hidden(value: object) -> bool:
+    """Return whether a member is an alias, or only mimics another job queue's API to point to Relet's equivalent."""
+    return type(value).__module__ in ("relet.app.aliases", "relet.app.migration_hints")
 
 
 def _options_table(kind: type[Any]) -> str:

@@ -15,7 +15,8 @@ from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
 from msgspec import Struct
 
 import relet
-import relet.app
+import relet.app.admin
+import relet.app.tasks
 import relet.records
 from docs.generators.markdown import cell, field_docs, page
 from relet.app.tasks.limit import TaskLimit
@@ -138,7 +139,7 @@ INTERNAL = (TaskLimit, CallSpec, TaskSpec)
 def record_classes() -> dict[str, type[Any]]:
     """Return all record classes by their name on the page. Within each package, the job records come first."""
     classes: dict[str, type[Any]] = {}
-    for package in (relet.records, relet.app):
+    for package in (relet.records, relet.app.admin, relet.app, relet.app.tasks):
         for module in sorted(iter_modules(package.__path__), key=lambda info: info.name != "jobs"):
             imported = import_module(f"{package.__name__}.{module.name}")
             for kind in vars(imported).values():

@@ -41,13 +41,13 @@ def with_timeout(app: App) -> App:
 
 
 def submit(app: App, key: str | None = None, *, waited_us: int = 0) -> PendingEnqueue:
-    pending = app.shared.leave([NewJob(app.ids.job(), "t", "default", options=Options(unique=key))])
+    pending = app._shared_store.leave([NewJob(app.ids.job(), "t", "default", options=Options(unique=key))])
     pending.ticket.timer.began_at -= waited_us
     return pending
 
 
 def calls_of(app: App, kind: str) -> int:
-    return len(app.shared._process_connection().lender._calls[kind])
+    return len(app._shared_store._process_connection().lender._calls[kind])
 
 
 def wait_until(condition: Callable[[], object]) -> None:
@@ -136,16 +136,16 @@ def test_call_waits_for_the_shared_connection_if_the_server_refuses_another(
 ) -> None:
     with PostgresProxy(migrated_pg_url) as proxy, App(proxy.url) as app:
         proxy.refuse_new()
-        with app.shared.use():
+        with app._shared_store.use():
             call = threads.submit(app.enqueue_by_name, "t", {})
-            wait_until(lambda: app.shared._process_connection().lender._stalled_at)
+            wait_until(lambda: app._shared_store._process_connection().lender._stalled_at)
         assert call.result().created
 
 
 def test_enqueue_passes_a_stuck_commit(migrated_pg_url: str, threads: ThreadPoolExecutor) -> None:
     with App(migrated_pg_url) as app, psycopg.connect(migrated_pg_url) as other:
         first = submit(app)
-        app.transactions.enqueue(other, first.ticket.jobs, ())
+        app._transaction_writer.enqueue(other, first.ticket.jobs, ())
         stuck = threads.submit(first.wait_for_commit)
         wait_until(lambda: first.ticket.is_taken)
         assert app.enqueue_by_name("t", {}).created

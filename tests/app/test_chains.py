@@ -136,7 +136,7 @@ def test_chained_job_is_dead_lettered_if_the_previous_result_has_the_wrong_type(
 def test_passing_a_result_along_a_chain_requires_a_recent_worker_version(t):
     jobs = chain(add.partial(1, 1), add.partial(1), add.call(1, 1)).enqueue()
 
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         needs = [store.insights.job(job.id.bytes).needs or "" for job in jobs]
 
     assert [CURRENT_FLOWS in each for each in needs] == [False, True, False]

@@ -356,7 +356,7 @@ def test_enqueue_can_start_a_django_transaction_when_autocommit_is_off(
 
 def test_enqueue_on_a_separate_connection_does_not_wait_for_django_to_commit(app: App, add: Task[[int], int]) -> None:
     without_autocommit()
-    with closing(app.open_store()) as store, app.shared.through(store):
+    with closing(app.open_store()) as store, app._shared_store.through(store):
         app.enqueue_by_name("add", {"n": 1})
     assert work_off(app) == 1
 

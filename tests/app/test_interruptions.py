@@ -70,7 +70,7 @@ def by_log(note: Task[[str], None]) -> None:
 def test_signal_handlers_and_similar_callbacks_can_enqueue_during_a_database_call(
     app: App, note: Task[[str], None], interrupt: Callable[[Task[[str], None]], object]
 ) -> None:
-    with app.shared.use() as store:  # Hold the shared connection, as any app method does.
+    with app._shared_store.use() as store:  # Hold the shared connection, as any app method does.
         interrupt(note)
         assert sum(store.insights.counts().values()) == 0
     assert len(notes(app)) == 1
@@ -91,7 +91,7 @@ def test_job_is_saved_when_a_signal_handler_enqueues_it_in_the_middle_of_another
     app: App, note: Task[[str], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     note.enqueue("first")
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         interrupt_next_write(store, monkeypatch, lambda: by_signal(note))
     note.enqueue("second")
     assert notes(app) == ["first", "from a handler", "second"]
@@ -100,7 +100,7 @@ def test_job_is_saved_when_a_signal_handler_enqueues_it_in_the_middle_of_another
 def test_nested_enqueues_from_a_signal_handler_and_a_log_handler_are_both_saved(
     app: App, note: Task[[str], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with app.transaction(), app.shared.use() as store:
+    with app.transaction(), app._shared_store.use() as store:
         interrupt_next_write(store, monkeypatch, lambda: by_log(note))
         by_signal(note)
     assert notes(app) == ["from a handler", "from a log"]
@@ -108,7 +108,7 @@ def test_nested_enqueues_from_a_signal_handler_and_a_log_handler_are_both_saved(
 
 def test_reading_job_state_works_while_this_thread_holds_the_connection(app: App, note: Task[[str], None]) -> None:
     job = note.enqueue("first")
-    with app.shared.use():
+    with app._shared_store.use():
         assert job.state == "ready"
 
 
@@ -116,7 +116,7 @@ def test_rejected_enqueue_from_signal_handler_is_logged(
     app: App, note: Task[[str], None], caplog: pytest.LogCaptureFixture
 ) -> None:
     app.queues["default"].close("stock-taking")
-    with app.shared.use():
+    with app._shared_store.use():
         by_signal(note)
     assert "Failed to enqueue note" in caplog.text
     assert "stock-taking" in caplog.text
@@ -145,13 +145,13 @@ def test_async_enqueue_that_is_cancelled_before_its_write_starts_creates_no_job(
 
     async def main() -> None:
         waiting = asyncio.create_task(note.aenqueue("cancelled"))
-        while not app.shared._process_connection().commit_queue.tickets:  # noqa: ASYNC110  no event to await
+        while not app._shared_store._process_connection().commit_queue.tickets:  # noqa: ASYNC110  no event to await
             await asyncio.sleep(0.001)
         waiting.cancel()
         with pytest.raises(asyncio.CancelledError):
             await waiting
 
-    with app.shared.use():
+    with app._shared_store.use():
         asyncio.run(main())
     note.enqueue("another")
     assert notes(app) == ["another"]
@@ -194,7 +194,7 @@ def test_process_forked_while_other_threads_are_enqueuing_can_enqueue_its_own_jo
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("function", ["clock", "ids", "jobs", "rehearse", "enqueue_with_retries"])
+@pytest.mark.parametrize("function", ["clock", "ids", "jobs", "_switch_to_test_store", "enqueue_with_retries"])
 def test_child_process_can_enqueue_when_forked_during_the_first_enqueue(shared_url: str, function: str) -> None:
     app = App(shared_url)
     paused, forked = threading.Event(), threading.Event()

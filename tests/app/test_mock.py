@@ -42,7 +42,7 @@ def test_mock_functions_replace_the_real_ones_only_when_the_mock_setting_is_on(
     tmp_path: Path, mock: str, answers: str
 ) -> None:
     app = make_app(tmp_path, mock)
-    assert app.mocked == ["ask", "fetch"]
+    assert app._mocks == ["ask", "fetch"]
     assert app.tasks["write"]("a page").startswith(answers)
     assert asyncio.run(app.tasks["read"]()) == answers
 

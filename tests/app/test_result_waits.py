@@ -60,6 +60,6 @@ def test_callers_waiting_for_results_are_woken_without_polling_individually(
             callers.submit(double.enqueue(1).result, 50),
             callers.submit(asyncio.run, double.enqueue(2).aresult(50)),
         ]
-        until(lambda: len(app.shared.end_watcher._waits) == 2)
+        until(lambda: len(app._shared_store.end_watcher._waits) == 2)
         with app.worker():
             assert [result.result(30) for result in results] == [2, 4]

@@ -219,8 +219,8 @@ def test_forked_process_opens_its_own_database_connection(tmp_path: Path) -> Non
 @pytest.mark.slow
 def test_garbage_collected_app_closes_its_store(tmp_path: Path) -> None:
     app = App(f"sqlite+stdlib:///{tmp_path}/jobs.db").open()
-    asyncio.run(app.threads.run(lambda: None))
-    seen, shared = weakref.ref(app), app.shared
+    asyncio.run(app._threads.run(lambda: None))
+    seen, shared = weakref.ref(app), app._shared_store
     assert shared._process_connection().store is not None
     del app
     gc.collect()
@@ -236,7 +236,7 @@ from relet import App
 app = App("sqlite:///jobs.db").open()
 held = threading.Event()
 def hang():
-    with app.shared.use():
+    with app._shared_store.use():
         held.set()
         threading.Event().wait()
 threading.Thread(target=hang, daemon=True).start()

@@ -249,7 +249,7 @@ def test_unique_job_can_finish_while_an_open_transaction_enqueues_a_duplicate(
 ) -> None:
     given = {"debounce": "10s"} if on_conflict == "debounce" else {"on_conflict": on_conflict, "rerun": rerun}
     first = add.enqueue(1)
-    with psycopg.connect(url) as conn, app.shared.use() as store:
+    with psycopg.connect(url) as conn, app._shared_store.use() as store:
         worker = Worker(store, tasks=["add"])
         claim = worker.take()
         second = add.options(tx=conn, **given).enqueue(1)
@@ -263,7 +263,7 @@ def test_unique_key_is_reusable_once_its_job_expires_or_is_being_cancelled(
     app: App, add: Task[[int], int], url: str
 ) -> None:
     asked = add.enqueue(2)
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         worker = Worker(store, tasks=["add"])
         claim = worker.take()
         store.cancel(asked.id.bytes, "not needed", "ann", 0)
@@ -273,7 +273,7 @@ def test_unique_key_is_reusable_once_its_job_expires_or_is_being_cancelled(
         found = [add.options(tx=conn).enqueue(n) for n in (1, 2)]
         assert [job.created for job in found] == [True, True]
         assert worker.end(claim) is SettleAnswer.ACCEPTED
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.resolve_dependencies(10)
     assert [job.state for job in (late, asked, *found)] == ["cancelled", "succeeded", "ready", "ready"]
 

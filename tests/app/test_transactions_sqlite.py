@@ -320,7 +320,7 @@ def test_jobs_enqueued_in_a_transaction_do_not_wait_behind_the_backlog_of_anothe
             for n in range(2):
                 mail.options(tx=mine).enqueue("small", n)
         mine.commit()
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.resolve_dependencies(100)
     work_off(app)
     assert len(done) == 32

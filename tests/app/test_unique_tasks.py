@@ -74,7 +74,7 @@ def test_constant_enqueues_cannot_delay_a_debounced_job_beyond_its_maximum_wait(
 
 def test_enqueue_can_override_the_deduplication_options_of_the_task(app: App, t: Harness) -> None:
     def kind(task: Any) -> tuple[bool, int]:
-        job = task.new_job(bytes(16), (7, "x"), {})
+        job = task._new_job(bytes(16), (7, "x"), {})
         return job.rerun, job.max_wait_us
 
     def plain(number: int, text: str) -> None: ...
@@ -134,7 +134,7 @@ def test_chain_reuses_an_existing_unique_job_and_waits_for_it(app: App, t: Harne
 def test_why_names_the_running_duplicate_that_blocks_a_job(app: App) -> None:
     task = app.task(name="t", unique="t", rerun=True)(lambda: None)
     first = task.enqueue()
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         worker = Worker(store, tasks=["t"])
         worker.take()
     (reason, *_) = app.why(task.enqueue().id)

@@ -15,7 +15,7 @@ def work_off(app: App) -> int:
             worker.settle(*worker.run(claim))
             runs += 1
     finally:
-        with app.shared.use() as store:
+        with app._shared_store.use() as store:
             store.end_session(worker.session_id, "test over")
         worker.close()
     return runs

@@ -254,7 +254,7 @@ from django.core.management import call_command
 from shop.tasks import *
 call_command("check")
 app.schedules.upsert("ship", ship.call(1), cron="0 3 * * *")
-print([routine.rule.tz for routine in app.schedules_of_code.values()], app.schedules["ship"].status().rule)
+print([routine.rule.tz for routine in app._declared_schedules.values()], app.schedules["ship"].status().rule)
 """
 
 

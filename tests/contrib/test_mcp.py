@@ -74,7 +74,7 @@ def test_calling_an_mcp_tool_that_the_role_does_not_allow_is_an_error_and_change
 
 
 def test_token_limits_the_available_tools_to_its_scopes_and_stops_working_once_revoked(app: App):
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         made = make_token(store, "bot", Role.OPERATOR, "ann", scopes=["jobs.list", "jobs.enqueue", "tokens.*"])
     assert [*use(server(app, token=made.text))[0]] == ["jobs_list"]
     running = server(app, Role.ADMIN, "*", token=made.text)

@@ -205,7 +205,7 @@ def test_missing_or_invalid_trace_context_starts_new_trace(traced: Traced, left:
     from relet.job.job import NewJob, Options
 
     made = NewJob(traced.app.ids.job(), "plain", queue="mail")
-    with traced.app.shared.use() as store:
+    with traced.app._shared_store.use() as store:
         store.enqueue([made if left is None else replace(made, options=Options(trace=left))])
     with traced.app.worker(poll="20ms"):
         (process,) = traced.spans("process mail")

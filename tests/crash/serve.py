@@ -24,8 +24,8 @@ class CrashingApp:
     def __getattr__(self, name: str) -> Any:
         return getattr(app, name)
 
-    def pin_store(self, worker: object) -> Any:
-        return app.pin_store(worker)
+    def _pin_store(self, worker: object) -> Any:
+        return app._pin_store(worker)
 
     def open_store(self) -> Any:
         return CrashingStore(app.open_store(), self._point)

@@ -233,8 +233,8 @@ class SizeLimitedApp:
     def __getattr__(self, name: str) -> Any:
         return getattr(tasks.app, name)
 
-    def pin_store(self, worker: object) -> Any:
-        return tasks.app.pin_store(worker)
+    def _pin_store(self, worker: object) -> Any:
+        return tasks.app._pin_store(worker)
 
     def open_store(self) -> Any:
         return _CappedStore(tasks.app.open_store(), self)

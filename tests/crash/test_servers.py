@@ -80,11 +80,11 @@ def test_retrying_an_enqueue_after_a_lost_reply_does_not_duplicate_the_job(
         trap = proxy.trap(BACKEND, kind=b"C")
         proxy.refuse_new()  # The first try uses the open connection, and every retry needs a new one.
         with pytest.raises(OutcomeUnknown, match="may or may not have been enqueued"):
-            tasks.app.shared.enqueue([job])
+            tasks.app._shared_store.enqueue([job])
         assert trap.sprung.is_set()
         proxy.restore()
-        tasks.app.shared.enqueue([job])
-        tasks.app.shared.enqueue([job])
+        tasks.app._shared_store.enqueue([job])
+        tasks.app._shared_store.enqueue([job])
     assert jobs(pg_harness) == 2
     pg_harness.worker()
     assert tasks.app.job(str(_uuid(job)), tasks.add).result("45s") == 3

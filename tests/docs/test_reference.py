@@ -34,7 +34,7 @@ def test_generated_reference_page_is_up_to_date(name: str) -> None:
 
 def test_reference_has_section_for_every_admin_api_of_app() -> None:
     app = relet.App("sqlite://")
-    public = {f"app.{name}": type(getattr(app, name)) for name in AdminMixin.__annotations__ if name != "hooks"}
+    public = {f"app.{name}": type(getattr(app, name)) for name in AdminMixin.__annotations__ if name[0] != "_"}
     assert public.items() <= {thing.name: thing.kind for thing in PUBLIC_OBJECTS}.items()
     assert len(public) > 10
 
@@ -46,7 +46,7 @@ def test_api_reference_lists_a_method_with_its_types_its_defaults_and_its_async_
     assert "grace: Duration | None = None" in section
     assert "-> bool" in section
     assert "`job.acancel`" in section
-    assert "`app.mocked" not in text, "what is for other parts of the package is not for users"
+    assert "`app._mocks" not in text, "what is for other parts of the package is not for users"
 
 
 def test_reference_lists_every_exported_name_and_option() -> None:

@@ -117,7 +117,7 @@ def check_whole(cluster: Patroni, app: App) -> None:
     found = health(cluster, lambda found: found.may_fail)
     assert found.summary == f"3 of 3 nodes, {found.leader} leads: any one may fail"
     assert [round(node.clock_offset_seconds / 60) for node in found.nodes] == [0, 10, -10]
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         assert "clocks" in {
             one.check for one in check_store(store, app.settings, SystemClock()) if one.level == "warning"
         }

@@ -224,7 +224,7 @@ def routine(app: App) -> str:
     """Declare a new routine in the store as a worker would, and return its name."""
     name = f"yearly-{app.ids.job().hex()}"
     app.routine(name=name, cron="0 0 1 1 *")(lambda: None)
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         declare(store, app, app.settings)
     return name
 

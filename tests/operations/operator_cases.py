@@ -65,7 +65,7 @@ def bulk_action(app: App) -> str:
 def bulk_under_way(app: App) -> str:
     """Store a bulk action without running any of its steps, and return its id."""
     bulk_action(app)
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.begin_bulk(action_id := app.ids.job(), store.insights.bulk_actions(1)[0].request, "ann")
     return str(UUID(bytes=action_id))
 
@@ -73,7 +73,7 @@ def bulk_under_way(app: App) -> str:
 def standby(app: App) -> str:
     """Open the session of a standby worker and return its id."""
     info = SessionInfo(Ids().session(), "second", "test", 1, (), (), seat="mailer")
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.open_session(info, 90_000_000)
     return str(UUID(bytes=info.id))
 

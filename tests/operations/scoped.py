@@ -23,7 +23,7 @@ def run_with_scopes(app: App, scopes: Sequence[str], operation: Operation[T], /,
     """Run an operation with an admin's token that has only these scopes."""
     visitor = Visitor("ann", Role.ADMIN, "token", scopes)
     check_permission(operation, visitor)
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         return perform(
             Invocation(app, store, visitor, app.ids.job()), operation, convert_input(params, operation.input_type)
         )
@@ -43,7 +43,7 @@ def start_in_background(app: App, verb: str, **query: Any) -> UUID:
 def run_steps(app: App, action: UUID, while_in: Sequence[str] = ("selecting", "running")) -> None:
     """Run the steps of a bulk action as a worker does, as long as it is in one of these states."""
     for _ in repeat_while(lambda: app.bulk.get(action).state in while_in):
-        with app.shared.use() as store:
+        with app._shared_store.use() as store:
             AdvanceBulk(app.ids).run(store)
 
 

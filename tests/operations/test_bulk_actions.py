@@ -41,7 +41,7 @@ def by_steps(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def advance(app: App, steps: int = 100) -> None:
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         for _ in range(steps):
             if AdvanceBulk(app.ids).run(store) is None:
                 return
@@ -110,7 +110,7 @@ def test_filtering_by_argument_value_finds_jobs_regardless_of_how_their_json_is_
     monkeypatch.setattr(matching, "SCAN_WINDOW", 2)
     monkeypatch.setattr(jobs, "SCAN_WINDOW", 2)
     spelt = ('{"customer":"M\\u00fc_%"}', '{"customer": "Mü_%"}', '{"customer":"Müxy"}', '{"n":1e2}', '{"n":[1, 2]}')
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.enqueue([NewJob(app.ids.job(), "charge", args=args) for args in spelt])
     charges(app, "other", 5)
     queries: list[Any] = [{"customer": "Mü_%"}, {"args": {"n": 100.0}}, {"args": {"n": [1, 2]}}]
@@ -175,7 +175,7 @@ def test_bulk_action_that_crashes_partway_has_recorded_the_jobs_it_already_chang
     app: App, monkeypatch: pytest.MonkeyPatch
 ):
     def crash() -> None:
-        with app.shared.use() as store, monkeypatch.context() as patch:
+        with app._shared_store.use() as store, monkeypatch.context() as patch:
             patch.setattr(bulk_steps, "LEASE_US", 0)
             patch.setattr(store, "settle_bulk", None)
             with pytest.raises(TypeError):
@@ -192,7 +192,7 @@ def test_bulk_action_that_crashes_partway_has_recorded_the_jobs_it_already_chang
     crash()
     advance(app)
     assert states(app, "acme") == ["cancelled"] * 3 + ["ready"] * 3
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         for _ in repeat_while(lambda: store.prune_admin(-SECOND, 2)):
             pass
     assert app.bulk.list() == []
@@ -234,7 +234,7 @@ def test_filtering_jobs_by_duration_considers_every_attempt(tmp_path: Path):
         clock.advance(30 * SECOND)
         work_off(app)
         clock.advance(2 * HOUR)
-        with app.shared.use() as store:
+        with app._shared_store.use() as store:
             store.promote(10)
         work_off(app)
         assert (delayed.state, retried.state) == ("succeeded", "succeeded")

@@ -136,7 +136,7 @@ def test_bulk_rerun_skips_a_job_that_was_deleted_after_being_selected(app: App, 
     charges(app, "acme")
     t.run_until_idle()
     action = select_only(app, "again", customer="acme")
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.delete_job(app.jobs.list()[0].id.bytes)
     run_steps(app, action)
     assert (app.bulk.get(action).skipped, states(app, "acme")) == (1, [])
@@ -224,7 +224,7 @@ def test_bulk_resolve_replaces_the_note_on_a_dead_letter_only_when_a_new_note_is
     app.dead.resolve(letter.id, by="ann", note="earlier")
     app.bulk.start("reopen", customer="acme")
     app.bulk.start("resolve", customer="acme", note=note)
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         stored = store.insights.dead_letter(letter.id.bytes)
     assert stored is not None
     assert stored.notes == expected

@@ -132,7 +132,7 @@ def test_bulk_delete_of_large_jobs_uses_several_transactions(
 ):
     prepare(app, "succeeded", 6)
     before = app.jobs.list()
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         size = max(map(len, store.back_up([job.id.bytes for job in before]).values()))
     monkeypatch.setattr(bulk_changes, "MAX_TRANSACTION_CHARS", 2 * size)
 
@@ -152,6 +152,6 @@ def test_undoing_a_bulk_action_skips_a_dead_letter_that_has_failed_again(app: Ap
     undone = app.bulk.undo(action.id)
 
     assert (undone.undone, undone.kept) == (1, 1)
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         assert store.resolve_many_dead({job_id.bytes: ""}, False, "ann", {job_id.bytes: 1}) == []
         assert store.insights.dead_letters([job_id.bytes])[job_id.bytes].resolved

@@ -223,7 +223,7 @@ def test_job_backup_from_an_older_schema_can_be_restored(app: App):
     charges(app, "acme")
     work_off(app)
     (job,) = app.jobs.list()
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         backup = json.loads(store.back_up([job.id.bytes])[job.id.bytes])
         backup["finished"] = [row[:9] for row in backup["finished"]]
         store.delete_job(job.id.bytes)

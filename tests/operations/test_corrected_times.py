@@ -74,7 +74,7 @@ def test_failure_grouping_does_not_miss_a_dead_letter_from_a_slow_transaction(ap
         job = send.enqueue(error)
         t.run_until_idle()
         bed.rows(f"update relet.dead set failed_at = failed_at - {age_us} where job_id = {bed.literal(job.id.bytes)}")
-        with app.shared.use() as store:
+        with app._shared_store.use() as store:
             tracker.run(store)
         return bed.rows("select count(*) from relet.cause")[0][0]
 

@@ -80,7 +80,7 @@ def test_customer_throttle_lets_jobs_through_at_a_steady_rate_until_it_expires(t
 
         def woken(after_us: int) -> int:
             clock.jump(after_us)
-            with app.shared.use() as store:
+            with app._shared_store.use() as store:
                 return store.wake_held(100)
 
         assert sum(woken(SECOND) for _ in range(59)) == 6
@@ -110,7 +110,7 @@ def test_webhook_fires_once_for_each_new_or_regressed_kind_of_failure(app: App):
     def alerts_after_a_failure() -> list[str]:
         charges(app, "acme", 1, "declined")
         work_off(app)
-        with app.shared.use() as store:
+        with app._shared_store.use() as store:
             for _worker in range(2):
                 TrackCauses().run(store)
             store.create_deliveries(app.ids.jobs, 10)

@@ -54,7 +54,7 @@ ALTERNATIVES = {
         "jobs.search": "app.jobs.list(text=…)",
         "tasks.list": "app.tasks",
         "cluster.health": "app.cluster_health, which also answers without a store",
-        "status.whoami": "app.who",
+        "status.whoami": "app._audit_user",
     },
     "cli": {
         "jobs.search": "relet jobs ls --text",

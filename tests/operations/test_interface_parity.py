@@ -29,7 +29,7 @@ INTERFACES = ("python", "command", "request")
 
 def declared(app: App) -> str:
     """Declare the circuit breaker `stripe`, as a worker does."""
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.declare_breakers({"stripe": BreakerRule(2)}, "code")
     return ""
 
@@ -328,7 +328,7 @@ def use(interface: str, app: App, act: OperationCase, made: str) -> None:
 
 def audits(app: App) -> list[AuditRow]:
     """Return the audit log entries, newest first."""
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         return store.audits()
 
 

@@ -182,11 +182,11 @@ def test_no_job_of_a_sequence_starts_while_the_sequence_is_being_cancelled(
         last = (book if tie == "order" else book.options(after=last, on_dep_failure="run")).enqueue()
     request = bulk_changes.BulkRequest("cancel", bulk_changes.JobQuery(task="book"))
     action_id = app.ids.job()
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.begin_bulk(action_id, bulk_steps._json(request), "ann")
 
     for _ in range(20):
-        with app.shared.use() as store:
+        with app._shared_store.use() as store:
             bulk_steps.step(store, action_id, app.ids)
         assert t.run_until_idle() == 0
 

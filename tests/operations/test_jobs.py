@@ -71,7 +71,7 @@ def test_job_page_shows_tags(app: App) -> None:
 
 def test_cancelling_by_filter_affects_only_the_jobs_that_the_user_confirmed(app: App) -> None:
     agreed, later = (app.enqueue_by_name("send", {}, queue="mail") for _ in range(2))
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         call = Invocation(
             app, store, Visitor("ann", Role.ADMIN, "cli"), Ids(app.clock).job(), confirmed_ids={str(agreed.id)}
         )

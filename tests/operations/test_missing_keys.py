@@ -78,7 +78,7 @@ def test_bulk_action_on_encrypted_jobs_is_run_only_by_a_process_that_has_the_enc
             charges(app, "acme")
             charges(app, "other")
             action = start_in_background(app, "cancel", customer="acme")
-            with keyless.shared.use() as store:
+            with keyless._shared_store.use() as store:
                 assert AdvanceBulk(keyless.ids).run(store) is None
             run_steps(app, action)
             assert (states(app, "acme"), states(app, "other")) == (["cancelled"], ["ready"])

@@ -111,7 +111,7 @@ def test_order_keys_are_paged_alphabetically(app: App):
 def test_webhook_deliveries_are_paged_newest_first(app: App):
     app.webhooks.add("https://hooks.invalid/in", ["job.dead"], name="crm")
     queued = list(app.ids.jobs(3))
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         for delivery_id in queued:
             store.send_webhook("crm", "job.dead", delivery_id)
     pages = read_pages(app, webhooks.deliveries, limit=2)

@@ -66,7 +66,7 @@ def test_action_that_reaches_its_time_limit_reports_its_progress_and_can_be_cont
     charges(app, "acme", bulk.BATCH_SIZE + 1, "declined")
     t.run_until_idle()
     visitor = Visitor("ann", Role.ADMIN, "python")
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         call = Invocation(app, store, visitor, app.ids.job(), time_limit_us=1, on_item=lambda _: t.clock.advance(1))
         results = [perform(call, dead.delete_many, dead.ManyDead(all=True)) for _ in range(2)]
     assert [(result.done, result.more) for result in results] == [(bulk.BATCH_SIZE, True), (1, False)]

@@ -49,7 +49,7 @@ def test_copy_of_an_ordered_job_keeps_its_order_on_dead_option(app: App, on_dead
     job = app.enqueue_by_name("charge", {"customer": "ann"}, order="ann", order_on_dead=on_dead)
     job.cancel()
     copy = app.jobs.again(job.id)
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         row = store.insights.job(copy.id.bytes)
     assert row is not None
     assert options_of(row.options).order_continues is (on_dead == "continue")

@@ -74,7 +74,7 @@ def test_token_cannot_create_token_with_wider_scopes(app: App, wanted: list[str]
     with pytest.raises(Forbidden):
         run_with_scopes(app, own, access.add, name="ci", role="viewer", scopes=wanted)
     run_with_scopes(app, own, access.add, name="ci", role="viewer", scopes=["jobs.*", "jobs.list"])
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         assert [token.scopes for token in store.tokens()] == [("jobs.*", "jobs.list")]
 
 

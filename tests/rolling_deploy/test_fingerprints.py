@@ -183,7 +183,7 @@ def test_next_round_of_a_flow_gets_the_fingerprint_of_its_worker(narrow, release
     wide.start()
     job = narrow.app.tasks["send"].enqueue(Narrow(1))
     wide.work()
-    assert fingerprint(wide, job) == task.codec.fingerprint
+    assert fingerprint(wide, job) == task._codec.fingerprint
 
 
 def test_waiting_job_is_a_problem_until_a_newer_worker_starts_it(narrow, release):

@@ -40,13 +40,13 @@ class SimTask:
 
     name = TASK
     fn = staticmethod(body)
-    spec = TaskSpec(retry=Retry(3, backoff="exp", first=0.3, cap=2))
-    codec = PlainCodec()
-    takes_context = False
+    _spec = TaskSpec(retry=Retry(3, backoff="exp", first=0.3, cap=2))
+    _codec = PlainCodec()
+    _takes_context = False
     is_async = True
-    around = Around()
+    _hooks = Around()
 
-    def spares(self, queue: str, error: BaseException) -> tuple[str, ...]:
+    def _exempt_breakers(self, queue: str, error: BaseException) -> tuple[str, ...]:
         """Exempt no circuit breaker, so that every error counts."""
         return ()
 

@@ -104,7 +104,7 @@ class Scenario:
     def run(self) -> bool:
         """Return whether all expired rows were deleted in time."""
         self._clock.skip_days(1)
-        with app.moved(self._database.url, self._clock), Receiver() as receiver:
+        with app._override_store(self._database.url, self._clock), Receiver() as receiver:
             app.settings = app.settings.with_arguments({"webhook_allow": "127.0.0.1/32"})
             app.webhooks.add(receiver.url, events=["job.succeeded"], queues=["mail"])
             mail.options(delay="1000d").enqueue()

@@ -58,7 +58,7 @@ def token(app: App) -> Callable[..., IssuedToken]:
     """Return a function that creates tokens, for example `token("operator", scopes=["jobs.*"])`."""
 
     def make(role: str = "viewer", name: str = "ann", **more: Any) -> IssuedToken:
-        with app.shared.use() as store:
+        with app._shared_store.use() as store:
             return make_token(store, name, Role.read(role), "admin", **more)
 
     return make

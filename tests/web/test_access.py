@@ -138,7 +138,7 @@ def test_token_cannot_create_token_with_wider_scopes(closed_site: TestClient, be
 
 
 def test_revoked_sign_in_link_is_rejected(app: App, open_site: TestClient):
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         link = make_link(store, Role.ADMIN, "the start")
     assert open_site.delete(f"{API}/tokens/{link.id}").json()["did"] == "revoked"
     assert open_site.post("/sign-in", data={"code": link.text}).status_code == 401
@@ -186,7 +186,7 @@ def test_cookie_is_marked_secure_behind_an_https_proxy(
 def csrf_of(app: App, site: TestClient) -> str:
     from relet.operations.tokens import hash_of
 
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         visit = store.find_visit(hash_of(site.cookies[COOKIE]))
     assert visit is not None
     return visit.csrf
@@ -265,7 +265,7 @@ def test_signing_out_leaves_other_browsers_of_the_same_user_signed_in(
 
 
 def test_sign_in_link_works_only_once_and_merely_opening_it_does_not_use_it_up(app: App, closed_site: TestClient):
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         link = make_link(store, Role.ADMIN, "the start")
     for _ in range(2):
         assert closed_site.get("/sign-in/link", params={"code": link.text}).status_code == 200
@@ -448,7 +448,7 @@ def test_secrets_in_the_reason_given_for_an_action_are_redacted_in_the_audit_log
 def test_audit_log_redacts_secrets_before_it_stores_them(app: App, open_site: TestClient):
     reason = "password=hunter2 leaked"
     open_site.post(f"{API}/queues/email/pause", json={"reason": reason}, headers={"x-relet-reason": reason})
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         (row,) = store.audits()
     assert "password=" in row.reason
     assert "password=" in row.asked

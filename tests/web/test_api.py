@@ -29,7 +29,7 @@ def enqueue(site: TestClient, to: str = "ann", **more: Any) -> str:
 
 def execute_sql(app: App, statement: str) -> None:
     """Execute raw SQL to create a state that no store method produces."""
-    with app.shared.use() as store, cast("Any", store)._db.write() as tx:
+    with app._shared_store.use() as store, cast("Any", store)._db.write() as tx:
         tx.connection.execute(statement)
 
 

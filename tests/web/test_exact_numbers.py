@@ -44,7 +44,7 @@ def post(site: TestClient, path: str, body: str, status: int | None = None, **he
 
 
 def stored_args(app: App, job_id: str) -> str:
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         return store.insights.job(app.job(job_id).id.bytes).args
 
 

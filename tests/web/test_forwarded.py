@@ -111,7 +111,7 @@ def test_proxied_request_with_a_viewer_token_gets_only_the_viewer_role(
 def test_browser_signs_in_and_sends_a_form_through_a_proxy(
     app: App, site: TestClient, token: Callable[..., IssuedToken], credential: str, host_header: str
 ):
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         link = make_link(store, Role.ADMIN, "ann")
     secret = link.text if credential == "code" else token("operator").text
     site.headers.update({**FORWARDED, host_header: "jobs.example", "origin": "http://jobs.example"})

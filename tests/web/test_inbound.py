@@ -127,7 +127,7 @@ def test_authorization_and_cookie_headers_of_an_incoming_webhook_are_not_stored(
         "/hooks/clay", content=BODY, headers={**signed(), "authorization": "Bearer hunter2", "cookie": "a=hunter2"}
     )
     (job,) = hooked.jobs.list()
-    with hooked.shared.use() as store:
+    with hooked._shared_store.use() as store:
         row = store.insights.job(job.id.bytes)
     assert row is not None
     assert "hunter2" not in row.args

@@ -130,14 +130,14 @@ def test_internal_worker_that_only_delivers_webhooks_is_left_out_of_the_worker_s
 
 
 def test_worker_with_an_expired_lease_counts_as_stale_and_unhealthy(app: App, open_site: TestClient):
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         Worker(store, lease_us=-SECOND)
     assert open_site.get("/health").status_code == 503
     assert open_site.get("/distributed/stats").json()["workers"] == {"total": 1, "active": 0, "stale": 1}
 
 
 def test_worker_stats_describe_the_requested_worker(app: App, open_site: TestClient):
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         Worker(store, "a")
         Worker(store, "b")
     assert [open_site.get(f"/worker/stats?worker={name}").json()["worker_id"] for name in "ab"] == ["a", "b"]

@@ -57,7 +57,7 @@ def test_api_conforms_to_openapi_document(tmp_path: Path, described: tuple[Any, 
     """
     schema, checks = described
     with make_app(f"sqlite:///{tmp_path}/jobs.db") as app:
-        with app.shared.use() as store:
+        with app._shared_store.use() as store:
             made = make_token(store, "prober", Role.ADMIN, "test")
         schema.app = make_site(app).asgi
         for result in list(schema.get_all_operations())[part::PARTS]:

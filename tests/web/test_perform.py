@@ -125,7 +125,7 @@ def test_audit_log_records_how_many_items_were_changed_when_a_bulk_action_fails_
         StoreUnavailable, match=r"^2 of the selected items were changed, and those changes are saved\. .* It went away"
     ):
         asyncio.run(perform(pool, act, ANN, Input()))
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         (row,) = store.audits()
     assert row.done == 2
     assert row.outcome is not None
@@ -135,7 +135,7 @@ def test_audit_log_records_how_many_items_were_changed_when_a_bulk_action_fails_
 def test_api_request_is_not_blocked_while_the_app_is_using_its_shared_database_connection(
     app: App, open_site: TestClient
 ):
-    with app.shared.use():
+    with app._shared_store.use():
         assert open_site.post(f"{API}/queues/email/pause", json={}).status_code == 200
         assert open_site.post(f"{API}/jobs", json={"task": "mail.send", "args": {"to": "ann"}}).status_code == 201
     assert app.queues["email"].status().paused_by == "local"

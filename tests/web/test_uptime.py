@@ -11,7 +11,7 @@ from tests.support.waiting import until
 def test_uptime_report_flags_a_queue_that_has_no_worker(app: App, open_site: TestClient) -> None:
     assert open_site.get("/api/v1/uptime").json() == {"objective": 99.9, "queues": [], "together": None}
     app.task(name="one", queue="mail")(print).enqueue()
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.record_depths(0)
         store.evaluate_health(Rules())
     found = open_site.get("/api/v1/uptime", params={"objective": 99.5}).json()
@@ -28,7 +28,7 @@ def test_uptime_report_flags_a_queue_that_has_no_worker(app: App, open_site: Tes
 @pytest.mark.slow
 def test_health_page_and_api_report_same_uptime_and_start_time(app: App, open_site: TestClient) -> None:
     app.task(name="one", queue="mail")(print).enqueue()
-    with app.worker(), app.shared.use() as store:
+    with app.worker(), app._shared_store.use() as store:
         until(lambda: store.insights.watched_queues(0)[1])
     health, uptime = (open_site.get(f"/api/v1/{name}").json() for name in ("health", "uptime"))
     assert (health["uptime_day"], uptime["together"]["day"]["part"], app.health().uptime_day) == (1.0, 1.0, 1.0)

@@ -12,6 +12,7 @@ from uuid import UUID
 
 from relet.app.admin.attributes import AdminMixin
 from relet.app.admin.budgets import Budget
+from relet.app.aliases import APP_ALIASES, WithAliases
 from relet.app.emit import EventMixin
 from relet.app.handles import Job
 from relet.app.migration_hints import AppAdvice
@@ -63,7 +64,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
+class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP_ALIASES):
     """An application: it holds your tasks, and connects to the store (the database) that keeps their jobs.
 
         app = App("sqlite:///jobs.db")                 # or postgresql://…, sqlite+stdlib:///…
@@ -91,9 +92,9 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         The parameters `clock` and `ids` are for tests. They replace the system clock and the generator of job ids.
         """
         super().__init__(url, settings, clock, ids)
-        self.inbound_hooks: dict[str, InboundHook] = {}
+        self._inbound_webhooks: dict[str, InboundHook] = {}
         """The incoming webhooks that were declared with `app.inbound`, by name."""
-        self.mocked: list[str] = []
+        self._mocks: list[str] = []
         """The names of the functions that were decorated with `app.mock`."""
 
     @overload
@@ -185,15 +186,15 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         queue = self.queues[name]
         rule = rule_of(concurrency, rate, per_worker)
         if rule.active:
-            self.queue_limits_of_code[queue.name] = rule
+            self._declared_queue_limits[queue.name] = rule
         elif shares is None and breaker is None:
-            self.queue_limits_of_code.setdefault(queue.name, rule)
+            self._declared_queue_limits.setdefault(queue.name, rule)
         if shares is not None:
-            self.weights_of_code[queue.name] = {
+            self._declared_weights[queue.name] = {
                 tenant_of(tenant): weight_of(weight) for tenant, weight in shares.items()
             }
         if breaker is not None:
-            self.breakers_of_code[queue_breaker(queue.name)] = breaker
+            self._declared_breakers[queue_breaker(queue.name)] = breaker
         return queue
 
     def breaker(self, name: str, rule: Breaker | None = None) -> Circuit:
@@ -213,8 +214,8 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         Raises UsageError for an invalid name.
         """
         checked_name = call_breaker(name)
-        if rule is not None or checked_name not in self.breakers_of_code:
-            self.breakers_of_code[checked_name] = rule or Breaker()
+        if rule is not None or checked_name not in self._declared_breakers:
+            self._declared_breakers[checked_name] = rule or Breaker()
         return self.breakers[checked_name]
 
     def budget(self, name: str, amount: str, **given: Unpack[BudgetOptions]) -> Budget:
@@ -250,7 +251,7 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         """
         check_option_names("app.budget()", BudgetOptions, given)
         checked_name = budget_name(name)
-        self.budgets_of_code[checked_name] = rule_of_budget(checked_name, amount, **given)
+        self._declared_budgets[checked_name] = rule_of_budget(checked_name, amount, **given)
         return self.budgets[checked_name]
 
     @overload
@@ -283,7 +284,7 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
 
         return declare if cls is None else declare(cls)
 
-    def default_cron_zone(self, kind: ScheduleKind, name: str) -> str:  # noqa: ARG002  Django's app overrides this
+    def _default_cron_zone(self, kind: ScheduleKind, name: str) -> str:  # noqa: ARG002  Django's app overrides this
         """Return the default time zone for cron schedules that do not specify one."""
         return "UTC"
 
@@ -293,14 +294,14 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
             options.update(given)
             return self._declare_routine(routine_function_of(fn), name or routine_name_of(fn), options)
         task = self._declare(fn, None, task_options(given))
-        definition = with_default_zone(build_routine_definition(task, name, given), given, self.default_cron_zone)
-        existing = self.schedules_of_code.get(definition.name)
+        definition = with_default_zone(build_routine_definition(task, name, given), given, self._default_cron_zone)
+        existing = self._declared_schedules.get(definition.name)
         if existing is not None and existing.task != task.name:
             raise DefinitionError(
                 f"There are two routines named {definition.name!r} (periodic tasks declared with @app.routine): "
                 f"{existing.task} and {task.name}. Give one of them another name: @app.routine(name='…')."
             )
-        self.schedules_of_code[definition.name] = definition
+        self._declared_schedules[definition.name] = definition
         return task
 
     def inbound(
@@ -332,11 +333,11 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         """
         check_option_names("app.inbound()", TaskOptions, given)
         make_hook = inbound_hook_factory(name, secret, style, header, known_by)
-        if name in self.inbound_hooks:
+        if name in self._inbound_webhooks:
             raise DefinitionError(f"There are two incoming webhooks named {name!r}. Give one of them another name.")
 
         def declare(fn: Callable[..., R]) -> Task[[Received], R]:
-            hook = self.inbound_hooks[name] = make_hook(self._declare(fn, None, given))
+            hook = self._inbound_webhooks[name] = make_hook(self._declare(fn, None, given))
             return hook.task
 
         return declare
@@ -352,7 +353,7 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         """
 
         def declare(real: Callable[P, R]) -> Callable[P, R]:
-            self.mocked.append(real.__name__)
+            self._mocks.append(real.__name__)
             return mockable(stand_in, lambda: self.settings.mock != "0", real)
 
         return declare
@@ -433,7 +434,7 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         the worker is killed just after the job has failed, or if the job failed because its worker died. It is also lost
         if the dead letter is deleted or retried first. If you must see every failed job, poll `app.dead.list()`.
         """
-        return lambda hook: self.hooks.add(task, hook)
+        return lambda hook: self._dead_hooks.add(task, hook)
 
     def worker(self, **given: Any) -> Worker:
         """Create a worker that runs in the background of this process during a `with` or `async with` block.
@@ -453,7 +454,7 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         from relet.work.worker import Worker
 
         enable_own_loggers()
-        emit = tee(given.pop("emit", None) or EventLogger(self.patience), self.hooks)
+        emit = tee(given.pop("emit", None) or EventLogger(self._real_clock), self._dead_hooks)
         return Worker(self, self.settings, emit=emit, **given)
 
     def run(self, **given: Any) -> None:
@@ -485,7 +486,7 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         from relet.logs.events import EventLogger
         from relet.web.site import make_site
 
-        emit = EventLogger(self.patience)
+        emit = EventLogger(self._real_clock)
         return make_site(
             self, open_to_all=open_to_all, open_to_local=open_to_local, identify=identify, hosts=hosts, emit=emit
         ).asgi

@@ -49,7 +49,7 @@ def _trigger_of(name: str, call: Call[Any], batch_id: bytes) -> After:
     need = _CALLBACK_TRIGGERS[name]
     if not isinstance(call, Call):  # pyright: ignore[reportUnnecessaryIsInstance]  the enqueue reports the wrong type
         return After(batch_id, need)
-    options = call.task.said
+    options = call.task._call_options
     if options.on_dep_failure == _INVALID_ON_DEP_FAILURE[name] and not (call.parents or options.after):
         raise UsageError(
             f"on_dep_failure={options.on_dep_failure!r} has no meaning for the batch's {name} callback. Nothing was "
@@ -122,12 +122,12 @@ class Batch:
 
         Raises the same errors as `app.enqueue_many`.
         """
-        self._mark_enqueued(self._app.submit_batch(*self._build_batch(), tx))
+        self._mark_enqueued(self._app._enqueue_batch(*self._build_batch(), tx))
         return self
 
     async def aenqueue(self, *, tx: object | None = None) -> Batch:
         """The async version of `enqueue`."""
-        self._mark_enqueued(await self._app.asubmit_batch(*self._build_batch(), tx))
+        self._mark_enqueued(await self._app._aenqueue_batch(*self._build_batch(), tx))
         return self
 
     def progress(self) -> BatchInfo:
@@ -145,7 +145,7 @@ class Batch:
 
     async def aprogress(self) -> BatchInfo:
         """The async version of `progress`."""
-        return await self._app.threads.run(self.progress, "read")
+        return await self._app._threads.run(self.progress, "read")
 
     def wait(self, timeout: Duration | None = None) -> BatchInfo:
         """Wait until all jobs of the batch have ended, successfully or not.
@@ -157,7 +157,7 @@ class Batch:
 
     async def await_(self, timeout: Duration | None = None) -> BatchInfo:  # noqa: ASYNC109  the same signature as wait
         """The async version of `wait`."""
-        return await await_(self._until_ended(timeout), self.progress, self._app.threads)
+        return await await_(self._until_ended(timeout), self.progress, self._app._threads)
 
     def walk(self, state: str = "") -> Iterator[Job[Any]]:
         """Iterate over the batch's jobs, oldest first.

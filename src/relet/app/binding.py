@@ -169,11 +169,11 @@ class AppTransaction(ContextDecorator):
 
         `thread` is the id of the thread that will commit or roll back.
         """
-        outer = self._app.shared.transaction
+        outer = self._app._shared_store.transaction
         with ExitStack() as closing:
             if outer is None:
                 with start_timer(self._app.settings.call_timeout_us):
-                    store = closing.enter_context(self._app.shared.borrow())
+                    store = closing.enter_context(self._app._shared_store.borrow())
                     transaction = store.begin()
             else:
                 with outer.use() as store:
@@ -188,7 +188,7 @@ class AppTransaction(ContextDecorator):
             transaction.store,
             store_location(transaction.store.url),
             transaction.connection,
-            self._app.shared.transaction,
+            self._app._shared_store.transaction,
         )
         self._stack.enter_context(using_connection(shared_connection))
         self._stack.enter_context(bind_transaction(self._binding, BoundTransaction(None, own=True)))

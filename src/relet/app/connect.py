@@ -48,7 +48,7 @@ class ConnectionMixin:
     Each process opens the store separately, at first use.
     """
 
-    patience: Clock
+    _real_clock: Clock
     """The real system clock, used for timeouts such as that of `job.result(timeout)`.
 
     These timeouts pass in real time even if a test gives the app a manual clock.
@@ -79,11 +79,11 @@ class ConnectionMixin:
             self.clock = clock
         if ids is not None:
             self.ids = ids
-        self.shared = self._create_shared_store()
-        self.threads = Threads()
-        self.patience = SystemClock()
-        self._reconnect_window = ReconnectWindow(self.patience)
-        weakref.finalize(self, _close_abandoned_app, self.shared, self.threads)
+        self._shared_store = self._create_shared_store()
+        self._threads = Threads()
+        self._real_clock = SystemClock()
+        self._reconnect_window = ReconnectWindow(self._real_clock)
+        weakref.finalize(self, _close_abandoned_app, self._shared_store, self._threads)
 
     @property
     def settings(self) -> Settings:
@@ -101,7 +101,7 @@ class ConnectionMixin:
     @settings.setter
     def settings(self, settings: Settings) -> None:
         """Replace the settings. An open store is closed, and opened again at its next use."""
-        self.shared.close()
+        self._shared_store.close()
         if self._store_chosen_by_test and self._settings is not None:
             self._earlier_test_urls.add(self._settings.url)
         self._settings, self._folder = settings, working_folder()
@@ -169,13 +169,13 @@ class ConnectionMixin:
 
         Raises StoreError if the database cannot be reached, or if its schema does not fit this version of Relet.
         """
-        with self.shared.use("read"):
+        with self._shared_store.use("read"):
             return self
 
     def close(self) -> None:
         """Close the app's connections and threads. The next use opens them again."""
-        self.shared.close()
-        self.threads.close()
+        self._shared_store.close()
+        self._threads.close()
 
     def __enter__(self) -> Self:
         return self.open()
@@ -193,7 +193,7 @@ class ConnectionMixin:
         """The generator of job ids."""
         return Ids(self.clock)
 
-    def who(self, by: str) -> str:
+    def _audit_user(self, by: str) -> str:
         """Return the user name for the audit log: `by`, or the user of this process if `by` is empty."""
         return by or self._user
 
@@ -237,7 +237,7 @@ class StoreOverrideMixin(ConnectionMixin):
 
     @property
     def _uses_override_store(self) -> bool:
-        """Whether the app is still using the temporary database to which a test switched it (see `App.moved`).
+        """Whether the app is still using the temporary database to which a test switched it (see `App._override_store`).
 
         This becomes False if the test sets its own database URL. Enqueues then join the caller's transaction, as they
         do in production.
@@ -246,10 +246,10 @@ class StoreOverrideMixin(ConnectionMixin):
 
     def open_store(self) -> Store:
         if not self._is_overridden and (is_test_running() or is_unittest_on_stack()):
-            self.rehearse()
+            self._switch_to_test_store()
         return super().open_store()
 
-    def pin_store(self, worker: object) -> Callable[[], None]:
+    def _pin_store(self, worker: object) -> Callable[[], None]:
         """Keep the app from switching to an in-memory store by itself, until the returned function is called.
 
         This does nothing for a worker that a test starts.
@@ -258,7 +258,7 @@ class StoreOverrideMixin(ConnectionMixin):
             self._store_pins.add(worker)
         return lambda: self._store_pins.discard(worker)
 
-    def rehearse(self) -> None:
+    def _switch_to_test_store(self) -> None:
         """Switch to an in-memory database if the running test has not chosen a database for its jobs.
 
         This keeps the test's jobs out of the program's real database.
@@ -276,8 +276,8 @@ class StoreOverrideMixin(ConnectionMixin):
             if ":memory:" not in settings.url:
                 get_logger("relet.testing").warning(MEMORY_STORE_WARNING.format(url=settings.shown_url))
             url = f"sqlite:///:memory:?name=rehearsal-{Ids().session().hex()}"
-            moved = self.moved(url, self.clock, mocks=False)
-            previous_shared = self.shared
+            moved = self._override_store(url, self.clock, mocks=False)
+            previous_shared = self._shared_store
             self._memory_store_stack.enter_context(moved)
             # Another thread may still use the connection to the real database, so close it only after the tests.
             self._memory_store_stack.callback(previous_shared.close)
@@ -285,16 +285,16 @@ class StoreOverrideMixin(ConnectionMixin):
             keep_alive = self.open_store()
             self._memory_store_stack.callback(keep_alive.close)
             self._memory_store_stack.callback(empty_on_django_flush(keep_alive))
-            self.shared = StoreUnderTest(self.open_store, lambda: self.url, self._restore_program_store)
+            self._shared_store = StoreUnderTest(self.open_store, lambda: self.url, self._restore_program_store)
 
     def _restore_program_store(self) -> SharedStore:
         """Switch back to the program's real store after the tests have finished, and return its shared connection."""
         with self._override_lock.here():
             self._memory_store_stack.close()
-            return self.shared
+            return self._shared_store
 
     @contextmanager
-    def moved(self, url: str, clock: Clock, *, mocks: bool = True) -> Generator[None]:
+    def _override_store(self, url: str, clock: Clock, *, mocks: bool = True) -> Generator[None]:
         """For tests: make the app use the database at `url` and the given clock until the `with` block ends.
 
         If `mocks` is true, functions decorated with `app.mock` are replaced by their mocks. An explicit `mock` setting
@@ -307,18 +307,18 @@ class StoreOverrideMixin(ConnectionMixin):
         settings = self.settings
         previous_clock = self.clock
         ids = self.ids
-        shared = self.shared
+        shared = self._shared_store
         before = self._is_overridden, self._override_url, self._program_url, self._store_chosen_by_test, self._folder
         self._program_url = self._program_url or settings.url
-        self.shared = self._create_shared_store()
+        self._shared_store = self._create_shared_store()
         self.clock, self.ids, self._is_overridden, self._override_url = clock, Ids(clock), True, url
         turned_on = {"mock": "1"} if mocks and settings.source("mock") == "default" else {}
         self.settings = settings.override({"url": url, **turned_on})
         try:
             yield
         finally:
-            self.shared.close()
-            self.shared = shared
+            self._shared_store.close()
+            self._shared_store = shared
             self.clock = previous_clock
             self.ids = ids
             self._is_overridden, self._override_url, self._program_url, self._store_chosen_by_test, self._folder = (
@@ -327,7 +327,7 @@ class StoreOverrideMixin(ConnectionMixin):
             self._settings = settings
             self._on_settings_changed(settings)
 
-    def follow(self, answers: Sequence[Enqueued]) -> None:
+    def _delete_on_rollback(self, answers: Sequence[Enqueued]) -> None:
         """In a test, delete these new jobs if the Django transaction in which they were enqueued is rolled back.
 
         This imitates production, where jobs are rows written in Django's transaction and so disappear with a rollback.
@@ -335,12 +335,12 @@ class StoreOverrideMixin(ConnectionMixin):
         """
         connection = find_django_transaction(lambda: StoreLocation(self._program_url), in_test=True)
         if connection is not None:
-            shared = self.shared
+            shared = self._shared_store
             created_ids = [job_id for job_id, created in answers if created]
 
             def undo() -> None:
                 # Delete the rolled-back jobs only if the app still uses the test database, which is otherwise closed.
-                if shared is self.shared:
+                if shared is self._shared_store:
                     with shared.use() as store:
                         remove_rolled_back_jobs(store, created_ids)
 

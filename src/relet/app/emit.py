@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from relet.app.enqueue import EnqueueMixin
-from relet.codec.by_name import encode_event
+from relet.codec import encode_event
 from relet.formats.textsafe import storable_text
 from relet.job.steps import checked_name
 from relet.store.external_tx.django import run_in_orm_thread
@@ -34,7 +34,7 @@ class EventMixin(EnqueueMixin):
         """
         new = self._build_event(event, value, by)
         tx = self._resolve_transaction(tx)
-        return self._write_event(new) if tx is None else self.transactions.write(tx, lambda: store_event(new))
+        return self._write_event(new) if tx is None else self._transaction_writer.write(tx, lambda: store_event(new))
 
     async def aemit(self, event: str, value: object = True, *, tx: object | None = None, by: str = "") -> int:
         """The async version of `emit`."""
@@ -43,16 +43,16 @@ class EventMixin(EnqueueMixin):
         new = self._build_event(event, value, by)
         tx = self._resolve_transaction(tx)
         if tx is None:
-            return await self.threads.run(lambda: self._write_event(new))
-        return await self.transactions.awrite(tx, lambda: store_event(new))
+            return await self._threads.run(lambda: self._write_event(new))
+        return await self._transaction_writer.awrite(tx, lambda: store_event(new))
 
     def _build_event(self, event: str, value: object, by: str) -> NewEvent:
         name = checked_name(event, "The name of an event")
         text = encode_event(name, value, max_bytes=self.settings.max_payload_bytes)
-        return NewEvent(self.ids.job(), name, text, storable_text(self.who(by), 300))
+        return NewEvent(self.ids.job(), name, text, storable_text(self._audit_user(by), 300))
 
     def _write_event(self, event: NewEvent) -> int:
-        with self.shared.use() as store:
+        with self._shared_store.use() as store:
             waits_ended = store.emit(event)
         self._after_write([])
         return waits_ended

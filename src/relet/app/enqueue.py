@@ -63,7 +63,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         self._transactions: Transactions | None = None
         self._warned_on_loop = False
         self._warned_in_atomic = False
-        self.when_enqueued: Callable[[], object] | None = None
+        self._when_enqueued: Callable[[], object] | None = None
         """A callback that runs after each enqueue. `app.inline()` sets it in tests to run the new jobs immediately."""
         self.prices.of_settings = lambda: self.settings.prices
         if settings is not None:
@@ -71,20 +71,20 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
 
     def _on_settings_changed(self, settings: Settings) -> None:
         self._transactions = None
-        self.max_payload_bytes = settings.max_payload_bytes
+        self._max_payload_bytes = settings.max_payload_bytes
         for task in self.tasks.values():
-            task.codec.max_bytes = settings.max_payload_bytes
+            task._codec.max_bytes = settings.max_payload_bytes
 
-    def submit(self, call: Call[R]) -> Job[R]:
+    def _enqueue_call(self, call: Call[R]) -> Job[R]:
         """Enqueue one call. This implements `task.enqueue`."""
         task = call.task
-        if task.tx is None:
-            self.warn_on_loop(f"{task.name}.enqueue()", f"{task.name.rpartition('.')[2]}.aenqueue(…)", 4)
-        return self._enqueue_calls([call], task.tx)[0]
+        if task._tx is None:
+            self._warn_on_loop(f"{task.name}.enqueue()", f"{task.name.rpartition('.')[2]}.aenqueue(…)", 4)
+        return self._enqueue_calls([call], task._tx)[0]
 
-    async def asubmit(self, call: Call[R]) -> Job[R]:
+    async def _aenqueue_call(self, call: Call[R]) -> Job[R]:
         """Enqueue one call from async code. This implements `task.aenqueue`."""
-        return (await self._aenqueue_calls([call], call.task.tx))[0]
+        return (await self._aenqueue_calls([call], call.task._tx))[0]
 
     def enqueue_many(self, calls: Iterable[Call[R]], *, tx: object | None = None) -> list[Job[R]]:
         """Enqueue all calls or none, in one transaction, and return their jobs in order.
@@ -95,7 +95,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         call_list = check_calls(self, calls)
         tx = _common_transaction(call_list, tx)
         if tx is None:
-            self.warn_on_loop("app.enqueue_many()", "app.aenqueue_many(…)", 3)
+            self._warn_on_loop("app.enqueue_many()", "app.aenqueue_many(…)", 3)
         return self._enqueue_calls(call_list, tx)
 
     async def aenqueue_many(self, calls: Iterable[Call[R]], *, tx: object | None = None) -> list[Job[R]]:
@@ -124,13 +124,13 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         task = self.tasks.get(name)
         make_id = self.ids.job if job_id is None else lambda: job_id.bytes
         jobs = [
-            build_job_by_name(task, name, arguments, given, make_id, self.hash_key, self.settings.max_payload_bytes)
+            build_job_by_name(task, name, arguments, given, make_id, self._hash_key, self.settings.max_payload_bytes)
         ]
         tx = self._resolve_transaction(given.get("tx"))
         ((stored_id, created),) = self._write_jobs(jobs, tx)
         return Job(self, stored_id, task, created, self._is_in_transaction(tx))
 
-    def write_jobs(self, jobs: Sequence[NewJob]) -> list[Job[Any]]:
+    def _enqueue_built_jobs(self, jobs: Sequence[NewJob]) -> list[Job[Any]]:
         """Enqueue jobs that are already built, in one transaction. This implements `app.jobs.again`."""
         tx = self._resolve_transaction(None)
         return [
@@ -138,14 +138,14 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             for job, (stored_id, created) in zip(jobs, self._write_jobs(list(jobs), tx), strict=True)
         ]
 
-    def try_out(self, call: Call[R]) -> Trial[R]:
+    def _run_now(self, call: Call[R]) -> Trial[R]:
         """Run one call immediately in this process, without a store. This implements `task.run_now`."""
         task = call.task
-        encoded = task.codec.encode_args(call.args, call.kwargs)
+        encoded = task._codec.encode_args(call.args, call.kwargs)
         detached = DetachedRun(task.name, self.clock, self.ids, self.prices)
-        return run_detached(task.fn, task.takes_context, task.codec, encoded, detached)
+        return run_detached(task.fn, task._takes_context, task._codec, encoded, detached)
 
-    def context_of(self, task: str) -> Context:
+    def _direct_call_context(self, task: str) -> Context:
         """Return the `Context` of the job that is calling this code.
 
         Outside a job, return a dummy context, which writes nothing to the database.
@@ -224,26 +224,26 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         _ = self.settings
         if len(calls) == 1 and not calls[0].parents and not takes_input(calls[0]):
             call = calls[0]
-            jobs = [call.task.new_job(self.ids.job(), call.args, call.kwargs)]
+            jobs = [call.task._new_job(self.ids.job(), call.args, call.kwargs)]
         else:
             jobs = build_jobs(calls, self.ids.jobs(len(calls)))
         return jobs if batch is None else link_to_batch(jobs, batch, [trigger for _, trigger in callbacks])
 
-    def submit_batch(
+    def _enqueue_batch(
         self, calls: Sequence[Call[Any]], batch: NewBatch, callbacks: Callbacks, tx: object | None
     ) -> list[Job[Any]]:
         """Enqueue a batch with its calls and its callbacks. This implements `Batch.enqueue`."""
         all_calls = check_calls(self, [*calls, *(call for call, _ in callbacks)])
         return self._enqueue_calls(all_calls, _common_transaction(all_calls, tx), batch, callbacks)
 
-    async def asubmit_batch(
+    async def _aenqueue_batch(
         self, calls: Sequence[Call[Any]], batch: NewBatch, callbacks: Callbacks, tx: object | None
     ) -> list[Job[Any]]:
         """Enqueue a batch from async code. This implements `Batch.aenqueue`."""
         all_calls = check_calls(self, [*calls, *(call for call, _ in callbacks)])
         return await self._aenqueue_calls(all_calls, _common_transaction(all_calls, tx), batch, callbacks)
 
-    def keep_at(self, url: str) -> None:
+    def _switch_store(self, url: str) -> None:
         """Switch the app to the store at `url`, so that a worker's child process uses the same store as the worker.
 
         Does nothing if the app's settings cannot be loaded.
@@ -253,23 +253,23 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             if self.settings.url != url:
                 self.settings = self.settings.override({"url": url})
 
-    def hash_key(self) -> str:
+    def _hash_key(self) -> str:
         """Return the secret with which sensitive task arguments are hashed (the setting `hash_key`).
 
         For example, the option `unique="{email:hash}"` deduplicates jobs by a hash of their `email` argument.
         """
         return self.settings.hash_key
 
-    def left_by_parents(self, job_id: bytes, reader: object = None) -> list[ParentResult]:  # noqa: ARG002  released signature
+    def _parent_results(self, job_id: bytes, reader: object = None) -> list[ParentResult]:  # noqa: ARG002  released signature
         """Return the results of the jobs that this job depends on. This implements `ctx.parents`."""
-        return [self.parent_result(row) for row in self.stored_parents(job_id)]
+        return [self._decode_parent_result(row) for row in self._stored_parents(job_id)]
 
-    def stored_parents(self, job_id: bytes) -> Sequence[ParentRow]:
+    def _stored_parents(self, job_id: bytes) -> Sequence[ParentRow]:
         """Return the stored outcomes and results of the jobs and batches that this job depends on."""
-        with self.shared.use("read") as store:
+        with self._shared_store.use("read") as store:
             return store.insights.results(job_id)
 
-    def stored_parent_results(self, job_id: bytes) -> list[str]:
+    def _stored_parent_results(self, job_id: bytes) -> list[str]:
         """Return the JSON results of the jobs that this job depends on (its parents).
 
         The result is null for a parent that did not succeed. If a parent succeeded but has since been deleted, its
@@ -277,13 +277,13 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
 
         Raises Refused and StoreError.
         """
-        rows = self.stored_parents(job_id)
+        rows = self._stored_parents(job_id)
         return [
             require_decrypted(row.result or "null", "The result") if row.state == State.SUCCEEDED else "null"
             for row in takewhile(lambda row: row.task is not None or row.outcome != "succeeded", rows)
         ]
 
-    def parent_result(self, row: ParentRow, reader: object = None) -> ParentResult:  # noqa: ARG002  released signature
+    def _decode_parent_result(self, row: ParentRow, reader: object = None) -> ParentResult:  # noqa: ARG002  released signature
         """Convert a parent's stored outcome to an item of `ctx.parents`."""
         decode = (
             partial(decode_stored_result, self.tasks.get(row.task or ""), row.result)
@@ -297,9 +297,9 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
     ) -> list[Enqueued]:
         """Write the jobs to the store, and run any `around_enqueue` hooks around the write."""
         jobs = after_running_flow(jobs)
-        if not self.around.enqueues:
+        if not self._hooks.enqueues:
             return self._store_jobs(jobs, tx, batches)
-        with run_enqueue_hooks(self.around.enqueues, jobs) as (jobs, created):
+        with run_enqueue_hooks(self._hooks.enqueues, jobs) as (jobs, created):
             answers = self._store_jobs(jobs, tx, batches)
             created.update(job_id for job_id, is_new in answers if is_new)
             return answers
@@ -308,9 +308,9 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch]
     ) -> list[Enqueued]:
         jobs = after_running_flow(jobs)
-        if not self.around.enqueues:
+        if not self._hooks.enqueues:
             return await self._astore_jobs(jobs, tx, batches)
-        with run_enqueue_hooks(self.around.enqueues, jobs) as (jobs, created):
+        with run_enqueue_hooks(self._hooks.enqueues, jobs) as (jobs, created):
             answers = await self._astore_jobs(jobs, tx, batches)
             created.update(job_id for job_id, is_new in answers if is_new)
             return answers
@@ -319,8 +319,8 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         """Write the jobs in the caller's transaction `tx`, or through the app's shared connection if `tx` is None."""
         try:
             if tx is not None:
-                return self.transactions.enqueue(tx, jobs, batches)
-            return self._after_write(self.shared.enqueue(jobs, batches))
+                return self._transaction_writer.enqueue(tx, jobs, batches)
+            return self._after_write(self._shared_store.enqueue(jobs, batches))
         except UniqueConflict as error:
             raise add_call_position(error, jobs) from None
 
@@ -329,13 +329,13 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
     ) -> list[Enqueued]:
         try:
             if tx is not None:
-                return await self.transactions.aenqueue(tx, jobs, batches)
+                return await self._transaction_writer.aenqueue(tx, jobs, batches)
             # Buffer the jobs first, so that one pool thread can write all concurrent callers' jobs in one commit.
-            pending = self.shared.leave(jobs, batches)
+            pending = self._shared_store.leave(jobs, batches)
             try:
                 while True:
                     kind = pending.ticket.kind
-                    if (answers := await self.threads.run(partial(pending.try_commit, kind), kind)) is not None:
+                    if (answers := await self._threads.run(partial(pending.try_commit, kind), kind)) is not None:
                         return self._after_write(answers)
             except BaseException:
                 # The caller was cancelled. Take its jobs out of the write buffer, unless their write has already begun.
@@ -351,9 +351,9 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         `app.inline()`, run the jobs immediately.
         """
         if self._is_overridden and answers:
-            self.follow(answers)
-        if self.when_enqueued is not None and self.shared.transaction is None:
-            self.when_enqueued()
+            self._delete_on_rollback(answers)
+        if self._when_enqueued is not None and self._shared_store.transaction is None:
+            self._when_enqueued()
         return answers
 
     def _make_job_handles(
@@ -367,10 +367,10 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
 
     def _is_in_transaction(self, tx: object | None) -> bool:
         """Return whether this enqueue is part of a larger transaction, which must commit before the jobs appear."""
-        return tx is not None or self.shared.transaction is not None
+        return tx is not None or self._shared_store.transaction is not None
 
     @property
-    def transactions(self) -> Transactions:
+    def _transaction_writer(self) -> Transactions:
         """The helper that writes jobs in a caller's own database transaction."""
         transactions = self._transactions
         if transactions is None:
@@ -385,14 +385,14 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         own connection is already in that transaction.
         """
         if not self._is_overridden and is_test_running():
-            self.rehearse()
+            self._switch_to_test_store()
         binding = self._binding.get()
         binding = binding if binding is not None and binding.is_active else None
         if given is None and binding is not None:
             if binding.own:
                 return None
             given = binding.tx
-        store_tx = self.shared.transaction
+        store_tx = self._shared_store.transaction
         if store_tx is not None and given is store_tx.connection:
             return None
         if self._uses_override_store:
@@ -402,8 +402,10 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         # With autocommit off, an enqueue normally joins Django's transaction even outside atomic().
         # Relet's own CLI and HTTP handlers must not join it, because they would never commit it.
         # Those handlers bring their own database connection, so `is_brought` identifies them.
-        joined = find_django_transaction(lambda: self.transactions.location, manual=not self.shared.is_brought)
-        if joined is None and store_tx is None and not self._warned_in_atomic and not self.shared.is_brought:
+        joined = find_django_transaction(
+            lambda: self._transaction_writer.location, manual=not self._shared_store.is_brought
+        )
+        if joined is None and store_tx is None and not self._warned_in_atomic and not self._shared_store.is_brought:
             self._warn_in_atomic_block()
         return joined
 
@@ -433,11 +435,13 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         if given is not None or not has_django():
             return False
         if not self._is_overridden and is_test_running():
-            self.rehearse()
+            self._switch_to_test_store()
         binding = self._binding.get()
-        if (binding is not None and binding.is_active) or self.shared.is_brought:
+        if (binding is not None and binding.is_active) or self._shared_store.is_brought:
             return False
-        location = StoreLocation(self._program_url or self.url) if self._is_overridden else self.transactions.location
+        location = (
+            StoreLocation(self._program_url or self.url) if self._is_overridden else self._transaction_writer.location
+        )
         # Check Django's other databases too, to warn about an open transaction that the enqueue cannot join.
         # The warning is given only once, so this check is skipped afterwards.
         may_warn = not (self._warned_in_atomic or self._is_overridden)
@@ -449,7 +453,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
     def _orm_connections(self) -> OrmConnections:
         return OrmConnections()
 
-    def warn_on_loop(self, said: str, better: str, level: int) -> None:
+    def _warn_on_loop(self, said: str, better: str, level: int) -> None:
         """Warn, once per app, if a blocking call is made in a thread that runs an event loop.
 
         `said` names the blocking call, `better` is the async call to use instead, and `level` is the warning's
@@ -473,7 +477,7 @@ def _common_transaction(calls: Sequence[Call[Any]], tx: object | None) -> object
     """
     if tx is not None:
         return tx
-    distinct = {id(task.tx): task.tx for task in {call.task for call in calls}}
+    distinct = {id(task._tx): task._tx for task in {call.task for call in calls}}
     if len(distinct) > 1:
         raise UsageError(
             "The calls have different tx options, but they must be written in one transaction. Nothing was enqueued. "

@@ -14,7 +14,7 @@ import msgspec
 from relet.app.aio import Pause, Polled, Threads, Waiting, await_, wait
 from relet.app.migration_hints import JobAdvice
 from relet.app.watch import LOG_PAGE, JobEvent, JobWatcher
-from relet.codec.task_codec import Codec
+from relet.codec import Codec
 from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout, UsageError
 from relet.formats.duration import Duration, format_us, to_us
 from relet.formats.envelope import require_decrypted
@@ -76,7 +76,7 @@ class JobTask(Protocol):
         ...
 
     @property
-    def codec(self) -> Codec:
+    def _codec(self) -> Codec:
         """The codec that decodes the task's results."""
         ...
 
@@ -85,12 +85,12 @@ class HandleApp(OperationApp, Protocol):
     """The attributes of `App` that handles such as `Job` and `Queue` need to reach the store."""
 
     @property
-    def threads(self) -> Threads:
+    def _threads(self) -> Threads:
         """The thread pool that runs blocking methods for async callers."""
         ...
 
     @property
-    def patience(self) -> Clock:
+    def _real_clock(self) -> Clock:
         """The real system clock, used for timeouts such as that of `job.result(timeout)`.
 
         These timeouts pass in real time even if a test gives the app a manual clock.
@@ -98,11 +98,11 @@ class HandleApp(OperationApp, Protocol):
         ...
 
     @property
-    def when_enqueued(self) -> Callable[[], object] | None:
+    def _when_enqueued(self) -> Callable[[], object] | None:
         """A function that runs all due jobs at once. It is None except in tests that use `app.inline()`."""
         ...
 
-    def warn_on_loop(self, said: str, better: str, level: int) -> None:
+    def _warn_on_loop(self, said: str, better: str, level: int) -> None:
         """Warn, once per app, if a blocking call is made in a thread that runs an event loop."""
         ...
 
@@ -141,7 +141,7 @@ class Job(JobAdvice, Generic[R_co]):
     @property
     def state(self) -> State:
         """The job's current `State`. Raises NotFound if the job does not exist."""
-        self._app.warn_on_loop("job.state", "job.ainfo()", 3)
+        self._app._warn_on_loop("job.state", "job.ainfo()", 3)
         return self._read_row().state
 
     @property
@@ -151,23 +151,23 @@ class Job(JobAdvice, Generic[R_co]):
         While a workflow is suspended, for example in `flow.sleep`, `job.progress` still returns the percentage and
         message that it reported last. Raises NotFound if the job does not exist.
         """
-        self._app.warn_on_loop("job.progress", "job.ainfo()", 3)
+        self._app._warn_on_loop("job.progress", "job.ainfo()", 3)
         row = self._read_row()
         return None if row.percent is None else Progress(row.percent, row.message or "")
 
     def info(self) -> JobInfo:
         """Return a snapshot of the job's stored fields. Raises NotFound if the job does not exist."""
-        self._app.warn_on_loop("job.info()", "job.ainfo()", 3)
+        self._app._warn_on_loop("job.info()", "job.ainfo()", 3)
         return JobInfo.of(self._read_row())
 
     async def ainfo(self) -> JobInfo:
         """The async version of `info`."""
-        return await self._app.threads.run(self.info, "read")
+        return await self._app._threads.run(self.info, "read")
 
     @property
     def attempts(self) -> list[AttemptInfo]:
         """The job's finished runs, oldest first, including a successful one."""
-        with self._app.shared.use("read") as store:
+        with self._app._shared_store.use("read") as store:
             return [AttemptInfo.of(row) for row in store.insights.attempts(self._id_bytes)]
 
     @property
@@ -176,13 +176,13 @@ class Job(JobAdvice, Generic[R_co]):
 
         The unfinished ones come first, and the list has at most 1,000 entries.
         """
-        with self._app.shared.use("read") as store:
+        with self._app._shared_store.use("read") as store:
             return [BondInfo.of(row, parent=True) for row in store.insights.parents(self._id_bytes, MAX_DEPENDENCIES)]
 
     @property
     def children(self) -> list[BondInfo]:
         """The jobs that depend on this job, oldest first; at most 1,000."""
-        with self._app.shared.use("read") as store:
+        with self._app._shared_store.use("read") as store:
             return [BondInfo.of(row, parent=False) for row in store.insights.children(self._id_bytes, MAX_DEPENDENCIES)]
 
     @property
@@ -217,7 +217,7 @@ class Job(JobAdvice, Generic[R_co]):
 
     async def aresult(self, timeout: Duration | None = None) -> R_co:  # noqa: ASYNC109  the same signature as result
         """The async version of `result`."""
-        return self._result_or_raise(await await_(self._until_ended(timeout), self._poll, self._app.threads))
+        return self._result_or_raise(await await_(self._until_ended(timeout), self._poll, self._app._threads))
 
     def cancel(self, reason: str = "", *, grace: Duration | None = None, by: str = "") -> bool:
         """Cancel the job. Returns False if it had already ended.
@@ -234,7 +234,7 @@ class Job(JobAdvice, Generic[R_co]):
 
     async def acancel(self, reason: str = "", *, grace: Duration | None = None, by: str = "") -> bool:
         """The async version of `cancel`."""
-        return await self._app.threads.run(lambda: self.cancel(reason, grace=grace, by=by))
+        return await self._app._threads.run(lambda: self.cancel(reason, grace=grace, by=by))
 
     async def events(self, after: str = "") -> AsyncIterator[JobEvent]:
         """Iterate with `async for` over the job's state changes, progress and log lines until it has finished.
@@ -251,18 +251,18 @@ class Job(JobAdvice, Generic[R_co]):
 
         watcher = JobWatcher.parse(after)
         while True:
-            for event in await self._app.threads.run(lambda: self._read_new_events(watcher), "read"):
+            for event in await self._app._threads.run(lambda: self._read_new_events(watcher), "read"):
                 yield event
             if watcher.over:
                 return
             if watcher.pause_us:
-                self._app.shared.refuse_vain_wait(f"Job {self.id}", self._id_bytes)
+                self._app._shared_store.refuse_vain_wait(f"Job {self.id}", self._id_bytes)
                 with waiting_for(self._id_bytes):
                     await sleep(watcher.pause_us / SECOND)
 
     def _read_new_events(self, watcher: JobWatcher) -> list[JobEvent]:
         row = self._read_row()
-        with self._app.shared.use("read") as store:
+        with self._app._shared_store.use("read") as store:
             return watcher.read(store.insights, row)
 
     def __eq__(self, other: object) -> bool:
@@ -275,7 +275,7 @@ class Job(JobAdvice, Generic[R_co]):
         return f"<Job {self.id}{f' of {self.task.name}' if self.task else ''}>"
 
     def _read_row(self) -> JobRow:
-        with self._app.shared.use("read") as store:
+        with self._app._shared_store.use("read") as store:
             row = store.insights.job(self._id_bytes)
         if row is None:
             raise self._not_found_error()
@@ -295,7 +295,7 @@ class Job(JobAdvice, Generic[R_co]):
         """
         entries: list[Numbered] = []
         while True:
-            with self._app.shared.use("read") as store:
+            with self._app._shared_store.use("read") as store:
                 page = read(store, (entries[-1].epoch, entries[-1].n) if entries else (0, -1))
             if not page:
                 return entries
@@ -330,7 +330,7 @@ class Job(JobAdvice, Generic[R_co]):
         caller: bytes = run.context.job_id.bytes
         if state is State.RUNNING:
             return caller == self._id_bytes
-        with self._app.shared.use("read") as store:
+        with self._app._shared_store.use("read") as store:
             return any(edge.parent_id == caller and not edge.outcome for edge in store.insights.parents(self._id_bytes))
 
     def _result_or_raise(self, polled: AwaitedJob) -> R_co:
@@ -373,7 +373,7 @@ def decode_stored_result(task: JobTask | None, stored: str | None) -> Any:
         return None
     if task is None:
         return msgspec.json.decode(require_decrypted(stored, "The result"))
-    return task.codec.decode_result(stored)
+    return task._codec.decode_result(stored)
 
 
 _HARNESS_HINT = " Under the test harness, call t.run_until_idle() first, because jobs do not run by themselves."
@@ -392,18 +392,18 @@ def poll_until_ended(
     The caller may itself be a running job. While it waits, it does not count towards its worker's concurrency, so the
     worker may run another job.
     """
-    clock = app.patience
+    clock = app._real_clock
     began = clock.steady()
     deadline = FAR_FUTURE if timeout is None else began + to_us(timeout, name="timeout")
     polled = yield Pause()
-    if not has_ended(polled) and app.when_enqueued is not None and app.shared.transaction is None:
+    if not has_ended(polled) and app._when_enqueued is not None and app._shared_store.transaction is None:
         # Under `app.inline()` there is no worker, so run the due jobs now.
         # Normally each enqueue runs them, but a job that was triggered or retried by hand would wait forever.
-        app.when_enqueued()
+        app._when_enqueued()
         polled = yield Pause()
     if has_ended(polled):
         return polled
-    app.shared.refuse_vain_wait(label, waited_for)
+    app._shared_store.refuse_vain_wait(label, waited_for)
     with waiting_for(waited_for):
         while not has_ended(polled):
             now = clock.steady()
@@ -412,9 +412,9 @@ def poll_until_ended(
                 raise ResultTimeout(timeout_message(polled, format_us(deadline - began)) + hint)
             # If the caller supplied its own database connection, poll for the result on it.
             # The usual polling thread has another connection, and may not see the caller's writes.
-            if app.shared.is_brought:
+            if app._shared_store.is_brought:
                 polled = yield Pause(min(deadline - now, poll_interval_us(OWN_POLL_SLOWDOWN * (now - began))))
             else:
-                with app.shared.end_watcher.watch(waited_for, now - began) as ended:
+                with app._shared_store.end_watcher.watch(waited_for, now - began) as ended:
                     polled = yield Pause(min(deadline - now, REREAD_INTERVAL_US), ended)
     return polled

@@ -14,13 +14,21 @@ import msgspec
 from relet.app.new_jobs import build_job_by_name
 from relet.app.tasks.options import CallOptions
 from relet.app.tasks.task import AnyTask
-from relet.codec.by_name import encode_by_name
-from relet.codec.numbers import with_quoted_decimals
-from relet.codec.parameters import decoder_type
-from relet.codec.payload import MAX_BYTES, MAX_INT, NOTHING_WRITTEN, is_oversized, json_form, parse_json, refuse
-from relet.codec.shapes import shape_of
-from relet.codec.task_codec import Codec
-from relet.codec.type_hints import decode_hook
+from relet.codec import (
+    MAX_BYTES,
+    MAX_INT,
+    NOTHING_WRITTEN,
+    Codec,
+    decode_hook,
+    decoder_type,
+    encode_by_name,
+    is_oversized,
+    json_form,
+    parse_json,
+    refuse,
+    shape_of,
+    with_quoted_decimals,
+)
 from relet.errors import PayloadError, UsageError
 from relet.formats.suggest import nearest
 from relet.formats.textsafe import describe
@@ -59,10 +67,10 @@ class InboxJobs:
 
     def build(self, row: InboxRow) -> NewJob:
         task = self._tasks[row.task]
-        arguments = _parse_object(row.args, "args", task.codec.max_bytes)
+        arguments = _parse_object(row.args, "args", task._codec.max_bytes)
         options = _parse_options(row, self._clock.now())
         try:
-            return build_job_by_name(task, task.name, arguments, options, self._ids.job, task.app.hash_key)
+            return build_job_by_name(task, task.name, arguments, options, self._ids.job, task.app._hash_key)
         except PayloadError:
             if (job := self._build_for_newer_code(task.options(**options), arguments)) is None:
                 raise
@@ -75,11 +83,11 @@ class InboxJobs:
         another way, or lack a value for one of the job's keys. A job that was stored without its keys would also run
         without them.
         """
-        encoded = encode_by_name(arguments, task=task.name, max_bytes=task.codec.max_bytes)
-        if not unknown_in_arguments(task.codec, encoded):
+        encoded = encode_by_name(arguments, task=task.name, max_bytes=task._codec.max_bytes)
+        if not unknown_in_arguments(task._codec, encoded):
             return None
         try:
-            return task.job_of(self._ids.job(), encoded, lambda: _arguments_for_keys(task.codec, encoded))
+            return task._new_job_from_json(self._ids.job(), encoded, lambda: _arguments_for_keys(task._codec, encoded))
         except UsageError:
             return None
 
@@ -106,8 +114,8 @@ class InboxJobs:
         # Filling in a template such as `unique="order:{order_id}"` fails if `order_id` is missing or invalid.
         # In that case, build the job without such options.
         with suppress(Exception):
-            return task.job_of(job_id, encoded, lambda: arguments)
-        return NewJob(job_id, task.name, task.spec.queue, task.spec.priority, encoded, needs=task.spec.needs)
+            return task._new_job_from_json(job_id, encoded, lambda: arguments)
+        return NewJob(job_id, task.name, task._spec.queue, task._spec.priority, encoded, needs=task._spec.needs)
 
 
 def _arguments_to_keep(task: AnyTask, text: str | bytes | None) -> tuple[dict[str, Any], str]:
@@ -115,7 +123,7 @@ def _arguments_to_keep(task: AnyTask, text: str | bytes | None) -> tuple[dict[st
 
     Oversized arguments are stored as they are, and only their short members are parsed.
     """
-    if text is None or not is_oversized(text, task.codec.max_bytes):
+    if text is None or not is_oversized(text, task._codec.max_bytes):
         arguments = _parse_object(text, "args", MAX_INT)
         return arguments, encode_by_name(arguments, task=task.name, max_bytes=MAX_INT)
     encoded = (text.decode() if isinstance(text, bytes) else text).strip()

@@ -15,10 +15,7 @@ from msgspec.structs import replace
 from relet.app.migration_hints import ChainAdvice
 from relet.app.tasks.options import CallOptions, CallSpec, TaskSpec, apply_call_options
 from relet.app.tasks.task import Call, CallResults, PartialCall, Producer, Task, build_job
-from relet.codec.by_name import encode_by_name
-from relet.codec.chain_input import InputShape
-from relet.codec.payload import MAX_BYTES
-from relet.codec.shapes import Shape
+from relet.codec import MAX_BYTES, InputShape, Shape, encode_by_name
 from relet.errors import PayloadError, UniqueConflict, UsageError
 from relet.formats.names import task_name
 from relet.job.job import After, NewBatch, NewJob, Options
@@ -39,11 +36,11 @@ def build_jobs(calls: Sequence[Call[Any]], ids: Sequence[bytes]) -> list[NewJob]
     try:
         for call, job_id in zip(calls, ids, strict=True):
             if takes_input(call):
-                job = call.task.new_job_with_input(job_id, call.args, call.kwargs)
-                call.task.codec.check_input(_result_shape(call.input))
+                job = call.task._new_job_with_input(job_id, call.args, call.kwargs)
+                call.task._codec.check_input(_result_shape(call.input))
                 add(job)
             else:
-                add(call.task.new_job(job_id, call.args, call.kwargs))
+                add(call.task._new_job(job_id, call.args, call.kwargs))
     except UsageError as error:
         _raise_with_call_position(error, len(jobs))
     return link_dependencies(calls, jobs) if any(call.parents or takes_input(call) for call in calls) else jobs
@@ -57,7 +54,7 @@ def takes_input(call: Call[Any]) -> TypeGuard[PartialCall[Any]]:
 def _result_shape(source: CallResults | None) -> Shape:
     """Return the JSON structure of the result of a chain's step, which is a list if the step is a group."""
     if isinstance(source, Call):
-        return source.task.codec.result_shape
+        return source.task._codec.result_shape
     results = Shape(list)
     results.members = dict(enumerate(map(_result_shape, source or ())))
     return results
@@ -78,7 +75,7 @@ def link_dependencies(calls: Sequence[Call[Any]], jobs: Sequence[NewJob]) -> lis
                 "Enqueue both in one app.enqueue_many([…]), or enqueue the parent first and pass its job to after()."
             )
         parents = [by_call[id(parent)].id if isinstance(parent, Call) else parent for parent in call.parents]
-        linked = replace(job, after=call.task.bonds(parents)) if parents else job
+        linked = replace(job, after=call.task._dependencies(parents)) if parents else job
         linked_jobs.append(_with_input(linked, call.input, by_call) if takes_input(call) else linked)
     return linked_jobs
 
@@ -157,9 +154,9 @@ def build_job_by_name(
     Raises PayloadError and UsageError.
     """
     if task is not None:
-        encoded = task.codec.encode_named(arguments)
+        encoded = task._codec.encode_named(arguments)
         task_with_options = task.options(**given)
-        return task_with_options.job_of(make_id(), encoded, lambda: task.codec.arguments(encoded))
+        return task_with_options._new_job_from_json(make_id(), encoded, lambda: task._codec.arguments(encoded))
     name = task_name(name)
     encoded = encode_by_name(arguments, task=name, max_bytes=max_bytes)
     keyword = inspect.Parameter.KEYWORD_ONLY

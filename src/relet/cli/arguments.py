@@ -7,7 +7,7 @@ from inspect import Parameter, Signature
 from typing import Any, TextIO, cast
 
 from relet.cli.parser import Parser
-from relet.codec.payload import parse_argument_text, parse_json
+from relet.codec import parse_argument_text, parse_json
 from relet.errors import UsageError
 from relet.formats.redact import redact_signature
 from relet.formats.textsafe import shown

@@ -56,7 +56,7 @@ class CommandHost(ExitStack):
         self._args = args
         self._out = out
         self._time_announced = False
-        self.shared = SharedStore(lambda: self.store, lambda: self.settings.url)
+        self._shared_store = SharedStore(lambda: self.store, lambda: self.settings.url)
         self.clock: Clock = SystemClock()
         self.ids = Ids(self.clock)
 
@@ -80,7 +80,7 @@ class CommandHost(ExitStack):
     def use_app(self, app: App) -> None:
         """Switch to this App's store and settings. Commands that need the user's task code call this."""
         self.callback(app.close)
-        self._active_app, self.settings, self.store = app, app.settings, self.enter_context(app.shared.hold())
+        self._active_app, self.settings, self.store = app, app.settings, self.enter_context(app._shared_store.hold())
 
     @cached_property
     def app(self) -> App | None:
@@ -134,26 +134,26 @@ class CommandHost(ExitStack):
         return None if store_is_configured(args, Settings.load({"url": args.url, "app": args.app})) else self.app
 
     @property
-    def schedules_of_code(self) -> Mapping[str, object]:
+    def _declared_schedules(self) -> Mapping[str, object]:
         """The periodic tasks that the App declares with `@app.routine`, or an empty mapping if there is no App."""
-        return {} if self.app is None else self.app.schedules_of_code
+        return {} if self.app is None else self.app._declared_schedules
 
     @property
-    def breakers_of_code(self) -> Mapping[str, Breaker]:
+    def _declared_breakers(self) -> Mapping[str, Breaker]:
         """The circuit breakers that the App declares, or an empty mapping if there is no App."""
-        return {} if self.app is None else self.app.breakers_of_code
+        return {} if self.app is None else self.app._declared_breakers
 
     def enqueue_by_name(self, name: str, arguments: Mapping[str, Any], **given: Any) -> Job[Any]:
         """Enqueue a job through the App. Without an App, only the syntax of names and JSON is validated."""
         app = self.producer()
-        with app.shared.through(self.store):
+        with app._shared_store.through(self.store):
             return app.enqueue_by_name(name, arguments, **given)
 
-    def write_jobs(self, jobs: Sequence[NewJob]) -> list[Job[Any]]:
+    def _enqueue_built_jobs(self, jobs: Sequence[NewJob]) -> list[Job[Any]]:
         """Enqueue jobs that are already built, such as copies of stored jobs."""
         app = self.producer()
-        with app.shared.through(self.store):
-            return app.write_jobs(jobs)
+        with app._shared_store.through(self.store):
+            return app._enqueue_built_jobs(jobs)
 
     def producer(self) -> App:
         """Return an App through which to enqueue jobs in the command's database.

@@ -1,0 +1,73 @@
+"""Convert arguments, results and events to and from stored JSON. Other packages import only the names below."""
+
+from relet.codec.by_name import encode_by_name, encode_event, is_typed_event
+from relet.codec.chain_input import InputShape, may_have_input, with_input
+from relet.codec.numbers import with_plain_floats, with_quoted_decimals
+from relet.codec.parameters import decoder_type
+from relet.codec.payload import (
+    MAX_BYTES,
+    MAX_DEPTH,
+    MAX_INT,
+    NOTHING_WRITTEN,
+    encode,
+    find_violation,
+    is_oversized,
+    json_form,
+    json_hook,
+    parse_argument_text,
+    parse_json,
+    refuse,
+)
+from relet.codec.shapes import Shape, shape_of
+from relet.codec.task_codec import STORED_UNCHANGED, Codec
+from relet.codec.trailer import stored_arguments, stored_value
+from relet.codec.type_hints import HintError, decode_hook, hints_of, is_union, schema_of
+from relet.codec.unknown_fields import find_unknown
+from relet.codec.written_number import (
+    WrittenNumber,
+    decode_exactly,
+    decode_object_exactly,
+    parse_finite_number,
+    parse_number,
+)
+
+__all__ = [
+    "MAX_BYTES",
+    "MAX_DEPTH",
+    "MAX_INT",
+    "NOTHING_WRITTEN",
+    "STORED_UNCHANGED",
+    "Codec",
+    "HintError",
+    "InputShape",
+    "Shape",
+    "WrittenNumber",
+    "decode_exactly",
+    "decode_hook",
+    "decode_object_exactly",
+    "decoder_type",
+    "encode",
+    "encode_by_name",
+    "encode_event",
+    "find_unknown",
+    "find_violation",
+    "hints_of",
+    "is_oversized",
+    "is_typed_event",
+    "is_union",
+    "json_form",
+    "json_hook",
+    "may_have_input",
+    "parse_argument_text",
+    "parse_finite_number",
+    "parse_json",
+    "parse_number",
+    "refuse",
+    "schema_of",
+    "shape_of",
+    "stored_arguments",
+    "stored_value",
+    "with_input",
+    "with_plain_floats",
+    "with_quoted_decimals",
+]

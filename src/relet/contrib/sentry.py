@@ -57,11 +57,11 @@ def instrument(app: App, *, when: Literal["dead", "failed"] = "dead") -> None:
     if when not in ("dead", "failed"):
         raise UsageError(f"instrument(when={when!r}) is not valid. Use 'dead' or 'failed'.")
 
-    if "sentry" not in app.around.steps:
+    if "sentry" not in app._hooks.steps:
         app.on_dead()(partial(_report_dead, app))
         _filter_log_events(app)
     hooks = _SentryHooks(app, report_retries=when == "failed")
-    app.around.integrate("sentry", hooks.around_enqueue, hooks.around_run, hooks.around_step)
+    app._hooks.integrate("sentry", hooks.around_enqueue, hooks.around_run, hooks.around_step)
 
 
 class _SentryHooks:

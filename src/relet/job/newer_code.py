@@ -9,8 +9,7 @@ from __future__ import annotations
 
 from enum import Enum, auto
 
-from relet.codec.task_codec import Codec
-from relet.codec.unknown_fields import find_unknown
+from relet.codec import Codec, find_unknown
 from relet.formats.textsafe import clip, storable
 from relet.job.job import Claim, CodeWait, Flag, Options
 from relet.job.outcome import Ended, Outcome

@@ -12,7 +12,7 @@ from uuid import UUID
 
 import msgspec
 
-from relet.codec.payload import find_violation
+from relet.codec import find_violation
 from relet.errors import UsageError
 from relet.formats.textsafe import shown
 from relet.job.outcome import BreakerOpen

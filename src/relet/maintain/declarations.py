@@ -33,17 +33,17 @@ class DeclaringApp(Protocol):
     """
 
     @property
-    def queue_limits_of_code(self) -> Mapping[str, QueueRule]: ...
+    def _declared_queue_limits(self) -> Mapping[str, QueueRule]: ...
     @property
-    def limits_of_code(self) -> Mapping[str, QueueRule]: ...
+    def _declared_limits(self) -> Mapping[str, QueueRule]: ...
     @property
-    def weights_of_code(self) -> Mapping[str, Mapping[str, int]]: ...
+    def _declared_weights(self) -> Mapping[str, Mapping[str, int]]: ...
     @property
-    def breakers_of_code(self) -> Mapping[str, Breaker]: ...
+    def _declared_breakers(self) -> Mapping[str, Breaker]: ...
     @property
-    def budgets_of_code(self) -> Mapping[str, Budget]: ...
+    def _declared_budgets(self) -> Mapping[str, Budget]: ...
     @property
-    def schedules_of_code(self) -> Mapping[str, Schedule]: ...
+    def _declared_schedules(self) -> Mapping[str, Schedule]: ...
 
 
 def declare(store: Store, app: DeclaringApp, settings: Settings, kept: KeptNames = KEEP_NOTHING) -> DeclareResult:
@@ -54,13 +54,13 @@ def declare(store: Store, app: DeclaringApp, settings: Settings, kept: KeptNames
     """
     max_routines = settings.max_concurrent_routines
     by = settings.worker
-    store.declare_queue_limits(_without({**app.queue_limits_of_code, **settings.queue_limits}, kept.queues), by)
-    store.declare_weights(app.weights_of_code, by)
-    store.declare_breakers(rules_of(app.breakers_of_code), by)
-    store.declare_budgets(app.budgets_of_code, by)
-    routine_limit = {ROUTINES: QueueRule(max_routines)} if max_routines and app.schedules_of_code else {}
-    store.declare_limits(_without({**app.limits_of_code, **routine_limit}, kept.limits), by)
-    schedules = _without(with_keyed_limits(app.schedules_of_code, counted=max_routines > 0), kept.schedules)
+    store.declare_queue_limits(_without({**app._declared_queue_limits, **settings.queue_limits}, kept.queues), by)
+    store.declare_weights(app._declared_weights, by)
+    store.declare_breakers(rules_of(app._declared_breakers), by)
+    store.declare_budgets(app._declared_budgets, by)
+    routine_limit = {ROUTINES: QueueRule(max_routines)} if max_routines and app._declared_schedules else {}
+    store.declare_limits(_without({**app._declared_limits, **routine_limit}, kept.limits), by)
+    schedules = _without(with_keyed_limits(app._declared_schedules, counted=max_routines > 0), kept.schedules)
     return store.declare_schedules(tuple(schedules.values()), by)
 
 

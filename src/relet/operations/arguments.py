@@ -7,10 +7,7 @@ from typing import Any, Protocol, cast
 
 import msgspec
 
-from relet.codec.by_name import encode_by_name
-from relet.codec.payload import parse_argument_text
-from relet.codec.task_codec import Codec
-from relet.codec.trailer import stored_arguments
+from relet.codec import Codec, encode_by_name, parse_argument_text, stored_arguments
 from relet.errors import PayloadError, Refused, UsageError
 from relet.formats.envelope import require_decrypted
 from relet.operations.operation import Invocation, Name
@@ -50,7 +47,7 @@ def encode_arguments(call: Invocation, task: str, arguments: Mapping[str, Any]) 
     declared = call.app.tasks.get(task)
     if declared is None:
         return encode_by_name(arguments, task=task, max_bytes=call.app.settings.max_payload_bytes)
-    codec = declared.codec
+    codec = declared._codec
     encoded = codec.encode_named(arguments)
     validated = stored_arguments(encoded)
     given = stored_arguments(encode_by_name(arguments, task=task, max_bytes=codec.max_bytes))
@@ -81,7 +78,7 @@ def apply_argument_changes(call: Invocation, task: str, stored: str, changes: Ne
             f"Its arguments are: {', '.join(current) or 'none'}."
         )
     declared = call.app.tasks.get(task)
-    signature = None if declared is None else declared.codec.signature
+    signature = None if declared is None else declared._codec.signature
     typed = {name: parse_argument_text(text, name, signature) for name, text in changes.words.items()}
     return encode_arguments(
         call, task, {name: current[name] for name in current if name not in changes.unset} | typed | changes.patch
@@ -111,13 +108,15 @@ def _changed_keys(call: Invocation, job_id: bytes, args: str) -> dict[str, Any]:
         return {}
     stored = options_of(row.options)
     try:
-        arguments = _decode_arguments(task.codec, args)
-        new = task.job_of(job_id, args, lambda: arguments).options
+        arguments = _decode_arguments(task._codec, args)
+        new = task._new_job_from_json(job_id, args, lambda: arguments).options
         # An invalid row that was inserted by SQL has no keys if it lacks an argument that a template needs.
         if not any(getattr(stored, name) for name in _KEY_OPTIONS) and not _fills_templates(task, job_id, row.args):
             return {name: getattr(new, name) for name in (*_KEY_OPTIONS, "order_continues") if getattr(new, name)}
         # The job may be older than a parameter that the task's templates now use.
-        old = task.job_of(job_id, row.args, lambda: arguments | _decode_arguments(task.codec, row.args)).options
+        old = task._new_job_from_json(
+            job_id, row.args, lambda: arguments | _decode_arguments(task._codec, row.args)
+        ).options
     except (UsageError, Refused):
         return {}
     return {
@@ -130,7 +129,7 @@ def _changed_keys(call: Invocation, job_id: bytes, args: str) -> dict[str, Any]:
 def _fills_templates(task: Any, job_id: bytes, args: str) -> bool:
     """Return whether these arguments are enough to compute all of the task's keys."""
     try:
-        task.job_of(job_id, args, lambda: _decode_arguments(task.codec, args))
+        task._new_job_from_json(job_id, args, lambda: _decode_arguments(task._codec, args))
     except (UsageError, Refused):
         return False
     return True

@@ -39,7 +39,7 @@ def show(call: Invocation, params: OneBreaker) -> BreakerStatus:
     now = call.store.now()
     row = call.store.insights.breaker(params.name) or _declared_row(call, params.name, now)
     if row is None:
-        known = (*call.app.breakers_of_code, *(breaker.name for breaker in call.store.insights.breakers()))
+        known = (*call.app._declared_breakers, *(breaker.name for breaker in call.store.insights.breakers()))
         raise Missing("breaker", params.name, known)
     return BreakerStatus.of(row, now)
 
@@ -49,7 +49,7 @@ def _declared_row(call: Invocation, name: str, now: int) -> BreakerRow | None:
 
     Return None if the app declares no breaker with this name.
     """
-    declared = call.app.breakers_of_code.get(name)
+    declared = call.app._declared_breakers.get(name)
     return None if declared is None else BreakerRow(name, declared.rule, BreakerFacts(), "code", now, 0)
 
 
@@ -90,7 +90,7 @@ def _change_breaker(call: Invocation, params: OneBreaker, change: Callable[[], o
         If the breaker exists only in code so far, save it to the store first.
         """
         if call.store.insights.breaker(params.name) is None:
-            call.store.declare_breakers({params.name: call.app.breakers_of_code[params.name].rule}, call.by)
+            call.store.declare_breakers({params.name: call.app._declared_breakers[params.name].rule}, call.by)
         return change()
 
     return call.change_existing(lambda: show.run(call, params), store_and_change)

@@ -308,7 +308,7 @@ def _run_first_steps(call: Invocation, action_id: bytes) -> BulkAction:
         return _run_steps_briefly(call, action_id)
     except StoreError as error:
         # Do not tell the user that the bulk action is stored if the user's own transaction has yet to commit it.
-        if call.app.shared.transaction is not None:
+        if call.app._shared_store.transaction is not None:
             raise
         raise type(error)(
             f"Bulk action {id_text(action_id)} is stored, and workers will continue it. Do not start it again. This "

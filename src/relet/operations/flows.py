@@ -8,8 +8,7 @@ from uuid import UUID
 
 import msgspec
 
-from relet.codec.by_name import encode_event
-from relet.codec.trailer import stored_value
+from relet.codec import encode_event, stored_value
 from relet.errors import NotFound, UsageError
 from relet.formats.ids import as_uuid, id_or_none
 from relet.formats.moment import from_at

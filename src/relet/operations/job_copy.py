@@ -95,8 +95,8 @@ def with_declaration(copy: NewJob, task: Any) -> NewJob:
         copy,
         options=replace(copy.options, gates=declared.options.gates, searchable=declared.options.searchable),
         on_conflict="raise" if declared.on_conflict == "raise" else "existing",
-        expires_us=task.spec.expires_us,
-        deadline_us=task.spec.deadline_us,
+        expires_us=task._spec.expires_us,
+        deadline_us=task._spec.deadline_us,
     )
 
 
@@ -124,7 +124,7 @@ def with_arguments(copy: NewJob, args: str, task: Any | None) -> NewJob:
 
 def _as_declared(job: NewJob, task: Any) -> NewJob:
     """Return the job that `task.enqueue` would build from this job's arguments, using only the task's default options."""
-    return task.job_of(job.id, job.args, lambda: task.codec.arguments(job.args))
+    return task._new_job_from_json(job.id, job.args, lambda: task._codec.arguments(job.args))
 
 
 def _has_declared_tenant(job: NewJob, task: Any) -> bool:
@@ -135,4 +135,4 @@ def _has_declared_tenant(job: NewJob, task: Any) -> bool:
     try:
         return job.options.fair in (None, _as_declared(job, task).options.fair)
     except UsageError:  # The old arguments no longer fit the task.
-        return task.spec.fair_by is not None
+        return task._spec.fair_by is not None

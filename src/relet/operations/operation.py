@@ -71,7 +71,7 @@ class Host(Protocol):
     """
 
     @property
-    def shared(self) -> SharedStore:
+    def _shared_store(self) -> SharedStore:
         """The store connection that the app's threads share."""
         ...
 
@@ -100,17 +100,17 @@ class Host(Protocol):
         """Enqueue a task whose code may be elsewhere: see `App.enqueue_by_name`."""
         ...
 
-    def write_jobs(self, jobs: Sequence[NewJob]) -> Sequence[EnqueuedHandle]:
+    def _enqueue_built_jobs(self, jobs: Sequence[NewJob]) -> Sequence[EnqueuedHandle]:
         """Enqueue jobs that are already built, such as copies of stored jobs."""
         ...
 
     @property
-    def schedules_of_code(self) -> Mapping[str, object]:
+    def _declared_schedules(self) -> Mapping[str, object]:
         """The routines (scheduled tasks) that this process's code declares, by name."""
         ...
 
     @property
-    def breakers_of_code(self) -> Mapping[str, Breaker]:
+    def _declared_breakers(self) -> Mapping[str, Breaker]:
         """The circuit breakers that are declared in this process's code, by name."""
         ...
 
@@ -180,7 +180,7 @@ class Invocation(msgspec.Struct):
 
     def write_jobs(self, jobs: Sequence[NewJob]) -> Sequence[EnqueuedHandle]:
         """Enqueue jobs that are already built."""
-        return self.without_connection(lambda: self.app.write_jobs(jobs))
+        return self.without_connection(lambda: self.app._enqueue_built_jobs(jobs))
 
     def without_connection(self, action: Callable[[], T]) -> T:
         """Call `action()`, and release the app's shared database connection during the call.

@@ -9,9 +9,7 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
-from relet.codec.numbers import with_plain_floats
-from relet.codec.shapes import Shape, shape_of
-from relet.codec.written_number import WrittenNumber
+from relet.codec import Shape, WrittenNumber, shape_of, with_plain_floats
 from relet.errors import OutcomeUnknown, ReletError, StoreError, UsageError
 from relet.formats.redact import redact, redact_json
 from relet.formats.textsafe import clip, describe, storable

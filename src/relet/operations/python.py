@@ -27,7 +27,7 @@ T = TypeVar("T")
 class OperationApp(Host, Protocol):
     """The attributes that an app needs so that its Python methods can run operations, such as pausing a queue."""
 
-    def who(self, by: str) -> str:
+    def _audit_user(self, by: str) -> str:
         """Return the user name to record for a change: `by` if it is given, or else the user of this process."""
         ...
 
@@ -95,8 +95,8 @@ def _invoke(
 ) -> tuple[T, AuditDetails]:
     values = {name: _to_input_value(name, value) for name, value in params.items() if value is not None}
     with ExitStack() as held:
-        store = _StoreOnDemand(app.shared, "write" if operation.changes else "read", held)
-        visitor = Visitor(app.who(by), Role.ADMIN, "python")
+        store = _StoreOnDemand(app._shared_store, "write" if operation.changes else "read", held)
+        visitor = Visitor(app._audit_user(by), Role.ADMIN, "python")
         new_job_id = app.ids.job() if job_id is None else job_id.bytes
         call = Invocation(app, cast("Store", store), visitor, new_job_id, release_store=store.release, on_item=each)
         return perform(call, operation, convert_input(values, operation.input_type)), call.audit

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from relet.codec.trailer import stored_arguments
+from relet.codec import stored_arguments
 from relet.errors import NotFound, Refused, UsageError
 from relet.formats.ids import id_text
 from relet.job.job import NewJob, options_of

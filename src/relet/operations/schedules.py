@@ -229,7 +229,7 @@ class ScheduleOperations:
         kind = self.kind.value
         row = insights.schedule(name)
         if row is None:
-            if self.kind is ScheduleKind.ROUTINE and name in call.app.schedules_of_code:
+            if self.kind is ScheduleKind.ROUTINE and name in call.app._declared_schedules:
                 raise UnregisteredRoutine(name)
             raise Missing(kind, name, (other.definition.name for other in insights.schedules(kind)))
         if row.definition.kind is not self.kind:

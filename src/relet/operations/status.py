@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, cast
 
-from relet.codec.type_hints import schema_of
+from relet.codec import schema_of
 from relet.formats.moment import from_at
 from relet.formats.redact import redact_signature
 from relet.job.state import State
@@ -83,7 +83,12 @@ def _without_text_defaults(schema: Any) -> Any:
 
 
 def _task_info(task: Any) -> TaskInfo:
-    args, result = (_without_text_defaults(schema_of(hint)) for hint in task.codec.types)
+    args, result = (_without_text_defaults(schema_of(hint)) for hint in task._codec.types)
     return TaskInfo(
-        task.name, task.spec.queue, redact_signature(task.codec.signature), task.spec.executor == "remote", args, result
+        task.name,
+        task._spec.queue,
+        redact_signature(task._codec.signature),
+        task._spec.executor == "remote",
+        args,
+        result,
     )

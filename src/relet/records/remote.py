@@ -31,7 +31,7 @@ class RemoteTasks:
 
     def __contains__(self, task: str) -> bool:
         if task in self._declared:
-            return bool(self._declared[task].spec.executor == "remote")
+            return bool(self._declared[task]._spec.executor == "remote")
         if self._seen is None:
             rows = reversed(self._insights.sessions(RECENT_SESSIONS_US))
             self._seen = {name: row.pid == NO_PID for row in rows for name in decode_string_list(row.tasks)}

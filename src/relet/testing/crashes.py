@@ -98,7 +98,7 @@ class CrashTrials(Generic[R]):
 
     def _run_trial(self, boundary: int, fault: Fault) -> Job[R]:
         self._boundaries = []
-        job = self._app.submit(self._call)
+        job = self._app._enqueue_call(self._call)
         awaited_events = set[str]()
         emitted = set[str]()
         cancels: list[Job[R]] = []
@@ -132,7 +132,7 @@ class CrashTrials(Generic[R]):
         )
 
     def _has_finished(self, job: Job[R]) -> bool:
-        with self._app.shared.use() as store:
+        with self._app._shared_store.use() as store:
             row = store.insights.job(job.id.bytes)
             flow = store.insights.flow(job.id.bytes)
         undo = flow.undo_state if flow else None
@@ -144,7 +144,7 @@ class CrashTrials(Generic[R]):
         Raises AssertionError in two cases: the flow failed permanently before its first step, or its undo job failed
         permanently.
         """
-        with self._app.shared.use() as store:
+        with self._app._shared_store.use() as store:
             row = store.insights.job(job.id.bytes)
             flow = store.insights.flow(job.id.bytes)
             undo = store.insights.job(flow.undo_id) if flow and flow.undo_id else None

@@ -56,7 +56,7 @@ class Harness:
         self._offers = offers if offers is not None else _all_requirements(app)
         self._stack = ExitStack()
         url = self._new_store()
-        self._stack.enter_context(app.moved(url, self.clock))
+        self._stack.enter_context(app._override_store(url, self.clock))
         self._store = app.open_store()
         self._stack.callback(self._store.close)
         self._declare()
@@ -261,22 +261,22 @@ class Harness:
 
     def _declare(self) -> None:
         """Write the app's limits and scheduled tasks to the store, as a real worker does at startup."""
-        check_references(self.app.schedules_of_code)
+        check_references(self.app._declared_schedules)
         declare(self._store, self.app, self.app.settings)
-        self._declared = dict(self.app.limits_of_code)
+        self._declared = dict(self.app._declared_limits)
 
     def _call_dead_hooks(self, claim: Claim) -> None:
         """Call the `app.on_dead` hooks if the job is dead.
 
         Unlike in a real worker, they run in the test's own thread.
         """
-        if self.app.hooks and (row := self._store.insights.job(claim.job_id)) and row.state is State.DEAD:
-            self.app.hooks.call(uuid_of(row.id))
+        if self.app._dead_hooks and (row := self._store.insights.job(claim.job_id)) and row.state is State.DEAD:
+            self.app._dead_hooks.call(uuid_of(row.id))
 
     def _run_maintenance(self) -> None:
         """Do the maintenance that a real worker does in the background, such as making due jobs ready."""
         self._keep_alive()
-        if self._declared != self.app.limits_of_code:  # A task with new limits was declared during the test.
+        if self._declared != self.app._declared_limits:  # A task with new limits was declared during the test.
             self._declare()
             self._store.set_session_tasks(self._worker.session_id, tuple(self.app.tasks), ())
         inbox_jobs = InboxJobs(self.app.tasks, self._ids, self.app.clock)
@@ -341,7 +341,7 @@ class Harness:
         return Job(self.app, claim.job_id, task)
 
     def _crash_at_step(self, task: Task[..., R], step: str) -> Job[R]:
-        if not task.spec.flow:
+        if not task._spec.flow:
             raise UsageError(
                 f"{task.name} is not a flow and has no steps to crash at, so `at` must be one of "
                 f"{', '.join(get_args(CrashPoint))}, not {step!r}."
@@ -385,7 +385,7 @@ class Harness:
         where.
         """
         call = flow if isinstance(flow, Call) else flow.call(*args, **kwargs)
-        if not call.task.spec.flow:
+        if not call.task._spec.flow:
             raise UsageError(f"{call.task.name} is not a flow, so it has no steps to crash between. Use t.crash(…).")
         crashes = CrashTrials(self.app, call, events or {}, self._work_with_faults, self._skip_ahead)
         return crashes.run_all(reset or (lambda: None), check or (lambda _job: None))
@@ -486,13 +486,13 @@ def inline(app: App) -> Generator[Harness]:
     handle has a state and a result.
     """
     with Harness(app) as harness:
-        previous = app.when_enqueued
-        app.when_enqueued = lambda: harness.run_until_idle(skip_ahead=True)
+        previous = app._when_enqueued
+        app._when_enqueued = lambda: harness.run_until_idle(skip_ahead=True)
         try:
             yield harness
         finally:
-            app.when_enqueued = previous
+            app._when_enqueued = previous
 
 
 def _all_requirements(app: App) -> tuple[str, ...]:
-    return tuple(sorted({need for task in app.tasks.values() for need in task.spec.needs}))
+    return tuple(sorted({need for task in app.tasks.values() for need in task._spec.needs}))

@@ -52,7 +52,7 @@ def find_jobs(store: Store, task: Task[..., Any], partial: dict[str, Any]) -> It
 
 def _matches(task: Task[..., Any], row: JobRow, partial: dict[str, Any]) -> bool:
     try:
-        arguments = task.codec.arguments(row.args)
+        arguments = task._codec.arguments(row.args)
     except PayloadError:
         return False
     missing = object()
@@ -60,9 +60,9 @@ def _matches(task: Task[..., Any], row: JobRow, partial: dict[str, Any]) -> bool
 
 
 def _default(task: Task[..., Any], name: str, missing: object) -> object:
-    parameter = task.codec.signature.parameters.get(name)
+    parameter = task._codec.signature.parameters.get(name)
     if parameter is None:
-        raise TypeError(f"{task.name} has no parameter {name!r}. It has {', '.join(task.codec.signature.parameters)}.")
+        raise TypeError(f"{task.name} has no parameter {name!r}. It has {', '.join(task._codec.signature.parameters)}.")
     return missing if parameter.default is inspect.Parameter.empty else parameter.default
 
 

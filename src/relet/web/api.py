@@ -17,7 +17,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from relet.codec.written_number import decode_object_exactly
+from relet.codec import decode_object_exactly
 from relet.operations.operation import AnyOperation, Input
 from relet.operations.perform import convert_input
 from relet.web.auth import Auth

@@ -74,7 +74,7 @@ class EventStreams:
         events: list[JobEvent],
         read_events: Callable[[Store], list[JobEvent]],
     ) -> AsyncGenerator[bytes]:
-        clock = self._pool.app.patience
+        clock = self._pool.app._real_clock
         authorized_at = clock.steady()
         self._open_streams += 1
         try:

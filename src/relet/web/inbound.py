@@ -36,7 +36,7 @@ def routes(pool: RequestPool, emit: Emitter) -> list[Route]:
 
     async def receive(request: Request) -> Response:
         name = decode_path_params(request.path_params)["name"]
-        hook = pool.app.inbound_hooks.get(name)
+        hook = pool.app._inbound_webhooks.get(name)
         if hook is None:
             raise NotFound(f"The app has no inbound hook named {name!r}. Nothing was enqueued.")
         body = await request.body()

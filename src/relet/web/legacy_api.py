@@ -11,7 +11,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from relet.codec.payload import parse_argument_text
+from relet.codec import parse_argument_text
 from relet.errors import NotFound, StoreError
 from relet.formats.moment import time_text
 from relet.formats.suggest import find_task
@@ -184,7 +184,7 @@ class LegacyApi:
         # An unknown task is not an error here: the values are then parsed without the task's type hints.
         # The task name is checked later, when the job is enqueued.
         with suppress(NotFound):
-            signature = find_task(self._pool.app.tasks, form.get("task") or self._only_task()).codec.signature
+            signature = find_task(self._pool.app.tasks, form.get("task") or self._only_task())._codec.signature
         return {
             name: text if name == "task" else parse_argument_text(text, name, signature) for name, text in form.items()
         }
@@ -195,7 +195,7 @@ class LegacyApi:
         If the app has exactly one flow, that flow is chosen, and the other tasks are assumed to be its steps. If the
         app has no flow, it must have exactly one task.
         """
-        tasks = {name: task.spec.flow for name, task in self._pool.app.tasks.items() if task.spec.flow != "undo"}
+        tasks = {name: task._spec.flow for name, task in self._pool.app.tasks.items() if task._spec.flow != "undo"}
         candidates = [name for name, is_flow in tasks.items() if is_flow] or list(tasks)
         if len(candidates) != 1:
             raise invalid(

@@ -8,7 +8,7 @@ from collections.abc import Collection
 import msgspec
 from starlette.requests import Request
 
-from relet.codec.payload import refuse
+from relet.codec import refuse
 
 PAYLOAD_FIELDS = ("args", "patch", "value")
 """The fields of the API's requests that hold a job's arguments or an event's value."""

@@ -17,8 +17,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from relet.codec.payload import MAX_DEPTH
-from relet.codec.written_number import parse_number
+from relet.codec import MAX_DEPTH, parse_number
 from relet.errors import LeaseLost, OutcomeUnknown
 from relet.operations.decrypt_role import check_worker_access
 from relet.operations.operation import AnyOperation

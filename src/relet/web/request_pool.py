@@ -118,7 +118,7 @@ class RequestPool:
         _close_idle(self._idle)
 
     def _with_store(self, work: Callable[[Store], T]) -> T:
-        with self._borrow_store() as store, self.app.shared.through(store):
+        with self._borrow_store() as store, self.app._shared_store.through(store):
             return work(store)
 
     @contextmanager

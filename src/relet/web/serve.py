@@ -170,7 +170,7 @@ def _offer_link(app: App, root: str, log: Callable[[str], None], print_link: Cal
     The server starts even if the link cannot be saved, for example on a cluster node that has no quorum.
     """
     try:
-        with app.shared.use() as store:
+        with app._shared_store.use() as store:
             link = tokens.make_link(store, Role.ADMIN, "the link at the start")
     except StoreError as error:
         log(f"could not create a sign-in link; tokens still work. {error}")

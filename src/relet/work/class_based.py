@@ -211,20 +211,20 @@ class _SingleTaskApp:
 
     def __init__(self, app: App, task: Task[..., Any]) -> None:
         self._app = app
-        self.queue_limits_of_code: Mapping[str, Rule] = app.queue_limits_of_code
-        self.limits_of_code: Mapping[str, Rule] = app.limits_of_code
-        self.weights_of_code: Mapping[str, Mapping[str, int]] = app.weights_of_code
-        self.budgets_of_code: Mapping[str, Budget] = app.budgets_of_code
-        self.schedules_of_code: Mapping[str, Schedule] = {}
-        self.breakers_of_code: Mapping[str, Breaker] = app.breakers_of_code
+        self._declared_queue_limits: Mapping[str, Rule] = app._declared_queue_limits
+        self._declared_limits: Mapping[str, Rule] = app._declared_limits
+        self._declared_weights: Mapping[str, Mapping[str, int]] = app._declared_weights
+        self._declared_budgets: Mapping[str, Budget] = app._declared_budgets
+        self._declared_schedules: Mapping[str, Schedule] = {}
+        self._declared_breakers: Mapping[str, Breaker] = app._declared_breakers
         self.tasks: Mapping[str, Task[..., Any]] = {task.name: task}
-        self.around = app.around
+        self._hooks = app._hooks
 
     def open_store(self) -> Store:
         return self._app.open_store()
 
-    def pin_store(self, worker: object) -> Callable[[], None]:
-        return self._app.pin_store(worker)
+    def _pin_store(self, worker: object) -> Callable[[], None]:
+        return self._app._pin_store(worker)
 
 
 def _task_of(app: App, worker: ProcessingWorker) -> Task[..., Any]:

@@ -145,7 +145,7 @@ def sessionless_tasks(
 
     Pass `flows=True` if this process runs flows. `declared_tasks` holds all tasks of the app, including remote ones.
     """
-    plain_tasks = {webhook.TASK, *(name for name, task in declared_tasks.items() if not task.spec.flow)}
+    plain_tasks = {webhook.TASK, *(name for name, task in declared_tasks.items() if not task._spec.flow)}
     tasks: list[MaintenanceTask] = [
         Promote(settings.poll_us, notify_work, flows=flows),
         RenameWaitingRuns(notify_work),

@@ -25,13 +25,13 @@ def local_tasks(registry: Registry, *, continuous: bool = True) -> dict[str, Any
     return {
         name: task
         for name, task in registry.items()
-        if task.spec.executor != "remote" and (continuous or task.spec.idle_us is None)
+        if task._spec.executor != "remote" and (continuous or task._spec.idle_us is None)
     }
 
 
 def fingerprints_of(registry: Registry) -> dict[str, str]:
     """Return the fingerprint of each task whose parameters contain classes, by task name."""
-    return {name: fingerprint for name, task in registry.items() if (fingerprint := task.codec.fingerprint)}
+    return {name: fingerprint for name, task in registry.items() if (fingerprint := task._codec.fingerprint)}
 
 
 class RegisteredTask:
@@ -61,14 +61,14 @@ class RegisteredTask:
 
         Pass `lent=True` if the task runs in the caller's thread and not in a worker's thread.
         """
-        spec = task.spec
+        spec = task._spec
         self.task = task
         self.fn = _wrap_task(task, libraries, lent=lent) if isinstance(libraries, RunLibraries) else libraries
         """The function that a run calls, wrapped in the app's hooks if there are any."""
         self.spec = spec
-        self.codec = task.codec
+        self.codec = task._codec
         self.is_async = task.is_async
-        self.takes_context = task.takes_context
+        self.takes_context = task._takes_context
         self.runs_in_process = spec.executor == "process"
         self.policy = Policy(spec.retry, max_crashes=spec.max_crashes)
         self.has_time_limit = not (spec.timeout_us is None and spec.expires_us is None and spec.deadline_us is None)
@@ -88,16 +88,16 @@ class RegisteredTask:
 
 
 def _wrap_task(task: AnyTask, libraries: RunLibraries, *, lent: bool) -> Callable[..., Any]:
-    if task.spec.executor == "remote":
+    if task._spec.executor == "remote":
         return task.fn
-    hooks = [*libraries.hooks(is_async=task.is_async, lent=lent), *task.around.of(task)]
+    hooks = [*libraries.hooks(is_async=task.is_async, lent=lent), *task._hooks.of(task)]
     fn = wrap_in_hooks(_body(task, lent=lent), hooks, is_async=task.is_async)
-    tracing = task.around.tracing
+    tracing = task._hooks.tracing
     return fn if tracing is None else tracing.around(fn, is_async=task.is_async)
 
 
 def _body(task: AnyTask, *, lent: bool) -> Callable[..., Any]:
-    if task.spec.flow:
+    if task._spec.flow:
         from relet.work.flows.driver import FlowDriver
 
         return FlowDriver(task, alone=lent).fn
@@ -111,7 +111,7 @@ class PreparedTasks:
         self._registry = registry
         self._prepared: dict[str, RegisteredTask] = {}
         self._libraries = RunLibraries()
-        self.has_flows = any(task.spec.flow for task in registry.values())
+        self.has_flows = any(task._spec.flow for task in registry.values())
 
     def refresh_wrappers(self) -> None:
         """Add database cleanup around every task if a job has newly imported Django or SQLAlchemy.

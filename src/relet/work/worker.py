@@ -81,13 +81,13 @@ class WorkerApp(DeclaringApp, Protocol):
     @property
     def tasks(self) -> Registry: ...
     @property
-    def around(self) -> Around: ...
+    def _hooks(self) -> Around: ...
 
     def open_store(self) -> Store:
         """Open a new connection to the store."""
         ...
 
-    def pin_store(self, worker: object) -> Callable[[], None]:
+    def _pin_store(self, worker: object) -> Callable[[], None]:
         """Keep the app on its store until the returned function is called."""
         ...
 
@@ -158,8 +158,8 @@ class Worker(WorkerContextManager):
         if self.settings.hold_lease_us and (message := refusal("hold_lease", "set it to 0 there")):
             raise SettingsError(message)
         check_tasks(self._app.tasks.values())
-        check_references(self._app.schedules_of_code)
-        self._app.around.check(local_tasks(self._app.tasks).values())
+        check_references(self._app._declared_schedules)
+        self._app._hooks.check(local_tasks(self._app.tasks).values())
         self._check_store()
         self._build()
         try:
@@ -172,7 +172,7 @@ class Worker(WorkerContextManager):
             self._loop.close()
             return
         self._started = True
-        self._unpin_store = self._app.pin_store(self)
+        self._unpin_store = self._app._pin_store(self)
         self._started_at = self._clock.steady()
         self._watchdog.start()
         self._consumer_thread.start()
@@ -194,7 +194,7 @@ class Worker(WorkerContextManager):
         settings = self.settings
         rng = jitter()
         tasks = local_tasks(app.tasks, continuous=self._burst is None)
-        config = worker_config(settings, tasks, app.breakers_of_code)
+        config = worker_config(settings, tasks, app._declared_breakers)
         self._locks = LivenessLocks(settings.lock_dir, clock.boot())
         self._runner = runner = Runner(
             tasks, clock, rng, emit, worker=settings.worker, cancel_grace_us=settings.cancel_grace_us
@@ -202,7 +202,7 @@ class Worker(WorkerContextManager):
         self._loop = LoopExecutor(runner)
         self._threads = ThreadPool(runner, settings.slots)
         self._process_pool = ProcessPool(runner, settings.url, clock, emit, settings.keys)
-        self._lifespans = Lifespans(app.around.workers, self._loop)
+        self._lifespans = Lifespans(app._hooks.workers, self._loop)
         runner.stats = self._stats
         runner.executors = Executors(self._loop, self._threads, self._process_pool)
         self._effect_connections = EffectConnections(app.open_store)
@@ -355,7 +355,7 @@ class Worker(WorkerContextManager):
         self._flush_task(RecordPasses.name, self._runner.unreported_passes, deadline)
         self._flush_task(WriteMetrics.name, self._stats.unwritten, min(deadline, self._clock.steady() + FLUSH_US // 10))
         self._finish_store_threads(flush_us)
-        if self._app.around.workers:
+        if self._app._hooks.workers:
             self._process_pool.retire(flush_us / SECOND)
         self._lifespans.end(flush_us / SECOND)
         for part in (self._process_pool, self._loop, self._threads, self._effect_connections):
@@ -467,7 +467,7 @@ class Worker(WorkerContextManager):
             self.settings,
             session_id,
             self._consumer_thread.consumer.config.tasks,
-            tuple(self._app.schedules_of_code),
+            tuple(self._app._declared_schedules),
             self._clock.boot(),
             self._locks.directory_id,
             fingerprints_of(local_tasks(self._app.tasks)),

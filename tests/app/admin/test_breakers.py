@@ -231,8 +231,8 @@ def test_invalid_breaker_names_and_rules_are_rejected(app: App):
 
 def test_giving_a_queue_a_breaker_does_not_also_give_it_a_concurrency_or_rate_limit(app: App):
     app.queue("lead", breaker=RULE)
-    assert app.breakers_of_code == {"queue:lead": RULE}
-    assert app.queue_limits_of_code == {}
+    assert app._declared_breakers == {"queue:lead": RULE}
+    assert app._declared_queue_limits == {}
 
 
 def test_giving_an_existing_queue_a_circuit_breaker_keeps_its_limits_and_tenant_weights(app: App):
@@ -241,11 +241,11 @@ def test_giving_an_existing_queue_a_circuit_breaker_keeps_its_limits_and_tenant_
     app.queue("lead", shares={"gold": 4})
     app.queue("lead")
     app.queue("lead", rate="10/s")
-    assert app.queue_limits_of_code == {"lead": rule_of(rate="10/s")}, "a later call replaces all limits of the queue"
-    assert app.weights_of_code == {"lead": {"gold": 4}}
+    assert app._declared_queue_limits == {"lead": rule_of(rate="10/s")}, "a later call replaces all limits of the queue"
+    assert app._declared_weights == {"lead": {"gold": 4}}
     app.queue("lead", breaker=RULE)
-    assert app.queue_limits_of_code["lead"].active
-    assert app.weights_of_code["lead"]
+    assert app._declared_queue_limits["lead"].active
+    assert app._declared_weights["lead"]
 
 
 def test_open_circuit_breaker_postpones_jobs_in_the_test_harness(app: App):

@@ -18,7 +18,7 @@ from tests.app.work import work_off
 
 def write_declarations(app: App) -> None:
     """Write the app's declarations to the store, as a worker does when it starts."""
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         declare(store, app, app.settings)
 
 
@@ -134,7 +134,7 @@ def test_budget_emits_one_event_at_its_warning_level_and_one_when_it_is_exceeded
     for _ in range(2):
         ask.enqueue()
         work_off(app)
-        with app.shared.use() as store:
+        with app._shared_store.use() as store:
             for _ in range(2):
                 reporter.run(store)
 

@@ -74,7 +74,7 @@ def test_job_with_corrupt_columns_can_still_be_read(app: App, add: Task[[int], i
 
 def corrupt(app: App, column: str, value: str) -> None:
     """Overwrite a column of every job with raw SQL."""
-    with app.shared.use() as store, store._db.write() as tx:  # type: ignore[attr-defined]
+    with app._shared_store.use() as store, store._db.write() as tx:  # type: ignore[attr-defined]
         connection = tx.connection
         table = "relet.job" if app.url.startswith("postgres") else "relet_job"
         connection.execute(f"update {table} set {column} = '{value}'")
@@ -206,7 +206,7 @@ def test_retrying_all_dead_jobs_uses_one_transaction_instead_of_one_per_job(app:
     count = 9
     app.enqueue_many(add.call(-1) for _ in range(count))
     work_off(app)
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         write, begun = store.retry_many_dead, list[int]()
 
     def counted(job_ids: Sequence[bytes], by: str) -> list[bytes]:

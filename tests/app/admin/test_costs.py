@@ -33,7 +33,7 @@ def task_of(app: App) -> Task[..., None]:
 def test_job_cost_is_sum_of_all_attempts(app: App) -> None:
     job = task_of(app).options(tags={"tenant": "acme"}).enqueue()
     work_off(app)
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.promote(10)
     work_off(app)
 

@@ -263,8 +263,8 @@ def test_task_with_invalid_limits_is_rejected_at_declaration() -> None:
     def weighty(n: str) -> None: ...
 
     with pytest.raises(UsageError, match="units='much' is not a whole number"):
-        weighty.new_job(bytes(16), ("much",), {})
-    assert app.limits_of_code.keys() == {"stripe", "weighty"}
+        weighty._new_job(bytes(16), ("much",), {})
+    assert app._declared_limits.keys() == {"stripe", "weighty"}
 
 
 def test_setting_limit_with_invalid_name_is_rejected(app: App) -> None:

@@ -188,7 +188,7 @@ def test_two_scheduled_tasks_cannot_have_the_same_name() -> None:
         @app.routine(name="same")
         def two() -> None: ...
 
-    assert app.schedules_of_code["same"].task == one.name
+    assert app._declared_schedules["same"].task == one.name
 
 
 def test_scheduled_task_starts_as_soon_as_the_task_that_it_depends_on_succeeds(

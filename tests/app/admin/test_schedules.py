@@ -75,7 +75,7 @@ def test_schedule_can_be_created_listed_updated_and_deleted(app: App, report: An
 
 def test_schedule_enqueues_job_when_due_and_when_triggered(app: App, report: Any, made: list[object]) -> None:
     schedule = app.schedules.upsert_by_name("hourly", "report", {"tenant": 3}, every="1h")
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.fire_due(app.ids.jobs, 10)
     assert work_off(app) == 1
     job_id = schedule.trigger(by="ann")

@@ -72,7 +72,7 @@ def test_job_enqueued_with_a_notify_url_creates_a_webhook_delivery_when_it_ends(
         work.options(notify="file:///etc/passwd")
     job = work.options(notify=URL).options(tags={"a": "b"}).enqueue(1)
     job.cancel("no")
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.create_deliveries(app.ids.jobs, 10)
     assert [(sent.webhook, sent.event, sent.job_id) for sent in app.webhooks.deliveries(job=job.id)] == [
         ("", "job.cancelled", job.id)
@@ -101,6 +101,6 @@ def test_merged_job_notifies_if_either_call_gave_a_url(app: App, merge: dict, ur
 
     job, _ = (work.options(notify=url).enqueue(n) for n, url in enumerate(urls))
     job.cancel("no")
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.create_deliveries(app.ids.jobs, 10)
     assert [sent.event for sent in app.webhooks.deliveries(job=job.id)] == ["job.cancelled"]

@@ -234,7 +234,7 @@ def test_timeout_of_an_always_running_task_applies_to_each_iteration_separately(
         until(lambda: 2 in epochs)
     assert epochs[:5] == [1, 1, 1, 1, 2]
     (run,) = lite.routines["keep"].status().queued
-    with lite.shared.use() as store:
+    with lite._shared_store.use() as store:
         assert sorted(row.outcome for row in store.insights.attempts(run.bytes)) == ["release", "timeout"]
 
 
@@ -250,7 +250,7 @@ def test_pause_between_iterations_does_not_count_toward_the_timeout(lite: App, t
         clock.skipped_us += 11 * MINUTE
         only._runner.sweep(clock.steady())
     (run,) = lite.routines["keep"].status().queued
-    with lite.shared.use() as store:
+    with lite._shared_store.use() as store:
         assert [row.outcome for row in store.insights.attempts(run.bytes)] == ["release"]
 
 
@@ -363,7 +363,7 @@ def test_class_based_scheduled_task_sees_its_current_and_previous_due_times(app:
 def test_scheduled_time_is_none_when_a_periodic_task_is_run_manually() -> None:
     app = App("sqlite://")
     clean_up = app.routine(name="tidy", every="5m")(CleanUp)
-    assert app.schedules_of_code["tidy"].rule is not None
+    assert app._declared_schedules["tidy"].rule is not None
     CleanUp.seen.clear()
     assert clean_up.run_now().result == 3
     with relet_test(app) as t:

@@ -78,7 +78,7 @@ def test_context_parameter_is_excluded_from_job_arguments(app: App) -> None:
     @app.task
     def first(ctx: Context, n: int) -> None: ...
 
-    assert (first.takes_context, list(first.codec.signature.parameters)) == (True, ["n"])
+    assert (first._takes_context, list(first._codec.signature.parameters)) == (True, ["n"])
 
 
 def test_task_options_such_as_durations_and_sizes_are_parsed_when_the_task_is_declared(app: App) -> None:
@@ -86,7 +86,7 @@ def test_task_options_such_as_durations_and_sizes_are_parsed_when_the_task_is_de
         name="t", queue="q", priority="high", retry=5, timeout="2m", unique="k:{a}", expires=60, deadline="1h",
         requires={"gpu": "a100"}, executor="process", memory="1G", cpu="10s", max_crashes=2, on_conflict="raise",
     )(plain)  # fmt: skip
-    spec = task.spec
+    spec = task._spec
     assert (spec.queue, spec.priority, spec.retry, spec.timeout_us) == ("q", 2, Retry(5), 120_000_000)
     assert (spec.expires_us, spec.deadline_us, spec.needs) == (60_000_000, 3_600_000_000, ("gpu=a100",))
     assert (spec.executor, spec.memory_bytes, spec.cpu_us, spec.max_crashes) == ("process", 2**30, 10_000_000, 2)
@@ -168,9 +168,9 @@ def test_setting_options_on_a_task_returns_a_copy_of_the_same_type_and_leaves_th
 
     changed = later.options(queue="other").options(priority=7)
     assert type(changed) is type(later)
-    job = changed.new_job(bytes(16), (1,), {})
+    job = changed._new_job(bytes(16), (1,), {})
     assert (job.queue, job.priority) == ("other", 7)
-    assert later.new_job(bytes(16), (1,), {}).queue == "default"
+    assert later._new_job(bytes(16), (1,), {}).queue == "default"
 
 
 @pytest.mark.parametrize(
@@ -198,7 +198,7 @@ def test_options_set_for_one_enqueue_are_stored_on_the_job(app: App) -> None:
     configured = task.options(
         timeout="1s", expires="1h", deadline="2h", max_attempts=9, tags={"x": "y"}, requires={"gpu": True}
     )
-    job = configured.new_job(bytes(16), (3,), {})
+    job = configured._new_job(bytes(16), (3,), {})
     options = job.options
     assert (options.timeout_us, options.expires_us, options.deadline_us) == (1_000_000, 3_600_000_000, 7_200_000_000)
     assert (options.max_attempts, options.tags, job.needs, options.unique) == (9, {"x": "y"}, ("gpu=true",), "k:3:1")

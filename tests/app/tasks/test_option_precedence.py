@@ -29,7 +29,7 @@ def job_with(app: App, task_options: dict[str, Any], *call_options: dict[str, An
     task = app.task(name=f"work{len(app.tasks)}", **task_options)(work)
     for options in call_options:
         task = task.options(**options)
-    return task.new_job(bytes(16), (1,), {})
+    return task._new_job(bytes(16), (1,), {})
 
 
 @pytest.mark.parametrize(

@@ -276,9 +276,9 @@ def test_setting_more_options_on_a_task_keeps_the_options_that_were_set_before(t
         after=parent,
         on_dep_failure="run",
     )
-    one = configured.new_job(bytes(16), (1,), {})
-    assert one == configured.options().new_job(bytes(16), (1,), {})
-    more = configured.options(tags={"b": "2"}).new_job(bytes(16), (1,), {})
+    one = configured._new_job(bytes(16), (1,), {})
+    assert one == configured.options()._new_job(bytes(16), (1,), {})
+    more = configured.options(tags={"b": "2"})._new_job(bytes(16), (1,), {})
     assert more.options.tags == {"a": "1", "b": "2"}
     assert (one.queue, one.priority, one.delay_us, one.debounce_us) == ("slow", 2, 300_000_000, 420_000_000)
     assert (one.options.timeout_us, one.options.expires_us, one.options.deadline_us) == (
@@ -298,7 +298,7 @@ def test_setting_more_options_on_a_task_keeps_the_options_that_were_set_before(t
     )
     conn = object()
     assert works.options(tx=conn).options(queue="slow").tx is conn
-    plain = works.options(unique=False, fair_by=False).new_job(bytes(16), (1,), {})
+    plain = works.options(unique=False, fair_by=False)._new_job(bytes(16), (1,), {})
     assert (plain.options.unique, plain.options.fair) == (None, None)
 
 
@@ -331,7 +331,7 @@ def test_computing_the_unique_key_leaves_unrelated_job_options_unchanged(t: Harn
     before = _options_with_every_field_set()
 
     job = build_job(
-        bytes(16), charge.name, charge.spec, CallSpec(job_options=before), "{}", lambda: {"order_id": 7}, str
+        bytes(16), charge.name, charge._spec, CallSpec(job_options=before), "{}", lambda: {"order_id": 7}, str
     )
 
     # The unique key, the tenant and the limits always come from the templates, and this task has only the first.

@@ -82,7 +82,7 @@ def test_job_inserted_by_sql_gets_the_options_of_its_task(store, other, bed):
     assert not is_pending(store)
     (job,) = jobs(store)
     assert (job.task, job.queue, job.priority, job.state) == ("ship", "shipping", 7, State.READY)
-    assert ship.codec.arguments(job.args) == {"order": 1, "day": date(2026, 3, 1)}
+    assert ship._codec.arguments(job.args) == {"order": 1, "day": date(2026, 3, 1)}
 
 
 def test_job_enqueued_by_sql_insert_gets_the_options_from_the_inserted_row(store, bed):
@@ -172,7 +172,7 @@ def test_extra_key_inside_an_argument_is_ignored(store, bed):
     insert(bed, "refund", ({"refund": ACCOUNT | {"new_column": 1}}, None))
     assert process(store).rejections == []
     (job,) = jobs(store)
-    assert refund.codec.arguments(job.args) == {"refund": Refund(UUID(ACCOUNT["account"]))}
+    assert refund._codec.arguments(job.args) == {"refund": Refund(UUID(ACCOUNT["account"]))}
 
 
 def test_row_that_release_0_2_has_marked_as_waiting_for_newer_code_is_enqueued(store, bed):
@@ -195,7 +195,7 @@ def test_batch_ends_at_its_size_limit_and_oversized_rows_keep_their_arguments(st
 
 
 def test_indentation_and_escapes_do_not_count_towards_the_size_of_a_row(store, bed):
-    limit = note.codec.max_bytes
+    limit = note._codec.max_bytes
     insert(bed, "note", ('{"n":' + " " * limit + "1}", None))
     insert(bed, "refund", ({"refund": ACCOUNT | {"comment": "é" * (limit // 4)}}, None))
     assert process(store).rejections == []

@@ -84,9 +84,9 @@ def run_all(app: App, clock: ManualClock | SystemClock) -> None:
             hand.settle(*hand.run(claim))
         if isinstance(clock, ManualClock):
             clock.advance(3 * SECOND)
-        with app.shared.use() as store:
+        with app._shared_store.use() as store:
             store.promote(100)
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.count_ends(1_000)
         store.end_session(hand.session_id, "stopped")
     hand.close()
@@ -105,7 +105,7 @@ def _history(app: App, clock: ManualClock, now: int) -> None:
     rng = random.Random(1)
     for ago in (*range(6 * DAY, 0, -DAY), *range(60 * MINUTE, 0, -MINUTE)):
         clock.advance(max(0, now - ago - clock.now()))
-        with app.shared.use() as store:
+        with app._shared_store.use() as store:
             store.add_run_stats(
                 PendingStats(
                     {key: _random_stats_row(rng, us, rng.randint(8, 20)) for key, us in TYPICAL_US.items()}, {}

@@ -120,19 +120,19 @@ def flow_with_wrong_link(app: App) -> str:
 def workers(app: App) -> str:
     """Register an active worker and its standby, which appear last on the workers page."""
     name = app.ids.job().hex()
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         for n in range(2):
             Worker(store, f"{name}-{n}", host="zz", seat=name, lease_us=HOUR)
     return "/workers"
 
 
 def worker(app: App) -> str:
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         return f"/workers/{Worker(store, app.ids.job().hex(), lease_us=HOUR).info.worker}"
 
 
 def lapsed(app: App) -> str:
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         Worker(store, "lapsed", lease_us=0)
     return "/workers"
 
@@ -445,7 +445,7 @@ def test_forms_shared_by_all_pages_work(new_page: NewPage, served: str):
 @pytest.mark.usefixtures("served")
 def test_sign_in_link_and_sign_out_button_work(new_page: NewPage, app: App):
     page = new_page(java_script_enabled=False)
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         link = make_link(store, Role.ADMIN, "the start")
     with ServerThread(make_site(app)) as server:
         page.goto(f"{server.base.removesuffix('/admin/workers')}/sign-in/link?code={link.text}")
@@ -515,7 +515,7 @@ def test_open_page_shows_a_notice_when_its_token_is_revoked_or_the_server_goes_a
     page = new_page()
 
     def sign_in() -> str:
-        with app.shared.use() as store:
+        with app._shared_store.use() as store:
             token = make_token(store, "ann", Role.OPERATOR, "admin")
         page.fill("[name=token]", token.text)
         page.press("[name=token]", "Enter")

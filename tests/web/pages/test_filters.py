@@ -73,7 +73,7 @@ def test_batch_pages_filter_by_label_and_by_job_state(app: App, open_site: TestC
 def test_worker_page_lists_its_own_jobs_and_job_page_names_its_own_worker(app: App, open_site: TestClient):
     names = ("mailer-one", "mailer-two")
     ids = [app.enqueue_by_name("mail.send", {"to": "ann"}).id for _ in names]
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         for name in names:
             Worker(store, name, tasks=["mail.send"], queues=["email"]).take()
     for name, job_id in zip(names, ids, strict=True):

@@ -76,7 +76,7 @@ def test_retry_form_can_add_an_argument_or_change_its_type(
 
 
 def test_undoing_a_queue_resume_closes_the_queue_with_its_original_reason(app: App, open_site: TestClient):
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.close_queue("email", "ann", "moving")
     page = submit_form(open_site, "queues.resume", name="email").text
     assert app.queues["email"].status().state == "open"
@@ -112,7 +112,7 @@ def test_undo_is_offered_only_to_a_user_who_may_perform_it(
 
 
 def use_up_budget(app: App, **covers: Any) -> None:
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.set_budget("claude", rule_of("claude", "1 USD/day", **covers), "ann")
         put_new(store)
         worker = Worker(store)

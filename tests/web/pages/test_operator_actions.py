@@ -187,7 +187,7 @@ def test_pages_are_compressed_except_for_cross_site_requests(open_site: TestClie
 
 
 def test_stopped_workers_are_listed_separately_below_live_workers(open_site: TestClient, app: App):
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         Worker(store, "gone", host="a").leave("killed by ann")
         Worker(store, "alive", host="b")
     live, _, ended = open_site.get(f"{BASE}/workers").text.partition("1 worker ended in the last hour")

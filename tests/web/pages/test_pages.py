@@ -55,14 +55,14 @@ def submit_form(site: TestClient, name: str, back: str = BASE, /, **fields: Any)
 
 def signed_in(app: App, site: TestClient, token: Token, role: str, **more: Any) -> TestClient:
     made = token(role, **more)
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         row = next(row for row in store.tokens() if row.id == made.id)
         site.cookies.set(COOKIE, open_visit(store, row).cookie)
     return site
 
 
 def audits(app: App) -> list[str]:
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         return [row.act for row in store.audits()]
 
 
@@ -125,7 +125,7 @@ def test_queue_page_works_with_special_characters_in_name(app: App, open_site: T
 
 
 def test_empty_queue_is_still_listed_if_it_ran_jobs_in_the_last_hour(app: App, open_site: TestClient):
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.add_run_stats(PendingStats({("letters", "mail.send"): [1] * len(COLUMNS)}, {}))
     for path in ("", "/queues"):
         assert f'href="{BASE}/queues/letters"' in open_site.get(BASE + path).text
@@ -296,7 +296,7 @@ def test_bulk_form_shows_count_and_runs_only_after_confirmation(open_site: TestC
     )
     assert "1 job retried." in done.text
     assert app.job(dead).info().state == "ready"
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         row = store.audits()[0]
     assert (row.act, row.reason, row.done) == ("dead.retry-matching", "fixed", 1)
 
@@ -309,7 +309,7 @@ def test_large_bulk_action_must_be_confirmed_by_typing_the_name_of_the_action(
     assert submit_form(open_site, "dead.delete-matching", all="true", sure="yes").status_code == 400
     assert app.dead.get(dead) is not None
     assert submit_form(open_site, "dead.delete-matching", all="true", sure="yes", typed="Delete ").status_code == 200
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         assert store.insights.job(app.job(dead).id.bytes) is None
 
 
@@ -333,7 +333,7 @@ def test_finished_jobs_can_be_run_again_in_bulk(open_site: TestClient, app: App,
 def test_job_page_shows_trace_id_and_webhook_deliveries(open_site: TestClient, app: App):
     trace = "0af7651916cd43dd8448eb211c80319c"
     app.webhooks.add("https://hooks.example.com/in", ["job.succeeded"], name="ops")
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         job = NewJob(
             Ids().job(),
             "mail.send",
@@ -343,7 +343,7 @@ def test_job_page_shows_trace_id_and_webhook_deliveries(open_site: TestClient, a
         )
         store.enqueue([job])
     work_off(app)
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         store.create_deliveries(Ids().jobs, 10)
     page = open_site.get(f"{BASE}/jobs/{UUID(bytes=job.id)}").text
     assert f'title="{trace}"' in page
@@ -422,7 +422,7 @@ def test_running_a_job_again_with_edited_arguments_keeps_the_real_value_of_a_red
         open_site, "jobs.run-again", id=str(job.id), shown=shown, edited=shown.replace('"n": 1', '"n": 5')
     )
     again = page.url.path.rpartition("/")[2]
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         row = store.insights.job(app.job(again).id.bytes)
     assert row is not None
     assert json.loads(row.args) == {"to": "ghp_" + "b" * 36, "n": 5}

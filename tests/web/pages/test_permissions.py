@@ -66,7 +66,7 @@ def test_page_cache_does_not_leak_webhook_deliveries_to_the_viewer_role(
     app.webhooks.add("https://hooks.invalid/in", ["job.cancelled"], name="billing-receiver")
     job = app.enqueue_by_name("mail.send", {"to": "ann"})
     job.cancel()
-    with app.shared.use() as store:  # No worker runs, so the message is never sent.
+    with app._shared_store.use() as store:  # No worker runs, so the message is never sent.
         assert store.create_deliveries(lambda count: [app.ids.job() for _ in range(count)], 10) == 1
     operator, viewer = bearer("operator"), bearer("viewer")
     assert "billing-receiver" in closed_site.get(f"{BASE}/jobs/{job.id}", headers=operator).text
@@ -96,7 +96,7 @@ def test_batch_and_worker_pages_hide_arguments_without_permission_to_list_jobs(
 ):
     with app.batch("import") as batch:
         batch.add_many([app.tasks["mail.send"].call(to="zelda")])
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         Worker(store, "mailer", tasks=["mail.send"], queues=["email"]).take()
     for path in (f"/batches/{batch.id}", "/workers", "/workers/mailer"):
         for extra in (["jobs.list"], []):
@@ -129,7 +129,7 @@ def test_every_page_opens_for_a_token_with_the_required_permission(
     app.task(name="sync", limits=[Limit("crm", concurrency=1)])(print).enqueue()
     with app.batch("import") as batch:
         batch.add(app.tasks["mail.send"].call(to="ann"))
-    with app.shared.use() as store:  # No real worker runs, so the webhook's message is never sent.
+    with app._shared_store.use() as store:  # No real worker runs, so the webhook's message is never sent.
         declare(store, app, app.settings)
         store.create_deliveries(app.ids.jobs, 10)
         Worker(store, "mailer", tasks=["mail.send"], queues=["email"]).take()
@@ -171,7 +171,7 @@ def test_search_bar_suggests_only_what_the_token_may_read(
     app: App, closed_site: TestClient, bearer: Bearer, field: str, scope: str, value: str
 ):
     app.enqueue_by_name("mail.send", {"to": "ann"}, fair_by="gold")
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         Worker(store, "mailer")
     for extra in ([scope], []):
         response = closed_site.get(f"{BASE}/completions?field={field}", headers=bearer(scopes=["jobs.list", *extra]))

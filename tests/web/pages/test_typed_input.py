@@ -114,7 +114,7 @@ def test_bulk_action_does_not_touch_jobs_that_the_search_excludes(open_site: Tes
     matching = dict(re.findall(r'name="(matching:\w+)" value="([^"]*)"', page))
     submit_form(open_site, "bulk.start", verb="cancel", everything="yes", sure="yes", **matching)
     assert [str(job.id) for job in app.jobs.list(state="ready")] == [spared]
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         stored = json.loads(store.insights.bulk_actions(1)[0].request)
     assert ("search" in stored["query"], stored["keys"]) == (False, ["search:-acme"]), "older workers skip it"
     for search in (" ", "-state:raedy"):

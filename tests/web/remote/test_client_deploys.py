@@ -164,7 +164,7 @@ def test_task_that_does_not_state_its_parameters_runs_with_any_arguments(
 
 
 def test_idempotency_key_means_the_same_in_node_and_go(deployment: Deployment, programs: dict[str, list[str]]):
-    with deployment.app.shared.use() as store:
+    with deployment.app._shared_store.use() as store:
         token = make_token(store, "shop", Role.OPERATOR, "ann", scopes=["jobs.enqueue"]).text
     env = os.environ | {"RELET_SERVER": f"http://127.0.0.1:{deployment.network.target}", "RELET_TOKEN": token}
     keys = ["для-новых", "voilà", "注文😀"]

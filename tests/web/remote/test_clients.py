@@ -83,7 +83,7 @@ class Deployment:
         self._client, self._stack, self._log = client, stack, log
         Thread(target=self.network.serve_forever).start()
         stack.callback(self.network.shutdown)
-        with self.app.shared.use() as store:
+        with self.app._shared_store.use() as store:
             self._token = make_token(store, "w", Role.OPERATOR, "ann", scopes=["turns.take", "turns.queue.text"]).text
 
     def _start(self, command: list[str], env: dict[str, str], **more) -> subprocess.Popen[bytes]:
@@ -224,7 +224,7 @@ def test_nodejs_worker_requeues_its_running_job_at_shutdown(tmp_path: Path):
         deployment = Deployment(f"sqlite:///{tmp_path}/jobs.db", node, stack, tmp_path / "web.log")
         deployment.server("5m")
         deployment.network.drop.update(id=1)
-        with deployment.app.shared.use() as store:
+        with deployment.app._shared_store.use() as store:
             token = make_token(store, "both", Role.OPERATOR, "ann", scopes=["turns.*", "jobs.enqueue"]).text
 
         assert deployment.worker(token).wait(TIMEOUT_S) == 0

@@ -145,7 +145,7 @@ def test_server_gives_workers_time_to_renew_their_leases_after_its_own_downtime(
 @pytest.mark.slow
 def test_job_that_fails_on_a_remote_worker_is_retried_even_when_no_python_worker_is_running(site: Site):
     dead: list[Any] = []
-    site.app.hooks.add(None, dead.append)
+    site.app._dead_hooks.add(None, dead.append)
     job, session = site.resize.enqueue("a"), site.open()
     site.done(session, site.take(session)[0], error="boom")
     assert site.take(session) == []

@@ -108,14 +108,14 @@ def test_server_delivers_a_job_with_another_field_only_if_that_code_is_gone(site
     task = site.app.task(name="greet", executor="remote")(other)
     task.enqueue(UserWithFax(1))
     if was_deployed:
-        site.store.record_fingerprints({"greet": task.codec.fingerprint})
+        site.store.record_fingerprints({"greet": task._codec.fingerprint})
     del site.app.tasks["greet"]
     task = site.app.task(name="greet", executor="remote")(greet)
 
     jobs = site.take(site.open("greet"))
 
     assert [job["unchecked"] for job in jobs] == ([["user.fax"]] if was_deployed else [])
-    assert site.store.other_code(bytes(16), "greet", "default", task.codec.fingerprint) is not OtherCode.UNSEEN
+    assert site.store.other_code(bytes(16), "greet", "default", task._codec.fingerprint) is not OtherCode.UNSEEN
 
 
 @pytest.mark.parametrize("path", ["", "a\0\n\ud800", "x" * 100_000], ids=["empty", "unprintable", "long"])

@@ -87,7 +87,7 @@ def test_unique_job_that_would_wait_for_itself_fails_instead_of_hanging(app: App
 def test_job_in_a_child_process_can_wait_for_another_job_on_a_one_slot_worker(tmp_path: Path, shared_url: str) -> None:
     from tests.work import waiting_tasks
 
-    waiting_tasks.app.keep_at(shared_url)
+    waiting_tasks.app._switch_store(shared_url)
     with waiting_tasks.app.worker(slots=1, poll="50ms"):
         assert waiting_tasks.apart.enqueue(3).result("60s") == 4
     waiting_tasks.app.close()

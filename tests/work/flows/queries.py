@@ -9,19 +9,19 @@ from relet.store.port.rows import JobRow
 
 
 def row(app: App, job: Job[Any]) -> JobRow:
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         found = store.insights.job(job.id.bytes)
     assert found is not None
     return found
 
 
 def steps(app: App, job: Job[Any]) -> dict[str, StepRow]:
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         return {step.label: step for step in store.insights.steps(job.id.bytes)}
 
 
 def undo_job(app: App, job: Job[Any]) -> Job[Any]:
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         flow = store.insights.flow(job.id.bytes)
     assert flow is not None
     assert flow.undo_id is not None
@@ -29,5 +29,5 @@ def undo_job(app: App, job: Job[Any]) -> Job[Any]:
 
 
 def undo_dead(app: App, job: Job[Any]) -> None:
-    with app.shared.use() as store:
+    with app._shared_store.use() as store:
         assert store.undo_dead(job.id.bytes, "ann")

@@ -124,7 +124,7 @@ def test_saving_a_flow_step_twice_does_not_enqueue_a_duplicate_job(app: App, t: 
         row = StepRow(flow.job_id.bytes, 1, "start:reindex", "", 2, StepKind.STEP, StepState.DONE)
         ((session_id,),) = bed.rows("select session_id from relet.running")
         session_id = getattr(session_id, "bytes", session_id)
-        new_job = reindex.new_job(app.ids.job(), (), {})
+        new_job = reindex._new_job(app.ids.job(), (), {})
         store = bed.open()
         for _ in range(2):
             (answer,) = store.record_steps(session_id, [StepRecord(1, row, WriteMode.START)], [new_job])

@@ -198,14 +198,14 @@ def test_flow_cannot_be_undone_when_the_outcome_of_a_remote_step_is_unknown(app:
     def books(flow: Flow) -> None:
         flow.run(reserve.call(), undo=release)
 
-    job, local = books.enqueue(), reserve.spec
+    job, local = books.enqueue(), reserve._spec
     t.run_at_most({reserve: 0})
     for _ in repeat_while(lambda: not app.dead.list()):
         t.crash(reserve, at="claim")
-    reserve.spec = replace(local, executor="remote")
+    reserve._spec = replace(local, executor="remote")
     t.run_until_idle(skip_ahead=True)
     assert (done, "may have had its effect" in app.dead.get(undo_job(app, job).id).error) == ([], True)
-    reserve.spec = local
+    reserve._spec = local
     app.dead.retry(undo_job(app, job).id)
     t.run_until_idle(skip_ahead=True)
     assert done == ["reserve", "release"]

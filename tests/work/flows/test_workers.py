@@ -47,7 +47,7 @@ def app(url: str) -> Iterator[App]:
 
 @pytest.fixture
 def shop(url: str) -> Iterator[App]:
-    with worker_app.app.moved(url, SystemClock()):
+    with worker_app.app._override_store(url, SystemClock()):
         with worker_app.app.transaction() as db:
             db.execute("create table sale (n integer)")
         yield worker_app.app

@@ -202,7 +202,7 @@ def test_http_410_from_the_callback_url_of_a_job_cancels_only_that_delivery(send
 
 def test_manually_disabled_webhook_keeps_its_disable_reason_after_an_http_410_reply(sender: Sender):
     def disable_and_reply(connection: socket.socket, before: int) -> None:
-        with sender.app.shared.use() as store:
+        with sender.app._shared_store.use() as store:
             store.disable_webhook("w", "ann", "moved")
         status(410)(connection, before)
 

@@ -63,7 +63,7 @@ class AdminMixin:
     dead: Dead = _lazy_attribute("admin.dead", "Dead")
     figures: Figures = _lazy_attribute("admin.figures", "Figures")
     flows: Flows = _lazy_attribute("admin.flows", "Flows")
-    hooks: DeadHooks = _lazy_attribute("admin.dead", "DeadHooks")
+    _dead_hooks: DeadHooks = _lazy_attribute("admin.dead", "DeadHooks")
     jobs: Jobs = _lazy_attribute("admin.jobs", "Jobs")
     keys: EncryptionKeys = _lazy_attribute("admin.access", "EncryptionKeys")
     leases: Leases = _lazy_attribute("admin.workers", "Leases")

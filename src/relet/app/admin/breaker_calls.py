@@ -197,7 +197,7 @@ class BreakerCalls:
 
     @property
     def _rule(self) -> Breaker:
-        return self._app.breakers_of_code.get(self._name) or Breaker()
+        return self._app._declared_breakers.get(self._name) or Breaker()
 
     # ── the store ─────────────────────────────────────────────────────────────────────────────────────────────────
     def refresh(self) -> None:
@@ -206,7 +206,7 @@ class BreakerCalls:
             # Mark the cache as fresh now, so that other threads keep using it while this thread reads the database.
             self._refreshed_at = self._app.clock.steady()
         with suppress(StoreError):
-            with self._app.shared.use("read") as store:
+            with self._app._shared_store.use("read") as store:
                 row = store.insights.breaker(self._name)
                 now = store.now()
             self._update_cache(row, now)

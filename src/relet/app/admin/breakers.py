@@ -50,7 +50,7 @@ class Circuit:
         token = (
             self._calls.enter()
             if self._calls.can_enter_without_store
-            else await self._app.threads.run(self._calls.enter, "read")
+            else await self._app._threads.run(self._calls.enter, "read")
         )
         return self._push_token(token)
 

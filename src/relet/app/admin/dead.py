@@ -84,7 +84,7 @@ class Dead(AdminNamespace):
         self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[DeadConditions]
     ) -> list[DeadJob]:
         """The async version of `list`."""
-        return await self._app.threads.run(lambda: self.list(limit=limit, before=before, **query), "read")
+        return await self._app._threads.run(lambda: self.list(limit=limit, before=before, **query), "read")
 
     def walk(self, **query: Unpack[DeadConditions]) -> Iterator[DeadJob]:
         """Iterate over all matching dead letters, reading them page by page."""
@@ -126,7 +126,7 @@ class Dead(AdminNamespace):
         key in the meantime.
         """
         run_operation(self._app, dead.retry, by, id=as_uuid(job_id), patch=dict(patch or {}))
-        self._app.shared.note_written(as_uuid(job_id).bytes)
+        self._app._shared_store.note_written(as_uuid(job_id).bytes)
 
     def retry_from(self, job_id: UUID | str, step: str, *, dry_run: bool = False, by: str = "") -> Sequence[str]:
         """Retry a permanently failed flow (a durable workflow), and repeat some steps that it had already completed.
@@ -155,7 +155,7 @@ class Dead(AdminNamespace):
         from relet.operations import flows
 
         reset = run_operation(self._app, flows.retry_from, by, id=as_uuid(job_id), step=step, dry_run=dry_run)
-        self._app.shared.note_written(reset.id.bytes)
+        self._app._shared_store.note_written(reset.id.bytes)
         return reset.steps
 
     def retry_all(

@@ -114,7 +114,7 @@ class Figures(AdminNamespace):
 
         If you omit `since`, you get all-time totals. These totals never decrease, even when old jobs are deleted.
         """
-        with self._app.shared.use("read") as store:
+        with self._app._shared_store.use("read") as store:
             since_at = to_timestamp(store, since, "since")
             rows = store.insights.run_stats_totals(since_at, queue)
             return [FigureInfo.of(row.figure, row.queue, row.task, since_at) for row in rows]
@@ -147,13 +147,13 @@ class Figures(AdminNamespace):
                 f"step={step!r} is not a valid interval between the points of a series. Use whole minutes up to an "
                 "hour, or whole hours, such as '5m' or '2h'."
             )
-        with self._app.shared.use("read") as store:
+        with self._app._shared_store.use("read") as store:
             points = store.insights.run_stats_series(to_timestamp(store, since, "since") or 0, span_us, queue, task)
             return [FigureInfo.of(point.figure, queue, task, point.at) for point in points]
 
     def depths(self, *, since: datetime | Duration = "1h", queue: str = "") -> list[DepthInfo]:
         """Return how many jobs each queue held, minute by minute, oldest first. Relet keeps this history for a day."""
-        with self._app.shared.use("read") as store:
+        with self._app._shared_store.use("read") as store:
             return [DepthInfo.of(row) for row in store.insights.depths(to_timestamp(store, since, "since") or 0, queue)]
 
     def tasks(self, *, since: datetime | Duration = "24h", queue: str = "") -> list[TaskStats]:
@@ -162,7 +162,7 @@ class Figures(AdminNamespace):
 
     def events(self) -> dict[str, int]:
         """Return an all-time count of each event that workers report, such as `job.claimed` (a worker picked up a job)."""
-        with self._app.shared.use("read") as store:
+        with self._app._shared_store.use("read") as store:
             return store.insights.event_counts()
 
 

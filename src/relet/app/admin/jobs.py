@@ -93,7 +93,7 @@ class Jobs(AdminNamespace):
         self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[JobConditions]
     ) -> list[JobInfo]:
         """The async version of `list`."""
-        return await self._app.threads.run(lambda: self.list(limit=limit, before=before, **query), "read")
+        return await self._app._threads.run(lambda: self.list(limit=limit, before=before, **query), "read")
 
     def walk(self, **query: Unpack[JobConditions]) -> Iterator[JobInfo]:
         """Iterate over all matching jobs, reading them page by page."""
@@ -110,7 +110,7 @@ class Jobs(AdminNamespace):
         """Return the number of jobs in each state. Counting stops at 100,000, so a count of 100,000 means "at least
         100,000".
         """
-        with self._app.shared.use("read") as store:
+        with self._app._shared_store.use("read") as store:
             return store.insights.counts()
 
     def cancel(

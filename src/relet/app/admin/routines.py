@@ -86,7 +86,7 @@ class RoutineHandle(Handle):
         # Remember the new job, so that waiting for it before the commit raises an error instead of hanging.
         # Skip this if the caller chose `job_id`, because a job with that id may already be committed.
         if job_id is None:
-            self._app.shared.note_written(triggered_id.bytes)
+            self._app._shared_store.note_written(triggered_id.bytes)
         return triggered_id
 
     def backfill(
@@ -235,14 +235,14 @@ class Schedules(Handles[ScheduleHandle]):
         """
         check_option_names("app.schedules.upsert()", ScheduleOptions, given)
         check_calls(cast("Producer", self._app), [call])
-        if call.parents or call.task.tx is not None:
+        if call.parents or call.task._tx is not None:
             raise UsageError(
                 f"Schedule {name!r}: a scheduled job cannot depend on jobs or be written in a transaction (tx=). It is "
                 "enqueued later, each time the schedule is due. Nothing was changed. Remove after() and tx= from the "
                 "call. To wait for other routines or schedules, use depends_on."
             )
         _ = self._app.settings  # Loading the settings gives the task its `max_payload`.
-        return self._put(self._build(name, call.task.new_job(bytes(16), call.args, call.kwargs), given), by)
+        return self._put(self._build(name, call.task._new_job(bytes(16), call.args, call.kwargs), given), by)
 
     def upsert_by_name(
         self,
@@ -287,7 +287,7 @@ class Schedules(Handles[ScheduleHandle]):
         return run_operation(self._app, schedules.schedules).schedules
 
     def _build(self, name: str, job: NewJob, given: ScheduleOptions) -> Definition:
-        return with_default_zone(_build_definition(name, job, given), given, cast("Any", self._app).default_cron_zone)
+        return with_default_zone(_build_definition(name, job, given), given, cast("Any", self._app)._default_cron_zone)
 
     def _put(self, definition: Definition, by: str) -> ScheduleHandle:
         done = run_and_count(self._app, _PUT, by, name=definition.name, definition=definition)

@@ -108,7 +108,7 @@ class Webhooks(Handles[WebhookHandle]):
         Raises UsageError for an invalid argument.
         """
         if not name:
-            with self._app.shared.use("read") as store:
+            with self._app._shared_store.use("read") as store:
                 name = webhooks.default_name(store, url)
         filters = {
             "events": [events] if isinstance(events, str) else list(events),

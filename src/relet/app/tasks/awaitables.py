@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar, copy_context
 from typing import TYPE_CHECKING, Any, cast
 
-from relet.codec.type_hints import HintError, hints_of
+from relet.codec import HintError, hints_of
 from relet.job.outcome import Reject
 
 if TYPE_CHECKING:

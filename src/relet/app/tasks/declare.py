@@ -15,8 +15,7 @@ from relet.app.tasks.flow_tasks import declare_flow
 from relet.app.tasks.hooks import Around, Hook
 from relet.app.tasks.options import TaskOptions, check_option_names, parse_task_options
 from relet.app.tasks.task import AnyTask, AsyncTask, Producer, Task
-from relet.codec.task_codec import MAX_BYTES, Codec
-from relet.codec.type_hints import HintError, hints_of
+from relet.codec import MAX_BYTES, Codec, HintError, hints_of
 from relet.context import Context
 from relet.context.prices import Prices
 from relet.context.tracing import Tracing
@@ -60,44 +59,44 @@ class TaskMixin(Producer):
     def __init__(self) -> None:
         self.tasks: dict[str, Task[..., Any]] = {}
         """The app's tasks, by name."""
-        self.queue_limits_of_code: dict[str, QueueRule] = {}
+        self._declared_queue_limits: dict[str, QueueRule] = {}
         """The queue limits that are declared in code, by queue name. See `App.queue`."""
-        self.limits_of_code: dict[str, QueueRule] = {}
+        self._declared_limits: dict[str, QueueRule] = {}
         """The concurrency and rate of each `Limit` that the app's tasks use, by the limit's name.
 
         A worker saves these limits in the database when it starts.
         """
-        self.weights_of_code: dict[str, Mapping[str, int]] = {}
+        self._declared_weights: dict[str, Mapping[str, int]] = {}
         """The tenant weights from `app.queue(shares=…)`, as {queue: {tenant: weight}}.
 
         A tenant with a higher weight gets more of its jobs started in that queue.
         """
-        self.breakers_of_code: dict[str, Breaker] = {}
+        self._declared_breakers: dict[str, Breaker] = {}
         """The circuit breakers that are declared in code, by name.
 
         Workers write their rules to the store when they start.
         """
-        self.budgets_of_code: dict[str, Budget] = {}
+        self._declared_budgets: dict[str, Budget] = {}
         """The budgets that are declared in code, by name. Workers write them to the store when they start."""
-        self.schedules_of_code: dict[str, Schedule] = {}
+        self._declared_schedules: dict[str, Schedule] = {}
         """The periodic tasks that are declared with `@app.routine`, by name.
 
         Workers write them to the store when they start.
         """
         self.prices = Prices()
         """The token prices of language models, from which `ctx.llm` computes a job's cost."""
-        self.around = Around()
+        self._hooks = Around()
         """The hooks that were registered with `around_run`, `around_enqueue` and `around_worker`."""
-        self.max_payload_bytes = MAX_BYTES
+        self._max_payload_bytes = MAX_BYTES
 
     @property
     def tracing(self) -> Tracing | None:
         """The tracer of this app, which `relet.contrib.otel.instrument` sets. None turns tracing off."""
-        return self.around.tracing
+        return self._hooks.tracing
 
     @tracing.setter
     def tracing(self, tracing: Tracing | None) -> None:
-        set_tracing(self.around, tracing)
+        set_tracing(self._hooks, tracing)
 
     @overload
     def task(self, fn: Callable[Concatenate[AsyncFlow, P], Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
@@ -157,14 +156,14 @@ class TaskMixin(Producer):
         Raises DefinitionError if the hook is not a generator function, or requires more than one parameter.
         """
         if len(given) == 1 and not isinstance(given[0], (Task, str)):
-            self.around.runs.append(Hook(given[0], "run"))
+            self._hooks.runs.append(Hook(given[0], "run"))
             return given[0]
         names = [
             each.name if isinstance(each, Task) else str(each) for each in cast("tuple[AnyTask | str, ...]", given)
         ]
 
         def declare(fn: AroundRun) -> AroundRun:
-            self.around.runs.append(Hook(fn, "run", names))
+            self._hooks.runs.append(Hook(fn, "run", names))
             return fn
 
         return declare
@@ -182,7 +181,7 @@ class TaskMixin(Producer):
 
         Raises DefinitionError if the hook is async, is not a generator function, or requires more than one parameter.
         """
-        self.around.enqueues.append(Hook(hook, "enqueue"))
+        self._hooks.enqueues.append(Hook(hook, "enqueue"))
         return hook
 
     def around_worker(self, hook: AroundWorker, /) -> AroundWorker:
@@ -203,7 +202,7 @@ class TaskMixin(Producer):
 
         Raises DefinitionError if the hook is not a generator function, or has required parameters.
         """
-        self.around.workers.append(Hook(hook, "worker"))
+        self._hooks.workers.append(Hook(hook, "worker"))
         return hook
 
     def _declare(self, fn: Callable[..., Any], name: str | None, given: TaskOptions) -> Task[..., Any]:
@@ -215,14 +214,14 @@ class TaskMixin(Producer):
         _check_function(full_name, fn)
         context = _context_class_of(full_name, fn)
         takes_context = context is not None
-        codec = Codec.for_function(fn, skip_first=takes_context, task=full_name, max_bytes=self.max_payload_bytes)
+        codec = Codec.for_function(fn, skip_first=takes_context, task=full_name, max_bytes=self._max_payload_bytes)
         spec = parse_task_options(full_name, codec.signature, given)
         task_class = AsyncTask[..., Any] if is_async(fn) else Task[..., Any]
         task = task_class(self, fn, full_name, spec, codec, takes_context)
         limits = self._collect_limit_rules(task)
         for each in (task, *(declare_flow(task, context) if context else ())):
             self._register(each)
-        self.limits_of_code |= limits
+        self._declared_limits |= limits
         return task
 
     def _collect_limit_rules(self, task: Task[..., Any]) -> dict[str, QueueRule]:
@@ -230,8 +229,8 @@ class TaskMixin(Producer):
 
         Raises DefinitionError if another task declares a limit of the same name with different values.
         """
-        rules = {task_limit.limit.name: task_limit.limit.rule for task_limit in task.spec.limits}
-        others = [each for other in self.tasks.values() if other.name != task.name for each in other.spec.limits]
+        rules = {task_limit.limit.name: task_limit.limit.rule for task_limit in task._spec.limits}
+        others = [each for other in self.tasks.values() if other.name != task.name for each in other._spec.limits]
         for other_limit in (task_limit.limit for task_limit in others):
             rule = rules.get(other_limit.name, other_limit.rule)
             if other_limit.rule != rule:
@@ -250,8 +249,8 @@ class TaskMixin(Producer):
                 "Give one of them another name: @app.task(name='…')."
             )
         self.tasks[task.name] = task
-        if task.spec.breaker is not None:
-            self.breakers_of_code[task_breaker(task.name)] = task.spec.breaker
+        if task._spec.breaker is not None:
+            self._declared_breakers[task_breaker(task.name)] = task._spec.breaker
 
 
 def import_path(fn: Callable[..., Any]) -> str:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from relet.app.tasks.flow import AsyncFlow, FlowContext
 from relet.app.tasks.options import TaskSpec
 from relet.app.tasks.task import AnyTask
-from relet.codec.task_codec import Codec
+from relet.codec import Codec
 from relet.errors import DefinitionError
 from relet.formats.names import task_name
 from relet.job.steps import UNDO_SUFFIX
@@ -34,16 +34,16 @@ def declare_flow(task: AnyTask, context: type) -> list[AnyTask]:
             f"The flow {task.name!r} is {async_or_plain}, so its first parameter cannot have the type "
             f"{context.__name__}. To fix this, annotate its first parameter as {expected_type}."
         )
-    if task.spec.executor == "remote":
+    if task._spec.executor == "remote":
         raise DefinitionError(
             f"task {task.name!r}: a flow cannot use executor='remote', because it must run in Python. "
             "It can call remote tasks with flow.run(…)."
         )
-    task.spec = replace(task.spec, flow="flow")
+    task._spec = replace(task._spec, flow="flow")
     name = task_name(task.name + UNDO_SUFFIX)
     fn = _undo_function(task)
-    spec = TaskSpec(queue=task.spec.queue, executor=task.spec.executor, flow="undo")
-    return [type(task)(task.app, fn, name, spec, Codec.for_function(fn, task=name, max_bytes=task.codec.max_bytes))]
+    spec = TaskSpec(queue=task._spec.queue, executor=task._spec.executor, flow="undo")
+    return [type(task)(task.app, fn, name, spec, Codec.for_function(fn, task=name, max_bytes=task._codec.max_bytes))]
 
 
 def _undo_function(flow: AnyTask) -> Callable[[], Any]:

@@ -103,7 +103,7 @@ def inbound_hook_factory(
 
 
 def _event_parameter(task: Task[[Received], Any]) -> str:
-    parameters = list(task.codec.signature.parameters.values())
+    parameters = list(task._codec.signature.parameters.values())
     if not parameters or any(other.default is other.empty for other in parameters[1:]):
         raise DefinitionError(
             f"{task.name} must take the event as its only required parameter, as in: def {task.fn.__name__}(event: Received)."

@@ -21,7 +21,7 @@ from relet.app.tasks.limit import Limit
 from relet.app.tasks.options import Executor
 from relet.app.tasks.routine_options import RoutineOptions
 from relet.app.tasks.task import AsyncTask, Task
-from relet.codec.type_hints import HintError, hints_of
+from relet.codec import HintError, hints_of
 from relet.context import Context
 from relet.errors import DefinitionError
 from relet.formats.duration import Duration

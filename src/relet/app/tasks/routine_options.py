@@ -168,7 +168,7 @@ def build_routine_definition(task: Task[..., Any], name: str | None, given: Rout
     routine_name = task_name(name or task.fn.__name__.strip("_").replace("_", "-"))
     required = [
         parameter.name
-        for parameter in task.codec.signature.parameters.values()
+        for parameter in task._codec.signature.parameters.values()
         if parameter.default is inspect.Parameter.empty
     ]
     if required:
@@ -177,13 +177,13 @@ def build_routine_definition(task: Task[..., Any], name: str | None, given: Rout
             "arguments, because Relet starts it by itself. It may only take a Context and parameters with defaults."
         )
     try:
-        task.spec = replace(task.spec, idle_us=idle_us(given))
-        if task.spec.idle_us is not None and task.spec.executor == "remote":
+        task._spec = replace(task._spec, idle_us=idle_us(given))
+        if task._spec.idle_us is not None and task._spec.executor == "remote":
             raise UsageError(
                 "continuous=True cannot be combined with executor='remote', because a remote worker cannot run a "
                 "continuous routine. Schedule the routine with every= or cron= instead."
             )
-        if task.spec.idle_us is not None and task.spec.flow:
+        if task._spec.idle_us is not None and task._spec.flow:
             raise UsageError(
                 "a flow cannot have continuous=True. To run the flow repeatedly, enqueue it from a separate "
                 "@app.routine function, and set continuous=True on that function."
@@ -203,9 +203,9 @@ def _build_routine_schedule(task: Task[..., Any], name: str, given: RoutineOptio
             f"{', '.join(sorted(timing_options))} has no effect without every= or cron=, because the routine then has "
             "no scheduled times. Add every= or cron=, or remove the option."
         )
-    mode_without_rule = Mode.TRIGGERED if task.spec.idle_us is None else Mode.CONTINUOUS
+    mode_without_rule = Mode.TRIGGERED if task._spec.idle_us is None else Mode.CONTINUOUS
     return build_schedule(
-        task.new_job(bytes(16), (), {}),
+        task._new_job(bytes(16), (), {}),
         name,
         ScheduleKind.ROUTINE,
         Mode.SCHEDULED if has_rule else mode_without_rule,

@@ -14,7 +14,7 @@ from typing import Any, Generic, NoReturn, TypeVar
 
 from relet.app.handles import Progress
 from relet.app.tasks.awaitables import is_async, run_on_new_loop, with_awaited_result, with_awaited_result_async
-from relet.codec.task_codec import Codec
+from relet.codec import Codec
 from relet.context.context import Context, enter
 from relet.context.prices import Prices
 from relet.context.run_info import ParentResult, RunInfo

@@ -18,6 +18,7 @@ from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack
 
 from msgspec.structs import replace
 
+from relet.app.aliases import TASK_ALIASES, WithAliases
 from relet.app.handles import Job
 from relet.app.migration_hints import TaskAdvice
 from relet.app.tasks.awaitables import is_async
@@ -35,7 +36,7 @@ from relet.app.tasks.options import (
 )
 from relet.app.tasks.run_now import Trial
 from relet.app.tasks.task_reference import import_name
-from relet.codec.task_codec import Codec
+from relet.codec import Codec
 from relet.context import Context
 from relet.context.prices import Prices
 from relet.context.run_info import ParentResult
@@ -118,22 +119,22 @@ class Producer(Protocol):
 
     tasks: dict[str, AnyTask]
 
-    breakers_of_code: dict[str, Breaker]
+    _declared_breakers: dict[str, Breaker]
     """The circuit breakers that the app declares in code, by name."""
     prices: Prices
     """The token prices of language models, from which `ctx.llm` computes a job's cost."""
-    around: Around
+    _hooks: Around
     """The app's hooks."""
 
-    def submit(self, call: Call[R]) -> Job[R]:
+    def _enqueue_call(self, call: Call[R]) -> Job[R]:
         """Enqueue one call."""
         ...
 
-    async def asubmit(self, call: Call[R]) -> Job[R]:
+    async def _aenqueue_call(self, call: Call[R]) -> Job[R]:
         """Enqueue one call from async code."""
         ...
 
-    def try_out(self, call: Call[R]) -> Trial[R]:
+    def _run_now(self, call: Call[R]) -> Trial[R]:
         """Run one call immediately in this process, without a store."""
         ...
 
@@ -145,39 +146,39 @@ class Producer(Protocol):
         """Enqueue all calls in one transaction, from async code."""
         ...
 
-    def hash_key(self) -> str:
+    def _hash_key(self) -> str:
         """Return the secret with which sensitive task arguments are hashed (the setting `hash_key`).
 
         For example, the option `unique="{email:hash}"` deduplicates jobs by a hash of their `email` argument.
         """
         ...
 
-    def left_by_parents(self, job_id: bytes) -> list[ParentResult]:
+    def _parent_results(self, job_id: bytes) -> list[ParentResult]:
         """Return the results of the jobs that this job depends on."""
         ...
 
-    def stored_parents(self, job_id: bytes) -> Sequence[ParentRow]:
+    def _stored_parents(self, job_id: bytes) -> Sequence[ParentRow]:
         """Return the stored outcomes and results of the jobs and batches that this job depends on."""
         ...
 
-    def parent_result(self, row: ParentRow) -> ParentResult:
+    def _decode_parent_result(self, row: ParentRow) -> ParentResult:
         """Convert a parent's stored outcome to an item of `ctx.parents`."""
         ...
 
-    def stored_parent_results(self, job_id: bytes) -> list[str]:
+    def _stored_parent_results(self, job_id: bytes) -> list[str]:
         """Return the JSON results of the jobs that this job depends on, with null for each that did not succeed."""
         ...
 
-    def keep_at(self, url: str) -> None:
+    def _switch_store(self, url: str) -> None:
         """Switch the app to the store at `url`."""
         ...
 
-    def context_of(self, task: str) -> Context:
+    def _direct_call_context(self, task: str) -> Context:
         """Return the context to pass when a task's function is called directly instead of being enqueued."""
         ...
 
 
-class Task(TaskAdvice, Generic[P, R]):
+class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
     """A function that can be enqueued, as `@app.task` returns it. Calling it directly just runs the function.
 
     In the signatures below, `P` stands for the parameters of your function, which you pass when you enqueue it. If the
@@ -194,29 +195,34 @@ class Task(TaskAdvice, Generic[P, R]):
         takes_context: bool = False,
     ) -> None:
         self.app = app
+        """The app on which the task is declared."""
         self.fn = fn
+        """The function itself, without the decorator."""
         self.name = name
-        self.spec = spec
-        self.codec = codec
+        """The name under which the task's jobs are stored, such as `shop.tasks.charge`."""
+        self._spec = spec
+        self._codec = codec
         self.is_async = is_async(fn)
-        self.takes_context = takes_context
+        """Whether the function is `async def`."""
+        self._takes_context = takes_context
         self._call_options = CallSpec()
+        """The options that were set with `task.options(…)`."""
         functools.update_wrapper(self, fn)
 
     @property
-    def prices(self) -> Prices:
+    def _prices(self) -> Prices:
         """The app's token prices of language models, from which `ctx.llm` computes a job's cost."""
         return self.app.prices
 
     @property
-    def around(self) -> Around:
+    def _hooks(self) -> Around:
         """The hooks of the task's app."""
-        return self.app.around
+        return self.app._hooks
 
     @property
-    def tracing(self) -> Tracing | None:
+    def _tracing(self) -> Tracing | None:
         """The tracer of the task's app, if it has one."""
-        return self.app.around.tracing
+        return self.app._hooks.tracing
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call the function directly, without creating a job.
@@ -253,11 +259,11 @@ class Task(TaskAdvice, Generic[P, R]):
         A task with the option `unique` allows only one unfinished job for each key. If you have also set
         `on_conflict="raise"`, enqueuing a duplicate raises UniqueConflict.
         """
-        return self.app.submit(Call(self, args, kwargs))
+        return self.app._enqueue_call(Call(self, args, kwargs))
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """The async version of `enqueue`. If the await is cancelled, the job may still be written."""
-        return await self.app.asubmit(Call(self, args, kwargs))
+        return await self.app._aenqueue_call(Call(self, args, kwargs))
 
     def options(self, **given: Unpack[CallOptions]) -> Self:
         """Return a copy of the task with options for its jobs: `send.options(delay="5m").enqueue(7)`.
@@ -266,14 +272,14 @@ class Task(TaskAdvice, Generic[P, R]):
         """
         check_option_names(f"{self.name}.options()", CallOptions, given)
         task = copy.copy(self)
-        task._call_options = apply_call_options(self._call_options, self.name, self.codec.signature, given)
+        task._call_options = apply_call_options(self._call_options, self.name, self._codec.signature, given)
         has_conflict_option = task._call_options.on_conflict is not None or task._call_options.rerun is not None
-        if has_conflict_option and unique_key_template(self.spec, task._call_options) is None:
+        if has_conflict_option and unique_key_template(self._spec, task._call_options) is None:
             raise UsageError(
                 f"task {self.name!r}: the options on_conflict, debounce and rerun only apply to a job with a unique "
                 "key, by which Relet recognizes duplicates. Set unique='…' too."
             )
-        if task._call_options.max_wait_us is not None and conflict_action(self.spec, task._call_options) != "debounce":
+        if task._call_options.max_wait_us is not None and conflict_action(self._spec, task._call_options) != "debounce":
             raise UsageError(f"task {self.name!r}: max_wait only applies to a debounced job. Set debounce='…' too.")
         return task
 
@@ -285,29 +291,29 @@ class Task(TaskAdvice, Generic[P, R]):
         Nothing is stored or retried.
         """
         self._raise_if_flow()
-        return self.app.try_out(Call(self, args, kwargs))
+        return self.app._run_now(Call(self, args, kwargs))
 
-    def spares(self, queue: str, error: BaseException) -> tuple[str, ...]:
+    def _exempt_breakers(self, queue: str, error: BaseException) -> tuple[str, ...]:
         """Return the names of the circuit breakers that are configured not to count `error` as a failure.
 
         Two breakers are checked: that of this task, and that of the queue `queue`.
         """
-        declared = self.app.breakers_of_code
+        declared = self.app._declared_breakers
         names = (task_breaker(self.name), queue_breaker(queue))
         return tuple([name for name in names if name in declared and not declared[name].counts(error)])
 
-    def left_by_parents(self, job_id: bytes, reader: object = None) -> list[ParentResult]:  # noqa: ARG002  released signature
+    def _parent_results(self, job_id: bytes, reader: object = None) -> list[ParentResult]:  # noqa: ARG002  released signature
         """Return the results of the jobs that this job depends on. This implements `ctx.parents`."""
-        return self.app.left_by_parents(job_id)
+        return self.app._parent_results(job_id)
 
-    def keep_at(self, url: str) -> None:
+    def _switch_store(self, url: str) -> None:
         """Switch the app to the store at `url`.
 
         A child process calls this to use its worker's store instead of the one in the app's settings.
         """
-        self.app.keep_at(url)
+        self.app._switch_store(url)
 
-    def bonds(self, parents: Iterable[bytes]) -> tuple[After, ...]:
+    def _dependencies(self, parents: Iterable[bytes]) -> tuple[After, ...]:
         """Return the dependencies of a new job, which are the jobs and batches that it must wait for.
 
         The ids from `task.options(after=…)` come first, followed by the ids in `parents`.
@@ -315,71 +321,66 @@ class Task(TaskAdvice, Generic[P, R]):
         return build_dependencies((*self._call_options.after, *parents), self._call_options)
 
     @property
-    def said(self) -> CallSpec:
-        """The call options that were set with `task.options(…)`."""
-        return self._call_options
-
-    @property
-    def tx(self) -> object | None:
+    def _tx(self) -> object | None:
         """The database connection in whose transaction jobs are enqueued, if one was given by `options(tx=…)`."""
         return self._call_options.tx
 
-    def new_job(self, job_id: bytes, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NewJob:
+    def _new_job(self, job_id: bytes, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NewJob:
         """Encode the arguments and build the job for one call, without any I/O. Raises PayloadError and UsageError."""
-        encoded = self.codec.encode_args(args, kwargs)
+        encoded = self._codec.encode_args(args, kwargs)
         return build_job(
             job_id,
             self.name,
-            self.spec,
+            self._spec,
             self._call_options,
             encoded,
             lambda: self._arguments_by_name(args, kwargs),
-            self.app.hash_key,
-            self.codec.fingerprint,
+            self.app._hash_key,
+            self._codec.fingerprint,
         )
 
-    def new_job_with_input(self, job_id: bytes, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NewJob:
+    def _new_job_with_input(self, job_id: bytes, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NewJob:
         """Build a job for a chain. The job will receive the previous job's result as its first argument.
 
         Raises PayloadError and UsageError.
         """
-        first = self.codec.input_parameter
-        if first is None or self.spec.flow:
-            reason = "it is a flow" if self.spec.flow else "it has no positional parameter"
+        first = self._codec.input_parameter
+        if first is None or self._spec.flow:
+            reason = "it is a flow" if self._spec.flow else "it has no positional parameter"
             raise UsageError(
                 f"{self.name} cannot take the previous result of a chain, because {reason}. Nothing was enqueued. "
                 "Write call(…) instead of partial(…)."
             )
-        if unique_key_template(self.spec, self._call_options) is not None:
+        if unique_key_template(self._spec, self._call_options) is not None:
             raise UsageError(
                 f"{self.name} has a unique key, so it cannot take the previous result of a chain: the call could be "
                 "dropped as a duplicate of a job from another chain. Nothing was enqueued. Write "
                 "options(unique=False).partial(…)."
             )
-        codec = self.codec.without_input
-        codec.max_bytes = self.codec.max_bytes
+        codec = self._codec.without_input
+        codec.max_bytes = self._codec.max_bytes
         encoded = codec.encode_args(args, kwargs)
-        job = self.job_of(
+        job = self._new_job_from_json(
             job_id, encoded, lambda: _ArgumentsWithoutInput(self.name, first.name, codec.arguments(encoded))
         )
         return replace(job, options=replace(job.options, input_name=first.name))
 
-    def job_of(self, job_id: bytes, encoded: str, arguments: Callable[[], Mapping[str, Any]]) -> NewJob:
+    def _new_job_from_json(self, job_id: bytes, encoded: str, arguments: Callable[[], Mapping[str, Any]]) -> NewJob:
         """Build a job from arguments that are already encoded.
 
         `arguments` is a function that returns the decoded arguments by name. It is called only if a template such as
         `unique="order:{order_id}"` needs their values.
         """
-        return build_job(job_id, self.name, self.spec, self._call_options, encoded, arguments, self.app.hash_key)
+        return build_job(job_id, self.name, self._spec, self._call_options, encoded, arguments, self.app._hash_key)
 
     def _with_context(self, args: tuple[Any, ...]) -> tuple[Any, ...]:
-        if not self.takes_context or (args and isinstance(args[0], Context)):
+        if not self._takes_context or (args and isinstance(args[0], Context)):
             return args
         self._raise_if_flow()
-        return (self.app.context_of(self.name), *args)
+        return (self.app._direct_call_context(self.name), *args)
 
     def _raise_if_flow(self) -> None:
-        if self.spec.flow:
+        if self._spec.flow:
             raise UsageError(
                 f"{self.name} is a flow and cannot be called directly, because it needs a store to record its steps. "
                 "Enqueue it instead. In another flow, use flow.run(…). In a test, enqueue it under "
@@ -391,13 +392,13 @@ class Task(TaskAdvice, Generic[P, R]):
         checked them.
         """
         if self._parameter_names is None:
-            return self.codec.signature.bind(*args, **kwargs).arguments
+            return self._codec.signature.bind(*args, **kwargs).arguments
         return dict(zip(self._parameter_names, args, strict=False), **kwargs)
 
     @cached_property
     def _parameter_names(self) -> tuple[str, ...] | None:
         """The names of the function's parameters, or None if it takes `*args` or `**kwargs`."""
-        parameters = self.codec.signature.parameters
+        parameters = self._codec.signature.parameters
         return (
             None if any(p.kind in (p.VAR_POSITIONAL, p.VAR_KEYWORD) for p in parameters.values()) else tuple(parameters)
         )

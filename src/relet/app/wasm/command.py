@@ -16,7 +16,7 @@ from relet.app.wasm.compiled import CompiledModule, Program, new_engine
 from relet.app.wasm.component import ComponentSandbox
 from relet.app.wasm.sandbox import Imports, Limits, Sandbox, Trapped
 from relet.app.wasm.wasi import Streams, Timers
-from relet.codec.task_codec import STORED_UNCHANGED, Codec
+from relet.codec import STORED_UNCHANGED, Codec
 from relet.context import Context
 from relet.errors import ModuleFailed, PayloadError, UsageError
 from relet.formats.textsafe import clip

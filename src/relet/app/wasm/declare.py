@@ -98,7 +98,7 @@ def _tasks_by_function_name(task: AnyTask, tasks: Sequence[AnyTask]) -> dict[str
 
     The function name is also the default name of the flow step that calls the task.
     """
-    if tasks and not task.spec.flow:
+    if tasks and not task._spec.flow:
         raise DefinitionError(
             f"task {task.name!r}: a WebAssembly module can call the tasks in tasks= only if it runs as a flow. "
             "Give the function a first parameter `flow: Flow`, or remove tasks=."
@@ -133,11 +133,11 @@ class _WasmTaskBody:
         from relet.app.wasm.command import ModuleCommand
         from relet.app.wasm.sandbox import Limits
 
-        if self._task.spec.flow:
+        if self._task._spec.flow:
             from relet.app.wasm.flow import DurableCommand
 
-            return DurableCommand(self._path, Limits(*self._limits), self._task.codec, self._callable_tasks)
-        return ModuleCommand(self._path, Limits(*self._limits), self._task.codec)
+            return DurableCommand(self._path, Limits(*self._limits), self._task._codec, self._callable_tasks)
+        return ModuleCommand(self._path, Limits(*self._limits), self._task._codec)
 
     def compile_ahead(self) -> Iterator[None]:
         """Compile the module when a worker starts, so that compiling does not count against the first job's timeout."""
@@ -149,7 +149,7 @@ class _WasmTaskBody:
 
     def run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         task = self._task
-        ctx, *rest = args if task.takes_context else (task.app.context_of(task.name), *args)
-        bound = task.codec.signature.bind(*rest, **kwargs)
+        ctx, *rest = args if task._takes_context else (task.app._direct_call_context(task.name), *args)
+        bound = task._codec.signature.bind(*rest, **kwargs)
         bound.apply_defaults()  # Pass default values explicitly, because the module cannot see the Python signature.
-        return self._command.run(ctx, task.codec.encode_args(bound.args, bound.kwargs))
+        return self._command.run(ctx, task._codec.encode_args(bound.args, bound.kwargs))

@@ -23,9 +23,7 @@ from relet.app.wasm.command import ModuleCommand
 from relet.app.wasm.compiled import Program
 from relet.app.wasm.sandbox import HostFunction, Imports, Limits, Memory, Sandbox, Trapped
 from relet.app.wasm.wasi import SUCCESS, WASI, Timers
-from relet.codec.payload import encode
-from relet.codec.task_codec import Codec
-from relet.codec.written_number import parse_finite_number
+from relet.codec import Codec, encode, parse_finite_number
 from relet.errors import JobCancelled, JobFailed, ModuleFailed, StepFailed
 from relet.formats.moment import to_at
 from relet.runtime.clock import secret
@@ -212,7 +210,7 @@ class _FlowHost:
 
     def _build_call(self, request: _Call | _Run) -> Call[Any]:
         task = self._find_task(request.task)
-        args, kwargs = task.codec.decode_args(task.codec.encode_named(request.args or {}))
+        args, kwargs = task._codec.decode_args(task._codec.encode_named(request.args or {}))
         return task.call(*args, **kwargs)
 
     def _undo_task(self, flow_request: _Run) -> AnyTask | None:

@@ -11,8 +11,7 @@ from io import StringIO
 from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 
 from relet.cli.arguments import parse_arguments_object
-from relet.codec.payload import parse_argument_text
-from relet.codec.type_hints import is_union
+from relet.codec import is_union, parse_argument_text
 from relet.errors import UsageError
 from relet.formats.textsafe import shown
 from relet.records.formatting import plural

@@ -15,7 +15,7 @@ from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, positive_int
 from relet.cli.table import Column
-from relet.codec.payload import parse_json
+from relet.codec import parse_json
 from relet.errors import NotFound, PayloadError, Refused, UsageError
 from relet.operations import causes, dead, flows
 from relet.operations.bulk import Changes

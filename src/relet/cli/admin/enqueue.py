@@ -159,7 +159,7 @@ def parse_task_call(app: App | None, args: Namespace, out: Output) -> dict[str, 
         raise NotFound(
             f"{error} If the task is defined in another code base, repeat the command with --by-name"
         ) from None
-    arguments = read_arguments(args.arguments, task.codec.signature if task else None, out.stdin)
+    arguments = read_arguments(args.arguments, task._codec.signature if task else None, out.stdin)
     return {"task": task.name if task else args.task, "args": arguments}
 
 
@@ -181,7 +181,7 @@ def _wait(host: CommandHost, job_id: Any, args: Namespace, out: Output) -> None:
     from relet.app import App
 
     app = host.app or App(settings=host.settings)
-    with app.shared.through(host.store):
+    with app._shared_store.through(host.store):
         job = app.job(job_id)
         _warn_if_no_worker(host, job, out)
         _print_result(host, job, args, out)

@@ -20,7 +20,7 @@ from relet.cli.admin.argument_file import Row, read_rows
 from relet.cli.exits import CommandError, Exit, to_command_error
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
-from relet.codec.payload import NOTHING_WRITTEN
+from relet.codec import NOTHING_WRITTEN
 from relet.errors import OutcomeUnknown, ReletError, UsageError
 from relet.formats.textfile import decode_text_file
 from relet.job.job import NewJob
@@ -63,14 +63,14 @@ class FileEnqueuer:
         """Validate the file's rows, and enqueue a job for each. `params` holds their common arguments and options."""
         jobs = self._build_jobs(params)
         call.audit.done = created = 0
-        with _deferred_stop_signals() as stop, self._app.shared.through(call.store):
+        with _deferred_stop_signals() as stop, self._app._shared_store.through(call.store):
             for start in range(0, len(jobs), ROWS_PER_TRANSACTION):
                 chunk = jobs[start : start + ROWS_PER_TRANSACTION]
                 first_line = chunk[0][0]
                 if stop.is_set():
                     raise _stopped_early(Exit.FORCED, start, first_line, "The command was interrupted.")
                 try:
-                    written = self._app.write_jobs([job for _, job in chunk])
+                    written = self._app._enqueue_built_jobs([job for _, job in chunk])
                 except ReletError as error:
                     cause = _describe_failed_write(error, first_line, chunk[-1][0])
                     raise _stopped_early(to_command_error(error).status, start, first_line, cause) from error
@@ -88,13 +88,13 @@ class FileEnqueuer:
             task.options(**options)  # Report an invalid flag once, instead of for every row.
         jobs: list[tuple[int, NewJob]] = []
         problems: list[str] = []
-        for row in read_rows(self._text, task.codec.signature if task else None, self._args.ignore, self._out.info):
+        for row in read_rows(self._text, task._codec.signature if task else None, self._args.ignore, self._out.info):
             if row.line < self._args.start_line:
                 continue
             try:
                 arguments = _all_arguments(row, params)
                 job = build_job_by_name(
-                    task, params.task, arguments, options, app.ids.job, app.hash_key, app.settings.max_payload_bytes
+                    task, params.task, arguments, options, app.ids.job, app._hash_key, app.settings.max_payload_bytes
                 )
             except UsageError as error:
                 problems.append(f"line {row.line}: {str(error).removesuffix(NOTHING_WRITTEN).strip()}")

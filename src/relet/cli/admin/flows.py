@@ -11,7 +11,7 @@ from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, positive_int
 from relet.cli.table import Column
-from relet.codec.payload import parse_json
+from relet.codec import parse_json
 from relet.errors import PayloadError, UsageError
 from relet.job.state import State
 from relet.operations import flows

@@ -79,7 +79,7 @@ def _explain_name(host: CommandHost, name: str) -> Mapping[str, Any] | None:
 
 def _explain_job(host: CommandHost, text: str) -> WhyJob:
     if ShortId.parse(text) is None:
-        if text in host.schedules_of_code:
+        if text in host._declared_schedules:
             raise UnregisteredRoutine(text)
         raise NotFound(_not_found_message(host.store, text))
     try:

@@ -77,7 +77,7 @@ class Tools:
         self._token = token
         self._decrypting = DecryptionGuard(app)
         self._default_visitor = Visitor(name, role, "mcp")
-        with app.shared.use() as store:
+        with app._shared_store.use() as store:
             visitor = self._visitor(store)
         requested = Visitor(
             name, role, "mcp", scopes or (DEFAULT_OPERATIONS if "*" in visitor.scopes else visitor.scopes)
@@ -108,7 +108,7 @@ class Tools:
         operation = self.by_name[name]
         app = self._app
         fields = {**_defaults(operation), **{key: value for key, value in arguments.items() if key != REASON_ARGUMENT}}
-        with closing(app.open_store()) as store, app.shared.through(store):
+        with closing(app.open_store()) as store, app._shared_store.through(store):
             if store.encryption is not None:
                 store.encryption.concealing = True
             visitor = self._visitor(store)

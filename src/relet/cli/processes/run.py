@@ -52,17 +52,17 @@ def _run_now(args: Namespace, out: Output) -> None:
     found = find_app(Settings.load({"url": args.url, "app": args.app}))
     out.info(f"App {found.import_path} ({found.rule})")
     task = find_task(found.app.tasks, args.task)
-    if task.spec.executor == "remote":
+    if task._spec.executor == "remote":
         raise CommandError(
             Exit.USAGE,
             f"task {task.name} is run by remote workers",
             "Nothing was run.",
             f"Next: relet enqueue {task.name}",
         )
-    arguments = read_arguments(args.arguments, task.codec.signature, out.stdin)
-    positional, named = task.codec.decode_args(task.codec.encode_named(arguments))
+    arguments = read_arguments(args.arguments, task._codec.signature, out.stdin)
+    positional, named = task._codec.decode_args(task._codec.encode_named(arguments))
     try:
-        trial = found.app.try_out(task.call(*positional, **named))
+        trial = found.app._run_now(task.call(*positional, **named))
     except ReletError:
         raise
     except Exception as error:  # A task may raise anything.

@@ -206,7 +206,7 @@ def _run_worker(app: App, app_label: str, supervision: SupervisedWorker, burst: 
 
 
 def _note_continuous_routines(app: App, out: Output) -> None:
-    if names := [name for name, task in app.tasks.items() if task.spec.idle_us is not None]:
+    if names := [name for name, task in app.tasks.items() if task._spec.idle_us is not None]:
         out.info(f"a burst does not run continuous routines, because they never end: {', '.join(names)}")
 
 
@@ -231,7 +231,7 @@ def tune_interpreter(app: App) -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
-    if any(not task.is_async and task.spec.executor != "process" for task in app.tasks.values()):
+    if any(not task.is_async and task._spec.executor != "process" for task in app.tasks.values()):
         sys.setswitchinterval(SWITCH_SECONDS)
 
 
@@ -239,16 +239,16 @@ def routines_without_timeout(app: App) -> list[str]:
     """Return the names of the routines (scheduled tasks) that have no timeout."""
     return [
         name
-        for name, schedule in app.schedules_of_code.items()
+        for name, schedule in app._declared_schedules.items()
         if schedule.options.timeout_us is None
         and schedule.task in app.tasks
-        and app.tasks[schedule.task].spec.timeout_us is None
+        and app.tasks[schedule.task]._spec.timeout_us is None
     ]
 
 
 def routines_without_schedule(app: App) -> list[str]:
     """Return the names of the `@app.routine` tasks that have no schedule and run only when triggered."""
-    return [name for name, schedule in app.schedules_of_code.items() if schedule.mode is Mode.TRIGGERED]
+    return [name for name, schedule in app._declared_schedules.items() if schedule.mode is Mode.TRIGGERED]
 
 
 def _print_banner(app: App, app_label: str, out: Output, *, supervised: bool) -> None:
@@ -259,7 +259,7 @@ def _print_banner(app: App, app_label: str, out: Output, *, supervised: bool) ->
     settings = app.settings
     tasks = plural(len(app.tasks), "task")
     queues = ", ".join(f"{queue} ({share})" for queue, share in settings.queues.items()) or "all"
-    mocked = f"these functions are not called: {', '.join(app.mocked)}" if app.mocked else "the app declares none"
+    mocked = f"these functions are not called: {', '.join(app._mocks)}" if app._mocks else "the app declares none"
     mocks = "" if settings.mock == "0" else mocked
     endless = ", ".join(routines_without_timeout(app))
     unscheduled = ", ".join(routines_without_schedule(app))

@@ -21,7 +21,7 @@ import msgspec
 from relet.cli.exits import CommandError, Exit
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, add_message_flags
-from relet.codec.by_name import encode_by_name
+from relet.codec import encode_by_name
 from relet.errors import UsageError
 from relet.formats.names import queue_name, task_name
 from relet.formats.textsafe import describe

@@ -56,7 +56,7 @@ def leave_real_store(**_kwargs: Any) -> None:
     Code that ran at import time may have opened that connection on the real database instead of the test database.
     """
     if is_test_running() and app.harness is None:
-        app.shared.close()
+        app._shared_store.close()
 
 
 def migrate_store(using: str, verbosity: int = 1, **kwargs: Any) -> None:

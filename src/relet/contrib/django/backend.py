@@ -54,15 +54,17 @@ class Backend(BaseTaskBackend):
         self.validate_task(task)
         arguments = Arguments(as_json(args), as_json(kwargs))
         relet_task = app.task_of(task)
-        relet_task.codec.signature.bind(*arguments.args, **arguments.kwargs)
+        relet_task._codec.signature.bind(*arguments.args, **arguments.kwargs)
         now = from_at(app.clock.now())
-        job = app.submit(
+        job = app._enqueue_call(
             Call(
                 relet_task.options(**self._call_options(task, arguments)), tuple(arguments.args), dict(arguments.kwargs)
             )
         )
         result = results.set_fields(results.ready_result(task, job.id, now, arguments), backend=self.alias)
-        connection: Any = find_django_transaction(lambda: app.transactions.location) if job.in_transaction else None
+        connection: Any = (
+            find_django_transaction(lambda: app._transaction_writer.location) if job.in_transaction else None
+        )
         # Django does not support on_commit in manually managed transactions.
         if connection is not None and connection.in_atomic_block:
             connection.on_commit(UncommittedResult(result))

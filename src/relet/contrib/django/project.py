@@ -60,7 +60,7 @@ class ProjectApp(App):
             raise NotFound(f"Task {name} does not run on Relet. Check the BACKEND of its entry in settings.TASKS.")
         return self.tasks[name]
 
-    def default_cron_zone(self, kind: ScheduleKind, name: str) -> str:
+    def _default_cron_zone(self, kind: ScheduleKind, name: str) -> str:
         try:
             zone = configuration.cron_zone()
         except SettingsError:
@@ -107,7 +107,7 @@ class ProjectApp(App):
         settings, self.database = configuration.load()
         return settings
 
-    def rehearse(self) -> None:
+    def _switch_to_test_store(self) -> None:
         from relet.contrib.django.testing import ProjectHarness, at_end_of_test
 
         if self._is_overridden or self._store_chosen_by_test or self._store_pins:
@@ -115,7 +115,7 @@ class ProjectApp(App):
         with self._override_lock.here():
             if self.harness is None:
                 self.harness = ProjectHarness(self, self.task_of)
-                self.when_enqueued = self._run_inline_if_configured
+                self._when_enqueued = self._run_inline_if_configured
                 at_end_of_test(self._end_test)
 
     def _run_inline_if_configured(self) -> None:
@@ -126,16 +126,16 @@ class ProjectApp(App):
     def _end_test(self) -> None:
         harness, self.harness = self.harness, None
         if harness is not None:
-            self.when_enqueued = None
+            self._when_enqueued = None
             harness.close()
             # Close the app's own connection too, because the test may have left it connected to the test database.
-            self.shared.close()
+            self._shared_store.close()
 
-    def follow(self, answers: Sequence[Enqueued]) -> None:
+    def _delete_on_rollback(self, answers: Sequence[Enqueued]) -> None:
         if self.harness is not None:
             self.harness.catch_up()
         if self.database is not None:
-            super().follow(answers)
+            super()._delete_on_rollback(answers)
 
 
 app = ProjectApp()
@@ -148,7 +148,7 @@ def jobs_of_test() -> ProjectHarness:
     """
     if not is_test_running():
         raise UsageError("jobs_of_test() was called outside of a test. Call it in a test method or function.")
-    app.rehearse()
+    app._switch_to_test_store()
     if app.harness is None:
         raise UsageError(
             "This test has called relet_test(app), which gives the app a store of its own, so jobs_of_test() cannot "

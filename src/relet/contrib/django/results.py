@@ -87,7 +87,7 @@ def set_fields(record: Any, **fields: Any) -> Any:
 
 def positional_names(name: str) -> list[str]:
     """Return the names of the task's parameters that can be passed by position."""
-    parameters = app.tasks[name].codec.signature.parameters.values()
+    parameters = app.tasks[name]._codec.signature.parameters.values()
     return [parameter.name for parameter in parameters if parameter.kind <= parameter.POSITIONAL_OR_KEYWORD]
 
 
@@ -177,7 +177,7 @@ def stored_result(job: JobInfo, attempts: Sequence[AttemptInfo]) -> Any:
 def _arguments(job: JobInfo) -> Arguments:
     try:
         return original_arguments(
-            job.task, Arguments(*app.tasks[job.task].codec.decode_args(json.dumps(job.args))), job.tags
+            job.task, Arguments(*app.tasks[job.task]._codec.decode_args(json.dumps(job.args))), job.tags
         )
     except ValueError:  # The function's parameters have changed since the job was enqueued.
         return Arguments((), job.args)

@@ -30,7 +30,7 @@ class ProjectHarness(Harness):
     """
 
     def __init__(self, app: App, task_of: Callable[[Any], AnyTask]) -> None:
-        super().__init__(app, clock=ManualClock(app.patience.now()))
+        super().__init__(app, clock=ManualClock(app._real_clock.now()))
         self._task_of = task_of
 
     def catch_up(self) -> None:
@@ -38,7 +38,7 @@ class ProjectHarness(Harness):
 
         This is needed because the code under test computes a task's `run_after` from the real time.
         """
-        self.clock.jump(max(0, self.app.patience.now() - self.clock.now()))
+        self.clock.jump(max(0, self.app._real_clock.now() - self.clock.now()))
 
     def enqueued(self, task: Any, /, **partial: Any) -> list[Job[Any]]:
         return super().enqueued(self._task_of(task), **partial)

@@ -42,7 +42,7 @@ def dashboard(request: HttpRequest, rest: str = "") -> HttpResponseBase:
     if visitor is None and not rest.startswith(_SELF_AUTHENTICATING_PATHS):
         return _deny_or_redirect_to_login(request)
     if is_test_running():
-        app.rehearse()
+        app._switch_to_test_store()
     scope = {**scope_of(request, rest), _VISITOR_SCOPE_KEY: visitor}
     return _bridge(os.getpid()).get_response(_site(os.getpid(), app.url), request, scope)
 
@@ -76,7 +76,7 @@ def _site(_pid: int, _store: str) -> ASGIApp:
     from relet.web.site import make_site
 
     return make_site(
-        app, identify=lambda request: request.scope[_VISITOR_SCOPE_KEY], emit=EventLogger(app.patience)
+        app, identify=lambda request: request.scope[_VISITOR_SCOPE_KEY], emit=EventLogger(app._real_clock)
     ).asgi
 
 

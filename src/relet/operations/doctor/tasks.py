@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from relet.codec.task_codec import STORED_UNCHANGED
+from relet.codec import STORED_UNCHANGED
 from relet.errors import PayloadError
 from relet.formats.envelope import key_of
 from relet.formats.ids import id_text
@@ -48,9 +48,9 @@ def check_waiting(tasks: Mapping[str, Any], insights: Insights) -> Findings:
             if task is None:
                 continue
             if is_complete and (error := _argument_error(task, job.args)):
-                errors[error, bool(unknown_in_arguments(task.codec, job.args))] += 1
+                errors[error, bool(unknown_in_arguments(task._codec, job.args))] += 1
                 continue
-            for field in set(task.codec.ignored_fields(job.args).values()):
+            for field in set(task._codec.ignored_fields(job.args).values()):
                 ignored[job.task, field].append(job._replace(args=""))
     for (error, may_be_newer), count in errors.most_common(MAX_LISTED):
         yield warning(
@@ -93,7 +93,7 @@ def _iterate_jobs(insights: Insights, job_filter: JobFilter) -> Iterator[JobRow]
 def _argument_error(task: Any, args: str) -> str:
     """Return the reason why the stored arguments do not fit the task, or "" if they fit."""
     try:
-        task.codec.decode_args(args)
+        task._codec.decode_args(args)
     except PayloadError as error:
         return str(error).removesuffix(STORED_UNCHANGED).strip()
     except Exception as error:  # noqa: BLE001  a user's own types may raise anything while they are constructed
@@ -104,7 +104,7 @@ def _argument_error(task: Any, args: str) -> str:
 def check_timeouts(tasks: Mapping[str, Any]) -> Findings:
     """Report the user's tasks without a timeout, whose runs could occupy a worker slot forever."""
     without_timeout = sorted(
-        name for name, task in tasks.items() if task.spec.timeout_us is None and task.spec.flow != "undo"
+        name for name, task in tasks.items() if task._spec.timeout_us is None and task._spec.flow != "undo"
     )
     if without_timeout:
         names = _list_first(without_timeout)

@@ -1,8 +1,8 @@
 """Evaluate and store the health of queues and workers, based on recent run statistics.
 
-Any worker whose health check is due does the evaluation, and `relet.rules.monitoring.health` has the rules. The table `health` has
-one row for each queue or worker that was ever unhealthy, and one for the whole system. Each change of health is also
-stored as a row of its own, from which uptime is measured.
+Any worker whose health check is due does the evaluation, and `relet.rules.monitoring.health` has the rules. The table
+`health` has one row for each queue or worker that was ever unhealthy, and one for the whole system. Each change of
+health is also stored as a row of its own, from which uptime is measured.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ def list_customers(request: PageRequest, limit: int) -> CustomerList:
 def load_page(request: PageRequest) -> PageData:
     """Return the options of the customers page: the field to group jobs by, its alternatives, and the time range."""
     argument_fields = {
-        ARGS + name for task in request.call.app.tasks.values() for name in task.codec.signature.parameters
+        ARGS + name for task in request.call.app.tasks.values() for name in task._codec.signature.parameters
     }
     return {
         "field": checked_field(_field(request)),

@@ -12,8 +12,7 @@ from typing import Any, cast
 
 import msgspec
 
-from relet.codec.payload import json_hook
-from relet.codec.written_number import WrittenNumber, decode_exactly, parse_number
+from relet.codec import WrittenNumber, decode_exactly, json_hook, parse_number
 from relet.formats.redact import HIDDEN
 from relet.web.problem import invalid
 

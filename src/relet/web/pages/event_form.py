@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from relet.codec.payload import parse_json
+from relet.codec import parse_json
 from relet.rules.limits.customer import argument
 
 PREFIX = "value:"

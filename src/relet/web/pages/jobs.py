@@ -130,7 +130,7 @@ def known_names(request: PageRequest) -> dict[str, set[str]]:
 
 def _task_choices(request: PageRequest) -> list[tuple[str, str, str]]:
     """Return (name, signature, JSON template of the required arguments) for each task, for the enqueue form."""
-    signatures = sorted((name, task.codec.signature) for name, task in request.call.app.tasks.items())
+    signatures = sorted((name, task._codec.signature) for name, task in request.call.app.tasks.items())
     return [(name, redact_signature(signature), _arguments_template(signature)) for name, signature in signatures]
 
 

@@ -43,7 +43,7 @@ def completions(request: PageRequest) -> list[str]:
 def _argument_fields(request: PageRequest) -> list[str]:
     tasks = request.call.app.tasks.values() if request.may("tasks.list") else ()
     return sorted(
-        {ARGS + name for task in tasks for name in task.codec.signature.parameters if not is_secret_name(name)}
+        {ARGS + name for task in tasks for name in task._codec.signature.parameters if not is_secret_name(name)}
     )
 
 

@@ -15,7 +15,7 @@ from msgspec import Raw
 from msgspec.structs import asdict, replace
 
 from relet.app.tasks.task import AnyTask
-from relet.codec.payload import encode
+from relet.codec import encode
 from relet.context import Context
 from relet.context.run_info import ParentResult
 from relet.errors import PayloadError, UsageError
@@ -59,12 +59,12 @@ class RemoteTask:
 
     def __init__(self, task: AnyTask) -> None:
         self.registered = RegisteredTask(task, RunLibraries())
-        self.codec = task.codec
+        self.codec = task._codec
         self.result_label = f"the result of task {task.name!r}"
-        self.can_expire = task.spec.expires_us is not None or task.spec.deadline_us is not None
+        self.can_expire = task._spec.expires_us is not None or task._spec.deadline_us is not None
         """Whether the task has an expiry or a deadline, so that its jobs can be too late to start."""
         self._defaults: dict[str, Raw] = {}
-        for name, parameter in task.codec.signature.parameters.items():
+        for name, parameter in task._codec.signature.parameters.items():
             if parameter.default is not parameter.empty and (default := _as_json(parameter.default)) is not None:
                 self._defaults[name] = default
 
@@ -152,7 +152,7 @@ class RemoteRun(Run):
     def _load_earlier_results(self) -> Outcome | None:
         """Also load the results of the job's parents, which a task with a context receives together with the job."""
         if self.registered.takes_context and self._parent_rows is None:
-            self._parent_rows = self.task.app.stored_parents(self.claim.job_id)
+            self._parent_rows = self.task.app._stored_parents(self.claim.job_id)
         return super()._load_earlier_results()
 
     def _check_parent_results(self) -> Outcome | None:
@@ -162,14 +162,14 @@ class RemoteRun(Run):
             if task is None or row.state != State.SUCCEEDED:
                 continue
             try:
-                task.codec.decode_result(row.result or "null")
+                task._codec.decode_result(row.result or "null")
             except PayloadError:
-                if unknown := unknown_in_result(task.codec, row.result or "null", f"the result of {row.task}"):
+                if unknown := unknown_in_result(task._codec, row.result or "null", f"the result of {row.task}"):
                     return self._wait_for_newer_code(unknown)
         return None
 
     def parents(self) -> list[ParentResult]:
-        return [self.task.app.parent_result(row) for row in self._parent_rows or ()]
+        return [self.task.app._decode_parent_result(row) for row in self._parent_rows or ()]
 
     def _to_remote_job(self) -> RemoteJob:
         claim = self.claim

@@ -46,7 +46,7 @@ class RemoteServer:
     def __init__(self, app: App, emit: Emitter) -> None:
         self.app = app
         self.stats = WorkerRunStats()
-        self.emit = tee(emit, self.stats, app.hooks)
+        self.emit = tee(emit, self.stats, app._dead_hooks)
         self.rng = jitter()
         self.field_check = FieldCheck()
         self.cache_of = lru_cache(CACHED_SESSIONS)(_new_cache)
@@ -62,7 +62,7 @@ class RemoteServer:
 
     def offers(self, name: str) -> bool:
         """Return whether remote workers may claim jobs of this task."""
-        return name in self.app.tasks and self.app.tasks[name].spec.executor == "remote"
+        return name in self.app.tasks and self.app.tasks[name]._spec.executor == "remote"
 
     def task(self, name: str) -> RemoteTask:
         """Return the task of a job that a remote worker has claimed.

@@ -38,7 +38,7 @@ def open_session(call: RemoteCall, request: NewSession) -> OpenedSession:
     if reasons := unserved_reasons(server, request.tasks, filter(server.offers, request.tasks)):
         raise UsageError(reasons[0])
     tasks = tuple(sorted(set(request.tasks)))
-    queues = tuple(sorted({*map(queue_name, request.queues)} or {app.tasks[name].spec.queue for name in tasks}))
+    queues = tuple(sorted({*map(queue_name, request.queues)} or {app.tasks[name]._spec.queue for name in tasks}))
     _check_queues(call.visitor, queues)
     name = worker_name(request.worker)
     offered = tuple(sorted(offers(request.offers)))
@@ -81,7 +81,7 @@ def add_new_tasks(call: RemoteCall, row: SessionRow, worker: NewSession) -> Sess
     queues = set(decode_string_list(row.queues))
     added = list[str]()
     for name in filter(call.server.offers, set(worker.tasks).difference(tasks)):
-        needed = () if worker.queues else (call.server.app.tasks[name].spec.queue,)
+        needed = () if worker.queues else (call.server.app.tasks[name]._spec.queue,)
         if all(_may_serve(call.visitor, queue) for queue in needed):
             added.append(name)
             queues.update(needed)
@@ -146,7 +146,7 @@ def lease_lost(cause: str = "lease expired") -> LeaseLost:
 
 def _unserved_reason(server: RemoteServer, name: str) -> str:
     if server.offers(name):
-        return f"Task {name!r} requires a token with the scope turns.queue.{server.app.tasks[name].spec.queue}."
+        return f"Task {name!r} requires a token with the scope turns.queue.{server.app.tasks[name]._spec.queue}."
     if name in server.app.tasks:
         return f"Task {name!r} is run by Python workers. To run it over HTTP, give it executor='remote'."
     suggestion = nearest(name, [task_name for task_name in server.app.tasks if server.offers(task_name)])

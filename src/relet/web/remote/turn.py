@@ -70,7 +70,7 @@ class RemoteTurn:
         self._state = state = self._read_session_state()
         self._host = TurnHost(self.session.worker, state.now, call.server.field_check)
         call.server.record_fingerprints(call.store)
-        self._breakers = TurnBreakers(call.app.breakers_of_code, state.breakers)
+        self._breakers = TurnBreakers(call.app._declared_breakers, state.breakers)
         self._cancels = {item.job_id: item for item in state.controls if item.verb == "cancel"}
         self._cancelled_at = {job_id: self._cache.cancelled_at.get(job_id, state.now) for job_id in self._cancels}
         self._runs = self._read_runs(state.held)

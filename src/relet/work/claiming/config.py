@@ -103,7 +103,7 @@ def worker_config(settings: Settings, tasks: Registry, breakers: Mapping[str, Br
         settings.heartbeat_us,
         settings.poll_us,
         dict(settings.queues),
-        tuple(sorted({"default", *(task.spec.queue for task in tasks.values())})),
+        tuple(sorted({"default", *(task._spec.queue for task in tasks.values())})),
         tuple(sorted(tasks)),
         settings.offers,
         settings.tier,

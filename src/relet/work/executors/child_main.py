@@ -228,7 +228,7 @@ class ChildJobServer:
         try:
             task = find_task(self._main, begin.module, begin.qualname, begin.claim.task)
             apply_resource_limits(task)
-            task.keep_at(begin.url)
+            task._switch_store(begin.url)
             self._prepare_process(task)
             run = self._run = Run(
                 begin.claim, RegisteredTask(task, self._libraries), begin.session_id, self, NullExecutor()
@@ -264,7 +264,7 @@ class ChildJobServer:
         """
         self._libraries.detect()
         if self._lifespans is None:
-            lifespans = Lifespans(task.around.workers, self._loop)
+            lifespans = Lifespans(task._hooks.workers, self._loop)
             lifespans.begin()
             self._lifespans = lifespans
 
@@ -388,7 +388,7 @@ def apply_resource_limits(task: AnyTask) -> None:
     """Apply the task's limits on memory and CPU time to this process."""
     import resource
 
-    spec = task.spec
+    spec = task._spec
     if spec.memory_bytes is not None:
         # Prefer RLIMIT_DATA for the memory limit, because since Linux 4.7 it covers all private writable memory.
         # RLIMIT_AS is only the fallback, because it also counts every mapped library as used memory.

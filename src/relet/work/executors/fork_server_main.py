@@ -56,7 +56,7 @@ def _import_task(main: MainModule, preload: Preload) -> str:
     """Import the task's module. Return the reason why this process must not be forked now, or "" if it may be."""
     try:
         before = process_resources()
-        find_task(main, preload.module, preload.qualname, preload.task).keep_at(preload.url)
+        find_task(main, preload.module, preload.qualname, preload.task)._switch_store(preload.url)
         after = process_resources()
     except BaseException as error:  # noqa: BLE001  an import of the user's module may raise anything
         return f"fails with {describe(error)}"

@@ -433,7 +433,7 @@ class LoopWaiter(Waiter):
                     self._loop.call_soon_threadsafe(shared.deliver_answers)
 
     async def blocking(self, store_call: Callable[[], T]) -> T:
-        return await self._app.threads.run(store_call)
+        return await self._app._threads.run(store_call)
 
     def call(self, step: StepTry) -> Awaitable[Outcome]:
         return step.call_on_loop() if step.registered.is_async else self._in_thread(step)

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from relet.app import App
 from relet.app.tasks.awaitables import run_on_new_loop
 from relet.app.tasks.flow import run_synchronously
-from relet.codec.task_codec import STORED_UNCHANGED
+from relet.codec import STORED_UNCHANGED
 from relet.context.context import enter
 from relet.errors import PayloadError, StoreUnavailable, UsageError
 from relet.formats.textsafe import describe
@@ -107,7 +107,7 @@ def check(app: App, task: str = "") -> Iterator[FlowCheckResult]:
         flow_task = app.tasks.get(flow.task)
         if flow_task is None:
             yield FlowCheckResult(job.id, job.task, unknown=(job.task,))
-        elif not flow_task.spec.flow:
+        elif not flow_task._spec.flow:
             yield FlowCheckResult(
                 job.id, job.task, error="its task is no longer a flow, so it would start again from the beginning"
             )
@@ -128,7 +128,7 @@ def check(app: App, task: str = "") -> Iterator[FlowCheckResult]:
 def _unfinished_flows(app: App, task: str) -> Iterator[tuple[FlowRow, JobRow, int]]:
     page_filter = FlowFilter(task)
     while True:
-        with app.shared.use() as store:
+        with app._shared_store.use() as store:
             page = store.insights.flows(page_filter)
             now = store.now()
             jobs = [(flow, store.insights.job(flow.job_id)) for flow in page if not flow.released]
@@ -263,7 +263,7 @@ def _result_problem(app: App, row: StepRow) -> str:
     task = app.tasks.get(row.task or "")
     if task is not None and not row.name.startswith(START_PREFIX):
         try:
-            task.codec.decode_result(row.value or "null")
+            task._codec.decode_result(row.value or "null")
         except PayloadError as error:
             return f"{row.label} ({str(error).removesuffix(STORED_UNCHANGED).rstrip('. ')})"
     return ""

@@ -128,7 +128,7 @@ async def _save_with_jobs(
     flow: Recorder, records: Sequence[StepRecord], jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()
 ) -> None:
     """Save these flow steps and enqueue their jobs in one transaction, inside the app's enqueue hooks."""
-    with run_enqueue_hooks(flow.step_factory.app.around.enqueues, jobs) as (jobs, created):
+    with run_enqueue_hooks(flow.step_factory.app._hooks.enqueues, jobs) as (jobs, created):
         await flow.save_separately(records, jobs, batches)
         for record in records:
             row = flow.journal.rows[record.row.name, record.row.key]

@@ -45,7 +45,7 @@ class FlowDriver:
         """
         self._task = cast("AnyTask", task)
         self._app = cast("App", self._task.app)
-        self._is_undo = self._task.spec.flow == "undo"
+        self._is_undo = self._task._spec.flow == "undo"
         self._alone = alone
         self._step_factory = StepFactory(self._app)
         self._rng = Rng(0) if alone else jitter()

@@ -11,9 +11,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from relet.codec.by_name import is_typed_event
-from relet.codec.task_codec import STORED_UNCHANGED, Codec
-from relet.codec.unknown_fields import find_unknown
+from relet.codec import STORED_UNCHANGED, Codec, find_unknown, is_typed_event
 from relet.errors import PayloadError, UsageError
 from relet.formats.duration import Duration
 from relet.formats.envelope import require_decrypted

@@ -100,7 +100,7 @@ class Journal:
         A flow that is retried after being undone starts from scratch, so its earlier steps are not loaded. A step that
         was postponed by a circuit breaker is due at once if that breaker has closed.
         """
-        with self._app.shared.use() as store:
+        with self._app._shared_store.use() as store:
             flow = self.flow = store.insights.flow(self._run.claim.job_id)
             if flow is None:
                 return
@@ -122,7 +122,7 @@ class Journal:
 
     def read(self, keys: Sequence[StepKey]) -> list[StepRow]:
         """Read the current state of these steps from the store."""
-        with self._app.shared.use() as store:
+        with self._app._shared_store.use() as store:
             return store.insights.steps_named(self._run.claim.job_id, self.round, keys)
 
     # ── looking up rows ───────────────────────────────────────────────────────────────────────────────────────────
@@ -281,7 +281,7 @@ class Journal:
         """
         if not self.survives_write(records[0]):
             return [Recorded()] * len(records)
-        with self._app.shared.use() as store:
+        with self._app._shared_store.use() as store:
             return store.record_steps(self._run.session_id, records, jobs, batches)
 
     def apply_answer(self, record: StepRecord, answer: Recorded) -> bool:

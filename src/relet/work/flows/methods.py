@@ -85,14 +85,14 @@ class FlowMethods(Recorder):
         rows = await self.run_jobs(calls, name, undo)
         if failed := [row for row in rows if row.state is _FAILED]:
             self.fail(failed)
-        return [await read_result(self, call.task.codec, row) for row, (_, call) in zip(rows, calls, strict=True)]
+        return [await read_result(self, call.task._codec, row) for row, (_, call) in zip(rows, calls, strict=True)]
 
     @flow_method
     async def outcomes(self, calls: list[tuple[str, Call[Any]]], name: str | None) -> list[Any]:
         self.journal.needs_current_workers = True
         rows = await self.run_jobs(calls, name)
         return [
-            self.hand_over_error([row]) if row.state is _FAILED else await read_result(self, call.task.codec, row)
+            self.hand_over_error([row]) if row.state is _FAILED else await read_result(self, call.task._codec, row)
             for row, (_, call) in zip(rows, calls, strict=True)
         ]
 
@@ -169,7 +169,7 @@ class FlowMethods(Recorder):
             self.journal.sharing_events.add((name_of(task.fn, name), key))
         except UsageError as error:
             self.halt_with_error(error)
-        if not task.spec.flow:
+        if not task._spec.flow:
             self.halt_with_error(
                 UsageError(f"share_events applies only to child flows, and {task.name} is not a flow. Remove it.")
             )

@@ -18,8 +18,7 @@ from relet.app.tasks.awaitables import with_awaited_result, with_awaited_result_
 from relet.app.tasks.hooks import wrap_in_hooks
 from relet.app.tasks.options import CallSpec, TaskSpec, parse_task_options
 from relet.app.tasks.task import AnyTask, Call, Task
-from relet.codec.task_codec import Codec
-from relet.codec.type_hints import HintError, hints_of
+from relet.codec import Codec, HintError, hints_of
 from relet.errors import UsageError
 from relet.formats.textsafe import shown
 from relet.job.retry import Retry
@@ -120,9 +119,9 @@ class StepFactory:
         tasks are left out, because they already wrap the whole flow.
         """
         task = call.task
-        job_options = call.task.said.job_options
+        job_options = call.task._call_options.job_options
         if (registered := self._registered.get(task.name)) is None:
-            hooks = [hook for hook in task.around.runs if task.name in hook.tasks]
+            hooks = [hook for hook in task._hooks.runs if task.name in hook.tasks]
             fn = (
                 with_awaited_result(task.fn)
                 if not task.is_async
@@ -138,7 +137,7 @@ class StepFactory:
             if job_options.max_attempts is None
             else replace(registered.policy, max_attempts=job_options.max_attempts)
         )
-        return StepWork(registered, registered.fn, policy, job_options.timeout_us or task.spec.timeout_us, call)
+        return StepWork(registered, registered.fn, policy, job_options.timeout_us or task._spec.timeout_us, call)
 
     def _from_task(self, call: Call[Any], given_name: str | None) -> tuple[str, StepWork]:
         task = call.task
@@ -186,12 +185,12 @@ class StepFactory:
                 "to look them up to reverse the step. For example: flow.step(charge.call(…), undo=refund)."
             )
         try:
-            undo.codec.signature.bind(None)
+            undo._codec.signature.bind(None)
         except TypeError:
             raise UsageError(
                 f"{undo.name} cannot undo {call.task.name}: it must take one argument, the result of the step to undo."
             ) from None
-        return {"task": call.task.name, "undo": undo.name, "args": call.task.codec.encode_args(call.args, call.kwargs)}
+        return {"task": call.task.name, "undo": undo.name, "args": call.task._codec.encode_args(call.args, call.kwargs)}
 
     def event(self, hint: Any) -> tuple[Codec, str | None]:
         """Return the codec and the JSON Schema for an event value of this type.
@@ -214,7 +213,7 @@ class StepFactory:
         def returns() -> None: ...
 
         returns.__annotations__ = {} if hint is inspect.Signature.empty else {"return": hint}
-        return Codec.for_function(returns, task=name, max_bytes=self.app.max_payload_bytes)
+        return Codec.for_function(returns, task=name, max_bytes=self.app._max_payload_bytes)
 
 
 def own_arguments(call: Call[Any]) -> tuple[tuple[Any, ...], Mapping[str, Any]]:
@@ -227,7 +226,7 @@ def own_arguments(call: Call[Any]) -> tuple[tuple[Any, ...], Mapping[str, Any]]:
     if not call.kwargs and _IMMUTABLE_TYPES.issuperset(map(type, call.args)):
         return arguments
     try:
-        call.task.codec.encode_args(*arguments)
+        call.task._codec.encode_args(*arguments)
         return deepcopy(arguments)
     except Exception:  # noqa: BLE001  encoding and copying call the user's own classes
         return arguments
@@ -249,7 +248,7 @@ def _own_name(fn: Callable[..., Any]) -> str:
 
 def queue_option(task: AnyTask) -> str:
     """Return the name of an option that prevents this task from running inline as a flow step, or "" if it has none."""
-    for spec, default in ((task.spec, _PLAIN_TASK), (task.said, _PLAIN_CALL)):
+    for spec, default in ((task._spec, _PLAIN_TASK), (task._call_options, _PLAIN_CALL)):
         for field in spec.__struct_fields__:
             value = getattr(spec, field)
             if (

@@ -192,7 +192,7 @@ class Recorder:
         def call_store() -> Recorded:
             if not self.journal.survives_write(record):
                 return Recorded()
-            with self.step_factory.app.shared.use() as store:
+            with self.step_factory.app._shared_store.use() as store:
                 return write(store, self.run.session_id, record)
 
         try:

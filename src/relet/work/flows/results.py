@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 
 from relet.app import App
-from relet.codec.task_codec import STORED_UNCHANGED, Codec
+from relet.codec import STORED_UNCHANGED, Codec
 from relet.errors import PayloadError
 from relet.job.newer_code import unknown_in_result
 from relet.job.steps import StepRow
@@ -34,7 +34,7 @@ def undo_problem(app: App, row: StepRow) -> str:
     if (undo := app.tasks.get(row.undo or "")) is not None:
         step_task = app.tasks.get(row.task or "")
         try:
-            undo.codec.result_as_argument(row.value or "null", step_task and step_task.codec)
+            undo._codec.result_as_argument(row.value or "null", step_task and step_task._codec)
         except PayloadError as error:
             reason = str(error).removesuffix(STORED_UNCHANGED).rstrip(". ")
             return f"{undo.name} cannot take the result of {row.label} ({reason})"

@@ -191,7 +191,7 @@ class StepTry(Run):
 
     def _step_hooks(self) -> AbstractContextManager[object]:
         """Enter the hooks that integrations have registered for all steps."""
-        hooks = self.task.around.steps
+        hooks = self.task._hooks.steps
         if not hooks:
             return _NO_HOOKS
         with ExitStack() as scopes:

@@ -56,7 +56,7 @@ async def wait_for_earlier_undo(flow: FlowMethods) -> Outcome | None:
         return None
 
     def read() -> bytes | None:
-        with flow.step_factory.app.shared.use() as store:
+        with flow.step_factory.app._shared_store.use() as store:
             return store.insights.undo_ahead_of(
                 flow.run.claim.job_id, flow.run.claim.task, flow.run.options.unique or ""
             )
@@ -121,7 +121,7 @@ class Undo:
         own_flow = self._flow.journal.flow
         if own_flow is None or own_flow.undoes is None:
             return None
-        with self._app.shared.use() as store:
+        with self._app._shared_store.use() as store:
             return store.insights.unfinished_descendant(own_flow.undoes, own_flow.job_id)
 
     async def _call_store(self, call: Callable[[], T]) -> T:
@@ -138,7 +138,7 @@ class Undo:
                 "This task reverses the steps of a flow, but the job does not belong to a flow, so it has nothing to "
                 "undo. To undo a dead flow, use: relet dead undo JOB."
             )
-        with self._app.shared.use() as store:
+        with self._app._shared_store.use() as store:
             rows = [row for row in store.insights.steps(own_flow.undoes) if row.round == own_flow.round]
             self._generations = store.insights.step_generations(own_flow.undoes, own_flow.round)
         # Cancel the child jobs of failed steps too, because an operator may have retried those jobs.
@@ -163,11 +163,11 @@ class Undo:
 
     def _is_final_flow(self, row: StepRow) -> bool:
         task = self._app.tasks.get(row.task or "")
-        return row.has_succeeded and row.undo is None and (task is None or bool(task.spec.flow))
+        return row.has_succeeded and row.undo is None and (task is None or bool(task._spec.flow))
 
     def _had_undos(self, flow_id: bytes) -> bool:
         """Return whether any step of this flow or its child flows declared an undo action with `undo=`."""
-        with self._app.shared.use() as store:
+        with self._app._shared_store.use() as store:
             rows = store.insights.steps(flow_id)
         return any(row.undo for row in rows) or any(
             self._had_undos(row.child_id) for row in rows if row.child_id is not None and self._is_final_flow(row)
@@ -177,7 +177,7 @@ class Undo:
         """Start the undo job of each failed child flow that was not undone automatically."""
         for job_id in (row.child_id for row in reversed(rows) if row.child_id and not row.has_succeeded):
             # Ignore `Refused`, because a user may have just started to undo the same child flow.
-            with self._app.shared.use() as store, suppress(Refused):
+            with self._app._shared_store.use() as store, suppress(Refused):
                 child = store.insights.flow(job_id)
                 if child is not None and child.state is State.DEAD and child.undo_id and not child.released:
                     try:
@@ -193,7 +193,7 @@ class Undo:
         """
         jobs = [row.child_id for row in rows if row.child_id and not (row.undo and self._has_begun(row.child_id))]
         for at in range(0, len(jobs), CANCEL_BATCH_SIZE):
-            with self._app.shared.use() as store:
+            with self._app._shared_store.use() as store:
                 store.cancel_many(
                     jobs[at : at + CANCEL_BATCH_SIZE],
                     reason,
@@ -207,7 +207,7 @@ class Undo:
         A child that is itself a flow always gives False. It is safe to cancel at any time, because it undoes its own
         steps.
         """
-        with self._app.shared.use() as store:
+        with self._app._shared_store.use() as store:
             job = store.insights.job(job_id)
             return job is not None and job.starts > 0 and store.insights.flow(job_id) is None
 
@@ -218,9 +218,9 @@ class Undo:
         task = self._task(row.undo)
         step_task = self._app.tasks.get(row.task or "")
         try:
-            call = Call(task, *task.codec.result_as_argument(result, step_task and step_task.codec))
+            call = Call(task, *task._codec.result_as_argument(result, step_task and step_task._codec))
         except PayloadError:
-            if unknown := unknown_in_arguments(task.codec, task.codec.as_first_argument(result)):
+            if unknown := unknown_in_arguments(task._codec, task._codec.as_first_argument(result)):
                 await wait_for_newer_code(self._flow, f"{unknown} in the result of {row.label}")
             raise
         name = name_of(task.fn, None)
@@ -247,11 +247,11 @@ class Undo:
         if ended.has_succeeded:
             return require_decrypted(ended.value or "null", f"The result of step {row.label}")
         may_have_acted = ended.doubt or ended.under_way or ended.error.startswith(UNSERIALISABLE_PREFIX)
-        if not may_have_acted or (task := self._task(row.task)).spec.flow:
+        if not may_have_acted or (task := self._task(row.task))._spec.flow:
             return None
         # Undoing the step requires its result, but only a remote (HTTP) worker can rerun the task to produce one.
         # Report that the undo failed. If an operator retries the undo, the remote job is retried too.
-        if task.spec.executor == "remote":
+        if task._spec.executor == "remote":
             self._failed.append(replace(ended, error=f"its remote job may have had its effect: {ended.error}"))
             return None
         # The step may have had its side effect, but it saved no result, and undoing it requires one.
@@ -260,9 +260,9 @@ class Undo:
         key = idempotency_key(row, self._generations) if row.child_id is None else id_text(row.child_id)
         arguments = row.args or "{}"
         try:
-            call = Call(task, *task.codec.decode_args(arguments))
+            call = Call(task, *task._codec.decode_args(arguments))
         except PayloadError:
-            if unknown := unknown_in_arguments(task.codec, arguments):
+            if unknown := unknown_in_arguments(task._codec, arguments):
                 await wait_for_newer_code(self._flow, f"{unknown} of {row.label}")
             raise
         work = replace(self._flow.step_factory.work_for_call(call), idempotency_key=key)

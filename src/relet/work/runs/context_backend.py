@@ -186,7 +186,7 @@ class RunContextBackend(ABC):
             self.options.gates,
             self.options.fire,
             self.options.trace,
-            self.task.prices,
+            self.task._prices,
             self.options.headers,
         )
 
@@ -275,7 +275,7 @@ class RunContextBackend(ABC):
         """Return True if the job would not be retried after failing with this error."""
 
     def parents(self) -> list[ParentResult]:
-        return self.task.left_by_parents(self.claim.job_id)
+        return self.task._parent_results(self.claim.job_id)
 
     def drop_effects(self, error: BaseException) -> None:
         if self._lost_with(error):

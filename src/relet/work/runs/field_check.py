@@ -35,7 +35,7 @@ class FieldCheck:
         key = (claim.task, claim.queue, fingerprint)
         read_at, answer = self._answers.get(key, (0, None))
         if answer is None or abs(claim.claimed_at - read_at) >= _CACHE_US:
-            with cast("App", task.app).shared.use("read") as store:
+            with cast("App", task.app)._shared_store.use("read") as store:
                 answer = store.other_code(session_id, *key)
             self._answers[key] = (claim.claimed_at, answer)
         return answer

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from relet.codec.payload import NOTHING_WRITTEN
+from relet.codec import NOTHING_WRITTEN
 from relet.errors import JobFailed, PayloadError, StepFailed, Verdict
 from relet.formats.textsafe import STACK_CHARS, clip, describe, stack_of, storable
 from relet.job.error_matching import causes, error_matches, is_defect, is_outage

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from relet.codec.chain_input import may_have_input, with_input
+from relet.codec import may_have_input, with_input
 from relet.errors import LeaseLost, OutcomeUnknown, PayloadError, Refused, Verdict
 from relet.formats.envelope import key_of
 from relet.formats.textsafe import clip, describe, stack_of, storable
@@ -198,7 +198,7 @@ class Run(RunContextBackend):
         try:
             shape = options_of(self.claim.options).input
             if shape is not None and first is not None and key_of(self.claim.args) is None:
-                results = self.task.app.stored_parent_results(self.claim.job_id)
+                results = self.task.app._stored_parent_results(self.claim.job_id)
                 self._completed_args = with_input(self.claim.args, first, shape, results)
         except IndexError:
             missing = PayloadError("The previous result of this job's chain is no longer stored. Enqueue a new chain.")
@@ -322,7 +322,7 @@ class Run(RunContextBackend):
             return Outcome(Ended.SNOOZE, error=describe(error), delay_us=SECOND)
         if self.registered.spec.flow and is_final_flow_error(error):
             return flow_failure(error)
-        spares = self.task.spares(self.claim.queue, error)
+        spares = self.task._exempt_breakers(self.claim.queue, error)
         # Check two retry policies: the task's own, and the one that `flow.step(retry=…)` may have set for this run.
         retries = (self.registered.spec.retry, self._policy().retry)
         retryable = all(is_retryable(retry, error) for retry in retries)

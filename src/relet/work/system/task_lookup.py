@@ -66,7 +66,7 @@ def import_location(task: AnyTask) -> tuple[str, str] | None:
 def check_tasks(tasks: Iterable[AnyTask]) -> None:
     """Raise DefinitionError if a task has `executor="process"` but cannot run in a child process."""
     for task in tasks:
-        if task.spec.executor != "process":
+        if task._spec.executor != "process":
             continue
         if reason_and_advice := refusal("executor='process'", "give the task executor='thread' there"):
             raise DefinitionError(f"Task {task.name!r} cannot run on this platform: {reason_and_advice}")
@@ -106,7 +106,7 @@ def _task_in(value: Any, name: str) -> AnyTask | None:
 
     `value` may be that task itself, an app that has the task, or another task of such an app.
     """
-    if getattr(value, "name", None) == name and hasattr(value, "codec") and hasattr(value, "fn"):
+    if getattr(value, "name", None) == name and hasattr(value, "_codec") and hasattr(value, "fn"):
         return cast("AnyTask", value)
     # Search the app's tasks too. Relet generates the task that undoes a flow, so that task cannot be imported.
     is_task = issubclass(type(value), Task)

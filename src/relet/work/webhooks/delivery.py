@@ -68,7 +68,7 @@ class PreparedMessage(NamedTuple):
 def create_delivery_app(settings: Settings, clock: Clock, emit: Emitter) -> App:
     """Create the app whose only task delivers webhook messages."""
     app = App(settings=settings, clock=clock)
-    app.limits_of_code[LIMIT] = QueueRule(MAX_CONCURRENT_DELIVERIES)
+    app._declared_limits[LIMIT] = QueueRule(MAX_CONCURRENT_DELIVERIES)
     deliveries = Deliveries(app, emit)
 
     @app.task(name=TASK, queue=QUEUE, retry=RETRY)
@@ -116,10 +116,10 @@ class Deliveries:
         """Call `operation` with the store in a thread, so that the event loop is not blocked."""
 
         def call() -> T:
-            with self._app.shared.use() as store:
+            with self._app._shared_store.use() as store:
                 return operation(store)
 
-        return await self._app.threads.run(call)
+        return await self._app._threads.run(call)
 
     def _prepare_message(self, delivery_id: bytes, store: Store) -> PreparedMessage:
         row = store.insights.delivery(delivery_id)

@@ -61,7 +61,7 @@ class Command(BaseCommand):
 
 def _run(arguments: Sequence[str]) -> int:
     if is_test_running():
-        app.rehearse()
+        app._switch_to_test_store()
         with _environment(RELET_APP=_APP, RELET_URL=app.url):
             return main(arguments)
     # Pass sys.path to child processes through PYTHONPATH, because manage.py may have extended it.
