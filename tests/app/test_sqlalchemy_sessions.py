@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from contextvars import copy_context
@@ -13,7 +15,6 @@ from typing import Any
 import pytest
 import sqlalchemy
 from sqlalchemy import Engine, event, select
-from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
@@ -21,7 +22,7 @@ from relet import App
 from relet.app.handles import Job
 from relet.errors import JobFailed
 from relet.testing import relet_test
-from relet.work.cleanup.sqlalchemy_sessions import SessionTracker, UntrackedSessions
+from relet.work.cleanup.sqlalchemy_sessions import SessionTracker
 
 
 class Base(DeclarativeBase): ...
@@ -218,17 +219,45 @@ def test_running_jobs_in_a_test_leaves_the_outer_sqlalchemy_transaction_intact(
     assert names(engine) == []
 
 
-def test_repeated_session_cleanup_does_not_discard_new_changes(
-    engine: Engine, session: scoped_session[Session]
-) -> None:
-    session.add_all([User(name="red"), User(name="red")])
-    with pytest.raises(IntegrityError):
-        session.flush()
-    earlier = UntrackedSessions()
-    earlier.roll_back()
-    session.add(User(name="green"))
-    earlier.roll_back()  # The second call must keep the new pending changes.
-    session.commit()
+LATE_MODELS = """
+import sqlalchemy
+from sqlalchemy.orm import scoped_session, sessionmaker
+
+session = scoped_session(sessionmaker(sqlalchemy.create_engine("sqlite:///users.db")))
+
+def insert(name):
+    session.execute(sqlalchemy.text("insert into users values (:name)"), {"name": name})
+"""
+LATE_TASKS = """
+import sys
+from relet import App
+
+app = App("sqlite:///jobs.db")
+
+@app.task(name="add", retry=1, executor=EXECUTOR)
+def add(name: str, is_first: bool) -> None:
+    assert ("sqlalchemy.orm" not in sys.modules) == is_first
+    import models
+
+    models.insert(name)
+    if not is_first:
+        models.session.commit()
+
+def main():
+    with app.worker(slots=1):
+        add.enqueue("never committed", True).result("45s")
+        add.enqueue("green", False).result("45s")
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("executor", ["thread", "process"])
+def test_job_that_first_imports_sqlalchemy_leaves_nothing_to_the_next_job(engine, tmp_path, executor):
+    (tmp_path / "models.py").write_text(LATE_MODELS)
+    (tmp_path / "late.py").write_text(LATE_TASKS.replace("EXECUTOR", repr(executor)))
+
+    subprocess.run([sys.executable, "-c", "import late; late.main()"], cwd=tmp_path, check=True)
+
     assert names(engine) == ["green"]
 
 

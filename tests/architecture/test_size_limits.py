@@ -14,7 +14,11 @@ ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src"
 PACKAGE = SOURCE / "relet"
 PACKAGES = (
+    "introspection",
+    "formats",
+    "codec",
     "job",
+    "rules",
     "logs",
     "store",
     "context",

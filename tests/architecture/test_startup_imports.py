@@ -23,7 +23,20 @@ SLOW_IMPORTS = {
     *("shutil", "socket", "ssl", "zoneinfo", "relet.rules.why.jobs", "relet.operations.schedules"),
 }
 """Modules that are slow to import and that no ordinary call needs."""
-STORE = {"codec", "errors", "formats", "job", "logs", "operations", "records", "rules", "runtime", "settings", "store"}
+STORE = {
+    "codec",
+    "errors",
+    "formats",
+    "introspection",
+    "job",
+    "logs",
+    "operations",
+    "records",
+    "rules",
+    "runtime",
+    "settings",
+    "store",
+}
 APP = {*STORE, "app", "context"}
 
 

@@ -7,17 +7,17 @@ from __future__ import annotations
 
 import inspect
 import os
-import sys
 from collections.abc import Callable, Generator
-from contextlib import ContextDecorator, ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from functools import partial, wraps
 from threading import get_ident
-from types import FrameType, TracebackType
+from types import TracebackType
 from typing import Any, Self, TypeVar, cast
 
 from relet.app.connect import ConnectionMixin
 from relet.errors import UsageError
+from relet.introspection.frames import is_called_by_pooled_generator
 from relet.store.connections.blocking_calls import begin_in_own_thread, end_in_own_thread
 from relet.store.connections.current import using_connection
 from relet.store.connections.shared_connection import SharedConnection, transaction_connection
@@ -66,7 +66,7 @@ def bind_transaction(binding: Binding, new: BoundTransaction) -> Generator[None]
     Enqueues find the transaction in the context variable `binding`. Raises UsageError if the block's body runs in
     another thread or asyncio task, where that variable is not set.
     """
-    _raise_if_in_pooled_generator(sys._getframe())  # pyright: ignore[reportPrivateUsage]  the only way to inspect the caller
+    _raise_if_in_pooled_generator()
     token = binding.set(new)
     try:
         yield
@@ -86,21 +86,15 @@ _ADVICE = (
     "Write such a dependency or fixture as `async def`, or pass the transaction where you enqueue: "
     "task.options(tx=…).enqueue(…)."
 )
-_THREAD_POOL_PACKAGES = ("anyio", "asgiref", "concurrent", "threading")
 
 
-def _raise_if_in_pooled_generator(frame: FrameType | None) -> None:
+def _raise_if_in_pooled_generator() -> None:
     """Raise UsageError if `app.bind` or `app.transaction` is used in a generator that runs in a thread pool.
 
     The typical case is a FastAPI dependency written with `def` and `yield`. Relet keeps the transaction in a context
     variable, which the request handler would not see. The handler would then enqueue its jobs outside the transaction.
     """
-    in_generator = False
-    while frame is not None and (_is_generator(frame) or frame.f_globals.get("__name__") == "contextlib"):
-        in_generator = in_generator or (_is_generator(frame) and frame.f_globals.get("__name__") != __name__)
-        frame = frame.f_back
-    calling_package = "" if frame is None else str(frame.f_globals.get("__name__")).partition(".")[0]
-    if in_generator and calling_package in _THREAD_POOL_PACKAGES:
+    if is_called_by_pooled_generator(through=__name__):
         raise UsageError(
             "This app.bind() or app.transaction() block is in a generator that runs in a thread pool, such as a "
             "FastAPI dependency written with `def` instead of `async def`. The request itself would run outside the "
@@ -108,11 +102,7 @@ def _raise_if_in_pooled_generator(frame: FrameType | None) -> None:
         )
 
 
-def _is_generator(frame: FrameType) -> bool:
-    return bool(frame.f_code.co_flags & inspect.CO_GENERATOR)
-
-
-class AppTransaction(ContextDecorator):
+class AppTransaction:
     """The context manager and decorator that `App.transaction` returns."""
 
     def __init__(self, app: ConnectionMixin, binding: Binding, after: Callable[[], object]) -> None:
@@ -123,7 +113,7 @@ class AppTransaction(ContextDecorator):
         self._shared_connection: SharedConnection | None = None
         self._stack = ExitStack()
 
-    def _recreate_cm(self) -> Self:
+    def _new_transaction(self) -> Self:
         """Return a new instance, so that each call of a decorated function gets its own transaction."""
         return type(self)(self._app, self._binding, self._after_commit)
 
@@ -133,18 +123,21 @@ class AppTransaction(ContextDecorator):
         Calling an `async def` function runs none of its code. For such a function, the transaction is therefore opened
         when the coroutine is awaited.
         """
-        if not inspect.iscoroutinefunction(func):
-            return super().__call__(func)
 
         @wraps(func)
-        async def call_in_transaction(*args: Any, **kwargs: Any) -> Any:
-            async with self._recreate_cm():
+        def call_in_transaction(*args: Any, **kwargs: Any) -> Any:
+            with self._new_transaction():
+                return func(*args, **kwargs)
+
+        @wraps(func)
+        async def await_in_transaction(*args: Any, **kwargs: Any) -> Any:
+            async with self._new_transaction():
                 return await func(*args, **kwargs)
 
-        return cast("F", call_in_transaction)
+        return cast("F", await_in_transaction if inspect.iscoroutinefunction(func) else call_in_transaction)
 
     def __enter__(self) -> Any:
-        _raise_if_in_pooled_generator(sys._getframe(1))  # pyright: ignore[reportPrivateUsage]  the only way to inspect the caller
+        _raise_if_in_pooled_generator()
         return self._bind(self._begin(get_ident()))
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:

@@ -16,12 +16,12 @@ from relet.app.under_test import (
     MEMORY_STORE_WARNING,
     StoreUnderTest,
     empty_on_django_flush,
-    is_chosen_by_test,
     is_program_store,
     is_test_running,
-    is_unittest_on_stack,
     remove_rolled_back_jobs,
 )
+from relet.introspection.test_runners import is_chosen_by_test, is_unittest_on_stack
+from relet.job.stored_texts import AUTOMATIC
 from relet.logs import get_logger
 from relet.operations.visitor import user_name
 from relet.runtime.clock import Clock, Ids, SystemClock
@@ -201,7 +201,7 @@ class ConnectionMixin:
     def _user(self) -> str:
         name = user_name()
         # The store records Relet's automatic actions under the name "relet".
-        return f"{name}@{node_name()}" if name == "relet" else name
+        return f"{name}@{node_name()}" if name == AUTOMATIC else name
 
 
 def _close_abandoned_app(shared: SharedStore, threads: Threads) -> None:

@@ -18,7 +18,6 @@ from relet.app.binding import AppTransaction, Binding, BoundTransaction, bind_tr
 from relet.app.connect import StoreOverrideMixin
 from relet.app.handles import Job, decode_stored_result
 from relet.app.new_jobs import add_call_position, build_job_by_name, build_jobs, check_calls, link_to_batch, takes_input
-from relet.app.stacklevel import caller_stacklevel
 from relet.app.successors import after_running_flow
 from relet.app.tasks.declare import TaskMixin
 from relet.app.tasks.enqueue_hooks import run_enqueue_hooks
@@ -29,6 +28,7 @@ from relet.app.under_test import is_test_running
 from relet.context.context import Context, ParentResult, current
 from relet.errors import ReletWarning, SettingsError, UniqueConflict, UsageError
 from relet.formats.envelope import require_decrypted
+from relet.introspection.frames import caller_stacklevel
 from relet.job.job import After, NewBatch, NewJob
 from relet.job.state import State
 from relet.runtime.clock import Clock, Ids

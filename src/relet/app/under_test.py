@@ -11,31 +11,17 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
-from threading import main_thread
-from traceback import walk_stack
-from types import FrameType
 from typing import Any, cast
 
 from relet.errors import Refused, UsageError
+from relet.introspection.django import is_django_in_tests
+from relet.introspection.test_runners import is_unittest_on_stack, is_unittest_running
 from relet.job.state import State
 from relet.store.connections.shared_connection import SharedConnection
 from relet.store.port.rows import JobFilter
 from relet.store.port.store import Store
 from relet.store.shared import SharedStore
 
-_TEST_MODULE_NAMES = frozenset({"conftest", "test", "tests"})
-_APP_MODULES = ("relet.app.under_test", "relet.app.connect", "relet.app.enqueue", "relet.app.app")
-_PATCHERS = ("_pytest.monkeypatch",)
-"""The modules through which a test may set `app.settings`. The code that called them has chosen the store."""
-_RUNNERS = ("unittest", "_pytest")
-_UNITTEST = ("unittest.case", "unittest.suite")
-"""The modules of `unittest` that call user code.
-
-`unittest.case` calls the tests. `unittest.suite` calls the setup and teardown of test classes and modules.
-"""
-_UNITTEST_RUNS = frozenset((module, method) for module in _UNITTEST for method in ("run", "debug"))
-_LOADER = "unittest.loader"
-_TEST_CALLERS = (*_UNITTEST, "_pytest.python")
 _PLUGIN = "relet.contrib.pytest_plugin"
 PAGE = 500
 
@@ -53,88 +39,14 @@ def is_test_running() -> bool:
     plugin = sys.modules.get(_PLUGIN)
     if plugin is not None and (plugin.SESSIONS or "PYTEST_CURRENT_TEST" in os.environ):
         return True
-    signals = sys.modules.get("unittest.signals")
-    return _is_django_in_tests() or (bool(getattr(signals, "_results", ())) and is_unittest_on_stack())
+    return is_django_in_tests() or is_unittest_running()
 
 
 def are_tests_over() -> bool:
     """Return whether this process will run no more tests, so that the app may switch back to the program's
     real store.
     """
-    return _PLUGIN not in sys.modules and not _is_django_in_tests() and not is_unittest_on_stack()
-
-
-def _is_django_in_tests() -> bool:
-    """Return whether Django has set up its test environment."""
-    # `mail.outbox` proves nothing, because the locmem mail backend creates it in any process.
-    return hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data")
-
-
-def is_unittest_on_stack() -> bool:
-    """Return whether `unittest` is loading or running tests in the main thread.
-
-    This inspects the call stack, because the global state of `unittest` looks the same after a test run has ended.
-    Tests in another thread, such as a server's self-check, run beside real work, whose jobs must be stored.
-    """
-    if "unittest.case" not in sys.modules:
-        return False
-    frames = sys._current_frames()  # pyright: ignore[reportPrivateUsage]  documented despite the underscore
-    main = frames.get(main_thread().ident or 0)  # Under gevent, this is the id of a greenlet.
-    return any(
-        (frame.f_globals.get("__name__"), frame.f_code.co_name) in _UNITTEST_RUNS
-        or frame.f_globals.get("__name__") == _LOADER
-        for top in (frames.values() if main is None else [main])
-        for frame, _ in walk_stack(top)
-    )
-
-
-def _stack_includes(frame: FrameType | None, modules: Sequence[str]) -> bool:
-    while frame is not None:
-        if frame.f_globals.get("__name__") in modules:
-            return True
-        frame = frame.f_back
-    return False
-
-
-def is_chosen_by_test(url_or_settings: object) -> bool:
-    """Return whether test code passed this database URL or `Settings` object to the app.
-
-    This searches the call stack for a test or a test helper. It returns False for a URL that is hard-coded in the
-    application, even if a test called the application.
-    """
-    if not any(runner in sys.modules for runner in _RUNNERS):
-        return False
-    frame: FrameType | None = sys._getframe(1)  # pyright: ignore[reportPrivateUsage]  the only way to inspect the caller
-    while frame is not None and frame.f_globals.get("__name__") in (*_APP_MODULES, *_PATCHERS):
-        frame = frame.f_back
-    if frame is not None and _package(frame) == "relet":
-        # An app that Relet itself creates, as for a CLI command, keeps its URL and gets no in-memory test database.
-        return True
-    is_literal = frame is not None and url_or_settings in frame.f_code.co_consts
-    while frame is not None and _package(frame) not in ("importlib", "_frozen_importlib", *_RUNNERS):
-        if _is_test(frame):
-            return True
-        if is_literal:
-            return False
-        frame = frame.f_back
-    return False
-
-
-def _package(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__")).partition(".")[0]
-
-
-def _is_test(frame: FrameType) -> bool:
-    """Return whether the frame belongs to a test module, judging by the module's name.
-
-    A function in `__main__` counts if a test library has called it.
-    """
-    name = str(frame.f_globals.get("__name__"))
-    if name == "__main__":
-        return frame.f_code.co_name != "<module>" and _stack_includes(frame, _TEST_CALLERS)
-    return any(
-        part in _TEST_MODULE_NAMES or part.startswith("test_") or part.endswith("_test") for part in name.split(".")
-    )
+    return _PLUGIN not in sys.modules and not is_django_in_tests() and not is_unittest_on_stack()
 
 
 def is_program_store(url: str, source: str, folder: Path | None) -> bool:
@@ -149,7 +61,7 @@ def is_program_store(url: str, source: str, folder: Path | None) -> bool:
     if path.startswith(":memory:"):
         # An in-memory database has no real jobs, so tests may use it as it is.
         # Django tests still get a separate database, so that a test's jobs are removed when its transaction rolls back.
-        return _is_django_in_tests()
+        return is_django_in_tests()
     plugin = sys.modules.get(_PLUGIN)
     if plugin is None or plugin.url_and_cwd() == plugin.AT_START:
         return True

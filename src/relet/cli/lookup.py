@@ -10,7 +10,6 @@ import os
 import sys
 from importlib.util import find_spec
 from pathlib import Path
-from traceback import walk_tb
 from types import ModuleType
 from typing import TYPE_CHECKING, Literal, overload
 
@@ -20,6 +19,7 @@ import relet
 from relet.cli.exits import CommandError, Exit
 from relet.formats.suggest import nearest
 from relet.formats.textsafe import describe, one_line
+from relet.introspection.frames import traceback_lines
 from relet.settings import Settings
 from relet.store.open import is_cluster, sqlite_file, store_location
 from relet.work.system.app_import import import_app_module
@@ -196,7 +196,7 @@ def _error_location(error: BaseException) -> str:
     """
     if isinstance(error, SyntaxError) and error.filename:
         return f"{error.filename}:{error.lineno}"
-    frames = [(frame.f_code.co_filename, line) for frame, line in walk_tb(error.__traceback__)]
+    frames = traceback_lines(error)
     user_frames = [frame_location for frame_location in frames if not _is_internal_file(frame_location[0])] or frames
     return f"{user_frames[-1][0]}:{user_frames[-1][1]}" if user_frames else "an unknown location"
 

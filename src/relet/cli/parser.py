@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from relet.cli.width import terminal_width
+from relet.introspection.argparse import actions_of, actions_of_group, hidden_group, label_last_subcommand
 
 if TYPE_CHECKING:
     from relet.cli.host import CommandHost
@@ -62,20 +63,15 @@ class Parser(argparse.ArgumentParser):
         return self.rare
 
     def format_help(self, *args: Any, **kwargs: Any) -> str:
-        groups = self._action_groups
-        rare = self._rare_flags()
-        self._action_groups = [group for group in groups if group is not self.rare]
-        try:
-            return super().format_help(*args, **kwargs) + rare
-        finally:
-            self._action_groups = groups
+        with hidden_group(self, self.rare):
+            return super().format_help(*args, **kwargs) + self._rare_flags()
 
     def _rare_flags(self) -> str:
         from textwrap import fill
 
         if self.rare is None:
             return ""
-        actions = next(group._group_actions for group in self._action_groups if group is self.rare)
+        actions = actions_of_group(self.rare)
         flags = " ".join(f"[{flag}]" for action in actions for flag in action.option_strings)
         flag_list = fill(flags, 80, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False)
         return f"\nexplained by --help-all:\n{flag_list}\n"
@@ -111,8 +107,8 @@ class Parser(argparse.ArgumentParser):
 
         Otherwise argparse would overwrite a value that the user gave before the subcommand's name with that default.
         """
-        shared = {action.dest for action in parent._actions}
-        for action in self._actions:
+        shared = {action.dest for action in actions_of(parent)}
+        for action in actions_of(self):
             if action.dest in shared:
                 action.default = argparse.SUPPRESS
 
@@ -127,7 +123,7 @@ class Parser(argparse.ArgumentParser):
             self.usage_error(message_text, suggestion, f"Choose from: {', '.join(known)}.")
         if message.endswith("arguments are required: COMMAND"):
             subcommands = next(
-                action.choices for action in self._actions if action.choices and not action.option_strings
+                action.choices for action in actions_of(self) if action.choices and not action.option_strings
             )
             self.usage_error("a command is required", None, f"Choose from: {', '.join(subcommands)}.")
         self.usage_error(message, None)
@@ -139,7 +135,7 @@ class Parser(argparse.ArgumentParser):
             self.usage_error(
                 f"{arguments[0]!r} is an unexpected argument", f"-A {arguments[0]}" if self.suggests_app_flag else None
             )
-        flags = [option for action in self._actions for option in action.option_strings]
+        flags = [option for action in actions_of(self) for option in action.option_strings]
         self.usage_error(f"there is no flag {flag!r}", closest_match(flag.partition("=")[0], flags))
 
     def usage_error(self, message: str, suggestion: str | None, fallback_hint: str = "") -> NoReturn:
@@ -202,7 +198,7 @@ class Subcommands:
             name, aliases=aliases, help=summary, summary=summary[:1].upper() + summary[1:] + "."
         )
         # Show the subcommand in the help as `ls` and not as `ls (list)`, because programs parse the help text.
-        self._action._choices_actions[-1].metavar = name  # pyright: ignore[reportPrivateUsage]  argparse has no other way
+        label_last_subcommand(self._action, name)
         self._parser.subcommands.append(added)
         return added if run is None else added.set_store_handler(run)
 

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from relet.codec.roundtrip import Difference
 from relet.codec.shapes import Shape, alternatives_of, matching, members_of, path_text
 from relet.codec.type_hints import is_model
+from relet.introspection.pydantic import has_validators_or_serializers
 
 ANY_VALUE: Any = object()
 """Stands for a result that does not exist yet, and so may be any value that its type hint allows."""
@@ -110,11 +111,10 @@ def _places(sent: Shape, received: Shape, value: Any) -> Iterator[tuple[str | in
 
 def _may_convert(model: Any, place: str | int | None) -> bool:
     """Return whether a pydantic model may encode or decode a field in its own way, for example as Base64."""
-    hooks = model.__pydantic_decorators__
     fields = model.model_fields.items()
     return bool(
         model.model_config.keys() & {"ser_json_bytes", "val_json_bytes", "json_encoders"}
-        or any((hooks.field_validators, hooks.model_validators, hooks.field_serializers, hooks.model_serializers))
+        or has_validators_or_serializers(model)
         or any(
             field.metadata or "Annotated[" in repr(field.annotation)
             for name, field in fields

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, cast, get_args, get_origin
 import msgspec
 
 from relet.codec.type_hints import is_model
+from relet.introspection.pydantic import FIELDS_ATTRIBUTE, dataclass_config, is_fully_defined
 
 _WRAPPERS = ("Annotated", "Final", "Required", "NotRequired", "ReadOnly")
 
@@ -52,7 +53,7 @@ def is_record(cls: Any) -> bool:
 def is_wrapper(hint: Any) -> bool:
     """Return whether a type hint only qualifies its first argument, as `Annotated[int, …]` and `Final[int]` do."""
     origin = get_origin(hint)
-    return origin is typing.Annotated or getattr(origin, "_name", "") in _WRAPPERS
+    return origin is typing.Annotated or (not isinstance(origin, type) and getattr(origin, "__name__", "") in _WRAPPERS)
 
 
 def resolve_forward_references(cls: Any) -> None:
@@ -60,7 +61,7 @@ def resolve_forward_references(cls: Any) -> None:
 
     Pydantic does this only when it first validates a value. In a worker, that is after the shape has been built.
     """
-    if getattr(cls, "__pydantic_complete__", True):
+    if is_fully_defined(cls):
         return
     # A class that cannot be built must fail only the jobs that use it. Pydantic raises the error again for those.
     with suppress(Exception):
@@ -72,7 +73,7 @@ def resolve_forward_references(cls: Any) -> None:
 
 def _pydantic_config(cls: Any) -> dict[str, Any] | None:
     """Return the pydantic settings of a class, or None if it has none of its own."""
-    config = cls.model_config if is_model(cls) else getattr(cls, "__pydantic_config__", None)
+    config = cls.model_config if is_model(cls) else dataclass_config(cls)
     return cast("dict[str, Any]", config) if isinstance(config, dict) else None
 
 
@@ -96,7 +97,7 @@ def json_fields(cls: Any, settings: ModelSettings | None) -> Iterator[JsonField]
     Inside a pydantic model, a plain dataclass or TypedDict has aliases too. They come from `pydantic.Field`, or from
     the model's `alias_generator`.
     """
-    pydantic_fields = cls.model_fields if is_model(cls) else getattr(cls, "__pydantic_fields__", None)
+    pydantic_fields = cls.model_fields if is_model(cls) else getattr(cls, FIELDS_ATTRIBUTE, None)
     if pydantic_fields is not None:
         for name, field in pydantic_fields.items():
             # With pydantic 2.10, a model's fields include their generated aliases, but a dataclass's fields do not.

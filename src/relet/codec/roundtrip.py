@@ -21,6 +21,7 @@ import msgspec
 from relet.codec.payload import NANOSECONDS_LOST, has_nanoseconds
 from relet.codec.type_hints import CheckLevel
 from relet.formats.textsafe import shown
+from relet.introspection.pydantic import without_type_arguments
 
 Difference = tuple[str, str]
 """The path of a value that a JSON round trip would change, and a description of the change."""
@@ -110,7 +111,7 @@ def _is_other_class(sent: Any, received: Any) -> bool:
     if issubclass(sent, received) or not (_is_named_type(sent) and _is_named_type(received)):
         return False
     # Pydantic makes `Page[int]` a subclass of the generic model `Page`. Treat the two as the same class.
-    received = getattr(received, "__pydantic_generic_metadata__", {}).get("origin") or received
+    received = without_type_arguments(received)
     # Compare the classes by name and not by identity, because reloading a module creates new class objects.
     return all(
         (cls.__module__, cls.__qualname__) != (received.__module__, received.__qualname__) for cls in sent.__mro__

@@ -26,6 +26,7 @@ from relet.codec.class_fields import (
 )
 from relet.codec.type_hints import is_union
 from relet.codec.written_number import WrittenNumber
+from relet.introspection.pydantic import is_root_model
 
 _MAX_EXACT_FLOAT = 2**53
 _MAX_GENERIC_FORMS = 20
@@ -216,7 +217,7 @@ class _Builder:
         self._settings = settings
         if not isinstance(cls, type):
             shape.alternatives = [self.shape(cls.__value__, variables)]
-        elif getattr(cls, "__pydantic_root_model__", False):
+        elif is_root_model(cls):
             shape.alternatives = [self.shape(cast("Any", cls).model_fields["root"].annotation, variables)]
         elif issubclass(cls, tuple) and settings is not None:
             # Pydantic reads a named tuple from an object as well as from an array.

@@ -31,6 +31,7 @@ import msgspec
 from relet.codec.payload import encode_hook
 from relet.codec.roundtrip import field_names
 from relet.codec.written_number import decode_exactly, decode_object_exactly
+from relet.introspection.dateutil import dateutil_zone_name
 
 Details = dict[str, Any]
 
@@ -237,7 +238,7 @@ def _zone_name(when: datetime) -> str | None:
     """Return the IANA name of a datetime's zone, whether it comes from zoneinfo, pytz or dateutil."""
     zone = when.tzinfo
     name = getattr(zone, "key", None) or getattr(zone, "zone", None)
-    return name if isinstance(name, str) else str(getattr(zone, "_filename", "")).partition("zoneinfo/")[2] or None
+    return name if isinstance(name, str) else dateutil_zone_name(zone)
 
 
 def _in_zone(when: datetime, name: str) -> datetime:

@@ -15,8 +15,8 @@ from pydantic_ai.exceptions import FallbackExceptionGroup, ModelAPIError
 
 from relet.errors import StepFailed
 from relet.formats.textsafe import clip
+from relet.job.stored_texts import PROVIDER_ERROR_NOTE
 
-_NOTE = "Provider error: "
 _NOTE_CHARS = 12_000
 """The size limit, in characters, for the error details that are appended to a traceback.
 
@@ -47,7 +47,7 @@ def add_details(error: BaseException) -> None:
         limit //= 2
         if len(details) <= _NOTE_CHARS or not limit:
             break
-    error.add_note(_NOTE + details)
+    error.add_note(PROVIDER_ERROR_NOTE + details)
 
 
 def rebuild(failed: StepFailed, model_name: str | None) -> Exception | None:
@@ -73,9 +73,9 @@ def _read_details(failed: StepFailed) -> dict[str, Any] | None:
     If the traceback has chained exceptions, only the last one is examined.
     """
     for line in reversed(failed.stack.split("\n")):
-        if line.startswith(_NOTE):
+        if line.startswith(PROVIDER_ERROR_NOTE):
             try:
-                return json.loads(line.removeprefix(_NOTE))
+                return json.loads(line.removeprefix(PROVIDER_ERROR_NOTE))
             except ValueError:
                 return None
         if line.startswith(failed.kind):

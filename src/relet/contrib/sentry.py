@@ -35,6 +35,7 @@ from relet.errors import LeaseLost, StepFailed, UsageError, Verdict
 from relet.formats.redact import redact_value
 from relet.job.error_matching import causes, leaf_errors
 from relet.job.steps import StepRow
+from relet.job.stored_texts import SENTRY_NOTE
 from relet.records import DeadJob
 from relet.records.output import redact_data, to_output
 from relet.records.record import decode_object
@@ -44,8 +45,6 @@ from relet.work.executors.log_relay import RelayedRecord
 
 if TYPE_CHECKING:
     from sentry_sdk.types import Event, Hint
-
-_CAPTURED_NOTE = "Handed to Sentry"
 
 
 def instrument(app: App, *, when: Literal["dead", "failed"] = "dead") -> None:
@@ -126,7 +125,7 @@ class _SentryHooks:
         if failed_step is None:
             _capture(error, handled=not is_final)
             return
-        if _CAPTURED_NOTE in failed_step.stack:  # Sentry already got the step's error when it was raised.
+        if SENTRY_NOTE in failed_step.stack:  # Sentry already got the step's error when it was raised.
             return
         tags = {"relet.step": failed_step.step}
         if (step_error := step_errors.get(failed_step.step)) is not None:
@@ -214,7 +213,7 @@ def _capture(
         scope.add_event_processor(set_mechanism)
         event_id = sentry_sdk.capture_exception(error, **scope_fields)
     annotated = error if annotate is None else annotate
-    annotated.add_note(f"{_CAPTURED_NOTE} as event {event_id}." if event_id else f"{_CAPTURED_NOTE}.")
+    annotated.add_note(f"{SENTRY_NOTE} as event {event_id}." if event_id else f"{SENTRY_NOTE}.")
     # Send the Sentry event now if this is a worker's child process, which may be killed soon.
     # Only child processes run jobs in their main thread.
     if current_thread() is main_thread():
@@ -222,7 +221,7 @@ def _capture(
 
 
 def _report_dead(app: App, letter: DeadJob) -> None:
-    if _CAPTURED_NOTE in letter.stack:
+    if SENTRY_NOTE in letter.stack:
         return
     redacted = to_output(letter)
     with sentry_sdk.isolation_scope() as scope:

@@ -12,14 +12,14 @@ from __future__ import annotations
 import builtins
 import re
 import sys
-from collections.abc import Iterator
 from functools import lru_cache
 from itertools import pairwise
-from types import FrameType, FunctionType, TracebackType
+from types import TracebackType
 from typing import NamedTuple, cast
 
 from relet.formats.redact import redact
 from relet.formats.textsafe import CAUSE_HEADER, CONTEXT_HEADER, TRACEBACK_HEADER, describe, stack_of
+from relet.introspection.frames import empty_frame
 
 _CHAIN_SEPARATOR = re.compile(f"\n({re.escape(CAUSE_HEADER)}|{re.escape(CONTEXT_HEADER)})\n")
 _FRAME = re.compile(
@@ -137,7 +137,7 @@ def _exception_from(text: str) -> BaseException:
     name, message = _split_headline(redact_traceback(text[position:]).rstrip("\n"))
     traceback: TracebackType | None = None
     for frame in reversed(frames):
-        traceback = TracebackType(traceback, _empty_frame(frame), 0, frame.line)
+        traceback = TracebackType(traceback, empty_frame(frame.file, frame.function, frame.line), 0, frame.line)
     return _class_named(name)(message).with_traceback(traceback)
 
 
@@ -160,16 +160,3 @@ def _class_named(dotted_name: str) -> type[BaseException]:
     # KeyError's own __str__ would put the message into quotes a second time.
     attributes = {"__module__": module or "builtins", "__str__": BaseException.__str__}
     return cast("type[BaseException]", type(name or _UNKNOWN_CLASS, (base,), attributes))
-
-
-def _empty_frame(frame: Frame) -> FrameType:
-    """Create a Python frame object with the file, line and function name of `frame`, for a synthetic traceback.
-
-    The frame is taken from a generator that is never started, so it has no local variables and no calling frame.
-    """
-    code = _never_started.__code__.replace(co_filename=frame.file, co_name=frame.function, co_firstlineno=frame.line)
-    return FunctionType(code, {})().gi_frame
-
-
-def _never_started() -> Iterator[None]:
-    yield

@@ -14,6 +14,8 @@ from typing import cast
 
 import msgspec
 
+from relet.introspection.frames import file_of
+
 ERROR_CHARS = 4_000
 STACK_CHARS = 32_000
 SHOWN_CHARS = 60
@@ -190,18 +192,14 @@ def _bare_stack(error: BaseException) -> str:
 
 def _skip_framework_frames(trace: TracebackType | None) -> TracebackType | None:
     """Skip the Relet and asyncio frames that precede the user's code. If there is no user code, keep all frames."""
-    if trace is None or not _file_of(trace).startswith(_RELET):
+    if trace is None or not file_of(trace).startswith(_RELET):
         return trace
     user_trace: TracebackType | None = trace
     while user_trace is not None and (
-        _file_of(user_trace).startswith((_RELET, "<frozen")) or _is_runtime_file(_file_of(user_trace))
+        file_of(user_trace).startswith((_RELET, "<frozen")) or _is_runtime_file(file_of(user_trace))
     ):
         user_trace = user_trace.tb_next
     return user_trace or trace
-
-
-def _file_of(trace: TracebackType) -> str:
-    return trace.tb_frame.f_code.co_filename
 
 
 def _is_runtime_file(file: str) -> bool:

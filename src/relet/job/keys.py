@@ -26,6 +26,7 @@ import msgspec
 from relet.errors import DefinitionError, UsageError
 from relet.formats.names import KEY_BYTES, character_problem, unique_key
 from relet.formats.textsafe import shown
+from relet.introspection import pydantic
 
 _FIELD = re.compile(r"[^\W\d]\w*(?:\.[^\W\d_]\w*)*")
 _MISSING = object()
@@ -225,7 +226,7 @@ _RECORD_MARKS = (
     "__dataclass_fields__",
     "__struct_fields__",
     "__attrs_attrs__",
-    "__pydantic_fields__",
+    pydantic.FIELDS_ATTRIBUTE,
     "_fields",
     "__total__",
 )

@@ -13,14 +13,13 @@ from relet.codec import Codec, find_unknown
 from relet.formats.textsafe import clip, storable
 from relet.job.job import Claim, CodeWait, Flag, Options
 from relet.job.outcome import Ended, Outcome
+from relet.job.stored_texts import NEWER_CODE_PREFIX
 from relet.runtime.clock import HOUR, SECOND
 
 MAX_WAIT_US = HOUR
 MAX_DELAY_US = 30 * SECOND
 """The longest pause between two claims of a waiting job. The pauses double from one second."""
 
-_REASON = "it waits for a worker with newer code"
-"""The start of the reason in a job's history. Do not reword it, because `is_left_to_newer_code` reads stored history."""
 _PATH_CHARS = 200
 
 
@@ -54,7 +53,7 @@ def wait_for_newer_code(
     if limit_us is not None:  # Do not pause past the limit, because a newer worker may come in time.
         delay_us = min(delay_us, max(SECOND, (claim.created_at + limit_us - now) // 2))
     wait = CodeWait(since_at, now + delay_us, options.starts(claim.epoch if started else claim.epoch - 1))
-    reason = f"{_REASON} for up to an hour, because the last worker did not know {clip(unknown, _PATH_CHARS)}"
+    reason = f"{NEWER_CODE_PREFIX} for up to an hour, because the last worker did not know {clip(unknown, _PATH_CHARS)}"
     return Outcome(
         Ended.SNOOZE,
         error=storable(reason),
@@ -78,7 +77,7 @@ def has_waited_in_vain(options: Options) -> bool:
 
 def is_left_to_newer_code(ended: str | None, error: str) -> bool:
     """Return whether a run with this stored outcome and error requeued its job for a worker with newer code."""
-    return ended == Ended.SNOOZE and error.startswith(_REASON)
+    return ended == Ended.SNOOZE and error.startswith(NEWER_CODE_PREFIX)
 
 
 def unknown_in_arguments(codec: Codec, text: str) -> str:

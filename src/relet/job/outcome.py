@@ -10,6 +10,7 @@ import msgspec
 from relet.errors import Verdict
 from relet.formats.duration import Duration, to_us
 from relet.formats.moment import from_at
+from relet.job.stored_texts import BREAKER_OPEN
 
 
 class Snooze(Verdict):
@@ -31,7 +32,7 @@ class BreakerOpen(Snooze):
 
     def __init__(self, breaker: str, until: int, delay_us: int, because: str) -> None:
         # `awaited_breaker` in `steps.py` reads the breaker's name from this text.
-        reason = f"breaker {breaker} is open{f': {because}' if because else ''}"
+        reason = BREAKER_OPEN.format(name=breaker) + (f": {because}" if because else "")
         super().__init__(delay_us / 1_000_000, reason)
         self.delay_us = delay_us
         self.breaker = breaker

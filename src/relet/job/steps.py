@@ -5,7 +5,6 @@ There is one row for each step, sleep, wait for an event and child job. A row is
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from enum import StrEnum
 from uuid import UUID
@@ -16,6 +15,7 @@ from relet.codec import find_violation
 from relet.errors import UsageError
 from relet.formats.textsafe import shown
 from relet.job.outcome import BreakerOpen
+from relet.job.stored_texts import BREAKER_OPEN_PATTERN, KEY_HELD, KEY_HELD_PATTERN
 from relet.runtime.clock import DAY
 
 LOG_FIELD = "flow_step"
@@ -185,7 +185,7 @@ def awaited_breaker(row: StepRow) -> str | None:
     """
     if row.error_kind != BreakerOpen.__name__ or row.state is not StepState.OPEN or row.due_at is None:
         return None
-    match = re.match(r"breaker (.+?) is open(?::|$)", row.error)
+    match = BREAKER_OPEN_PATTERN.match(row.error)
     return match[1] if match else None
 
 
@@ -207,7 +207,7 @@ def key_wait_reason(key: str, holder: UUID) -> str:
 
     The child's unique key is already in use by another job, `holder`.
     """
-    return f"unique key {key!r} is held by job {holder}"
+    return f"unique key {key!r}" + KEY_HELD.format(holder=holder)
 
 
 def awaited_key_holder(error: str) -> bytes | None:
@@ -216,5 +216,5 @@ def awaited_key_holder(error: str) -> bytes | None:
     `key_wait_reason` makes this text when a flow cannot enqueue a child job, because another job has the same unique
     key.
     """
-    match = re.search(r" is held by job ([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})$", error)
+    match = KEY_HELD_PATTERN.search(error)
     return UUID(match[1]).bytes if match else None

@@ -12,9 +12,9 @@ from functools import partial
 import msgspec
 
 from relet.formats.moment import from_at
+from relet.job.stored_texts import QUEUE_CLOSED
 from relet.maintain.pending_check import SOON_US
 from relet.maintain.tasks import BATCH_PAUSE_US, MAX_BATCHES, NotifyWork
-from relet.rules.schedules.firing import CLOSED
 from relet.runtime.clock import SECOND, Ids
 from relet.runtime.events import Emitter
 from relet.store.port.isolation import Selection
@@ -91,7 +91,7 @@ class FireSchedules(msgspec.Struct):
         for schedule, due_at, reason in result.passed:
             grouped.setdefault((schedule, reason), []).append(due_at)
         for (schedule, reason), times in grouped.items():
-            event = "schedule.shut_out" if reason == CLOSED else "schedule.passed"
+            event = "schedule.shut_out" if reason == QUEUE_CLOSED else "schedule.passed"
             first = from_at(min(times)).isoformat()
             self.emit(event, schedule=schedule, due_at=first, count=len(times), reason=reason)
 

@@ -112,6 +112,8 @@ class PreparedTasks:
         self._prepared: dict[str, RegisteredTask] = {}
         self._libraries = RunLibraries()
         self.has_flows = any(task._spec.flow for task in registry.values())
+        self.tracks_sessions = False
+        """Whether every task's function is wrapped in the cleanup of SQLAlchemy sessions."""
 
     def refresh_wrappers(self) -> None:
         """Add database cleanup around every task if a job has newly imported Django or SQLAlchemy.
@@ -121,6 +123,7 @@ class PreparedTasks:
         if self._libraries.detect():
             for task in self._prepared.values():
                 task.fn = _wrap_task(task.task, self._libraries, lent=False)
+            self.tracks_sessions = self._libraries.tracks_sessions
 
     def __getitem__(self, name: str) -> RegisteredTask:
         task = self._prepared.get(name)

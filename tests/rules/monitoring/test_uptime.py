@@ -4,10 +4,9 @@ import pytest
 
 from relet.clock import DAY, HOUR, MINUTE
 from relet.errors import UsageError
+from relet.job.stored_texts import IDLE, PAUSED
 from relet.rules.monitoring.uptime import (
-    IDLE,
     NO_WORKER,
-    PAUSED,
     Outage,
     OutageChange,
     ServingWorker,

@@ -26,9 +26,10 @@ from relet.errors import (
     UsageError,
 )
 from relet.job.state import State
+from relet.job.stored_texts import NODE_STARTING
 from relet.operations.status import read_status
 from relet.runtime.clock import secret
-from relet.store.cluster.folder import STARTING, NodeState
+from relet.store.cluster.folder import NodeState
 from relet.store.cluster.leases import LeaseWatch
 from relet.store.cluster.log import REPLAY_FORMAT, Entry, LoggedEntry, NoAnswer, NotSent
 from relet.store.cluster.maintenance import run_step
@@ -191,7 +192,7 @@ def test_the_schema_table_cannot_be_edited_directly(bed: ClusterBed):
 
 def test_write_waits_until_a_starting_node_has_checked_its_clock_against_its_peers(bed: ClusterBed):
     db = bed.db()
-    states = chain([NodeState(obstacle=STARTING)] * 3, repeat(NodeState(obstacle="has a wrong clock")))
+    states = chain([NodeState(obstacle=NODE_STARTING)] * 3, repeat(NodeState(obstacle="has a wrong clock")))
     db.state = lambda: next(states)
     with pytest.raises(StoreUnavailable, match="has a wrong clock"):
         count_up(db)

@@ -7,10 +7,11 @@ from typing import Any
 import pytest
 
 from relet.clock import DAY, HOUR, MINUTE, SECOND
+from relet.job.stored_texts import IDLE
 from relet.operations.doctor.health import health_of, uptimes
 from relet.rules.monitoring.health import HealthTally, Rules
 from relet.rules.monitoring.run_stats import COLUMNS
-from relet.rules.monitoring.uptime import IDLE, Outage
+from relet.rules.monitoring.uptime import Outage
 from relet.store.metrics import outages as outages_of
 from relet.store.port.metrics import Downtime, PendingStats
 from relet.store.port.store import Store

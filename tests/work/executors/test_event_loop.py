@@ -1,12 +1,10 @@
-"""Test that async runs which never suspend share one asyncio task, without any effect that they could observe."""
+"""Test that async runs share an event loop without affecting each other."""
 
 import asyncio
 import threading
-import weakref
 from contextvars import ContextVar
 from random import Random
 
-import pytest
 from msgspec.structs import replace
 
 from relet import App
@@ -46,14 +44,14 @@ def ends_of(*bodies):
     return [(one.ended, one.error) for _, one in sorted(runner.ended, key=lambda pair: pair[1].task)]
 
 
-def test_async_jobs_that_never_yield_to_the_event_loop_share_one_asyncio_task():
+def test_each_async_job_has_its_own_asyncio_task():
     names = set()
 
     async def quick() -> None:
         names.add(asyncio.current_task().get_name())
 
     assert ends_of(quick, quick, quick) == [(Ended.SUCCESS, "")] * 3
-    assert len(names) == 1
+    assert len(names) == 3
 
 
 def test_async_job_that_is_awaiting_does_not_block_other_async_jobs():
@@ -68,29 +66,12 @@ def test_async_job_that_is_awaiting_does_not_block_other_async_jobs():
     assert ends_of(waits, waits, sets) == [(Ended.SUCCESS, "")] * 3
 
 
-TRACES = {
-    "a context variable": lambda task, kept: WHO.set("first"),
-    "a reference": lambda task, kept: kept.append(task),
-    "a weak reference": lambda task, kept: kept.append(weakref.ref(task)),
-    "a callback": lambda task, kept: task.add_done_callback(id),
-    "a name": lambda task, kept: task.set_name("first"),
-    "a cancel": lambda task, kept: task.cancel(),
-    "a cancel for later": lambda task, kept: task.get_loop().call_soon(task.cancel),
-}
-
-
-@pytest.mark.parametrize("trace", TRACES)
-def test_state_that_a_job_leaves_on_its_asyncio_task_does_not_leak_to_the_next_job(trace):
-    kept, names = [], []
-
+def test_context_variable_of_one_job_does_not_leak_to_the_next():
     async def first() -> None:
-        TRACES[trace](asyncio.current_task(), kept)
-        names.append(asyncio.current_task().get_name())
+        WHO.set("first")
 
     async def second() -> None:
-        await asyncio.sleep(0)
         assert WHO.get() == "nobody"
-        assert asyncio.current_task().get_name() not in names
 
     assert ends_of(first, second) == [(Ended.SUCCESS, "")] * 2
 

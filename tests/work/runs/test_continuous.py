@@ -11,7 +11,7 @@ from relet import App, Cancel, Reject, Snooze
 from relet.clock import SECOND, ManualClock
 from relet.job.job import Fired, Options, encode_options
 from relet.job.outcome import Ended
-from relet.rules.schedules.firing import KEPT_UP
+from relet.job.stored_texts import KEPT_UP
 from relet.runtime.events import silent
 from relet.work.runs.continuous import run_passes, run_passes_on_loop
 from relet.work.runs.run import NullExecutor

@@ -1,6 +1,5 @@
 """Hooks that wrap each enqueue (`app.around_enqueue`), and store the caller's context with the new jobs."""
 
-# pyright: reportPrivateUsage=false
 # This module uses private attributes of `Enqueue`. They are private only to hide them from users' hooks.
 
 from __future__ import annotations

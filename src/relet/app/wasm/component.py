@@ -7,7 +7,6 @@ and every function that creates or waits for one.
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import itertools
 import threading
@@ -16,13 +15,13 @@ from functools import cache, partial
 from typing import Any
 
 import wasmtime
-from wasmtime import _bindings as c_api  # pyright: ignore[reportPrivateUsage]  see `_set_stdin`
 from wasmtime.component import Component, Linker, ResourceAny, ResourceHost, ResourceType
 
 from relet.app.wasm.compiled import RUN_INTERFACE, new_engine
 from relet.app.wasm.sandbox import Limits, Sandbox, Trapped
 from relet.app.wasm.wasi import Streams
 from relet.errors import ModuleFailed
+from relet.introspection.wasmtime import set_stdin
 from relet.runtime.clock import SystemClock
 
 MAX_POLLABLES = 10_000
@@ -55,7 +54,7 @@ class ComponentSandbox(Sandbox):
 
     def _new_wasi(self) -> wasmtime.WasiConfig:
         wasi = super()._new_wasi()
-        _set_stdin(wasi, self._streams.stdin.getvalue())
+        set_stdin(wasi, self._streams.stdin.getvalue())
         wasi.stdout_custom = partial(self._write, self._streams.write_stdout)
         wasi.stderr_custom = partial(self._write, self._streams.write_stderr)
         return wasi
@@ -177,17 +176,6 @@ class _Pollables:
             if self._aborted.wait(min((first - now) / 1e9, threading.TIMEOUT_MAX / 2)):
                 raise Trapped("the WebAssembly component was interrupted")
         return [position for position, ready_ns in enumerate(times) if ready_ns <= now]
-
-
-def _set_stdin(wasi: wasmtime.WasiConfig, data: bytes) -> None:
-    """Supply the WebAssembly component's stdin from memory.
-
-    wasmtime's Python binding can only read stdin from a file, which would put the job's decrypted arguments on disk. So
-    this calls wasmtime's C API directly.
-    """
-    vector = c_api.wasm_byte_vec_t()
-    c_api.wasm_byte_vec_new(ctypes.byref(vector), len(data), (ctypes.c_ubyte * len(data)).from_buffer_copy(data))
-    c_api.wasi_config_set_stdin_bytes(wasi.ptr(), ctypes.byref(vector))
 
 
 @cache

@@ -10,6 +10,7 @@ from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands
 from relet.cli.table import Column
+from relet.job.stored_texts import AUTOMATIC
 from relet.operations import breakers
 from relet.operations.operation import Operation
 from relet.records.breakers import BreakerStatus
@@ -66,7 +67,7 @@ def _next_probe(breaker: BreakerStatus, now: int) -> str:
 def _open_reason(breaker: BreakerStatus) -> str:
     if breaker.state == "closed":
         return ""
-    by = "" if breaker.changed_by == "relet" else f"by {breaker.changed_by}"
+    by = "" if breaker.changed_by == AUTOMATIC else f"by {breaker.changed_by}"
     return ": ".join(filter(None, (by, breaker.because, breaker.last_error)))
 
 

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any
 from django.core.checks import CheckMessage
 
 from relet.app import App
-from relet.app.stacklevel import caller_stacklevel
 from relet.app.tasks.task import AnyTask, Task
 from relet.app.under_test import is_test_running
 from relet.contrib.django import configuration
 from relet.contrib.django.checks import CRON_ZONE_HINT, check_cron_zones, check_pools
 from relet.errors import NotFound, ReletWarning, SettingsError, UsageError
+from relet.introspection.frames import caller_stacklevel
 from relet.logs import get_logger
 from relet.rules.schedules.schedule import ScheduleKind
 from relet.runtime.platform.greenlets import threads_are_greenlets

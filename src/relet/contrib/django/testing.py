@@ -8,8 +8,6 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Mapping
-from threading import main_thread
-from traceback import walk_stack
 from typing import Any
 
 from django.db.models.signals import post_migrate
@@ -18,6 +16,7 @@ from relet.app import App
 from relet.app.handles import Job
 from relet.app.tasks.task import AnyTask
 from relet.formats.duration import Duration
+from relet.introspection.test_runners import add_unittest_cleanup
 from relet.runtime.clock import ManualClock
 from relet.testing.harness import CrashPoint, Harness
 from relet.testing.job_search import Result
@@ -67,15 +66,8 @@ def at_end_of_test(end: Callable[[], None]) -> None:
 
     If this is called from `setUpTestData`, `end` is called when the test class finishes.
     """
-    # unittest has no hook for the end of the current test, so find the test case on the call stack.
-    # Search the main thread's stack, because async tests and live servers call this from another thread.
-    top = sys._current_frames()[main_thread().ident or 0]  # pyright: ignore[reportPrivateUsage]  a documented function
-    for frame, _ in walk_stack(top):
-        name = frame.f_code.co_name
-        if name == "run" and frame.f_globals.get("__name__") == "unittest.case":
-            return frame.f_locals["self"].addCleanup(end)
-        if name == "setUpClass" and "cls" in frame.f_locals:
-            return frame.f_locals["cls"].addClassCleanup(end)
+    if add_unittest_cleanup(end):
+        return
     if "PYTEST_CURRENT_TEST" in os.environ and (plugin := sys.modules.get("relet.contrib.pytest_plugin")):
         plugin.AFTER_TEST.callback(end)
 
@@ -84,4 +76,4 @@ def at_end_of_test(end: Callable[[], None]) -> None:
         end()
 
     # No test is running, so a data migration is probably using Relet. Clean up when the migrations have finished.
-    return post_migrate.connect(migrated, weak=False, dispatch_uid=__name__)
+    post_migrate.connect(migrated, weak=False, dispatch_uid=__name__)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from shlex import quote
 
+from relet.job.stored_texts import AUTOMATIC
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural, to_epoch_us
@@ -17,7 +18,7 @@ def webhook_problems(snapshot: Snapshot) -> Problems:
     """Report webhooks that are failing or were disabled automatically, and webhook messages that no worker is sending."""
     for row in snapshot.store.insights.webhooks():
         name = row.definition.name
-        if row.disabled_at is not None and row.disabled_by == "relet":
+        if row.disabled_at is not None and row.disabled_by == AUTOMATIC:
             what = f"webhook {name} is disabled: {row.disable_reason}"
             advice = f"fix the receiver; then relet webhooks enable {quote(name)}"
             yield Problem(Kind.WEBHOOK_FAILING, name, "warning", what, advice, row.disabled_at, "/webhooks")

@@ -31,8 +31,6 @@ TASK = "task:"
 QUEUE = "queue:"
 """Name prefixes for the breakers of tasks (`TASK`) and of queues (`QUEUE`)."""
 
-AUTOMATIC = "relet"
-"""The actor name that is recorded when Relet itself, and not a user, opens or closes a circuit breaker."""
 
 MAX_PROBES = 1_000
 ERROR_CHARS = 300

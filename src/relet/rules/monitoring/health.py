@@ -14,7 +14,8 @@ from typing import NamedTuple
 import msgspec
 
 from relet.formats.duration import format_us
-from relet.rules.monitoring.uptime import PAUSED, UNEXPLAINED, display_reason
+from relet.job.stored_texts import PAUSED, UNEXPLAINED
+from relet.rules.monitoring.uptime import display_reason
 from relet.runtime.clock import SECOND
 
 UNSEEN_US = 60 * SECOND

@@ -13,16 +13,12 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from relet.errors import UsageError
+from relet.job.stored_texts import IDLE, PAUSED, UNEXPLAINED
 from relet.rules.monitoring.run_conditions import serves
 from relet.runtime.clock import SECOND
 
 OBJECTIVE = 99.9
 """The default uptime objective, as a percentage of the time."""
-
-# Do not reword the next three texts. They are stored as the reasons for a queue's outage, and code compares them.
-PAUSED = "it is paused by "
-UNEXPLAINED = ", who did not say why, nor until when"
-IDLE = "no worker is there, and no job waits"
 
 CLEAN_EXITS = ("drained", "stopped")
 """The reasons for a worker's exit that count as a clean shutdown."""

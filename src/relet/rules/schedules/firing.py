@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from relet.job.stored_texts import QUEUE_CLOSED
 from relet.rules.schedules.recurrence import ON_TIME_US, Recurrence
 from relet.rules.schedules.schedule import Mode, Schedule
 from relet.runtime.clock import SECOND
@@ -20,18 +21,9 @@ RECHECK_DELAY_US = SECOND
 The delay prevents a busy loop if the task's jobs end immediately.
 """
 
-DUE = "due"
-KEPT_UP = "kept up"
-"""The reason stored with a job that was created to keep an endless task (`continuous=True`) running.
-
-A job that was created because its scheduled time arrived has the reason `DUE` instead.
-"""
 
 MAX_BACKFILL_SCAN = 10_000
 """The maximum number of past scheduled times that one backfill call checks for missed runs."""
-
-BACKFILL_PREFIX = "made up for by "
-"""The prefix of the reason stored with a backfill job, which a user requests to make up for a missed scheduled run."""
 
 
 class ScheduleProgress(NamedTuple):
@@ -105,7 +97,6 @@ class BackfillPlan(msgspec.Struct, frozen=True):
 
 
 OVERLAP = "the previous run had not finished"
-CLOSED = "its queue was closed"
 
 
 def initial_progress(schedule: Schedule, now: int) -> ScheduleProgress:
@@ -270,7 +261,7 @@ def _apply_overlap_policy(
     because = OVERLAP
     if facts.closed:
         allowed = 0
-        because = CLOSED
+        because = QUEUE_CLOSED
     # An earlier job of this schedule is unfinished, so its `overlap` option decides how many new jobs it may create.
     elif facts.live and schedule.overlap != "allow":
         may_queue = len(fire) if catching_up else int(schedule.overlap == "queue")

@@ -9,11 +9,9 @@ from __future__ import annotations
 from contextlib import suppress
 
 from relet.errors import UsageError
+from relet.job.stored_texts import AUTOMATIC, FAILED_RUNS_PREFIX
 from relet.rules.schedules.schedule import Schedule
 from relet.runtime.clock import MINUTE
-
-TRIAL = "trial after failures"
-"""The reason recorded with a trial job, which tests whether a schedule that was disabled after failures works again."""
 
 FIRST_DELAY_US = MINUTE
 MAX_DELAY_US = 4 * MINUTE
@@ -26,7 +24,7 @@ def is_disabled_by_failures(by: str | None, reason: str | None) -> bool:
     `by` and `reason` record who disabled the schedule and why. Checking `by` alone is not enough, because an operator's
     user name may also be "relet".
     """
-    return by == "relet" and (reason or "").startswith("its last ")
+    return by == AUTOMATIC and (reason or "").startswith(FAILED_RUNS_PREFIX)
 
 
 def next_trial_at(schedule: Schedule, failures: int, ended_at: int, settled_until: int) -> int | None:

@@ -6,7 +6,6 @@ are microseconds since the Unix epoch. This module does no I/O.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from shlex import quote
 from uuid import UUID
@@ -22,6 +21,7 @@ from relet.job.outcome import Ended
 from relet.job.requirements import CURRENT_FLOWS
 from relet.job.settlement import DeadReason
 from relet.job.state import State
+from relet.job.stored_texts import DEAD_DEPENDENCY_PATTERN
 from relet.rules.limits.customer import HOLD
 from relet.rules.limits.limits import QueueLimit
 from relet.rules.monitoring.run_conditions import ClaimLease, Closed, LiveWorker, Pause
@@ -171,11 +171,6 @@ _DEAD_REASON_TEXT: dict[str, str] = {
     DeadReason.POISON: "it crashed its worker process too often",
     DeadReason.DEADLINE: "its deadline passed",
 }
-_DEAD_DEPENDENCY = re.compile(r"skipped: its dependency (?P<id>[0-9a-f-]{36}) is dead")
-"""Matches the error of a job that was cancelled because its dependency failed.
-
-The error may be outdated, because a user may have retried the dependency since.
-"""
 
 
 def _explain_finished(job: JobSituation) -> str:
@@ -183,7 +178,7 @@ def _explain_finished(job: JobSituation) -> str:
     if job.state is State.SUCCEEDED:
         return f"It succeeded {when}. See its result: relet jobs show {job.id}"
     if job.state is State.CANCELLED:
-        if dependency := _DEAD_DEPENDENCY.fullmatch(job.error):
+        if dependency := DEAD_DEPENDENCY_PATTERN.fullmatch(job.error):
             return (
                 f"It was cancelled {when}, because its dependency {dependency['id']} had failed. It stays cancelled "
                 "even if a retry of the dependency succeeds, so enqueue this job or its chain again. With "

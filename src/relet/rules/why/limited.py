@@ -14,7 +14,8 @@ import msgspec
 
 from relet.formats.duration import format_us
 from relet.formats.textsafe import one_line
-from relet.rules.limits.breaker import AUTOMATIC, BreakerFacts, BreakerRule, BreakerState
+from relet.job.stored_texts import AUTOMATIC
+from relet.rules.limits.breaker import BreakerFacts, BreakerRule, BreakerState
 from relet.rules.limits.customer import HOLD
 from relet.rules.limits.keyed_limits import FOREVER
 from relet.rules.limits.limits import BLOCK, ROUTINES, QueueLimit, QueueRule

@@ -15,7 +15,7 @@ import msgspec
 from relet.formats.textsafe import one_line
 from relet.job.job import Fired
 from relet.job.state import State
-from relet.rules.schedules.firing import BACKFILL_PREFIX, DUE
+from relet.job.stored_texts import BACKFILL_PREFIX, DUE
 from relet.rules.why.words import MAX_LISTED, format_time
 
 _CAP = 10_000

@@ -16,6 +16,7 @@ import msgspec
 from relet.errors import UsageError
 from relet.formats.duration import format_us
 from relet.formats.textsafe import one_line
+from relet.job.stored_texts import AUTOMATIC
 from relet.rules.costs.budget import is_by_budget
 from relet.rules.limits.limits import QueueLimit
 from relet.rules.monitoring.run_conditions import Closed, LiveWorker, Pause
@@ -144,7 +145,7 @@ def _explain_stopped(situation: ScheduleSituation) -> Iterator[str]:
             f"removed it from the code, delete it: {situation.command('delete')}"
         )
     if situation.disabled is not None:
-        by_failures = situation.disabled.by == "relet" and situation.error
+        by_failures = situation.disabled.by == AUTOMATIC and situation.error
         reason = (
             f"{situation.disabled.reason}; the last one: {situation.error}"
             if by_failures

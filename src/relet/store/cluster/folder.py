@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from relet.errors import Refused
+from relet.job.stored_texts import NODE_STARTING
 from relet.runtime.clock import MS, pause
 
 _BARRIER_BYTES = 8
@@ -26,12 +27,6 @@ All fields of that file have a fixed size and are overwritten in place, which wo
 """
 _NODE_HEALTHY_OFFSET = _BARRIER_BYTES + _OBSTACLE_BYTES + _FORMAT_BYTES
 _CLUSTER_HEALTHY_OFFSET = _NODE_HEALTHY_OFFSET + _TIME_BYTES
-
-STARTING = "has not compared its clock with another node yet"
-"""The status message of a node that is still starting, and so cannot accept writes yet.
-
-Writes wait while the node has this status. If the node cannot accept writes for any other reason, they fail at once.
-"""
 
 
 class NodeState(NamedTuple):
@@ -153,7 +148,7 @@ class StateWriter:
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        self.set_obstacle(STARTING, is_full=False)
+        self.set_obstacle(NODE_STARTING, is_full=False)
         self.set_barrier(0)
         self.set_format(0)
 

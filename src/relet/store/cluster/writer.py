@@ -10,8 +10,9 @@ from contextlib import suppress
 from typing import Protocol, TypeVar
 
 from relet.errors import OutcomeUnknown, StoreError, StoreFull, StoreUnavailable
+from relet.job.stored_texts import NODE_STARTING
 from relet.runtime.clock import MS, SECOND, SystemClock, pause, secret
-from relet.store.cluster.folder import STARTING, HealthyTimes, NodeState
+from relet.store.cluster.folder import HealthyTimes, NodeState
 from relet.store.cluster.log import Log, LoggedEntry, NoAnswer, NotSent, Queued, Trimmed, WriterTicket
 from relet.store.cluster.replica import Position
 from relet.store.db.call_timer import WRITE_LOCK_TIMEOUT_US, current_timer
@@ -56,12 +57,12 @@ class Writer:
             state = self._state_of_running_node()
             if not state.obstacle:
                 return state
-            if state.obstacle != STARTING:
+            if state.obstacle != NODE_STARTING:
                 raise self.refusal(
                     f"Node {self.node.number} {state.obstacle}. It cannot accept writes now.",
                     StoreFull if state.is_full else StoreUnavailable,
                 )
-        raise self.refusal(f"Node {self.node.number} is still starting, and {STARTING}.")
+        raise self.refusal(f"Node {self.node.number} is still starting, and {NODE_STARTING}.")
 
     def _state_of_running_node(self) -> NodeState:
         for _ in self._polls(NODE_RESTART_WAIT_US):

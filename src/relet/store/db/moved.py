@@ -9,6 +9,7 @@ import re
 from collections.abc import Sequence
 
 from relet.errors import StoreMoved
+from relet.job.stored_texts import STORE_MOVED_PREFIX
 from relet.store.db.db_connection import Row
 
 MOVE_TABLE = "store_move"
@@ -17,9 +18,8 @@ MOVE_TABLE = "store_move"
 The table exists only during a move, and afterwards in the old database.
 """
 READ_REFUSAL = f"select refusal from relet.{MOVE_TABLE} where refusal <> ''"
-REFUSAL_PREFIX = "This store was closed by relet move"
 
-_REFUSAL = re.compile(rf"(?:ConstraintError: )?({REFUSAL_PREFIX}.*)")
+_REFUSAL = re.compile(rf"(?:ConstraintError: )?({STORE_MOVED_PREFIX}.*)")
 
 
 def raise_if_closed(refusals: Sequence[Row]) -> None:

@@ -26,6 +26,7 @@ from relet.job.dependencies import satisfied
 from relet.job.job import Flag
 from relet.job.settlement import Settle
 from relet.job.state import State
+from relet.job.stored_texts import DEPENDENCY_IS_DEAD, DEPENDENCY_SKIPPED
 from relet.rules.monitoring.run_stats import RunResult
 from relet.rules.schedules.firing import RECHECK_DELAY_US
 from relet.store.db.db_connection import Row
@@ -369,7 +370,9 @@ def _skip(failed: Mapping[bytes, tuple[bytes, str]], flags: Mapping[bytes, int])
 
 
 def _skip_message(parent: bytes, outcome: str) -> str:
-    return f"skipped: its dependency {UUID(bytes=parent)} {_OUTCOME_TEXTS.get(outcome, f'ended as {outcome}')}"
+    return DEPENDENCY_SKIPPED.format(
+        parent=UUID(bytes=parent), outcome=_OUTCOME_TEXTS.get(outcome, f"ended as {outcome}")
+    )
 
 
 _OUTCOME_TEXTS = {
@@ -378,7 +381,7 @@ _OUTCOME_TEXTS = {
     FAILED: "ended with failures",
     State.SUCCEEDED: "ended without a failure",
     State.CANCELLED: "was cancelled",
-    State.DEAD: "is dead",
+    State.DEAD: DEPENDENCY_IS_DEAD,
 }
 
 

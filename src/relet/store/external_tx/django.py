@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from contextlib import suppress
-from threading import Thread, current_thread
-from traceback import walk_stack
+from threading import current_thread
 from typing import Any, TypeVar, cast
 from weakref import WeakSet
 
 from relet.errors import UsageError
+from relet.introspection.asgiref import is_called_by_sync_code, orm_is_blocked, orm_threads
+from relet.introspection.django import is_test_case_block
 from relet.logs import get_logger
 from relet.runtime.forksafe import ProcessLock
 from relet.store.connections.proxies import without_proxies
@@ -29,9 +30,6 @@ _BLOCKED_POLL_S = 0.01
 """Async code runs Django ORM calls in another thread. While it waits, it checks this often whether that thread is
 blocked.
 """
-_BLOCKING_FUNCTIONS = ("Condition.wait", "Thread.join", "Thread._wait_for_tstate_lock")
-"""The functions in which a thread blocks while it waits for a future, an event, a queue or another thread."""
-_NEVER_WAIT_FOR_US = ("relet", "psycopg_pool")
 
 
 def has_django() -> bool:
@@ -85,7 +83,7 @@ def open_atomic_block() -> str | None:
     if not has_django():
         return None
     for wrapper in sys.modules["django.db"].connections.all(initialized_only=True):
-        if any(not getattr(block, "_from_testcase", False) for block in wrapper.atomic_blocks):
+        if any(not is_test_case_block(block) for block in wrapper.atomic_blocks):
             return wrapper.alias
     return None
 
@@ -124,8 +122,8 @@ class OrmConnections:
 
         False means that it certainly has none. After True, the caller must ask that thread to find out.
         """
-        threads = getattr(_orm_executor(loop), "_threads", None)
-        if threads is None or any(thread in self._unknown_threads for thread in tuple(threads)):
+        threads = orm_threads(loop)
+        if threads is None or any(thread in self._unknown_threads for thread in threads):
             return True
         if not all(database["AUTOCOMMIT"] for database in sys.modules["django.db"].connections.settings.values()):
             return True
@@ -152,7 +150,7 @@ async def has_orm_transaction(
     loop = asyncio.get_running_loop()
     if not known.may_have_transaction(loop):
         return False
-    anywhere = anywhere and _is_called_by_sync_code()  # Only synchronous code opens atomic() blocks.
+    anywhere = anywhere and is_called_by_sync_code()  # Only synchronous code opens atomic() blocks.
 
     def find() -> object | None:
         known.add_current_thread()
@@ -163,12 +161,12 @@ async def has_orm_transaction(
         for wrapper in sys.modules["django.db"].connections.all()
     ):
         return False
-    if _orm_is_blocked(loop):
+    if orm_is_blocked(loop):
         return False
     check = loop.create_task(run_in_orm_thread(find))
     try:
         while not (await asyncio.wait([check], timeout=_BLOCKED_POLL_S))[0]:
-            if _orm_is_blocked(loop) and not check.done():
+            if orm_is_blocked(loop) and not check.done():
                 return False
         return check.result() is not None
     except RuntimeError:  # The Django request has ended, and the thread for its ORM calls has exited.
@@ -182,51 +180,6 @@ async def run_in_orm_thread(call: Callable[[], T]) -> T:
     from asgiref.sync import sync_to_async
 
     return await sync_to_async(call)()
-
-
-def _is_called_by_sync_code() -> bool:
-    """Return whether this async code runs under `async_to_sync`."""
-    from asgiref.sync import AsyncToSync
-
-    return getattr(cast("Any", AsyncToSync).executors, "current", None) is not None
-
-
-def _orm_executor(loop: object) -> object:
-    """Return the executor in which asgiref would run a Django ORM call for this event loop, or None if it has none yet."""
-    from asgiref.sync import AsyncToSync, SyncToAsync
-
-    sync_to_async_class = cast("Any", SyncToAsync)
-    async_to_sync_class = cast("Any", AsyncToSync)
-    request = sync_to_async_class.thread_sensitive_context.get(None)
-    return getattr(async_to_sync_class.executors, "current", None) or (
-        sync_to_async_class.context_to_thread_executor.get(request)
-        if request
-        else async_to_sync_class.loop_thread_executors.get(loop, sync_to_async_class.single_thread_executor)
-    )
-
-
-def _orm_is_blocked(loop: object) -> bool:
-    """Return whether the thread in which Django runs ORM calls for async code is blocked.
-
-    The thread is blocked if it runs `loop` itself, or if application code in it waits for a future, an event or another
-    thread. asgiref has no API to check this, so the function inspects the thread's stack.
-    """
-    executor = _orm_executor(loop)
-    # Do not count a wait inside asgiref as blocking, because `async_to_sync` keeps running ORM calls while it waits.
-    if caller := getattr(executor, "_work_thread", None):
-        return _is_blocked(caller, (*_NEVER_WAIT_FOR_US, "asgiref"))
-    return any(_is_blocked(thread, _NEVER_WAIT_FOR_US) for thread in tuple(getattr(executor, "_threads", ())))
-
-
-def _is_blocked(thread: Thread, harmless: Collection[str]) -> bool:
-    if thread is current_thread():
-        return True
-    top = sys._current_frames().get(thread.ident or 0)  # pyright: ignore[reportPrivateUsage]  No public API exists.
-    if top is None or top.f_code.co_qualname not in _BLOCKING_FUNCTIONS:
-        return False
-    packages = (frame.f_globals.get("__name__", "").partition(".")[0] for frame, _ in walk_stack(top))
-    waiter = next((package for package in packages if package not in sys.stdlib_module_names), None)
-    return waiter is not None and waiter not in harmless
 
 
 def _is_store_database(wrapper: Any, location: StoreLocation, in_test: bool) -> bool:

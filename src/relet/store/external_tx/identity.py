@@ -7,6 +7,7 @@ from contextlib import closing
 from typing import Any, NamedTuple
 
 from relet.errors import StoreUnavailable
+from relet.introspection.asyncpg import connection_address
 
 IDENTITY_SQL = """
 select cast(extract(epoch from pg_postmaster_start_time()) as text) || '/' || cast(oid as text)
@@ -95,9 +96,4 @@ def driver_endpoint(connection: Any) -> Endpoint:
     """Return the endpoint of an open psycopg, psycopg2 or asyncpg connection, without any I/O."""
     if (info := getattr(connection, "info", None)) is not None:
         return Endpoint(info.host, str(info.port), info.dbname, info.user, info.options or "")
-    # asyncpg has no public API for a connection's address. These private attributes work on pooled connections too.
-    address = connection._addr
-    host, port = address.rpartition("/.s.PGSQL.")[::2] if isinstance(address, str) else address[:2]
-    params = connection._params
-    settings: dict[str, str] = params.server_settings or {}
-    return Endpoint(host, str(port), params.database, params.user, settings.get("options", ""))
+    return Endpoint(*connection_address(connection))

@@ -15,6 +15,8 @@ from sqlalchemy.exc import SQLAlchemyError, UnboundExecutionError
 from sqlalchemy.orm import Session, scoped_session
 
 from relet.errors import UsageError
+from relet.introspection.asyncpg import has_connection_address
+from relet.introspection.sqlalchemy import binds_of, engine_isolation_level
 from relet.store.db.db_connection import Params
 from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, RELEASE, AfterCommit, Engine
 from relet.store.external_tx.identity import Endpoint, driver_endpoint
@@ -40,7 +42,7 @@ def adapt(
     default = None
     with suppress(UnboundExecutionError):
         default = SqlalchemyConnection(session.connection(), session)
-    binds = _binds_of(session)
+    binds = binds_of(session)
     if default is not None and (not binds or (default.is_engine(engine) and is_store(default))):
         return default
     candidates = (
@@ -56,15 +58,6 @@ def adapt(
         "Nothing was written. Pass the connection whose transaction the job belongs to, for example "
         'tx=session.connection(bind_arguments={"mapper": Order}).'
     )
-
-
-def _binds_of(session: Session) -> list[Any]:
-    """Return the engines and connections that were passed as `Session(binds=…)`, without duplicates.
-
-    Before SQLAlchemy 2.1, they are available only through a private attribute.
-    """
-    binds: dict[Any, Any] = getattr(session, "binds", None) or getattr(session, "_Session__binds", {})
-    return list(dict.fromkeys(binds.values()))
 
 
 def _run_after_commit(session: Session, connection: Connection, sql: str, params: Params) -> None:
@@ -118,7 +111,7 @@ class SqlalchemyConnection:
     @property
     def endpoint(self) -> Endpoint:
         driver = self._connection.connection.driver_connection
-        if hasattr(driver, "info") or hasattr(driver, "_addr"):
+        if hasattr(driver, "info") or has_connection_address(driver):
             return driver_endpoint(driver)
         url = self._connection.engine.url  # Other drivers, such as pg8000, do not report their address.
         return Endpoint(url.host or "", str(url.port or 5432), url.database or "", url.username or "", str(url.query))
@@ -135,7 +128,7 @@ class SqlalchemyConnection:
         # Only a Session has an after-commit hook.
         # If the Session is bound to a Connection, the hook can run before the real commit, so it is not used.
         session = self._session
-        if session is None or session.twophase or self._connection in (session.bind, *_binds_of(session)):
+        if session is None or session.twophase or self._connection in (session.bind, *binds_of(session)):
             return None
         return partial(_run_after_commit, session, self._connection)
 
@@ -152,11 +145,8 @@ class SqlalchemyConnection:
             self._must_commit = self._is_autocommit()
 
     def _is_autocommit(self) -> bool:
-        """Return whether the engine or its sqlite3 connection is in autocommit mode.
-
-        SQLAlchemy has no public API for this.
-        """
-        level = getattr(self._connection.dialect, "_on_connect_isolation_level", None)
+        """Return whether the engine or its sqlite3 connection is in autocommit mode."""
+        level = engine_isolation_level(self._connection)
         level = self._connection.get_execution_options().get("isolation_level", level)
         driver = self._connection.connection.driver_connection
         return level == "AUTOCOMMIT" or getattr(driver, "autocommit", None) is True

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from relet.formats.textsafe import storable
 from relet.job.job import Claim
+from relet.job.stored_texts import AUTOMATIC
 from relet.rules.limits.breaker import (
-    AUTOMATIC,
     QUEUE,
     TASK,
     BreakerFacts,

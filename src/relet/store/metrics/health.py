@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 
 from relet.formats.textsafe import storable
+from relet.job.stored_texts import IDLE
 from relet.rules.monitoring.health import (
     HEALTHY,
     STALE_TURNS,
@@ -22,7 +23,7 @@ from relet.rules.monitoring.health import (
     evaluate_health,
 )
 from relet.rules.monitoring.run_stats import RunCounters
-from relet.rules.monitoring.uptime import IDLE, NO_WORKER
+from relet.rules.monitoring.uptime import NO_WORKER
 from relet.rules.webhooks import webhook
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Tx, now_in

@@ -6,7 +6,7 @@ from enum import StrEnum
 
 import msgspec
 
-from relet.store.db.moved import REFUSAL_PREFIX
+from relet.job.stored_texts import STORE_MOVED_PREFIX
 
 
 class Phase(StrEnum):
@@ -71,10 +71,10 @@ class MoveRecord(msgspec.Struct, frozen=True):
             return ""
         if self.phase in TARGET_PHASES:
             return (
-                f"{REFUSAL_PREFIX} until the jobs of {self.other_url} have arrived. Nothing was written. "
+                f"{STORE_MOVED_PREFIX} until the jobs of {self.other_url} have arrived. Nothing was written. "
                 "Try again shortly. If the move was interrupted, run the same relet move command again."
             )
         return (
-            f"{REFUSAL_PREFIX}, and {self.other_url} replaces it. Nothing was written. "
+            f"{STORE_MOVED_PREFIX}, and {self.other_url} replaces it. Nothing was written. "
             "Change the store URL of this program, and restart it."
         )

@@ -11,13 +11,14 @@ from threading import Thread
 from typing import Any, Literal, NamedTuple, TypeVar
 
 import psycopg
-from psycopg import Notify, generators
+from psycopg import Notify
 from psycopg.abc import PQGen
 from psycopg.errors import Diagnostic
 from psycopg.pq import ExecStatus, PGconn
 from psycopg.rows import tuple_row
 
 from relet.errors import SettingsError
+from relet.introspection import psycopg as psycopg_internals
 from relet.runtime.clock import FAR_FUTURE, MS, SECOND, SystemClock, pause, secret
 from relet.store.connections.blocking_calls import run_in_own_thread
 from relet.store.db.call_timer import LOCK_TIMEOUT_US, REPLY_TIMEOUT_US, current_timer
@@ -302,9 +303,9 @@ def pooler_keeps_statements(connection: DeadlineConnection) -> bool:
     pg = connection.pgconn
     with connection.transaction():
         pg.send_prepare(b"relet_probe", b"select from pg_prepared_statements where name = 'relet_probe'")
-        connection.wait(generators.execute(pg))
+        connection.wait(psycopg_internals.execute(pg))
         pg.send_query_prepared(b"relet_probe", [])
-        result = connection.wait(generators.execute(pg))[0]
+        result = connection.wait(psycopg_internals.execute(pg))[0]
         if result.ntuples:
             connection.execute("deallocate relet_probe")
     return result.status == ExecStatus.TUPLES_OK and not result.ntuples

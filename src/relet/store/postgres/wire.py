@@ -15,13 +15,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 import psycopg
-from psycopg import generators
 from psycopg.adapt import AdaptersMap, Transformer
-from psycopg.errors import error_from_result
 from psycopg.pq import ExecStatus, Format
 from psycopg.pq.abc import PGresult
 from psycopg.types.string import ByteaBinaryLoader
 
+from relet.introspection import psycopg as psycopg_internals
 from relet.store.db.db_connection import Row
 from relet.store.port.values import WhileWaiting
 from relet.store.postgres.connection import RELET_SETTINGS, USE_RELET_SETTINGS, DeadlineConnection
@@ -225,19 +224,19 @@ class Wire:
     def command(self, sql: bytes) -> None:
         """Run one or more statements that return no rows. Raises psycopg.Error."""
         self._pg.send_query(sql)
-        for answer in self.connection.wait(generators.execute(self._pg)):
+        for answer in self.connection.wait(psycopg_internals.execute(self._pg)):
             if answer.status in _FAILED:
-                raise error_from_result(answer)
+                raise psycopg_internals.error_from_result(answer)
 
     def _pipeline(self, commands: deque[Callable[[], None]]) -> list[PGresult]:
         self._pg.enter_pipeline_mode()
         try:
             answers: list[PGresult] = []
-            for group in self.connection.wait(generators.pipeline_communicate(self._pg, commands)):
+            for group in self.connection.wait(psycopg_internals.pipeline_communicate(self._pg, commands)):
                 answers += group
             self._run_pending_work()
             while not answers or answers[-1].status != ExecStatus.PIPELINE_SYNC:
-                answers += self.connection.wait(generators.fetch_many(self._pg))
+                answers += self.connection.wait(psycopg_internals.fetch_many(self._pg))
         finally:
             if not self.connection.closed:
                 self._pg.exit_pipeline_mode()
@@ -266,14 +265,14 @@ class Wire:
         If a connection pooler closes the connection right after the statement, libpq reports that as a second result.
         Its error is raised.
         """
-        first, *later = map(self._result, self.connection.wait(generators.execute(self._pg)))
+        first, *later = map(self._result, self.connection.wait(psycopg_internals.execute(self._pg)))
         assert not later, "A single statement returned more than one result."
         return first
 
     def _result(self, answer: PGresult) -> StatementResult:
         status = answer.status
         if status in _FAILED:
-            raise error_from_result(answer)
+            raise psycopg_internals.error_from_result(answer)
         if status == ExecStatus.PIPELINE_ABORTED:
             raise psycopg.errors.PipelineAborted(
                 "this SQL statement was skipped, because a statement before this one failed"

@@ -12,6 +12,7 @@ from itertools import groupby
 from typing import NamedTuple
 
 from relet.formats.ids import id_text
+from relet.job.stored_texts import AUTOMATIC
 from relet.rules.schedules.schedule import Mode, Schedule
 from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Tx
@@ -22,8 +23,6 @@ from relet.store.port.isolation import Selection
 from relet.store.port.rows import ScheduleRow
 from relet.store.port.values import Passes, SurplusRun
 from relet.store.schedules.reading import read_schedule_rows, with_dormancy
-
-CANCELLED_BY = "relet"
 
 
 class _Run(NamedTuple):
@@ -90,7 +89,7 @@ class ContinuousScheduleMethods(ControlMethods):
             return _find_surplus_runs(tx, selection)
 
     def _cancel_surplus(self, surplus: SurplusRun, grace_us: int) -> bool:
-        self.cancel(surplus.job_id, surplus.reason, CANCELLED_BY, grace_us)
+        self.cancel(surplus.job_id, surplus.reason, AUTOMATIC, grace_us)
         return True
 
 

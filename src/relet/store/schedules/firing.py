@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from relet.errors import UsageError
 from relet.formats.envelope import needs_for
 from relet.job.job import After, Fired, NewJob, ParentEnd
-from relet.rules.schedules.firing import DUE, KEPT_UP, FiringPlan, ScheduleFacts, ScheduleProgress, plan_firings
+from relet.job.stored_texts import DUE, KEPT_UP, TRIAL
+from relet.rules.schedules.firing import FiringPlan, ScheduleFacts, ScheduleProgress, plan_firings
 from relet.rules.schedules.schedule import Mode, Schedule
-from relet.rules.schedules.trials import TRIAL
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.jobs.enqueue import enqueue_in
 from relet.store.port.isolation import Selection

@@ -8,7 +8,8 @@ from collections.abc import Iterable, Mapping, Sequence
 import msgspec
 
 from relet.errors import UsageError
-from relet.rules.schedules.firing import BACKFILL_PREFIX, ScheduleProgress
+from relet.job.stored_texts import BACKFILL_PREFIX
+from relet.rules.schedules.firing import ScheduleProgress
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.runtime.clock import FAR_FUTURE
 from relet.store.db.contention import StoreMethods

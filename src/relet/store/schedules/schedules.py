@@ -18,8 +18,8 @@ from msgspec.structs import replace
 from relet.errors import NotFound, Refused, UsageError
 from relet.formats.textsafe import storable
 from relet.job.job import NewJob
+from relet.job.stored_texts import AUTOMATIC, BACKFILL_PREFIX
 from relet.rules.schedules.firing import (
-    BACKFILL_PREFIX,
     MAX_BACKFILL_SCAN,
     BackfillPlan,
     ScheduleProgress,
@@ -311,7 +311,7 @@ def _update_schedule(tx: Tx, row: ScheduleRow, schedule: Schedule, by: str, now:
     except UsageError:  # This host does not know the schedule's time zone.
         progress = progress_from_now(anchored, now)
     # If repeated failures have disabled the schedule, check it again now, because its new settings may let it run.
-    if row.disabled_by == "relet":
+    if row.disabled_by == AUTOMATIC:
         progress = progress._replace(next_at=now)
     tx.run(
         "schedule_change",

@@ -16,6 +16,8 @@ from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Any
 
+from relet.introspection.aiosqlite import unwrap_aiosqlite
+from relet.introspection.heap import live_instances
 from relet.store.connections.caller import caller_id
 from relet.store.connections.proxies import without_proxies
 
@@ -54,7 +56,7 @@ def _driver_connection(ref: weakref.ref[Any]) -> Any:
     """
     proxy = ref()
     connection = None if proxy is None or not proxy.is_valid else proxy.driver_connection
-    return getattr(connection, "_conn", connection)
+    return unwrap_aiosqlite(connection)
 
 
 def _django_write_lock_holders() -> list[object]:
@@ -79,11 +81,9 @@ def close_abandoned() -> None:
     For example, a task may have raised before its commit. Its connection is part of a reference cycle, so it stays open
     until the garbage collector runs. In a process that is only waiting for the lock, that would never happen.
     """
-    # `gc.get_objects` omits the objects frozen by `gc.freeze`, so if there are any, collect without looking.
+    # `live_instances` omits the objects frozen by `gc.freeze`, so if there are any, collect without looking.
     frozen_count = gc.get_freeze_count()
-    if frozen_count or any(
-        issubclass(type(candidate), sqlite3.Connection) and _in_transaction(candidate) for candidate in gc.get_objects()
-    ):
+    if frozen_count or any(_in_transaction(candidate) for candidate in live_instances(sqlite3.Connection)):
         gc.collect()
 
 
@@ -98,8 +98,8 @@ def caller_has_open_transaction(file: str, origins: Mapping[int, tuple[str, int]
     pooled = [
         _driver_connection(ref) for ref, owner in _CHECKOUTS.get() if owner == caller
     ] + _django_write_lock_holders()
-    for candidate in gc.get_objects():
-        if issubclass(type(candidate), sqlite3.Connection) and _in_transaction(candidate):
+    for candidate in live_instances(sqlite3.Connection):
+        if _in_transaction(candidate):
             path, creator = origins.get(id(candidate)) or (None, caller)
             if path not in (None, file):
                 continue

@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import os
 import sys
-from _socket import socket
 from contextlib import closing, suppress
 from zlib import crc32
 
+from relet.introspection.socket import socket
 from relet.runtime.clock import FAR_PAST, MS, Clock, pause
 from relet.store.sqlite.notifier import datagram_socket
 

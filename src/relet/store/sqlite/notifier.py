@@ -9,11 +9,10 @@ from __future__ import annotations
 
 import os
 import sys
-
-# Import from `_socket`, because importing `socket` takes milliseconds and adds nothing that is needed here.
-from _socket import SOCK_DGRAM, socket
 from contextlib import closing, suppress
 from pathlib import Path
+
+from relet.introspection.socket import SOCK_DGRAM, socket, unix_family
 
 MAX_LISTENERS = 8
 """How many workers on one host can be notified of new jobs in one SQLite file. Any further workers poll."""
@@ -99,9 +98,7 @@ def _bind_free_address(sock: socket, name: str) -> bool:
 
 def datagram_socket() -> socket:
     """Return a new non-blocking Unix datagram socket."""
-    from _socket import AF_UNIX  # Windows lacks this name.
-
-    sock = socket(AF_UNIX, SOCK_DGRAM)
+    sock = socket(unix_family(), SOCK_DGRAM)
     sock.setblocking(False)
     return sock
 

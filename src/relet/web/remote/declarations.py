@@ -9,6 +9,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from relet.app import App
+from relet.job.stored_texts import DECLARED_BY_WEB
 from relet.maintain.declarations import KEEP_NOTHING, KeptNames, declare
 from relet.records.record import decode_string_list
 from relet.records.workers import NO_PID
@@ -18,7 +19,6 @@ from relet.runtime.clock import HOUR
 from relet.store.port.store import Store
 from relet.store.port.values import DeclareResult
 
-DECLARED_BY = "relet web"
 RESTART_US = HOUR
 """How long after a worker exits the web server still expects it to restart.
 
@@ -33,7 +33,7 @@ def declare_as_server(store: Store, app: App) -> DeclareResult:
     Python workers save the same data at startup. Any values that they saved from their own settings are kept.
     """
     kept = _declared_by_others(store) if _has_python_workers(store) else KEEP_NOTHING
-    return declare(store, app, replace(app.settings, worker=DECLARED_BY), kept)
+    return declare(store, app, replace(app.settings, worker=DECLARED_BY_WEB), kept)
 
 
 def _has_python_workers(store: Store) -> bool:
@@ -58,8 +58,10 @@ def _declared_by_others(store: Store) -> KeptNames:
         queues={
             row.name
             for row in store.insights.queues(cap=1)
-            if row.limit is not None and row.limit.changed_by != DECLARED_BY
+            if row.limit is not None and row.limit.changed_by != DECLARED_BY_WEB
         },
-        limits={ROUTINES} if routines is not None and routines.origin and routines.changed_by != DECLARED_BY else (),
-        schedules={row.definition.name for row in store.insights.schedules() if row.changed_by != DECLARED_BY},
+        limits={ROUTINES}
+        if routines is not None and routines.origin and routines.changed_by != DECLARED_BY_WEB
+        else (),
+        schedules={row.definition.name for row in store.insights.schedules() if row.changed_by != DECLARED_BY_WEB},
     )

@@ -6,9 +6,10 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Any, cast
 
-from asgiref.sync import SyncToAsync, ThreadSensitiveContext
+from asgiref.sync import ThreadSensitiveContext
 from django.db import connections
 
+from relet.introspection.asgiref import executors_by_context
 from relet.store.external_tx.django import close_connections, roll_back_uncommitted
 
 
@@ -37,7 +38,7 @@ async def in_own_thread() -> AsyncGenerator[None]:
     thread to finish.
     """
     context: Any = ThreadSensitiveContext()
-    threads = cast("Any", SyncToAsync).context_to_thread_executor
+    threads = executors_by_context()
     await context.__aenter__()
     try:
         yield

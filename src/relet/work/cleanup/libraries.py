@@ -6,15 +6,15 @@ These hooks wrap all of the app's own hooks. Each is used only if its library ha
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncGenerator, Callable, Generator
-from contextlib import nullcontext
+from collections.abc import AsyncGenerator, Generator
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING
 
 from relet.app.tasks.hooks import Hook
 from relet.store.external_tx.django import close_connections, has_django
 
 if TYPE_CHECKING:
-    from relet.work.cleanup.sqlalchemy_sessions import SessionTracker, UntrackedSessions
+    from relet.work.cleanup.sqlalchemy_sessions import SessionTracker
 
 _NO_SESSIONS = nullcontext()
 
@@ -26,20 +26,21 @@ class RunLibraries:
         self._django = False
         self._sqlalchemy = False
         self._has_checked = False
-        self._sessions = _SESSIONS
+
+    @property
+    def tracks_sessions(self) -> bool:
+        """Whether `hooks` includes the cleanup of SQLAlchemy sessions."""
+        return self._sqlalchemy
 
     def detect(self) -> bool:
         """Check whether Django and SQLAlchemy have been imported.
 
         Return True on the first call, and when another library has been loaded since the last call.
         """
-        modules = sys.modules
         django = self._django or has_django()
-        sqlalchemy = self._sqlalchemy or "sqlalchemy.orm" in modules
+        sqlalchemy = self._sqlalchemy or has_sqlalchemy()
         if self._has_checked and sqlalchemy is self._sqlalchemy and django is self._django:
             return False
-        if self._has_checked and sqlalchemy and not self._sqlalchemy:
-            self._sessions = Hook(_hook_with_untracked_sessions(), "run")
         self._django = django
         self._sqlalchemy = sqlalchemy
         self._has_checked = True
@@ -53,8 +54,18 @@ class RunLibraries:
         """
         hooks = [_ASYNC_CONNECTIONS if is_async else _CONNECTIONS] if self._django and not lent else []
         if self._sqlalchemy:
-            hooks.append(_ASYNC_SESSIONS if is_async else _SESSIONS if lent else self._sessions)
+            hooks.append(_ASYNC_SESSIONS if is_async else _SESSIONS)
         return hooks
+
+
+def has_sqlalchemy() -> bool:
+    return "sqlalchemy.orm" in sys.modules
+
+
+def close_all_sessions() -> None:
+    """Roll back and reset every SQLAlchemy session of this process. No job may be running."""
+    with suppress(Exception):  # A session releases a lost connection even if this fails.
+        sys.modules["sqlalchemy.orm"].close_all_sessions()
 
 
 def close_thread_connections() -> None:
@@ -70,7 +81,7 @@ def step_session_cleanup() -> SessionTracker | nullcontext[None]:
 
     Otherwise the next step could commit this step's changes.
     """
-    if "sqlalchemy.orm" not in sys.modules:
+    if not has_sqlalchemy():
         return _NO_SESSIONS
     from relet.work.cleanup.sqlalchemy_sessions import SessionTracker
 
@@ -102,26 +113,6 @@ def roll_back_sessions() -> Generator[None]:
 
     with SessionTracker():
         yield
-
-
-def _hook_with_untracked_sessions() -> Callable[[], Generator[None]]:
-    """Return a hook that rolls back the SQLAlchemy transactions that a task leaves open.
-
-    Some jobs may have run before the worker noticed that SQLAlchemy is in use. Unlike `roll_back_sessions`, this hook
-    cleans up after those jobs too.
-    """
-    untracked: list[UntrackedSessions] = []
-
-    def roll_back_all_sessions() -> Generator[None]:
-        from relet.work.cleanup.sqlalchemy_sessions import SessionTracker, UntrackedSessions
-
-        if not untracked:
-            untracked.append(UntrackedSessions())
-        untracked[0].roll_back()
-        with SessionTracker():
-            yield
-
-    return roll_back_all_sessions
 
 
 async def roll_back_sessions_async() -> AsyncGenerator[None]:

@@ -18,12 +18,12 @@ import threading
 import time  # noqa: TID251  needed for tzset()
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Mapping
-from concurrent.futures import thread as pools
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from relet.introspection.stdlib import executor_threads, multiprocessing_helpers, raw_environment, signal_handlers
 from relet.work.system.fork_safety import flush_output
 
 TIMERS = (signal.ITIMER_REAL, signal.ITIMER_VIRTUAL, signal.ITIMER_PROF)
@@ -56,7 +56,7 @@ class ProcessState:
             ),
             StateItem(_umask, os.umask),
             StateItem(os.getcwd, os.chdir),
-            StateItem(_environment, _restore_environment),
+            StateItem(raw_environment, _restore_environment),
             StateItem(lambda: (sys.stdin, sys.stdout, sys.stderr), _restore_streams),
             StateItem(lambda: locale.setlocale(locale.LC_ALL), partial(locale.setlocale, locale.LC_ALL)),
             StateItem(socket.getdefaulttimeout, socket.setdefaulttimeout),
@@ -97,7 +97,7 @@ class ProcessState:
 
         Threads of a `ThreadPoolExecutor` are left out, because they are only waiting for work.
         """
-        new = set(threading.enumerate()) - self._threads - set(getattr(pools, "_threads_queues", ()))
+        new = set(threading.enumerate()) - self._threads - executor_threads()
         return [thread for thread in new if not thread.daemon]
 
     def _restore_handlers(self, before: Mapping[int, Any]) -> None:
@@ -126,27 +126,13 @@ def _stop_timers(before: list[int]) -> None:
 
 
 def _handlers() -> dict[int, Any]:
-    """Return the signal handlers that Python knows of.
-
-    `signal.getsignal` is avoided, because its enum conversion is 30 times slower.
-    """
-    get_handler = getattr(sys.modules.get("_signal"), "getsignal", signal.getsignal)
-    return {number: handler for number in SIGNALS if (handler := get_handler(number)) is not None}
+    return signal_handlers(SIGNALS)
 
 
 def _umask() -> int:
     mask = os.umask(0o077)
     os.umask(mask)
     return mask
-
-
-def _environment() -> dict[bytes, bytes]:
-    """Return a copy of the environment variables, as bytes.
-
-    This copies the private dictionary behind `os.environb` if possible. Decoding each variable would be the slowest
-    part of saving the process's state.
-    """
-    return dict(getattr(os.environb, "_data", os.environb))
 
 
 def _restore_environment(before: dict[bytes, bytes]) -> None:
@@ -188,7 +174,7 @@ def has_children() -> bool:
 
     Return False on systems where `/proc` does not list children.
     """
-    return bool(_children(os.getpid()) - {pid for pid in _multiprocessing_helpers() if not _children(pid)})
+    return bool(_children(os.getpid()) - {pid for pid in multiprocessing_helpers() if not _children(pid)})
 
 
 def _children(pid: int) -> set[int]:
@@ -198,11 +184,3 @@ def _children(pid: int) -> set[int]:
         for thread in Path(f"/proc/{pid}/task").iterdir():
             pids.update(map(int, (thread / "children").read_text().split()))
     return pids
-
-
-def _multiprocessing_helpers() -> set[int]:
-    """Return the pids of the resource tracker and the fork server of `multiprocessing`, if they are running."""
-    tracker = getattr(sys.modules.get("multiprocessing.resource_tracker"), "_resource_tracker", None)
-    server = getattr(sys.modules.get("multiprocessing.forkserver"), "_forkserver", None)
-    pids = getattr(tracker, "_pid", None), getattr(server, "_forkserver_pid", None)
-    return {pid for pid in pids if pid is not None}

@@ -8,15 +8,14 @@ are tracked through SQLAlchemy's events, so it does not matter how the applicati
 from __future__ import annotations
 
 import asyncio
-import gc
 import sys
 from contextvars import ContextVar, Token
-from threading import get_ident, local
+from threading import get_ident
 from typing import Any, NamedTuple, Self
-from weakref import WeakKeyDictionary, ref
+from weakref import WeakKeyDictionary
 
 from sqlalchemy import Connection, event
-from sqlalchemy.orm import Session, SessionTransaction, scoped_session
+from sqlalchemy.orm import Session, SessionTransaction
 
 from relet.logs import get_logger
 
@@ -135,33 +134,3 @@ async def _roll_back_async(session: Session, *, is_here: bool) -> None:
         await proxy.rollback()
     except Exception:  # noqa: BLE001  the session releases a lost connection even if this fails
         _LOG.debug("a SQLAlchemy session could not be rolled back", exc_info=True)
-
-
-class UntrackedSessions:
-    """Rolls back leftover SQLAlchemy scoped sessions that the worker's normal cleanup does not know about.
-
-    If a job is the first to import SQLAlchemy, it can open sessions before the worker starts to track them.
-    """
-
-    def __init__(self) -> None:
-        scoped_sessions = (each for each in gc.get_objects() if issubclass(type(each), scoped_session))
-        self._scoped: list[ref[scoped_session[Any]]] = [ref(each) for each in scoped_sessions]
-        self._thread = _Thread()
-
-    def roll_back(self) -> None:
-        """Roll back this thread's SQLAlchemy scoped sessions, in case earlier jobs left them open.
-
-        This is needed only once per thread, because `SessionTracker` cleans up after all later jobs. Further calls do
-        nothing.
-        """
-        if self._thread.is_clean:
-            return
-        self._thread.is_clean = True
-        for each in self._scoped:
-            scoped = each()
-            if scoped is not None and scoped.registry.has():
-                _roll_back(scoped())
-
-
-class _Thread(local):
-    is_clean = False

@@ -33,7 +33,7 @@ from relet.runtime.clock import FAR_PAST, MS, SECOND, SystemClock, jitter, pause
 from relet.store.open import open_store, working_folder
 from relet.store.port.store import EffectsTransaction
 from relet.store.port.values import JobProgress, JobUpdate
-from relet.work.cleanup.libraries import RunLibraries
+from relet.work.cleanup.libraries import RunLibraries, close_all_sessions, has_sqlalchemy
 from relet.work.cleanup.process_state import ProcessState
 from relet.work.executors.child_protocol import (
     Begin,
@@ -249,6 +249,8 @@ class ChildJobServer:
             answer = None
             committed = ()
         self._run = None
+        if not self._libraries.tracks_sessions and has_sqlalchemy():
+            close_all_sessions()  # This job was the first to import SQLAlchemy, so nothing has tracked its sessions.
         if outcome.ended is not Ended.SUCCESS and self._url.startswith("sqlite"):
             # Collect garbage to close any SQLite connection that the failed task has leaked.
             # Its open transaction would block the worker's writes.
@@ -262,11 +264,11 @@ class ChildJobServer:
 
         Before the first job, this also starts the `app.around_worker` hooks. Their errors propagate.
         """
-        self._libraries.detect()
         if self._lifespans is None:
             lifespans = Lifespans(task._hooks.workers, self._loop)
             lifespans.begin()
             self._lifespans = lifespans
+        self._libraries.detect()
 
     def _execute(self, run: Run) -> Outcome:
         self._loop.activate()

@@ -7,16 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections import deque
 from collections.abc import Coroutine, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
-from contextvars import Context, copy_context
+from contextvars import Context
 from queue import SimpleQueue
-from sys import getrefcount
 from threading import Event, Thread
 from typing import TYPE_CHECKING, Any, TypeVar
-from weakref import getweakrefcount
 
 from relet.app.tasks.awaitables import PLAIN_RESULT_TYPES, await_result
 from relet.job.outcome import Outcome
@@ -71,41 +68,8 @@ class LoopExecutor:
         return loop
 
     def _begin(self, runs: Sequence[Run]) -> None:
-        assert self._loop is not None
-        waiting = deque(runs)
-        if len(waiting) > 1:
-            _start(self._run_in_shared_task(waiting), self._loop)
-            self._loop.call_soon(self._start_each, waiting)
-        else:
-            self._start_each(waiting)
-
-    async def _run_in_shared_task(self, waiting: deque[Run]) -> None:
-        """Run many async jobs one after another in the same asyncio task.
-
-        This is an optimization, because creating an asyncio task is the main cost of a short job.
-
-        Jobs must not notice that they share the asyncio task. So the sharing ends as soon as a job yields to the event
-        loop, modifies the asyncio task or keeps a reference to it. The remaining jobs then get their own asyncio tasks.
-        """
-        task: Any = asyncio.current_task()
-        name = task.get_name()
-        references = getrefcount(task)
-        weak = getweakrefcount(task)
-        while waiting:
-            run = waiting.popleft()
-            run.handle = task
-            await self._run(run)
-            referenced = getrefcount(task) != references or getweakrefcount(task) != weak or task._callbacks
-            if referenced or task.cancelling() or task.get_name() != name or len(copy_context()) > 1:
-                return
-
-    def _start_each(self, waiting: deque[Run]) -> None:
-        start = _start
-        body = self._run
-        loop = self._loop
-        while waiting:
-            run = waiting.popleft()
-            task = start(body(run), loop)
+        for run in runs:
+            task = _start(self._run(run), self._loop)
             if not task.done():
                 run.handle = task
 

@@ -12,8 +12,8 @@ import tempfile
 from io import FileIO
 from logging import FileHandler
 from pathlib import Path
-from typing import Any
 
+from relet.introspection.heap import live_instances
 from relet.work.cleanup.process_state import TIMERS
 from relet.work.executors.guard import children
 
@@ -32,12 +32,11 @@ def process_resources() -> dict[str, object]:
     Linux.
     """
     gc.collect()
-    objects = gc.get_objects()
-    generators = [value for value in _instances(objects, random.Random) if not isinstance(value, random.SystemRandom)]
+    generators = [value for value in live_instances(random.Random) if not isinstance(value, random.SystemRandom)]
     return {
         "starts a thread": _numbers_in("/proc/self/task"),
         "starts a process": children(os.getpid()),
-        "opens a file or a connection": _unshareable_descriptors(objects),
+        "opens a file or a connection": _unshareable_descriptors(),
         "creates shared memory or a process lock": Path("/proc/self/maps").read_bytes().count(b" rw-s "),
         "uses temporary files": tempfile.tempdir,
         "creates or uses a random number generator": (
@@ -49,24 +48,19 @@ def process_resources() -> dict[str, object]:
     }
 
 
-def _unshareable_descriptors(objects: list[object]) -> set[int]:
+def _unshareable_descriptors() -> set[int]:
     """Return the open file descriptors that forked processes cannot safely share.
 
     Only append-only files without buffered data are safe.
     """
-    logs = {handler.stream.fileno() for handler in _instances(objects, FileHandler) if handler.stream}
-    buffered = {file.fileno() for file in _instances(objects, FileIO) if not file.closed} - logs
+    logs = {handler.stream.fileno() for handler in live_instances(FileHandler) if handler.stream}
+    buffered = {file.fileno() for file in live_instances(FileIO) if not file.closed} - logs
     append_only = os.O_WRONLY | os.O_APPEND
     return {
         fd
         for fd in _numbers_in("/proc/self/fd")
         if fd in buffered or fcntl.fcntl(fd, fcntl.F_GETFL) & append_only != append_only
     }
-
-
-def _instances(objects: list[object], kind: type) -> list[Any]:
-    """Return the objects of a class. `isinstance` is avoided, because it would evaluate lazy proxies, such as Django's."""
-    return [value for value in objects if issubclass(type(value), kind)]
 
 
 def _numbers_in(directory: str) -> set[int]:

@@ -7,20 +7,19 @@ started interpreter.
 
 from __future__ import annotations
 
-import atexit
 import gc
 import os
 import signal
-import threading
 from contextlib import suppress
 from functools import partial
-from io import IOBase
 from socket import recv_fds, socket
-from typing import Any, NoReturn, cast
+from typing import NoReturn
 
 import msgspec
 
 from relet.formats.textsafe import describe
+from relet.introspection.heap import live_files
+from relet.introspection.stdlib import run_exit_handlers
 from relet.logs.output import print_at_once
 from relet.work.executors import guard
 from relet.work.executors.child_main import ChildJobServer
@@ -107,14 +106,10 @@ def _exit_without_teardown() -> NoReturn:
     """Wait for threads, call `atexit` handlers, flush open files, and exit.
 
     A normal exit would also free every object of every module, which takes longer than all the rest of a short job.
-    Python has no public functions for the first two steps, so this calls the ones that `multiprocessing` calls.
     """
-    cast("Any", threading)._shutdown()
-    cast("Any", atexit)._run_exitfuncs()
+    run_exit_handlers()
     gc.collect()
-    objects = gc.get_objects()  # This omits the objects inherited from the fork server, which called `gc.freeze()`.
-    file_types = {kind for kind in set(map(type, objects)) if hasattr(kind, "flush") and issubclass(kind, IOBase)}
-    for file in (value for value in objects if type(value) in file_types):
+    for file in live_files():  # This omits the files inherited from the fork server, which called `gc.freeze()`.
         with suppress(Exception):
             file.flush()
     flush_output()

@@ -6,6 +6,7 @@ to replace it. Whatever the function returns later is ignored.
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Sequence
 from contextvars import Context
 from functools import partial
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING, cast
 
 from relet.app.tasks.awaitables import set_result_awaiter
 from relet.context.context import enter
-from relet.work.cleanup.libraries import close_thread_connections
+from relet.work.cleanup.libraries import close_thread_connections, has_sqlalchemy
 from relet.work.runs.continuous import run_passes
 from relet.work.runs.run import Run
 
@@ -83,12 +84,31 @@ class ThreadPool:
         while thread in self._threads and (run := self._waiting.get()) is not None:
             self._busy[thread] = run
             run.handle = thread
+            tracks_sessions = self._runner.prepared_tasks.tracks_sessions
             Context().run(self._run, run)
             self._busy.pop(thread, None)
             self._unfinished.discard(run)
             del run  # Free the run now, because the thread may wait a long time for the next one.
+            if not tracks_sessions and has_sqlalchemy() and thread in self._threads:
+                self._replace(thread)
         self._threads.discard(thread)
         close_thread_connections()
+
+    def _replace(self, old: Thread) -> None:
+        """Retire a thread in which a job may have left a broken SQLAlchemy session, and start another one.
+
+        If a job is the first to import SQLAlchemy, it opens its sessions before the worker can track them.
+        """
+
+        def take_over() -> None:
+            old.join()
+            gc.collect()  # The old thread's sessions hold their locks until they are collected.
+            self._serve()
+
+        new = Thread(target=take_over, name=old.name, daemon=True)
+        new.start()
+        self._threads.add(new)
+        self._threads.discard(old)
 
     def _run(self, run: Run) -> None:
         try:

@@ -20,6 +20,7 @@ from typing import Any, TypeVar
 from relet.app import App
 from relet.app.tasks.awaitables import set_result_awaiter
 from relet.errors import StoreError, UsageError
+from relet.introspection.asyncio import is_first_frame, require_task_internals, source_location, waits_independently
 from relet.job.outcome import Ended, Outcome
 from relet.job.steps import StepKey, StepKind, StepRow, StepState, can_resume
 from relet.runtime.clock import SECOND
@@ -91,8 +92,10 @@ class _FlowTaskFactory:
     def of(cls, loop: asyncio.AbstractEventLoop) -> _FlowTaskFactory:
         factory = loop.get_task_factory()
         if not isinstance(factory, _FlowTaskFactory):
-            loop.set_task_factory(factory := cls(factory))
+            # Install the factory last, so that these checks are repeated for each flow if they fail.
+            require_task_internals()
             observe_timers(loop, _own_timers)
+            loop.set_task_factory(factory := cls(factory))
         return factory
 
     def deliver_answers(self) -> None:
@@ -212,7 +215,7 @@ class LoopWaiter(Waiter):
 
     def _is_outermost(self, frame: FrameType) -> bool:
         task = asyncio.current_task(self._loop)
-        return task is not None and frame is getattr(task.get_coro(), "cr_frame", None)
+        return task is not None and is_first_frame(frame, task)
 
     def branch_errors(self) -> list[BaseException]:
         errors = (task.exception() for task in self._parents if task.done() and not task.cancelled())
@@ -291,7 +294,7 @@ class LoopWaiter(Waiter):
             while parent is not None and parent not in inner:
                 inner.add(parent)
                 parent = self._parents.get(parent)
-        inner = {task for task in inner if not _waits_independently(task)}
+        inner = {task for task in inner if not waits_independently(task)}
         return self._live.difference(inner, self._parked, self._order.callers, self.helper_tasks)
 
     def _seconds_until_poll(self) -> float:
@@ -330,7 +333,7 @@ class LoopWaiter(Waiter):
             self._warned = True
             self._run.warn(
                 f"This flow keeps its worker slot while it waits, because a branch awaits something other than a flow "
-                f"method{_source_location(next(iter(foreign_waits)))}. Move that await into a step, or use flow.sleep."
+                f"method{source_location(next(iter(foreign_waits)))}. Move that await into a step, or use flow.sleep."
             )
         self._stuck = bool(foreign_waits)
 
@@ -469,21 +472,3 @@ def _is_being_cancelled() -> bool:
     """Return whether the current asyncio task was cancelled, as opposed to a step raising CancelledError itself."""
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0
-
-
-def _waits_independently(task: Branch) -> bool:
-    """Return True if this asyncio task is awaiting `asyncio.sleep` or `asyncio.to_thread`.
-
-    Such a task is certainly not waiting for other asyncio tasks of the flow.
-    """
-    awaited: object = task.get_coro() if isinstance(task, asyncio.Task) else None
-    while awaited is not None:
-        if getattr(awaited, "cr_code", None) in (asyncio.sleep.__code__, asyncio.to_thread.__code__):
-            return True
-        awaited = getattr(awaited, "cr_await", None)
-    return False
-
-
-def _source_location(task: Branch) -> str:
-    frames = task.get_stack(limit=1) if isinstance(task, asyncio.Task) else []
-    return "".join(f" ({frame.f_code.co_filename}:{frame.f_lineno})" for frame in frames)

@@ -7,17 +7,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from contextvars import Context
-from inspect import currentframe
-from types import FrameType
 from typing import Any
+
+from relet.introspection.asyncio import Schedule, is_called_by_a_wait, wrap_timer_methods
 
 INSTEAD_OF_TIMERS = (
     "Pass timeout= to flow.wait_for, give the step's task a timeout, or race the call against flow.sleep."
 )
-
-Schedule = Callable[..., asyncio.Handle]
 
 
 class LoopTimers:
@@ -51,18 +48,6 @@ class _Callback:
             self._callback(*args)
 
 
-def _is_called_by_a_wait(frame: FrameType | None) -> bool:
-    """Return whether the timer that is being set is the timeout of `asyncio.wait` or `asyncio.as_completed`.
-
-    Relet detects other timeouts in a flow by the cancellation that they cause. These two functions cancel nothing when
-    they time out. So this looks at the call stack instead, by checking the caller of `frame`.
-    """
-    caller = frame and frame.f_back
-    if caller is None or caller.f_globals.get("__name__") != asyncio.tasks.__name__:
-        return False
-    return caller.f_code.co_name not in ("sleep", "wait_for")
-
-
 def observe_timers(loop: asyncio.AbstractEventLoop, current: Callable[[], LoopTimers | None]) -> None:
     """Patch the event loop so that the timers which flows set are tracked.
 
@@ -74,12 +59,10 @@ def observe_timers(loop: asyncio.AbstractEventLoop, current: Callable[[], LoopTi
             # `call_later` and `call_at` may call each other, so avoid wrapping a callback twice.
             if isinstance(callback, _Callback) or (timers := current()) is None:
                 return schedule(when, callback, *args, context=context)
-            reporting = _Callback(timers, callback, ends_wait=_is_called_by_a_wait(currentframe()))
+            reporting = _Callback(timers, callback, ends_wait=is_called_by_a_wait())
             timers.handles[reporting] = handle = schedule(when, reporting, *args, context=context)
             return handle
 
         return call
 
-    with suppress(AttributeError):  # A loop that is written in C may not accept attributes.
-        for name in ("call_at", "call_later"):
-            setattr(loop, name, observed(getattr(loop, name)))
+    wrap_timer_methods(loop, observed)

@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from relet.introspection.asyncio import is_runnable
+
 Branch = asyncio.Future[Any]
 
 QUIET_ITERATIONS = 8
@@ -50,12 +52,6 @@ class Reaction:
                 await asyncio.sleep(0)
                 if self.is_active:
                     break
-            if not (self.is_active or any(map(_is_runnable, self.branches))):
+            if not (self.is_active or any(map(is_runnable, self.branches))):
                 break
         self.is_active = self.is_recorded = False
-
-
-def _is_runnable(task: Branch) -> bool:
-    # asyncio has no public test for a blocked task. If the private attribute is missing, assume it is blocked.
-    awaited: Branch | None = getattr(task, "_fut_waiter", task)
-    return awaited is None or awaited.done()

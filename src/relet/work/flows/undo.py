@@ -29,6 +29,7 @@ from relet.job.newer_code import unknown_in_arguments
 from relet.job.outcome import Cancel, Ended, Outcome, Reject
 from relet.job.state import State
 from relet.job.steps import StepKey, StepKind, StepRow, StepState
+from relet.job.stored_texts import UNSERIALISABLE_PREFIX
 from relet.runtime.clock import SECOND
 from relet.work.flows.methods import FlowMethods
 from relet.work.flows.prepare import StepWork, name_of, queue_option
@@ -36,7 +37,6 @@ from relet.work.flows.recorder import OUTAGES, outage_outcome
 from relet.work.flows.results import wait_for_newer_code
 from relet.work.flows.steps import run_step
 from relet.work.flows.tries import idempotency_key
-from relet.work.runs.outcomes import UNSERIALISABLE_PREFIX
 
 T = TypeVar("T")
 

@@ -5,18 +5,18 @@ Waiting is the only difference between synchronous and async flows.
 
 from __future__ import annotations
 
-import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import wait
 from contextlib import AbstractAsyncContextManager, nullcontext
 from queue import SimpleQueue
 from threading import get_ident
-from types import FrameType, TracebackType
+from types import FrameType
 from typing import Any, NoReturn, TypeVar
 
 from relet.app.tasks.awaitables import with_awaited_result
 from relet.errors import UsageError
+from relet.introspection.frames import is_frame_of, with_calling_frames
 from relet.job.outcome import Ended, Outcome
 from relet.job.steps import StepKey, StepRow
 from relet.store.connections.current import RUNNING
@@ -169,16 +169,8 @@ class Waiter(ABC):
     def set_engine_error(self, error: Exception) -> None:
         """Make the flow's current attempt fail with this error, unless the flow has already stopped or finished."""
         if self.halted is None and not self.finished:
-            self.engine_error = self._with_calling_frames(error)
+            self.engine_error = with_calling_frames(error, self._is_outermost)
             self.halted = Outcome(Ended.FAILURE)
-
-    def _with_calling_frames(self, error: Exception) -> Exception:
-        """Add the flow's own stack frames to the error's traceback, so that users see which line caused it."""
-        traceback = error.__traceback__
-        frame = inspect.currentframe() if traceback is None else traceback.tb_frame
-        while frame is not None and not self._is_outermost(frame) and (frame := frame.f_back) is not None:
-            traceback = TracebackType(traceback, frame, frame.f_lasti, frame.f_lineno)
-        return error.with_traceback(traceback)
 
     @abstractmethod
     def _is_outermost(self, frame: FrameType) -> bool:
@@ -241,7 +233,7 @@ class ThreadWaiter(Waiter):
             self.finished = True
 
     def _is_outermost(self, frame: FrameType) -> bool:
-        return frame.f_code is ThreadWaiter.drive.__code__
+        return is_frame_of(frame, ThreadWaiter.drive)
 
     async def park(self, rows: Sequence[StepRow]) -> None:
         if not self.finished:

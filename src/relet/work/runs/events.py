@@ -8,10 +8,10 @@ from relet.formats.duration import format_us
 from relet.job.outcome import Ended
 from relet.job.settlement import Settle
 from relet.job.state import State
+from relet.job.stored_texts import RESULT_PREFIX
 from relet.runtime.events import Emitter
 from relet.store.port.flows import StepRecord
 from relet.work.claiming.actions import TurnSummary
-from relet.work.runs.outcomes import RESULT_PREFIX
 
 _EVENTS = {State.DEAD: "job.dead", State.CANCELLED: "job.cancelled", State.READY: "job.released"}
 

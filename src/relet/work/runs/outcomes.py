@@ -10,19 +10,9 @@ from relet.formats.textsafe import STACK_CHARS, clip, describe, stack_of, storab
 from relet.job.error_matching import causes, error_matches, is_defect, is_outage
 from relet.job.outcome import Ended, Outcome, from_verdict
 from relet.job.retry import Retry
+from relet.job.stored_texts import RESULT_PREFIX, UNSERIALISABLE_PREFIX
 
 REASON_CHARS = 4_000
-UNSERIALISABLE_PREFIX = "result not serialisable"
-"""The start of the error message for a job whose result could not be encoded.
-
-Other code recognizes such failures in stored errors by this prefix.
-"""
-RESULT_PREFIX = "It returned:\n"
-"""The heading above a job's return value in an error report.
-
-If a return value would not survive serialization, the job fails. The value is then stored under this heading, in place
-of a traceback (`stack`).
-"""
 
 
 def failure(error: BaseException, *, retryable: bool, spares: tuple[str, ...] = (), defect: bool = False) -> Outcome:

@@ -22,9 +22,9 @@ from relet.job.newer_code import OtherCode, has_waited_in_vain, unknown_in_argum
 from relet.job.outcome import Ended, Outcome
 from relet.job.retry import Retry
 from relet.job.settlement import Policy, RunTiming, Settle, SettleAnswer, is_dead, settle, success
+from relet.job.stored_texts import KEPT_UP
 from relet.logs import get_logger
 from relet.rules.limits.breaker import queue_breaker, task_breaker
-from relet.rules.schedules.firing import KEPT_UP
 from relet.runtime.clock import SECOND, Rng, ticks
 from relet.store.port.store import EffectsTransaction
 from relet.work.claiming.update_buffer import LineKey, group_updates

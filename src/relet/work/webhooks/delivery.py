@@ -16,6 +16,7 @@ from relet.formats.ids import id_text
 from relet.formats.moment import time_text
 from relet.formats.redact import redact_json
 from relet.job.outcome import Cancel, RetryLater, Snooze
+from relet.job.stored_texts import AUTOMATIC
 from relet.outbound.http_post import PostResult, WebhookPoster
 from relet.records.jobs import JobInfo
 from relet.records.output import to_output
@@ -44,7 +45,6 @@ from relet.store.port.webhooks import DeliveryResult, DeliveryRow, WebhookHealth
 T = TypeVar("T")
 BREAKER = Breaker(failures=5, cool="1m")
 GONE = 410
-BY = "relet"
 
 
 class DeliveryFailed(ReletError):
@@ -164,7 +164,7 @@ class Deliveries:
             if gone
             else f"all deliveries have failed for too long; last error: {answer.error}"
         )
-        if await self._with_store(lambda store: store.disable_webhook(message.row.webhook, BY, reason)):
+        if await self._with_store(lambda store: store.disable_webhook(message.row.webhook, AUTOMATIC, reason)):
             self._emit("webhook.disabled", webhook=message.row.webhook, reason=reason)
 
 

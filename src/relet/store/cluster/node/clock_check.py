@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from relet.job.stored_texts import NODE_STARTING
 from relet.runtime.clock import SECOND, Clock
-from relet.store.cluster.folder import STARTING
 from relet.store.cluster.node.state import NodeContext
 from relet.store.cluster.node_status import node_problem
 from relet.store.cluster.obstacles import Obstacle
@@ -92,4 +92,6 @@ class ClockCheck:
 
     def _publish(self) -> None:
         watch = self._watch
-        self._node.set_obstacles({Obstacle.CLOCK: watch.error, Obstacle.STARTING: "" if watch.is_trusted else STARTING})
+        self._node.set_obstacles(
+            {Obstacle.CLOCK: watch.error, Obstacle.STARTING: "" if watch.is_trusted else NODE_STARTING}
+        )

@@ -7,13 +7,14 @@ from threading import Event, Lock
 
 from msgspec.structs import replace
 
+from relet.job.stored_texts import NODE_STARTING
 from relet.logs.messages import template_for
 from relet.runtime.clock import Clock
 from relet.runtime.events import Emitter
 from relet.store.cluster.channel import tls_context
 from relet.store.cluster.config import NODES, Cluster
 from relet.store.cluster.etcd import Etcd
-from relet.store.cluster.folder import STARTING, NodeFolder, StateWriter
+from relet.store.cluster.folder import NodeFolder, StateWriter
 from relet.store.cluster.log_files import LogFile
 from relet.store.cluster.obstacles import Obstacle, next_step
 from relet.store.cluster.peers import NodeStatus
@@ -30,7 +31,7 @@ class NodeContext:
         self.state = state
         self.clock = clock
         self.tls = tls_context(folder)
-        self.status = NodeStatus(obstacle=STARTING, next_step=next_step(Obstacle.STARTING, cluster, self.number))
+        self.status = NodeStatus(obstacle=NODE_STARTING, next_step=next_step(Obstacle.STARTING, cluster, self.number))
         self.report_lock = Lock()
         """Keeps two threads from updating this node's progress report in etcd at the same time.
 
@@ -43,7 +44,7 @@ class NodeContext:
         """
         self._emit = emit
         self._lock = Lock()
-        self._obstacles = {Obstacle.STARTING: STARTING}
+        self._obstacles = {Obstacle.STARTING: NODE_STARTING}
         self._log = LogFile(folder, "node")
 
     def etcd(self) -> Etcd:

@@ -1,0 +1,1 @@
+"""All code that reads stack frames, the heap or another library's private names. See `DESIGN.md`."""

@@ -1,0 +1,16 @@
+"""Read the private state of Django's test tools."""
+
+from __future__ import annotations
+
+import sys
+
+
+def is_django_in_tests() -> bool:
+    """Return whether Django has set up its test environment."""
+    # `mail.outbox` proves nothing, because the locmem mail backend creates it in any process.
+    return hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data")
+
+
+def is_test_case_block(block: object) -> bool:
+    """Return whether this `atomic()` block is one in which Django's `TestCase` wraps a test."""
+    return getattr(block, "_from_testcase", False)

@@ -1,0 +1,78 @@
+"""Read the call stack and tracebacks."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from inspect import CO_GENERATOR
+from itertools import dropwhile
+from traceback import walk_stack, walk_tb
+from types import FrameType, FunctionType, TracebackType
+
+_FRAMEWORKS = ("relet", "django", "django_tasks")
+_THREAD_POOL_PACKAGES = ("anyio", "asgiref", "concurrent", "threading")
+
+
+def module_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))
+
+
+def package_of(frame: FrameType) -> str:
+    return module_of(frame).partition(".")[0]
+
+
+def stack_from(top: FrameType) -> Iterator[FrameType]:
+    """Yield a frame and then its callers."""
+    return (frame for frame, _ in walk_stack(top))
+
+
+def is_frame_of(frame: FrameType, function: Callable[..., object]) -> bool:
+    return frame.f_code is function.__code__
+
+
+def caller_stacklevel() -> int:
+    """Return the `stacklevel` for `warnings.warn` that points at the user's code, skipping Relet's and Django's frames."""
+    packages = map(package_of, stack_from(sys._getframe(1)))
+    return next((level for level, package in enumerate(packages, 1) if package not in _FRAMEWORKS), 1)
+
+
+def is_called_by_pooled_generator(*, through: str) -> bool:
+    """Return whether the module named `through` was called by a generator that a thread pool is advancing."""
+    in_generator = False
+    for frame in dropwhile(lambda frame: module_of(frame) == through, stack_from(sys._getframe(1))):
+        if frame.f_code.co_flags & CO_GENERATOR:
+            in_generator = in_generator or module_of(frame) != through
+        elif module_of(frame) != "contextlib":
+            return in_generator and package_of(frame) in _THREAD_POOL_PACKAGES
+    return False
+
+
+def with_calling_frames(error: Exception, is_outermost: Callable[[FrameType], bool]) -> Exception:
+    """Extend an error's traceback to the outermost caller, as if the error had propagated that far."""
+    traceback = error.__traceback__
+    frame = sys._getframe() if traceback is None else traceback.tb_frame
+    while not is_outermost(frame) and (frame := frame.f_back) is not None:
+        traceback = TracebackType(traceback, frame, frame.f_lasti, frame.f_lineno)
+    return error.with_traceback(traceback)
+
+
+def file_of(traceback: TracebackType) -> str:
+    return traceback.tb_frame.f_code.co_filename
+
+
+def traceback_lines(error: BaseException) -> list[tuple[str, int]]:
+    """Return the file and line number of each entry in an error's traceback, outermost first."""
+    return [(frame.f_code.co_filename, line) for frame, line in walk_tb(error.__traceback__)]
+
+
+def empty_frame(file: str, function: str, line: int) -> FrameType:
+    """Create a frame for a synthetic traceback.
+
+    The frame is taken from a generator that is never started, so it has no local variables and no calling frame.
+    """
+    code = _never_started.__code__.replace(co_filename=file, co_name=function, co_firstlineno=line)
+    return FunctionType(code, {})().gi_frame
+
+
+def _never_started() -> Iterator[None]:
+    yield

@@ -1,0 +1,105 @@
+"""Only `relet.introspection` reads frames, the heap or the private names of other libraries."""
+
+import ast
+import re
+from pathlib import Path
+
+import pytest
+
+from relet.app.aliases import APP_ALIASES, TASK_ALIASES
+
+ROOT = Path(__file__).parents[2]
+PACKAGE = ROOT / "src" / "relet"
+INTROSPECTION = PACKAGE / "introspection"
+
+PRIVATE = re.compile(r"_[a-zA-Z]\w*")
+FRAGILE = re.compile(
+    r"f_(back|code|globals|locals|lineno|lasti)|tb_frame|(cr|gi|ag)_(frame|code|await|yieldfrom)"
+    r"|currentframe|getouterframes|walk_stack|walk_tb|extract_stack|format_stack|get_stack|inspect\.stack"
+    r"|get_objects|get_referrers|get_referents|getrefcount|getweakrefcount"
+    r"|__pydantic_\w+|psycopg\.generators|AsyncToSync|SyncToAsync"
+)
+DOCUMENTED = {"_asdict", "_exit", "_field_defaults", "_fields", "_make", "_replace"}
+"""Public names of the standard library that begin with an underscore."""
+INTERNAL = {*APP_ALIASES.values(), *TASK_ALIASES.values(), "_methods", "_pin_store"}
+"""Members of `App`, `Task` and `Flow` that are hidden from users, but shared by Relet's modules."""
+
+
+def names_used_by(node):
+    match node:
+        case ast.Attribute(value=ast.Name(id=owner), attr=name):
+            return [name, f"{owner}.{name}"]
+        case ast.Attribute(attr=name):
+            return [name]
+        case ast.Call(func=ast.Name(id="getattr" | "hasattr" | "setattr"), args=[_, ast.Constant(value=name), *_]):
+            return [name]
+        case ast.Import(names=modules):
+            return [name for module in modules for name in (module.name, *module.name.split("."))]
+        case ast.ImportFrom(module=module, names=members):
+            names = [member.name for member in members]
+            return [module, *module.split("."), *names, *(f"{module}.{name}" for name in names)]
+    return []
+
+
+def is_on_self(node):
+    return isinstance(node, ast.Attribute) and ast.unparse(node.value) in ("self", "cls", "super()")
+
+
+def members_defined_by(tree):
+    for node in ast.walk(tree):
+        match node:
+            case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name) | ast.Name(id=name, ctx=ast.Store()):
+                yield name
+            case ast.Attribute(attr=name, ctx=ast.Store()) if is_on_self(node):
+                yield name
+
+
+def forbidden_names(tree, inheritable=frozenset()):
+    """Return the fragile names that a module uses, and the private ones that it neither defines nor inherits."""
+    allowed = {*DOCUMENTED, *INTERNAL, *members_defined_by(tree)}
+    return {
+        name
+        for node in ast.walk(tree)
+        for name in names_used_by(node)
+        if FRAGILE.fullmatch(name)
+        or (PRIVATE.fullmatch(name) and name not in allowed and not (name in inheritable and is_on_self(node)))
+    }
+
+
+@pytest.mark.slow
+def test_fragile_code_is_confined_to_the_introspection_package():
+    trees = {path: ast.parse(path.read_text()) for path in PACKAGE.rglob("*.py") if path.parent != INTROSPECTION}
+    inheritable = {name for tree in trees.values() for name in members_defined_by(tree)}
+
+    found = [
+        f"{path.relative_to(PACKAGE)}: {name}"
+        for path, tree in trees.items()
+        for name in forbidden_names(tree, inheritable)
+    ]
+
+    assert not found, "Move these uses into relet/introspection, or use a public name."
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "sys._getframe()",
+        "inspect.stack()",
+        "from inspect import currentframe",
+        "error.__traceback__.tb_frame",
+        "gc.get_objects()",
+        "getattr(task, '_fut_waiter', None)",
+        "self._inherited_from_a_library",
+        "from wasmtime import _bindings",
+        "import pydantic._internal",
+        "from psycopg import generators",
+    ],
+)
+def test_check_notices_fragile_code(code):
+    assert forbidden_names(ast.parse(code))
+
+
+def test_every_introspection_module_has_its_tests():
+    tested = {path.name.removeprefix("test_") for path in (ROOT / "tests/introspection").glob("test_*.py")}
+
+    assert {path.name for path in INTROSPECTION.glob("[!_]*.py")} == tested
