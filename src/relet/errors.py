@@ -52,6 +52,11 @@ class ReletError(Exception):
 class UsageError(ReletError, ValueError):
     """An argument or a call is invalid. Nothing was written."""
 
+    field: str = ""
+    """The name of the invalid input, if it is known."""
+    field_message: str = ""
+    """The message for a form, which shows it after its own label for `field`."""
+
 
 class PayloadError(UsageError):
     """Arguments or a result cannot be encoded or decoded. `path` locates the value, such as `order.lines[3]`."""

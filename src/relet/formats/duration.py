@@ -8,6 +8,7 @@ from datetime import timedelta
 from fractions import Fraction
 
 from relet.errors import UsageError
+from relet.formats.field_errors import invalid_value
 from relet.formats.textsafe import shown
 
 Duration = timedelta | float | int | str
@@ -56,11 +57,11 @@ def to_us(d: Duration, *, name: str) -> int:
     """
     us = _parse_us(d)
     if us is None:
-        raise UsageError(f"{name}={shown(d)} is not a duration. {_FORMAT_ADVICE}")
+        raise invalid_value(name, f"{shown(d)} is not a duration. {_FORMAT_ADVICE}")
     if us < 0:
-        raise UsageError(f"{name}={shown(d)} is negative. A duration must be zero or more. {_FORMAT_ADVICE}")
+        raise invalid_value(name, f"{shown(d)} is negative. A duration must be zero or more. {_FORMAT_ADVICE}")
     if us > MAX_US:
-        raise UsageError(f"{name}={shown(d)} is longer than 100 years, the longest duration. {_FORMAT_ADVICE}")
+        raise invalid_value(name, f"{shown(d)} is longer than 100 years, the longest duration. {_FORMAT_ADVICE}")
     return us
 
 

@@ -21,8 +21,8 @@ from itertools import takewhile
 
 import msgspec
 
-from relet.errors import UsageError
 from relet.formats.cron import Cron
+from relet.formats.field_errors import field_error
 from relet.formats.suggest import nearest
 from relet.formats.textsafe import shown
 from relet.runtime.clock import DAY, MINUTE, SECOND
@@ -51,7 +51,7 @@ def zone_of(name: str) -> tzinfo:
             return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
         pass
-    raise UsageError(f"tz {shown(name)} cannot be used: {_unknown_zone_message(str(name))}")
+    raise field_error("tz", f"{shown(name)} cannot be used: {_unknown_zone_message(str(name))}", prefix="tz ")
 
 
 class Stretch(msgspec.Struct, frozen=True):

@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 from relet.errors import UsageError
 from relet.formats.duration import Duration, to_us
+from relet.formats.field_errors import invalid_value
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
@@ -29,10 +30,10 @@ def to_at(when: datetime, *, name: str) -> int:
     if not isinstance(when, datetime):  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
         raise UsageError(f"{name}: expected a datetime with a time zone, got {type(when).__name__}. {_ADVICE}")
     if when.utcoffset() is None:
-        raise UsageError(f"{name}={when.isoformat()} has no time zone, so it is not a point in time. {_ADVICE}")
+        raise invalid_value(name, f"{when.isoformat()} has no time zone, so it is not a point in time. {_ADVICE}")
     at = (when - _EPOCH) // _MICROSECOND
     if not 0 <= at <= LAST_AT:
-        raise UsageError(f"{name}={when.isoformat()} is outside of the years 1970 to 9999 (UTC).")
+        raise invalid_value(name, f"{when.isoformat()} is outside of the years 1970 to 9999 (UTC).")
     return at
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import unicodedata
 
-from relet.errors import UsageError
+from relet.formats.field_errors import field_error
 from relet.formats.textsafe import shown
 
 QUEUE_BYTES = 128
@@ -32,8 +32,8 @@ _REFUSED_CATEGORIES = {
 def queue_name(text: str) -> str:
     """Validate and return a queue name. "*" is reserved to mean all queues. Raises `UsageError`."""
     if text == "*":
-        raise UsageError('"*" cannot name a queue, because it means all queues.')
-    return checked_name("queue name", text, QUEUE_BYTES)
+        raise field_error("queue", '"*" cannot name a queue, because it means all queues.')
+    return checked_name("queue name", text, QUEUE_BYTES, "queue")
 
 
 def worker_name(text: str) -> str:
@@ -43,7 +43,7 @@ def worker_name(text: str) -> str:
 
 def task_name(text: str) -> str:
     """Validate and return a task name. Raises `UsageError`."""
-    return checked_name("task name", text, TASK_BYTES)
+    return checked_name("task name", text, TASK_BYTES, "task")
 
 
 def breaker_name(text: str) -> str:
@@ -68,11 +68,11 @@ def character_problem(char: str) -> str | None:
     return _REFUSED_CATEGORIES.get(unicodedata.category(char))
 
 
-def checked_name(kind: str, text: str, limit: int) -> str:
+def checked_name(kind: str, text: str, limit: int, field: str = "") -> str:
     """Validate and return a name of at most `limit` bytes. Raises `UsageError`, whose message begins with `kind`."""
     name_problem = None if _is_plain(text, limit) else _name_problem(text, limit)
     if name_problem:
-        raise UsageError(f"{kind} {shown(text)} is not valid: {name_problem}.")
+        raise field_error(field, f"{shown(text)} is not valid: {name_problem}.", prefix=f"{kind} ")
     return text
 
 

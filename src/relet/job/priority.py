@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from relet.errors import UsageError
+from relet.formats.field_errors import invalid_value
 from relet.formats.textsafe import shown
 
 LOW = 0
@@ -27,9 +27,10 @@ def to_priority(priority: Priority) -> int:
     """Convert a priority to its number. Raises `UsageError` for an unknown name or a number that exceeds 16 bits."""
     number = _number(priority)
     if number is None or not LOWEST <= number <= HIGHEST:
-        raise UsageError(
-            f"priority={shown(priority)} is not a priority. Give low, normal, high, critical, or an integer from "
-            f"{LOWEST} to {HIGHEST}; higher goes first."
+        raise invalid_value(
+            "priority",
+            f"{shown(priority)} is not a priority. Give low, normal, high, critical, or an integer from "
+            f"{LOWEST} to {HIGHEST}; higher goes first.",
         )
     return number
 

@@ -12,8 +12,9 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import asdict, replace
 
-from relet.errors import NotFound, Refused, StoreError, UsageError
+from relet.errors import NotFound, Refused, StoreError
 from relet.formats.envelope import key_of
+from relet.formats.field_errors import field_error
 from relet.formats.ids import as_uuid, id_or_none, id_text
 from relet.formats.moment import from_at, from_at_or_none, time_text
 from relet.job.priority import to_priority
@@ -274,9 +275,11 @@ def _build_request(call: Invocation, params: StartBulk, now: int) -> BulkRequest
         bulk.require_selection(params if params.ids is None else replace(params, state=None), JobQuery)
     for verb, required_field in (("snooze", "due"), ("prioritize", "priority")):
         if params.verb == verb and getattr(params, required_field) is None:
-            raise UsageError(
+            raise field_error(
+                required_field,
                 f"To {verb} jobs, give {required_field} in the request. That field is missing, so the bulk action was "
-                "not started."
+                "not started.",
+                in_form='enter a time, a duration such as 2h, or "now".' if verb == "snooze" else "choose a priority.",
             )
     as_of = parse_past_time(params.as_of, now, name="as_of")
     times = {name: parse_past_time(getattr(params, name), as_of or now, name=name) for name in TIME_FIELDS}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import Enum
 
-from relet.errors import UsageError
+from relet.formats.field_errors import field_error
 from relet.rules.limits.limits import QueueRule, rule_of
 
 NONE = "none"
@@ -46,5 +46,5 @@ def _parse_field(name: str, text: int | str) -> int | str | None:
     if name == "rate" or not isinstance(text, str):
         return text
     if not text.isdecimal() or len(text) > 10:
-        raise UsageError(f'{name}: {text!r} must be a number or "none". Nothing was changed.')
+        raise field_error(name, f'{text!r} must be a number or "none". Nothing was changed.', prefix=f"{name}: ")
     return int(text)

@@ -13,6 +13,7 @@ from relet.codec import Shape, WrittenNumber, shape_of, with_plain_floats
 from relet.errors import OutcomeUnknown, ReletError, StoreError, UsageError
 from relet.formats.redact import redact, redact_json
 from relet.formats.textsafe import clip, describe, storable
+from relet.operations.input_advice import NOT_VALID, field_advice
 from relet.operations.operation import AnyOperation, AuditDetails, Input, Invocation, Operation
 from relet.operations.visitor import Visitor
 from relet.records.output import to_output
@@ -29,11 +30,12 @@ class Forbidden(ReletError):
 
 
 class InvalidInput(UsageError):
-    """The input does not match the operation's fields or types. `field` names the invalid field."""
+    """The input does not match the operation's fields or types. The HTTP API reports `location` and `detail`."""
 
-    def __init__(self, message: str, field: str, detail: str) -> None:
+    def __init__(self, message: str, location: str, detail: str) -> None:
         super().__init__(message)
-        self.field = field
+        self.field = self.location = location
+        self.field_message = NOT_VALID
         self.detail = detail
 
 
@@ -72,11 +74,13 @@ def convert_input(values: Mapping[str, Any], input_type: type[Input]) -> Input:
         validation_error, _, location = str(error).partition(" - at `$")
         field = location.strip("`.") if location else ""
         field_names = ", ".join(input_type.__struct_fields__) or "none"
-        raise InvalidInput(
+        invalid = InvalidInput(
             f"{validation_error}{f' at {field}' if field else ''}. Accepted fields: {field_names}. Nothing was done.",
             field,
             validation_error,
-        ) from None
+        )
+        invalid.field, invalid.field_message = field_advice(input_type, values, field)
+        raise invalid from None
 
 
 @cache

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from relet.formats.field_errors import checking_field
 from relet.formats.names import queue_name
 from relet.operations import bulk
 from relet.operations.operation import Input, Invocation, Name, Note, act, query
@@ -173,7 +174,10 @@ def share(call: Invocation, params: ShareQueue) -> ShareList:
 
     A tenant with weight 3 gets three job starts for each start of a tenant with weight 1.
     """
-    call.store.set_weight(queue_name(params.name), tenant_of(params.tenant), weight_of(params.weight), call.by)
+    name = queue_name(params.name)
+    with checking_field("tenant"):
+        tenant = tenant_of(params.tenant)
+    call.store.set_weight(name, tenant, weight_of(params.weight), call.by)
     call.audit.done = 1
     return shares.run(call, params)
 

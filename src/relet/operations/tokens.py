@@ -11,6 +11,7 @@ from hashlib import sha256
 from typing import NamedTuple
 
 from relet.errors import UsageError
+from relet.formats.field_errors import checking_field
 from relet.formats.names import label_name
 from relet.operations.visitor import EVERYTHING, Role, Via, Visitor
 from relet.runtime.clock import DAY, MINUTE, secret
@@ -44,7 +45,9 @@ def make_token(
     for scope in scopes:
         if not scope or not scope.isascii() or not scope.isprintable():
             raise UsageError(f'scope {scope!r} is not a valid pattern. Use one such as "jobs.*", or "*" for all.')
-    return _make(store, label_name(name), "token", role, by, scopes, lasts_us)
+    with checking_field("name"):
+        label_name(name)
+    return _make(store, name, "token", role, by, scopes, lasts_us)
 
 
 def make_link(store: Store, role: Role, by: str) -> IssuedToken:

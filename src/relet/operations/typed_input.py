@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from datetime import tzinfo
 from typing import Any
 
-from relet.errors import UsageError
 from relet.formats.duration import without_separators
+from relet.formats.field_errors import field_error
 from relet.operations.operation import AnyOperation
 from relet.records.formatting import parse_future_time, time_ahead
 from relet.runtime.clock import MINUTE
@@ -52,5 +52,9 @@ def require_future(text: str | float, now: int, *, name: str, zone: tzinfo | Non
     at = parse_future_time(text, now, name=name)
     if at < now - MINUTE:
         advice = 'Give a later time, or "now".' if name.endswith("due") else "Give a later time."
-        raise UsageError(f"{name}: {time_ahead(max(0, at), now, zone)} is in the past. {advice} Nothing was changed.")
+        raise field_error(
+            name,
+            f"{time_ahead(max(0, at), now, zone)} is in the past. {advice} Nothing was changed.",
+            prefix=f"{name}: ",
+        )
     return at

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from datetime import UTC, datetime, tzinfo
 
-from relet.errors import UsageError
 from relet.formats.duration import format_us
+from relet.formats.field_errors import invalid_value
 from relet.formats.moment import from_at, to_at
 from relet.formats.typed_time import is_now, parse_time
 from relet.runtime.clock import DAY, MINUTE, SECOND
@@ -105,16 +105,18 @@ def parse_past_time(text: str | float | None, now: int, *, name: str) -> int | N
     if text is None:
         return None
     if (at := parse_time(text, now, future=False)) is None:
-        raise UsageError(f'{name}={text!r} is not a time. Write how long ago, such as "2h", or {_TIME_EXAMPLES}.')
+        raise invalid_value(name, f'{text!r} is not a time. Write how long ago, such as "2h", or {_TIME_EXAMPLES}.')
     return at
 
 
 def parse_future_time(text: str | float, now: int, *, name: str) -> int:
     """Parse a time, or a duration from now ("2h"), into microseconds since the epoch. Raises UsageError."""
     if (at := parse_time(text, now, future=True)) is None:
-        raise UsageError(f"{name}={text!r} is not a time. Write a duration such as 15m, 2h or 1d, or {_TIME_EXAMPLES}.")
+        raise invalid_value(
+            name, f"{text!r} is not a time. Write a duration such as 15m, 2h or 1d, or {_TIME_EXAMPLES}."
+        )
     if at < now and {"ago", "yesterday"} & {*str(text).lower().split()}:
-        raise UsageError(f"{name}={text!r} is in the past. Give a later time.")
+        raise invalid_value(name, f"{text!r} is in the past. Give a later time.")
     return at
 
 
@@ -131,5 +133,5 @@ def parse_point_in_time(text: str, now: int, *, name: str, future: bool) -> date
     """
     at = None if text.strip().replace(".", "").isdecimal() else parse_time(text, now, future=future)
     if at is None:
-        raise UsageError(f"{name}={text!r} is not a time. Write {_TIME_EXAMPLES}.")
+        raise invalid_value(name, f"{text!r} is not a time. Write {_TIME_EXAMPLES}.")
     return from_at(at)

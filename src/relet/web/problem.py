@@ -80,7 +80,7 @@ def problem_of(error: BaseException) -> HttpProblem | None:
             if isinstance(error, errors.UniqueConflict):
                 extra["holder"] = str(error.holder)
             if isinstance(error, InvalidInput):
-                extra["errors"] = [{"field": error.field, "detail": error.detail}]
+                extra["errors"] = [{"field": error.location, "detail": error.detail}]
             headers = {"Retry-After": "1"} if status == HTTPStatus.SERVICE_UNAVAILABLE else {}
             # A store error's message reveals the store's address, so anonymous callers get a generic description.
             public = (type(error).__doc__ or "") if isinstance(error, errors.StoreError) else ""

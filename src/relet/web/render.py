@@ -22,6 +22,7 @@ from relet.records.output import to_output
 from relet.records.record import Record
 from relet.web import assets
 from relet.web.filters import FILTERS, TIME_ZONE_FILTERS
+from relet.web.refusal import NO_REFUSAL
 from relet.web.sorting import sorter
 
 THEME_COOKIE = "relet_theme"
@@ -150,5 +151,5 @@ def templates() -> Environment:
     environment.filters.update(
         FILTERS | {name: _in_zone(format_time) for name, format_time in TIME_ZONE_FILTERS.items()}
     )
-    cast("dict[str, Any]", environment.globals)["sorter"] = sorter
+    cast("dict[str, Any]", environment.globals).update(sorter=sorter, refusal=NO_REFUSAL)
     return environment

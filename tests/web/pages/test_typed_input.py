@@ -300,3 +300,25 @@ def test_only_admins_see_the_full_url_of_a_webhook(closed_site: TestClient, app:
         closed_site.get(f"{API}/webhooks/chat", headers=bearer(role)).json()["url"] for role in ("operator", "admin")
     ]
     assert urls == ["https://hooks.example.com/…", "https://hooks.example.com/T1/abc?token=x"]
+
+
+@pytest.mark.parametrize(
+    ("path", "action", "fields"),
+    [("/costs", "budgets.set", {"amount": "$20/day", "queue": "email"}), ("/audit", "tokens.add", {"role": "admin"})],
+)
+def test_invalid_name_is_marked_at_its_own_field(open_site: TestClient, path: str, action: str, fields: dict[str, str]):
+    page = submit_form(open_site, action, BASE + path, name="a\tb", **fields)
+    assert re.findall(r'name="(\w+)" aria-invalid', page.text) == ["name"]
+
+
+def test_refused_bulk_action_keeps_its_ticked_rows_and_its_choice(open_site: TestClient, app: App):
+    job = send(app, "ann")
+    send(app, "bob")
+    page = submit_form(open_site, "bulk.start", f"{BASE}/jobs", verb="snooze", ids=job, due="x", priority="low")
+    assert re.findall(r'value="([^"]+)"[^<>]* (?:checked|selected)>', page.text) == [job, "low"]
+
+
+def test_refusal_without_its_form_on_the_page_gets_an_error_page(open_site: TestClient):
+    page = submit_form(open_site, "queues.pause", f"{BASE}/workers", name="email", until="soon")
+    assert page.status_code == 400
+    assert "is not a time" in page.text

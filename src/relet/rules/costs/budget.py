@@ -13,6 +13,7 @@ import msgspec
 
 from relet.errors import UsageError
 from relet.formats.duration import without_separators
+from relet.formats.field_errors import field_error
 from relet.formats.moment import from_at, to_at
 from relet.formats.names import checked_name, queue_name
 from relet.formats.textsafe import shown
@@ -130,13 +131,16 @@ def parse_amount(text: object) -> tuple[str, str, Window]:
     """Split text such as "20 USD/day" or "$20 per day" into amount, unit and window. Raises UsageError."""
     match = _AMOUNT.fullmatch(_standard_spelling(text)) if isinstance(text, str) else None
     if match is None:
-        raise UsageError(
-            f"The budget {shown(text)} is not valid. Write an amount and a window, such as 20 USD/day or 5000000 tokens/month."
+        raise field_error(
+            "amount",
+            f"The budget {shown(text)} is not valid. Write an amount and a window, such as 20 USD/day or 5000000 tokens/month.",
         )
     amount, unit, window = match.groups()
     checked = amount_of("budget", amount.replace("_", ""))
     if Decimal(checked) == 0:
-        raise UsageError(f"budget {shown(text)}: the amount is zero. To stop all jobs, pause the queue instead.")
+        raise field_error(
+            "amount", f"budget {shown(text)}: the amount is zero. To stop all jobs, pause the queue instead."
+        )
     return checked, unit, window  # type: ignore[return-value]  the pattern matches only valid windows
 
 
@@ -151,7 +155,7 @@ def _standard_spelling(text: str) -> str:
 
 def budget_name(text: str) -> str:
     """Validate and return a budget name. Raises UsageError."""
-    return checked_name("budget name", text, NAME_BYTES)
+    return checked_name("budget name", text, NAME_BYTES, "name")
 
 
 class BudgetOptions(TypedDict, total=False):
@@ -235,10 +239,12 @@ def _check_options(name: str, closes: Sequence[str], limit: str, per: str, on_ex
             )
         )
     if not closes and not limit:
-        raise UsageError(
+        raise field_error(
+            "queue",
             f"budget {shown(name)} would not stop any job. Choose which jobs to pause when the budget is used up. For "
             "the jobs of a queue, name the queue in queue= or closes=. For the jobs that share a Limit, name it in "
-            "limit=."
+            "limit=.",
+            in_form="choose the queue that this budget pauses.",
         )
     if per and closes:
         raise UsageError(

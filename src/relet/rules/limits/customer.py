@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, cast
 import msgspec
 from msgspec.structs import replace
 
-from relet.errors import UsageError
+from relet.formats.field_errors import field_error
 from relet.formats.redact import is_secret_name
 from relet.job.job import Claim, options_of
 from relet.job.outcome import Ended, Outcome
@@ -39,13 +39,14 @@ def checked_field(field: str) -> str:
     """Validate and return a field to group jobs by: `customer`, `tenant` or `args.PATH`. Raises UsageError."""
     path = field.removeprefix(ARGS).split(".")
     if field not in (CUSTOMER, TENANT) and not (field.startswith(ARGS) and all(path) and "=" not in field):
-        raise UsageError(
-            f"Jobs cannot be grouped by {field!r}. Use customer, tenant, or an argument, like args.user.id."
+        raise field_error(
+            "field", f"Jobs cannot be grouped by {field!r}. Use customer, tenant, or an argument, like args.user.id."
         )
     if any(map(is_secret_name, path)):
-        raise UsageError(
+        raise field_error(
+            "field",
             f"Jobs cannot be grouped by {field!r}, because that name suggests a secret, and Relet hides such values. "
-            "Use another argument."
+            "Use another argument.",
         )
     return field
 

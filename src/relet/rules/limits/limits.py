@@ -19,6 +19,7 @@ import msgspec
 
 from relet.errors import UsageError
 from relet.formats.duration import exact_us, to_us, without_separators
+from relet.formats.field_errors import invalid_value
 from relet.formats.names import checked_name, unique_key
 from relet.formats.textsafe import shown
 from relet.runtime.clock import DAY, SECOND
@@ -186,7 +187,7 @@ def checked_job_count(count: int | None, name: str) -> int | None:
         return None
     if not isinstance(count, int) or isinstance(count, bool) or not 1 <= count <= MAX_LIMIT:  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
         advice = "Write the number without quotes." if isinstance(count, str) else "To stop a queue, pause it."
-        raise UsageError(f"{name}={shown(count)} is not a number of jobs from 1 to {MAX_LIMIT:,}. {advice}")
+        raise invalid_value(name, f"{shown(count)} is not a number of jobs from 1 to {MAX_LIMIT:,}. {advice}")
     return count
 
 
@@ -198,26 +199,29 @@ def parse_rates(text: str) -> tuple[Rate, ...]:
     parts = _RATE_IN_LIST.findall(" ".join(text.split())) if isinstance(text, str) else []  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
     rates = [_parse_rate(part.strip(), text) for part in parts]
     if not rates or len(rates) > MAX_RATES:
-        raise UsageError(f"rate={shown(text)} is not a rate or a list of up to {MAX_RATES} rates. {_FORMAT_ADVICE}")
+        raise invalid_value(
+            "rate", f"{shown(text)} is not a rate or a list of up to {MAX_RATES} rates. {_FORMAT_ADVICE}"
+        )
     if len({rate.window_us for rate in rates}) < len(rates):
-        raise UsageError(f"rate={shown(text)} has two rates for the same period. {_FORMAT_ADVICE}")
+        raise invalid_value("rate", f"{shown(text)} has two rates for the same period. {_FORMAT_ADVICE}")
     return tuple(sorted(rates, key=lambda rate: rate.window_us))
 
 
 def _parse_rate(part: str, text: str) -> Rate:
     match = _RATE.fullmatch(without_separators(part))
     if match is None:
-        raise UsageError(f"rate={shown(text)} is not a rate. {_FORMAT_ADVICE}")
+        raise invalid_value("rate", f"{shown(text)} is not a rate. {_FORMAT_ADVICE}")
     try:
         window_us = to_us(f"1{match[2]}" if match[2].isalpha() else match[2], name="rate")
     except UsageError:
-        raise UsageError(f"rate={shown(text)}: {match[2]!r} is not a duration. {_FORMAT_ADVICE}") from None
+        raise invalid_value("rate", f"{shown(text)}: {match[2]!r} is not a duration. {_FORMAT_ADVICE}") from None
     units = int(match[1])
     if not 1 <= units <= MAX_LIMIT or not SHORTEST_US <= window_us <= LONGEST_US:
-        raise UsageError(
-            f"rate={shown(text)}: a rate is 1 to {MAX_LIMIT:,} jobs in a period of 10ms to 366d. To stop a queue, "
+        raise invalid_value(
+            "rate",
+            f"{shown(text)}: a rate is 1 to {MAX_LIMIT:,} jobs in a period of 10ms to 366d. To stop a queue, "
             "pause it. "
-            f"{_FORMAT_ADVICE}"
+            f"{_FORMAT_ADVICE}",
         )
     return Rate(units, window_us)
 
@@ -337,8 +341,9 @@ def weight_of(weight: object) -> int:
     queueing (Goyal, Vin, Cheng 1996). See docs/decisions/0014-fair-share-positions.md.
     """
     if not isinstance(weight, int) or isinstance(weight, bool) or not 1 <= weight <= MAX_WEIGHT:
-        raise UsageError(
-            f"weight={weight!r}: a tenant's weight must be a whole number from 1 to {MAX_WEIGHT:,}. Nothing was changed."
+        raise invalid_value(
+            "weight",
+            f"{weight!r}: a tenant's weight must be a whole number from 1 to {MAX_WEIGHT:,}. Nothing was changed.",
         )
     return weight
 

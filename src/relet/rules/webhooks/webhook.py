@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from relet.errors import UsageError
+from relet.formats.field_errors import field_error
 from relet.formats.moment import time_text
 from relet.formats.names import checked_name, queue_name, task_name
 from relet.formats.suggest import nearest
@@ -157,7 +158,7 @@ def name_for(url: str, known: Mapping[str, str]) -> str:
 
 def webhook_name(text: str) -> str:
     """Validate and return a webhook name. Raises UsageError."""
-    return checked_name("webhook name", text, NAME_BYTES)
+    return checked_name("webhook name", text, NAME_BYTES, "name")
 
 
 def breaker_of(receiver: str) -> str:
@@ -174,11 +175,13 @@ def checked_events(events: Iterable[str]) -> tuple[str, ...]:
     if ALL in wanted:
         return (ALL,)
     if not wanted:
-        raise UsageError(f"A webhook needs at least one event. Choose from {', '.join(EVENTS)}, or * for all.")
+        raise field_error(
+            "events", f"A webhook needs at least one event. Choose from {', '.join(EVENTS)}, or * for all."
+        )
     for event in sorted(wanted - EVENTS.keys(), key=str):
         close = nearest(event, EVENTS)
         advice = f"did you mean {close!r}?" if close else f"choose from {', '.join(EVENTS)}, or * for all."
-        raise UsageError(f"There is no event {shown(event)} that a webhook can subscribe to; {advice}")
+        raise field_error("events", f"There is no event {shown(event)} that a webhook can subscribe to; {advice}")
     return tuple(sorted(wanted))
 
 
@@ -189,7 +192,7 @@ def checked_url(url: str) -> str:
     """
     flaw = url_problem(url)
     if flaw:
-        raise UsageError(f"The webhook address {shown(url)} cannot be used: {flaw}.")
+        raise field_error("url", f"The webhook address {shown(url)} cannot be used: {flaw}.")
     return url
 
 

@@ -13,6 +13,7 @@ from typing import Any, cast
 import msgspec
 
 from relet.codec import WrittenNumber, decode_exactly, json_hook, parse_number
+from relet.formats.field_errors import field_error
 from relet.formats.redact import HIDDEN
 from relet.web.problem import invalid
 
@@ -47,6 +48,8 @@ def argument_changes(edited: str, shown: str, input_fields: Collection[str]) -> 
     `patch` holds the new and changed arguments, and `unset` lists the removed ones. `input_fields` lists the fields
     that the API operation accepts.
 
+    Raises UsageError for invalid JSON.
+
     Raises HttpProblem if an argument was removed but the operation has no `unset`, or if a changed value still contains
     a redacted secret.
     """
@@ -67,13 +70,13 @@ def argument_changes(edited: str, shown: str, input_fields: Collection[str]) -> 
 
 
 def parse_json_object(text: str, name: str) -> dict[str, Any]:
-    """Parse a JSON object that a user typed into the field `name`. Raises HttpProblem."""
+    """Parse the arguments that a user typed as a JSON object. Raises UsageError, which calls them `name`."""
     try:
         value: Any = json.loads(text.removeprefix("\ufeff"), parse_float=parse_number)
     except (ValueError, RecursionError) as error:
-        raise invalid(f"{name}: invalid JSON: {error}. Nothing was done.") from None
+        raise field_error("args", f"invalid JSON: {error}. Nothing was done.", prefix=f"{name}: ") from None
     if not isinstance(value, dict):
-        raise invalid(f"{name}: enter a JSON object, in braces. Nothing was done.")
+        raise field_error("args", "enter a JSON object, in braces. Nothing was done.", prefix=f"{name}: ")
     return cast("dict[str, Any]", value)
 
 

@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from relet.codec import parse_json
+from relet.errors import PayloadError
 from relet.rules.limits.customer import argument
 
 PREFIX = "value:"
@@ -108,4 +109,10 @@ def _parsed(widget: str, field: str, text: str) -> Any:
         return [line.strip() for line in text.splitlines() if line.strip()]
     with suppress(KeyError, ValueError):  # Browsers send numbers as typed, such as 007 or .5, which are not valid JSON.
         return {"integer": int, "number": float}[widget](text)
-    return parse_json(text, field or "the value")
+    subject = field or "the value"
+    try:
+        return parse_json(text, subject)
+    except PayloadError as error:
+        error.field = f"{PREFIX}{widget}:{field}"
+        error.field_message = str(error).removeprefix(f"{subject}: ")
+        raise

@@ -17,7 +17,7 @@ from urllib.parse import quote
 import msgspec
 from starlette.datastructures import FormData
 from starlette.requests import Request
-from starlette.responses import HTMLResponse, Response
+from starlette.responses import Response
 
 from relet.errors import ReletError
 from relet.formats.duration import exact_us
@@ -40,11 +40,11 @@ from relet.web.pages.flows import earlier_answer
 from relet.web.pages.layout import Layout, redirect_with_flash, safe_path
 from relet.web.pages.page import ROOT, PageRequest
 from relet.web.pages.query_bar import PageQuery
-from relet.web.pages.refusals import with_refusal
 from relet.web.pages.results import confirm_label, new_value, past_tense, result_message
 from relet.web.pages.undo import UndoForm, undo_of
 from relet.web.perform import perform
 from relet.web.problem import HttpProblem, problem_of
+from relet.web.refusal import NO_REFUSAL, Refusal
 from relet.web.render import zone_name
 
 NEEDS_CONFIRMATION = frozenset(
@@ -154,7 +154,7 @@ class FormHandler:
         try:
             return await self._submit(request, visitor, data)
         except (HttpProblem, ReletError) as error:
-            if response := await self._show_error_in_form(request, visitor, data, problem_of(error)):
+            if response := await self._show_error_in_form(request, visitor, data, error):
                 return response
             raise
 
@@ -199,24 +199,25 @@ class FormHandler:
         return replace(form, fields={**form.fields, **duration}, time=time_ahead(at, now, zone))
 
     async def _show_error_in_form(
-        self, request: Request, visitor: Visitor, data: FormData, problem: HttpProblem | None
+        self, request: Request, visitor: Visitor, data: FormData, error: HttpProblem | ReletError
     ) -> Response | None:
-        """Show the submitted form again, with the user's input and the error message from `problem`.
+        """Show the submitted form again, with the user's input and the error message.
 
         Return None if the user could not fix the error by changing the input, or if the form cannot be shown.
         """
+        problem = problem_of(error)
         if problem is None or problem.status not in (400, 404, 409, 422):
             return None
         name = request.path_params["name"]
+        refusal = Refusal(name, data, error)
         try:
             if problem.kind == "not-confirmed":
-                page = await self._confirmation_page(request, visitor, _parse_form(name, data, zone_name(request)))
-            else:
-                page = await self._layout.render_address(request, visitor, safe_path(str(data.get("back", ROOT))))
+                form = _parse_form(name, data, zone_name(request))
+                return await self._confirmation_page(request, visitor, form, refusal, problem.status)
+            back = safe_path(str(data.get("back", ROOT)))
+            return await self._layout.render_refusal(request, visitor, back, refusal, problem.status)
         except (HttpProblem, ReletError):
             return None
-        html = with_refusal(bytes(page.body).decode(), f"/do/{name}", data, problem)
-        return None if html is None else HTMLResponse(html, problem.status)
 
     async def _undo_form(self, visitor: Visitor, form: Form) -> UndoForm | None:
         """Build the Undo button for a submitted form, or return None if its change cannot be undone.
@@ -233,7 +234,9 @@ class FormHandler:
 
         return await self._layout.read(visitor, undo)
 
-    async def _confirmation_page(self, request: Request, visitor: Visitor, form: Form) -> Response:
+    async def _confirmation_page(
+        self, request: Request, visitor: Visitor, form: Form, refusal: Refusal = NO_REFUSAL, status: int = 200
+    ) -> Response:
         preview = await self._preview(visitor, form) if form.has_preview else None
         if preview and not (preview["matched"] or preview.get("more")):
             return redirect_with_flash(
@@ -244,6 +247,8 @@ class FormHandler:
             request,
             visitor,
             "confirm.html",
+            status,
+            refusal=refusal,
             title="Confirm",
             form=form,
             preview=preview,

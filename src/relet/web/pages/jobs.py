@@ -112,7 +112,7 @@ def _list_jobs(request: PageRequest) -> PageData:
             "query_error": "",
         }
     except UsageError as error:
-        message = f"{error.field}: {error.detail}." if isinstance(error, InvalidInput) else str(error)
+        message = f"{error.location}: {error.detail}." if isinstance(error, InvalidInput) else str(error)
         return {"jobs": [], "next": None, "back_to": None, "query_error": message}
 
 

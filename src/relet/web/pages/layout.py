@@ -31,6 +31,7 @@ from relet.web.pages.undo import UndoForm, is_undo_operation
 from relet.web.paths import cookie_path, decode_path_params
 from relet.web.perform import advance_bulk
 from relet.web.problem import HttpProblem, problem_of
+from relet.web.refusal import Refusal
 from relet.web.render import display_preferences, render_response, zone_name
 from relet.web.request_pool import RequestPool
 
@@ -80,15 +81,18 @@ class Layout:
                 return page, decode_path_params(match.groupdict()), dict(parse_qsl(query))
         raise HttpProblem("not-found", 404, "There is no page at this address.")
 
-    async def render_address(self, request: Request, visitor: Visitor, address: str) -> Response:
-        """Render the dashboard page at `address`, instead of the page that the request names.
+    async def render_refusal(
+        self, request: Request, visitor: Visitor, address: str, refusal: Refusal, status: int = 400
+    ) -> Response | None:
+        """Render the page at `address` with a refused form. Return None if the page does not have that form.
 
-        The page gets no live updates. The caller may edit its HTML, and an update would overwrite those edits.
+        The page gets no live updates, because an update would remove the user's input and the error.
         """
         page, path_params, query = self.find_page(address)
         data = await self.load_data(visitor, page, path_params, {**query, "zone": zone_name(request)})
         variables = {"title": page.title, "section": page.section, "live": (), "here": address, "query": query}
-        return self.render(request, visitor, page.template, **variables, **data)
+        response = self.render(request, visitor, page.template, status, refusal=refusal, **variables, **data)
+        return response if refusal.is_shown else None
 
     def handler(self, view: View) -> Callable[[Request], Awaitable[Response]]:
         """Wrap a view so that it requires sign-in and shows errors as HTML pages."""

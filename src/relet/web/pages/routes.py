@@ -7,7 +7,7 @@ from urllib.parse import urlencode
 
 from starlette.datastructures import FormData
 from starlette.requests import Request
-from starlette.responses import HTMLResponse, RedirectResponse, Response
+from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
 from relet.errors import UsageError
@@ -47,10 +47,10 @@ from relet.web.pages.layout import Layout, redirect_with_flash, safe_path
 from relet.web.pages.live import LiveUpdates
 from relet.web.pages.page import ROOT, Page
 from relet.web.pages.query_completion import serve_completions
-from relet.web.pages.refusals import with_refusal
 from relet.web.paths import cookie_path
 from relet.web.probes import Probes
 from relet.web.problem import HttpProblem, problem_of
+from relet.web.refusal import Refusal
 from relet.web.render import DENSITIES, DENSITY_COOKIE, THEME_COOKIE, THEMES, ZONE_COOKIE
 from relet.web.request_pool import RequestPool
 
@@ -120,10 +120,10 @@ async def _show_page(layout: Layout, page: Page, request: Request, visitor: Visi
             raise
         # A filter is invalid, so show the unfiltered page with the error in its filter form.
         kept = urlencode({name: value for name, value in request.query_params.items() if name in ("view", "cause")})
-        unfiltered = await layout.render_address(request, visitor, f"{ROOT}{page.path}?{kept}")
-        typed = FormData(request.query_params)
-        if html := with_refusal(bytes(unfiltered.body).decode(), ROOT + page.path, typed, problem):
-            return HTMLResponse(html, problem.status)
+        refusal = Refusal("filter", FormData(request.query_params), error)
+        address = f"{ROOT}{page.path}?{kept}"
+        if response := await layout.render_refusal(request, visitor, address, refusal, problem.status):
+            return response
         raise
 
 
@@ -147,8 +147,7 @@ async def save_preferences(layout: Layout, request: Request) -> Response:
 async def _show_zone_error(layout: Layout, error: UsageError, request: Request, visitor: Visitor) -> Response:
     """Show the page again with an error message in its time zone form."""
     form = await request.form()
-    page = await layout.render_address(request, visitor, safe_path(str(form.get("back", ROOT))))
-    problem = problem_of(error)
-    if problem and (html := with_refusal(bytes(page.body).decode(), f"{ROOT}/looks", form, problem)):
-        return HTMLResponse(html, problem.status)
+    back = safe_path(str(form.get("back", ROOT)))
+    if response := await layout.render_refusal(request, visitor, back, Refusal("looks", form, error)):
+        return response
     raise error
