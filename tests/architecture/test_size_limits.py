@@ -88,7 +88,9 @@ def test_size_limit_checks_actually_find_files_and_functions_to_measure() -> Non
 
 
 def test_no_file_is_longer_than_600_lines() -> None:
-    lengths = {_location(path): len(path.read_text().splitlines()) for path in _sources(".py", ".sql")}
+    """The two `schema.sql` are exempt, because their purpose is to show a whole schema in one file."""
+    paths = (path for path in _sources(".py", ".sql") if path.name != "schema.sql")
+    lengths = {_location(path): len(path.read_text().splitlines()) for path in paths}
     assert {location: length for location, length in lengths.items() if length > FILE_LINES} == {}
 
 

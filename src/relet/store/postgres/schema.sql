@@ -1,0 +1,2069 @@
+-- Relet's current schema on PostgreSQL, for reading. Do not create a store from it: the steps in store/migrations/ do
+-- that. tests/store/test_schema_files.py checks that both give the same result.
+--
+-- Times (`_at`) are microseconds since 1970 (UTC), and durations (`_us`) are microseconds. Booleans are 0 or 1, and
+-- JSON is stored as text. There are no foreign keys. Names compare by their bytes (collate "C"), as on SQLite.
+--
+-- A low fillfactor lets a row be updated within its page. Tables whose rows live briefly are vacuumed early, whatever
+-- their size. Some indexes have a condition that is always true, such as `session_id is not null`. It keeps the planner
+-- from choosing them for a lookup by a later column.
+--
+-- Not shown: the tables that `relet move` adds (store/move/), and the daily partitions.
+--
+--   1. Jobs and their states
+--   2. Workers and queues
+--   3. History and control of jobs
+--   4. Dependencies and batches
+--   5. Order keys
+--   6. Flows
+--   7. Schedules
+--   8. Limits
+--   9. Fair sharing between tenants
+--  10. Circuit breakers
+--  11. Costs and budgets
+--  12. Metrics and health
+--  13. Outgoing webhooks
+--  14. Operators' tools
+--  15. HTTP access
+--  16. The store itself
+--  17. Enqueueing
+--  18. Waking workers
+--  19. Partitions and retention
+--  20. Views for use at a SQL prompt
+--  21. Grants
+
+create schema relet;
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 1. Jobs and their states
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- Numbers the events of flows. It comes first only because a default of `job` reads it.
+create sequence relet.event_seq as bigint;
+
+-- What was enqueued. The job's state is not here: it is the one table of the next six that has a row for the job. The
+-- table is partitioned by the day on which the id was created, so that retention can drop whole days.
+create table relet.job (
+    id uuid not null primary key,       -- A UUIDv7, so ids sort by their time of creation.
+    task text collate "C" not null,
+    queue text collate "C" not null,
+    priority integer not null,
+    args text not null,                 -- JSON, which may be encrypted.
+    options text,                       -- JSON, or null if all options have their defaults.
+    needs text,                         -- A JSON array of the labels that a worker must have.
+    created_at bigint not null,
+    trace text,                         -- The tracing context of the code that enqueued the job.
+    -- A flow receives the events whose `number` is higher than this.
+    event_mark bigint default pg_sequence_last_value('relet.event_seq'),
+    event_tx bigint default txid_current() -- The transaction that enqueued the job.
+) partition by range (id);
+
+-- The jobs that can be claimed. A claim reads one lane (queue and rank) in the order of `seq`. The other state tables
+-- have many of these columns too, with the same meaning.
+create table relet.ready (
+    seq bigint not null,                -- The position in the lane. A negative position comes before all others.
+    job_id uuid not null,
+    ready_at bigint not null,
+    rank integer not null,              -- The negated priority.
+    flags integer not null,             -- Bits that say what else must change when the job moves.
+    epoch integer not null,             -- The claim number, which each claim increases.
+    attempt integer not null,           -- The number of failed attempts.
+    crashes integer not null,           -- How often a process died while it ran only this job.
+    suspicions integer not null,        -- How many workers died while they had this job.
+    releases integer not null,          -- How often the job was requeued unfinished.
+    queue text collate "C" not null,
+    task text collate "C" not null,
+    needs text check (jsonb_typeof(needs::jsonb) = 'array'),
+    tenant text collate "C",            -- The tenant whose fair share gave the position, if any.
+    args text                           -- A copy of short arguments. See `copy_of`.
+) with (
+    autovacuum_vacuum_scale_factor = 0,
+    autovacuum_vacuum_threshold = 20000,
+    autovacuum_vacuum_insert_scale_factor = 0.2,
+    autovacuum_vacuum_cost_delay = 0
+);
+create unique index ready_job on relet.ready (job_id);
+create index ready_tenant on relet.ready (queue, rank, tenant, seq) where tenant is not null;
+-- Positions are not unique, because two tenants may get the same one.
+create index ready_place on relet.ready (queue, rank, seq);
+-- Logical replication needs this, because the table has no primary key.
+alter table relet.ready replica identity using index ready_job;
+
+-- The jobs that wait for a time: delayed jobs, retries, and flows that sleep or wait.
+create table relet.scheduled (
+    job_id uuid not null primary key,
+    run_at bigint,
+    queue text collate "C" not null,
+    rank integer not null,
+    task text collate "C" not null,
+    needs text check (jsonb_typeof(needs::jsonb) = 'array'),
+    flags integer not null,
+    epoch integer not null,
+    attempt integer not null,
+    crashes integer not null,
+    suspicions integer not null,
+    releases integer not null,
+    breaker text collate "C",           -- The circuit breaker or the `hold` that postponed the job, if any.
+    -- With `not null` on the column, PostgreSQL 17 would drop the condition that selects the partial index.
+    constraint scheduled_has_time check (run_at is not null)
+) with (autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 5000, autovacuum_vacuum_cost_delay = 0);
+create index scheduled_due on relet.scheduled (run_at, job_id) where run_at is not null;
+-- Finds the jobs that a breaker or a hold has postponed.
+create index scheduled_put_off on relet.scheduled (breaker, run_at) where breaker is not null;
+
+-- The jobs that wait for other jobs, for a keyed limit, or for their turn under an order key.
+create table relet.waiting (
+    job_id uuid not null primary key,
+    run_at bigint,
+    since bigint not null,
+    rank integer not null,
+    flags integer not null,
+    epoch integer not null,
+    attempt integer not null,
+    crashes integer not null,
+    suspicions integer not null,
+    releases integer not null,
+    edges integer not null,             -- The number of open dependencies. An order key counts as one.
+    -- 0 before dependency resolution, 1 after it, 2 behind the head of an order key.
+    told integer not null,
+    queue text collate "C" not null,
+    task text collate "C" not null,
+    needs text check (jsonb_typeof(needs::jsonb) = 'array'),
+    limit_name text collate "C",        -- With `limit_key`, the `gate` at which the job waits.
+    limit_key text collate "C",
+    line_place bigint,                  -- The position at that gate: the job's age, adjusted for its priority.
+    order_key text collate "C",
+    order_place bigint,                 -- The position among the jobs of `order_key`.
+    resolve_from integer                -- The lowest `edge.place` that is still to be resolved. Null means all.
+) with (
+    fillfactor = 80,
+    autovacuum_vacuum_scale_factor = 0.02,
+    autovacuum_vacuum_threshold = 5000,
+    autovacuum_vacuum_cost_delay = 0
+);
+create index waiting_line on relet.waiting (limit_name, limit_key, line_place, job_id) where limit_name is not null;
+create index waiting_order on relet.waiting (order_key, order_place) where order_key is not null;
+-- Finds the jobs that await dependency resolution.
+create index waiting_untold on relet.waiting (job_id) where told = 0;
+
+-- The jobs that a worker has claimed. (job_id, session_id, epoch) is the fence: every write for a claim checks all
+-- three.
+create table relet.running (
+    job_id uuid not null primary key,
+    session_id uuid not null,
+    claimed_at bigint not null,
+    percent double precision,           -- With `message`, the progress that the task has reported.
+    epoch integer not null,
+    rank integer not null,
+    flags integer not null,
+    attempt integer not null,
+    crashes integer not null,
+    suspicions integer not null,
+    releases integer not null,
+    queue text collate "C" not null,
+    message text,
+    counted integer,                    -- Set if the claim counts against its queue's limit.
+    ready_at bigint                     -- When the job became ready for this attempt.
+) with (
+    fillfactor = 85,
+    autovacuum_vacuum_scale_factor = 0,
+    autovacuum_vacuum_threshold = 20000,
+    autovacuum_vacuum_cost_delay = 0
+);
+create index running_session on relet.running (session_id, job_id) where session_id is not null;
+-- Holds only the claims of limited queues, so it costs nothing without limits.
+create index running_counted on relet.running (queue, session_id) where counted is not null;
+
+-- The jobs that have succeeded or were cancelled, with their results.
+create table relet.finished (
+    job_id uuid not null primary key,
+    outcome text not null,
+    session_id uuid,
+    epoch integer not null,
+    attempt integer not null,
+    started_at bigint,
+    finished_at bigint not null,
+    result text,
+    error text,
+    ready_at bigint
+) partition by range (job_id);
+create index finished_at on relet.finished using brin (finished_at) with (autosummarize = on);
+
+-- The dead letters: jobs that have failed permanently, and that an operator can retry or resolve.
+create table relet.dead (
+    job_id uuid not null primary key,
+    epoch integer not null,
+    session_id uuid not null,
+    reason text not null,
+    error text not null,
+    stack text not null,
+    attempt integer not null,
+    crashes integer not null,
+    failed_at bigint not null,
+    resolved integer not null default 0,
+    resolved_at bigint,
+    resolved_by text,
+    notes text,
+    task text collate "C",              -- With `queue`, a copy from `job` for grouping. Older workers leave both null.
+    queue text collate "C",
+    defect integer,                     -- 1 for a bug such as a NameError. A flow that dies of one is not undone.
+    plain integer                       -- 1 if the task is not a flow, so that a retry needs no events.
+);
+-- Finds the dead letters that are new since the causes of failures were last tracked.
+create index dead_failed on relet.dead (failed_at) where resolved = 0;
+-- Lets retention find the old resolved dead letters without reading all the others.
+create index dead_resolved on relet.dead (resolved_at) where resolved = 1;
+
+-- The default partitions hold jobs whose day has no partition, and jobs that are still needed when their day is
+-- dropped.
+create table relet.job_other partition of relet.job default;
+create table relet.finished_other partition of relet.finished default;
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 2. Workers and queues
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- One row for each worker process. Its lease covers every job that the worker holds. A process that loses its lease
+-- opens a new session.
+create table relet.session (
+    id uuid not null primary key,
+    worker text not null,
+    host text not null,
+    pid integer not null,
+    host_boot text not null,            -- The boot id of the worker's host.
+    lock_place text not null,           -- The directory of the worker's lock file, as device:inode.
+    queues text not null,               -- A JSON array, like `tasks`. An empty array means all queues.
+    tasks text not null,
+    offers text not null,               -- The worker's labels, which are matched against `job.needs`.
+    slots integer not null,
+    tier integer not null,              -- Above 0 for a fallback worker.
+    version text not null,
+    started_at bigint not null,
+    renewed_at bigint not null,
+    lease_us bigint not null,
+    boot text not null,                 -- Keeps readings of the lease clock from different boots apart.
+    lease_until bigint not null,        -- By the lease clock: the server's clock.
+    ended_at bigint,
+    end_cause text,
+    busy integer not null default 0,
+    done bigint not null default 0,
+    failed bigint not null default 0,
+    rss_bytes bigint not null default 0,
+    turned_at bigint not null default 0, -- When the claim loop was last known to be working.
+    asleep integer not null default 0,  -- 1 while the worker waits to be notified of new jobs.
+    verb text not null default '',      -- An operator's request: 'drain', 'stop' or ''.
+    seat text not null default '',
+    seat_rank bigint not null default 0, -- The standby worker with the lowest rank gets the `seat` next.
+    standby integer not null default 0, -- 1 while the worker is on standby and claims nothing.
+    cpu_us bigint not null default 0,
+    lives integer not null default 0,   -- 1 if the process has opened another session since.
+    dead bigint,                        -- How many of its jobs became dead letters. Null for older workers.
+    routines text,                      -- A JSON array of the routines that its code declares, if known.
+    fingerprints text,                  -- A JSON object by task name. See `task_fingerprint`.
+    loaded_at bigint                    -- The start of the process's first session.
+) with (fillfactor = 50, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 200);
+-- Finds the workers that `ring` can wake.
+create index session_asleep on relet.session (id) where asleep = 1 and ended_at is null;
+
+-- The state of a queue, which needs no row in order to have jobs. A paused queue starts no jobs, and a closed one
+-- accepts none.
+create table relet.queue (
+    name text collate "C" not null primary key,
+    paused_at bigint,
+    paused_by text,
+    pause_reason text,
+    resume_at bigint,
+    closed_at bigint,
+    closed_by text,
+    close_reason text,
+    fair integer not null default 0,    -- 1 if positions are assigned by fair sharing.
+    reopen_at bigint                    -- Null if the queue stays closed until an operator opens it.
+);
+
+-- A role that one worker holds at a time. The other workers that name the seat are on standby.
+create table relet.seat (
+    name text collate "C" not null primary key,
+    session_id uuid,                    -- The holder, until that session ends.
+    term bigint not null,               -- The number of holders so far.
+    since bigint not null,
+    heir uuid                           -- The session that gets the seat next.
+) with (fillfactor = 50);
+
+-- Jobs suspected of having killed a session's process. The suspicion is dropped if the process turns out to be alive.
+create table relet.suspect (
+    session_id uuid not null,
+    job_id uuid not null,
+    primary key (session_id, job_id)
+);
+
+-- The versions of each task's argument classes that workers have had. A row is never deleted, because a delayed job may
+-- carry its fingerprint for years.
+create table relet.task_fingerprint (
+    task text collate "C" not null,
+    fingerprint text collate "C" not null,
+    first_seen_at bigint not null,
+    primary key (task, fingerprint)
+);
+
+-- The time at which the first worker of each release of the application started.
+create table relet.deployment (
+    name text collate "C" not null primary key,
+    at bigint not null
+);
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 3. History and control of jobs
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- The history of attempts: one row for each claim that was settled with anything but a success.
+create table relet.attempt (
+    job_id uuid not null,
+    epoch integer not null,
+    session_id uuid not null,
+    started_at bigint not null,
+    ended_at bigint not null,
+    outcome text not null,
+    error text not null,
+    stack text not null,
+    ready_at bigint,
+    primary key (job_id, epoch)
+);
+-- Finds the attempts that ended while the clock was ahead, in order to correct the due times of their retries.
+create index attempt_ended on relet.attempt (ended_at);
+
+-- The lines that a job has logged. `n` numbers them within a claim, so that a repeated write adds nothing.
+create table relet.log_line (
+    job_id uuid not null,
+    epoch integer not null,
+    n integer not null,
+    at bigint not null,
+    level text not null,
+    message text not null,
+    fields text,
+    primary key (job_id, epoch, n)
+);
+
+-- The job that holds each unique key. A job releases its key when it finishes.
+create table relet.unique_key (
+    scope text collate "C" not null,
+    key text collate "C" not null,
+    job_id uuid not null,
+    primary key (scope, key)
+);
+create unique index unique_key_job on relet.unique_key (job_id);
+
+-- Requests to control a job, such as a cancellation. They are kept here because the job's state row moves between
+-- tables.
+create table relet.control (
+    job_id uuid not null primary key,
+    verb text not null,
+    reason text not null,
+    by_whom text not null,
+    grace_us bigint not null,
+    at bigint not null
+);
+
+-- Jobs that SQL clients have enqueued. A worker replaces each row by a job, or by a dead letter if the row is invalid.
+-- The defaults use none of Relet's functions, so a client needs only the privilege `insert`.
+create table relet.inbox (
+    id bigint generated always as identity primary key,
+    task text collate "C" not null,
+    args text,
+    options text,
+    created_at bigint not null default (extract(epoch from clock_timestamp()) * 1000000)::bigint,
+    closed_queue text collate "C" default '', -- The closed queue that the row waits for, or ''.
+    -- With `not null` on the column, PostgreSQL 17 would drop the condition that selects the partial index.
+    constraint inbox_has_queue check (closed_queue is not null)
+) with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000);
+create index inbox_groups on relet.inbox (closed_queue, task, id) where closed_queue is not null;
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 4. Dependencies and batches
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- One row for each dependency of a job on another job or on a batch. The row stays until the child is deleted.
+create table relet.edge (
+    child_id uuid not null,
+    parent_id uuid not null,
+    place integer not null,             -- The parent's position among the child's parents.
+    hold integer not null,              -- 1 if the child keeps waiting for the retry of a dead parent.
+    need text not null,                 -- The outcome that the child requires: 'success', 'failure' or 'end'.
+    outcome text,                       -- Null until the parent's outcome is known.
+    primary key (child_id, parent_id)
+) with (fillfactor = 90);
+create index edge_place on relet.edge (child_id, place) where place is not null;
+-- The open dependencies that can still cause their child to be skipped.
+create index edge_conditional on relet.edge (child_id) where outcome is null and need <> 'end';
+-- Ordered by child, so that each portion of a `crowd` can start where the previous one ended.
+create index edge_children on relet.edge (parent_id, child_id) where parent_id is not null;
+
+-- A set of jobs that are counted together.
+create table relet.batch (
+    id uuid not null primary key,
+    created_at bigint not null,
+    ended_at bigint,
+    total integer not null,
+    open integer not null,              -- The number of unfinished jobs.
+    succeeded integer not null,
+    dead integer not null,
+    cancelled integer not null,
+    label text not null,
+    abandoned integer                   -- 1 if a dead job was deleted, so that no retry can make the batch succeed.
+) with (fillfactor = 30, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 200);
+create index batch_open on relet.batch (id) where ended_at is null;
+
+-- The jobs of each batch.
+create table relet.member (
+    batch_id uuid not null,
+    job_id uuid not null,
+    primary key (batch_id, job_id)
+);
+create index member_job on relet.member (job_id);
+
+-- A fan-out in progress: a job or batch that has ended with more children than one transaction notifies.
+create table relet.crowd (
+    parent_id uuid not null primary key,
+    past uuid not null,                 -- The children with ids up to this one have been notified.
+    outcome text collate "C" not null
+);
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 5. Order keys
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- An order key has a row while it has a head, which is the one job of that key that may run. `job_id` is null only
+-- inside a transaction.
+create table relet.order_line (
+    key text collate "C" not null primary key,
+    job_id uuid
+) with (autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 5000, autovacuum_vacuum_cost_delay = 0);
+create index order_line_head on relet.order_line (job_id) where job_id is not null;
+
+-- Order keys (a JSON array of `size` texts) that have new jobs and may have no head yet. `job_ids` holds the job of
+-- each key.
+create table relet.order_arrival (
+    id uuid not null primary key default gen_random_uuid(),
+    size integer not null,
+    keys text not null,
+    job_ids uuid[]
+) with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000);
+
+-- Jobs get their positions in the order while their transaction commits. The trigger touches only that transaction's
+-- rows, so it never waits, at any isolation level. One increment of the sequence has room for the jobs of one
+-- statement.
+create sequence relet.order_seq as bigint increment 10000;
+create function relet.order_places() returns trigger language plpgsql
+    set enable_seqscan = off set enable_hashjoin = off set enable_mergejoin = off set enable_material = off set jit = off as $$
+declare
+    first bigint := nextval('relet.order_seq');
+begin
+    update relet.waiting w set order_key = e.key, order_place = first + e.n
+    from rows from (unnest(new.job_ids), json_array_elements_text(new.keys::json)) with ordinality as e(job_id, key, n)
+    cross join lateral (select h.ctid from relet.waiting h where h.job_id = e.job_id limit 1) h
+    where w.ctid = h.ctid and w.told = 2 and w.order_key is null;
+    return null;
+end $$;
+create constraint trigger order_arrived after insert on relet.order_arrival deferrable initially deferred
+    for each row when (new.job_ids is not null) execute function relet.order_places();
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 6. Flows
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- A job that has flow records. An undo job has a row too.
+create table relet.flow (
+    job_id uuid not null primary key,
+    round integer not null,             -- Increases with each `flow.again`.
+    since_at bigint not null,
+    undo_id uuid,                       -- The job that undoes the steps if the flow fails.
+    released integer not null,          -- 1 if the flow is dead and its undo job was released.
+    undoes uuid,                        -- In the row of an undo job, its flow.
+    marked_round integer,               -- The round to which `job.event_mark` applies. Null means 1.
+    round_mark bigint,                  -- The last event number at the latest `flow.again`.
+    round_at bigint,                    -- The time of that call.
+    round_epoch integer,                -- The claim number of that call.
+    reset_round integer,                -- The latest round in which a retry has reset steps.
+    percent double precision,           -- With `message`, the progress when the flow last left its worker.
+    message text
+);
+
+-- A record of a flow: a step, a sleep, a wait or a child job. Rows in round 0 are cursors, which carry `event_position`
+-- from one round to the next. A record that a retry has reset moves to the negated round.
+create table relet.step (
+    job_id uuid not null,
+    round integer not null,
+    name text collate "C" not null,
+    key text collate "C" not null,
+    seq integer not null,
+    kind text not null,
+    state text not null,
+    started_at bigint not null,
+    ended_at bigint,
+    due_at bigint,
+    tries integer not null,             -- How often the step has failed.
+    doubt integer not null,             -- 1 if an attempt started and its end was never recorded.
+    pending integer not null,           -- 1 if the answer must be looked up, 2 if the flow must be woken.
+    fatal integer not null default 0,   -- 1 if this record's failure killed the flow.
+    task text,
+    undo text,                          -- The task that undoes the step.
+    child_id uuid,
+    batch_id uuid,
+    event_id uuid,
+    said_at bigint,                     -- With `said_by`, when and by whom the event was emitted.
+    said_by text not null default '',
+    error_kind text not null,
+    error text not null,
+    stack text not null,
+    args text,
+    value text,
+    result_no bigint,                   -- The order in which concurrent branches received their results.
+    defect integer,                     -- As in `dead`.
+    event_position bigint,              -- A wait takes only an event with a higher `position`.
+    generation integer,                 -- How often the step was reset after it had succeeded.
+    primary key (job_id, round, name, key)
+);
+create index step_waits on relet.step (name) where kind = 'wait' and state = 'open';
+create index step_children on relet.step (child_id) where state = 'open' and child_id is not null;
+create index step_batches on relet.step (batch_id) where state = 'open' and batch_id is not null;
+create index step_pending on relet.step (pending) where pending > 0;
+create index step_cursors on relet.step (name) where round = 0;
+
+-- An event sent by `app.emit`. store/flows/delivery.py describes how it reaches a flow.
+create table relet.event (
+    id uuid not null primary key,
+    name text collate "C" not null,
+    said_at bigint not null,            -- With `said_by`, when and by whom it was emitted.
+    said_by text not null,
+    told integer not null,              -- 1 once the waits that existed at its commit have been answered.
+    value text not null,
+    number bigint default nextval('relet.event_seq'), -- Drawn at the commit.
+    call_number bigint,                 -- The number that was drawn when the transaction `tx` emitted it.
+    tx bigint default txid_current(),
+    position bigint,                    -- Drawn after the commit.
+    delivered integer                   -- Like `told`, but older workers do not set it.
+);
+create index event_untold on relet.event (id) where told = 0;
+create index event_positions on relet.event (name, position);
+create index event_undelivered on relet.event (number) where delivered is null;
+create index event_named on relet.event (name, said_at, id) where name is not null;
+
+-- Returns the last number that was drawn for an event.
+create function relet.event_mark() returns bigint language sql volatile
+    as $$ select pg_sequence_last_value('relet.event_seq') $$;
+
+-- Numbers an event while its transaction commits. It touches only that transaction's row, so it never waits.
+create function relet.number_event() returns trigger language plpgsql set enable_seqscan = off set jit = off as $$
+begin
+    update relet.event set call_number = number, number = nextval('relet.event_seq') where id = new.id;
+    return null;
+end $$;
+create constraint trigger event_committed after insert on relet.event deferrable initially deferred
+    for each row execute function relet.number_event();
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 7. Schedules
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- A schedule or routine, which creates jobs at set times. rules/schedules/firing.py has the rules.
+create table relet.schedule (
+    name text collate "C" not null primary key,
+    kind text not null,
+    mode text not null,
+    definition text not null check (jsonb_typeof(definition::jsonb) = 'object'),
+    max_failures bigint,
+    changed_by text not null,
+    changed_at bigint not null,
+    revision bigint not null,           -- Increases when `definition` changes.
+    paused_at bigint,
+    paused_by text,
+    pause_reason text,
+    disabled_at bigint,
+    disabled_by text,
+    disable_reason text,
+    untold bigint not null,             -- 1 if failures have disabled it and no worker has reported that yet.
+    settled_until bigint not null,      -- All due times up to this one have been run or skipped.
+    next_at bigint,
+    pending_at bigint,                  -- A due time that waits for other schedules to succeed.
+    previous_at bigint,                 -- The latest due time for which a job was created.
+    missed bigint not null,             -- The number of due times without a run since the last run.
+    -- How often each schedule that it depends on had succeeded at the last firing.
+    seen text not null check (jsonb_typeof(seen::jsonb) = 'object'),
+    successes bigint not null,
+    failures bigint not null,
+    fired_at bigint,
+    ended_at bigint,
+    success_at bigint,
+    failure_at bigint,
+    error text
+) with (fillfactor = 50);
+create index schedule_due on relet.schedule (next_at)
+    where next_at is not null and paused_at is null and disabled_at is null;
+create index schedule_pending on relet.schedule (name)
+    where pending_at is not null and paused_at is null and disabled_at is null;
+create index schedule_untold on relet.schedule (name) where untold = 1;
+-- Finds the schedules that failures have disabled and that are due for a trial run.
+create index schedule_trial on relet.schedule (next_at)
+    where next_at is not null and paused_at is null and disabled_by = 'relet';
+
+-- The result of one due time, recorded once for all workers: the job that was created, or the reason why none was.
+create table relet.firing (
+    schedule text collate "C" not null,
+    due_at bigint not null,
+    job_id uuid,
+    cause text not null,
+    fired_at bigint not null,
+    ended_at bigint,
+    outcome text,
+    primary key (schedule, due_at)
+) with (fillfactor = 80);
+create index firing_open on relet.firing (schedule, job_id) where job_id is not null and ended_at is null;
+create index firing_job on relet.firing (job_id) where job_id is not null;
+-- The unfinished runs of routines that must always be running.
+create index firing_kept_up on relet.firing (schedule, job_id)
+    where cause = 'kept up' and job_id is not null and ended_at is null;
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 8. Limits
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- A limit on concurrency or rates. A queue's rule is named `queue:NAME`. If an operator removes a limit, the empty rule
+-- stays, so that code does not declare it again.
+create table relet.limit_rule (
+    name text collate "C" not null primary key,
+    concurrency bigint,
+    per_worker bigint,
+    rates text not null check (jsonb_typeof(rates::jsonb) = 'array'), -- [[units, window_us]]
+    active integer not null,
+    origin text not null,               -- Whether code or an operator set it. Empty for an undeclared limit.
+    changed_by text not null,
+    changed_at bigint not null,
+    paused_until bigint,
+    pause_reason text
+) with (fillfactor = 50);
+
+-- The counters of rate limits: the units started in one time bucket, which is a sixtieth of the window.
+create table relet.tally (
+    limit_name text collate "C" not null,
+    key text collate "C" not null,      -- Empty for a limit without keys.
+    window_us bigint not null,
+    step bigint not null,               -- The number of the bucket.
+    units bigint not null,
+    primary key (limit_name, key, window_us, step)
+) with (
+    fillfactor = 50,
+    autovacuum_vacuum_scale_factor = 0,
+    autovacuum_vacuum_threshold = 2000,
+    autovacuum_vacuum_cost_delay = 0
+);
+
+-- One key of a keyed limit, which is locked to admit a job. Rows with reserved names hold copies of timed pauses
+-- (store/limits/timed_pauses.py).
+create table relet.gate (
+    limit_name text collate "C" not null,
+    key text collate "C" not null,
+    paused_until bigint,
+    next_at bigint,                     -- When to check the waiting jobs again, unless a holder leaves earlier.
+    pause_reason text,
+    primary key (limit_name, key)
+) with (
+    fillfactor = 50,
+    autovacuum_vacuum_scale_factor = 0,
+    autovacuum_vacuum_threshold = 1000,
+    autovacuum_vacuum_cost_delay = 0
+);
+create index gate_due on relet.gate (next_at) where next_at is not null;
+
+-- A ready or running job that a `gate` has admitted.
+create table relet.slot (
+    limit_name text collate "C" not null,
+    key text collate "C" not null,
+    job_id uuid not null,
+    units bigint not null,
+    epoch integer not null,             -- The claim number at admission, or -1 - epoch once the job has left.
+    primary key (limit_name, key, job_id)
+) with (
+    fillfactor = 80,
+    autovacuum_vacuum_scale_factor = 0.02,
+    autovacuum_vacuum_threshold = 5000,
+    autovacuum_vacuum_cost_delay = 0
+);
+create index slot_job on relet.slot (job_id);
+-- Finds the slots that the next dependency resolution must free.
+create index slot_marked on relet.slot (job_id) where epoch < 0;
+
+-- A customer that is paused, or throttled to `rate`. Its jobs wait in `scheduled`, with the hold's `name` in their
+-- column `breaker`.
+create table relet.hold (
+    name text collate "C" not null primary key,
+    field text not null,
+    value text not null,
+    rate text not null,
+    reason text not null,
+    created_by text not null,
+    created_at bigint not null,
+    until_at bigint,
+    next_at bigint not null
+);
+
+-- Waits for the transactions that are claiming or settling jobs or holding their claims, and blocks new ones until the
+-- commit.
+create function relet.freeze_claims() returns void language plpgsql as $$
+begin
+    lock table relet.running in exclusive mode;
+end $$;
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 9. Fair sharing between tenants
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- A tenant's progress in one lane (queue and rank).
+create table relet.share (
+    place bigint,                       -- The position after the tenant's last job, which is `last_id`.
+    served bigint,                      -- The position that the lane was serving at that time.
+    moved_at bigint not null,
+    last_id uuid,
+    rank integer not null,
+    salt integer not null,              -- A small offset, so that the positions of tenants rarely collide.
+    queue text collate "C" not null,
+    tenant text collate "C" not null,
+    primary key (queue, rank, tenant)
+) with (
+    fillfactor = 70,
+    autovacuum_vacuum_scale_factor = 0.02,
+    autovacuum_vacuum_threshold = 2000,
+    autovacuum_vacuum_cost_delay = 0
+);
+create index share_place on relet.share (queue, rank, place) where place is not null;
+create index share_served on relet.share (queue, rank, served) where served is not null;
+
+-- The weights of the tenants whose weight is not 1.
+create table relet.weight (
+    queue text collate "C" not null,
+    tenant text collate "C" not null,
+    weight integer not null,
+    origin text not null,
+    changed_by text not null,
+    changed_at bigint not null,
+    primary key (queue, tenant)
+);
+
+-- Reserves `counts` positions for each of these tenants, which must be sorted. Returns each tenant's first position and
+-- the distance between its positions. `share_take` in sql/shares.sql explains the rule. One statement locks the rows of
+-- `share` and a second one reads them, so that its snapshot includes the writes of the previous lock holder.
+create function relet.share_take(queues text[], ranks bigint[], tenants text[], counts bigint[], salts bigint[], lasts uuid[])
+    returns table (line bigint, of_tenant text, first_place bigint, step bigint)
+    language plpgsql as $$
+begin
+    insert into relet.queue (name, fair)
+    select distinct e.queue, 1 from unnest(queues, tenants) as e(queue, tenant)
+    where e.tenant <> '' and not exists (select 1 from relet.queue q where q.name = e.queue and q.fair = 1)
+    order by 1
+    on conflict (name) do update set fair = 1;
+
+    insert into relet.share (queue, rank, tenant, salt, moved_at)
+    select e.queue, e.rank, e.tenant, e.salt, relet.now_us()
+    from unnest(queues, ranks, tenants, salts) as e(queue, rank, tenant, salt)
+    on conflict (queue, rank, tenant) do update set moved_at = excluded.moved_at;
+
+    return query
+    with wanted as materialized (
+        select e.n, e.queue, e.rank::integer as rank, e.tenant, e.count, e.salt, e.last_id
+        from unnest(queues, ranks, tenants, counts, salts, lasts) with ordinality
+            as e(queue, rank, tenant, count, salt, last_id, n)),
+    floors as materialized (
+        select l.queue, l.rank,
+               coalesce((select max(s.served) from relet.share s where s.queue = l.queue and s.rank = l.rank), 0) as floor
+        from (select distinct w.queue, w.rank from wanted w) l),
+    lanes as materialized (
+        select f.queue, f.rank,
+               greatest(f.floor, coalesce(
+                   (select r.seq - coalesce((select s.salt from relet.share s
+                                             where s.queue = f.queue and s.rank = f.rank and s.tenant = r.tenant), 0)
+                    from relet.ready r where r.queue = f.queue and r.rank = f.rank and r.seq >= f.floor
+                    order by r.queue, r.rank, r.seq limit 1),
+                   (select max(s.place) from relet.share s where s.queue = f.queue and s.rank = f.rank))) as served
+        from floors f),
+    known as materialized (
+        select w.*, s.place as due, l.served as lane_served,
+               11531520 / coalesce((select g.weight from relet.weight g where g.queue = w.queue and g.tenant = w.tenant), 1) as step,
+               case when exists (select 1 from relet.running u where u.job_id = s.last_id) then 'started'
+                    else (select f.outcome from relet.finished f where f.job_id = s.last_id) end as last
+        from wanted w
+        join lanes l on l.queue = w.queue and l.rank = w.rank
+        join relet.share s on s.queue = w.queue and s.rank = w.rank and s.tenant = w.tenant),
+    judged as materialized (
+        select k.*, case when k.last <> 'cancelled' then greatest(k.lane_served, k.due - k.step) else k.lane_served end as served
+        from known k),
+    given as materialized (
+        select j.*,
+               case when j.due is null then j.served
+                    when j.last = 'cancelled' then greatest(j.served, least(j.due, j.step + coalesce(
+                        (select r.seq - j.salt from relet.ready r
+                         where r.queue = j.queue and r.rank = j.rank and r.tenant = j.tenant and r.tenant is not null
+                         order by r.queue desc, r.rank desc, r.tenant desc, r.seq desc limit 1), j.served)))
+                    else greatest(j.served, j.due) end as start
+        from judged j),
+    moved as (
+        update relet.share s
+        set place = g.start + g.count * g.step, served = g.served, last_id = g.last_id, moved_at = relet.now_us()
+        from given g where s.queue = g.queue and s.rank = g.rank and s.tenant = g.tenant)
+    select g.n, g.tenant, g.start + g.salt, g.step::bigint from given g;
+end $$;
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 10. Circuit breakers
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- A circuit breaker, which all workers share. rules/limits/breaker.py has the rules.
+create table relet.breaker (
+    name text collate "C" not null primary key,
+    rule text not null check (jsonb_typeof(rule::jsonb) = 'object'),
+    failures bigint not null,           -- The number of consecutive failures.
+    -- The recent counts: [[step, passed, failed, streak]]
+    buckets text not null check (jsonb_typeof(buckets::jsonb) = 'array'),
+    opened_at bigint,                   -- Null while the breaker is closed.
+    probe_at bigint,                    -- The breaker is half-open from this time on.
+    proved bigint not null,             -- The probes that have succeeded since it opened.
+    trips bigint not null,              -- How often it has opened automatically.
+    because text not null,
+    error text not null,
+    changed_by text not null,
+    changed_at bigint not null,
+    revision bigint not null
+) with (fillfactor = 50);
+create index breaker_open on relet.breaker (name) where opened_at is not null;
+
+-- A probe tests whether the service works again. A job's probe is in flight while its claim is valid. A call's probe
+-- has no session, and is in flight until its outcome is reported or its time runs out.
+create table relet.probe (
+    breaker text collate "C" not null,
+    token uuid not null,
+    session_id uuid,
+    epoch bigint not null,
+    until_at bigint,
+    primary key (breaker, token)
+);
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 11. Costs and budgets
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- The costs and other amounts that a job has reported. `n` numbers the entries within a claim.
+create table relet.usage (
+    job_id uuid not null,
+    epoch integer not null,
+    n integer not null,
+    at bigint not null,
+    kind text not null,
+    amount text not null,
+    unit text not null,
+    details text,
+    primary key (job_id, epoch, n)
+);
+
+-- The sums of `usage` for each hour and day (UTC). They are written together with the entries, and outlive their jobs.
+create table relet.spend (
+    step_us bigint not null,            -- The length of the period that starts at `at`.
+    at bigint not null,
+    queue text collate "C" not null,
+    task text collate "C" not null,
+    model text collate "C" not null,
+    tenant text collate "C" not null,
+    kind text collate "C" not null,
+    unit text collate "C" not null,
+    whole bigint not null,
+    part bigint not null check (part between 0 and 999999999999), -- The fraction to add to `whole`, in units of 10^-12.
+    primary key (step_us, at, queue, task, model, tenant, kind, unit)
+) with (
+    fillfactor = 70,
+    autovacuum_vacuum_scale_factor = 0.02,
+    autovacuum_vacuum_threshold = 1000,
+    autovacuum_vacuum_cost_delay = 0
+);
+
+-- A budget limits spending in a time window, and is set by code or by an operator. `rule` is JSON (see
+-- rules/costs/budget.py).
+create table relet.budget (
+    name text collate "C" not null primary key,
+    rule text not null check (jsonb_typeof(rule::jsonb) = 'object'),
+    origin text not null,
+    changed_by text not null,
+    changed_at bigint not null
+);
+
+-- The amount used of each budget, for each key, in the latest window with spending. `untold` is 1 while a warning is
+-- still to be sent, and 2 while the notice that the budget is used up is.
+create table relet.budget_use (
+    budget text collate "C" not null,
+    key text collate "C" not null,
+    began_at bigint not null,
+    until_at bigint not null,
+    whole bigint not null,
+    part bigint not null,
+    warned_at bigint,
+    exceeded_at bigint,
+    lifted_at bigint,
+    untold bigint,
+    primary key (budget, key)
+) with (fillfactor = 50);
+create index budget_untold on relet.budget_use (budget, key) where untold is not null;
+create index budget_until on relet.budget_use (until_at);
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 12. Metrics and health
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- Run statistics: the outcomes and durations of runs, summed by minute and by hour (rules/monitoring/run_stats.py).
+-- `wait_N` and `run_N` are the buckets of two histograms.
+create table relet.figure (
+    step_us bigint not null,            -- The length of the period that starts at `at`. Both are 0 for all-time totals.
+    at bigint not null,
+    queue text collate "C" not null,
+    task text collate "C" not null,
+    succeeded bigint not null,
+    failed bigint not null,
+    dead bigint not null,
+    cancelled bigint not null,
+    snoozed bigint not null,
+    released bigint not null,
+    wait_us bigint not null,
+    run_us bigint not null,
+    wait_0 bigint not null, wait_1 bigint not null, wait_2 bigint not null, wait_3 bigint not null,
+    wait_4 bigint not null, wait_5 bigint not null, wait_6 bigint not null, wait_7 bigint not null,
+    wait_8 bigint not null, wait_9 bigint not null, wait_10 bigint not null, wait_11 bigint not null,
+    wait_12 bigint not null, wait_13 bigint not null, wait_14 bigint not null, wait_15 bigint not null,
+    wait_16 bigint not null,
+    run_0 bigint not null, run_1 bigint not null, run_2 bigint not null, run_3 bigint not null,
+    run_4 bigint not null, run_5 bigint not null, run_6 bigint not null, run_7 bigint not null,
+    run_8 bigint not null, run_9 bigint not null, run_10 bigint not null, run_11 bigint not null,
+    run_12 bigint not null, run_13 bigint not null, run_14 bigint not null, run_15 bigint not null,
+    run_16 bigint not null,
+    excused bigint not null default 0,  -- Failures that the task declared itself, which do not count against health.
+    wait_max_us bigint not null default 0, -- 0 means unknown, also in `run_max_us`.
+    run_max_us bigint not null default 0,
+    primary key (step_us, at, queue, task)
+) with (
+    fillfactor = 50,
+    autovacuum_vacuum_scale_factor = 0.02,
+    autovacuum_vacuum_threshold = 5000,
+    autovacuum_vacuum_cost_delay = 0
+);
+
+-- The outcomes of runs, written with their settles, until they are added to `figure`. Rows are only inserted and
+-- deleted, so workers never wait for each other here.
+create table relet.ran (
+    id bigint generated always as identity primary key,
+    queue text not null,
+    task text not null,
+    came text not null,                 -- The outcome, as the name of a column of `figure`.
+    excused bigint not null,
+    n bigint not null                   -- The number of runs.
+) with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0);
+
+-- Like `ran`, for jobs that ended without a worker's settle: cancelled while waiting, skipped, replaced or reclaimed.
+create table relet.uncounted (
+    id bigint generated always as identity primary key,
+    queue text not null,
+    task text not null,
+    came text not null
+) with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0);
+
+-- The all-time count of each kind of event that workers report. These are not the events of flows.
+create table relet.event_count (
+    event text collate "C" not null primary key,
+    n bigint not null
+) with (fillfactor = 50);
+
+-- The number of jobs in each state, sampled every minute.
+create table relet.depth (
+    at bigint not null,
+    queue text collate "C" not null,
+    ready bigint not null,
+    running bigint not null,
+    scheduled bigint not null,
+    waiting bigint not null,
+    dead bigint not null,
+    oldest_us bigint not null,
+    primary key (at, queue)
+) with (fillfactor = 80);
+
+-- The health of a subject: 'queue:NAME', 'worker:NAME', or '' for the whole system. A subject gets a row when it first
+-- becomes unhealthy, so a subject without a row is healthy. `failing` is judged by runs alone and ignores pauses.
+create table relet.health (
+    subject text collate "C" not null primary key,
+    healthy smallint not null,
+    failing smallint not null,
+    because text not null,
+    since_at bigint not null
+) with (fillfactor = 50);
+
+-- The history of changes in health.
+create table relet.health_change (
+    subject text collate "C" not null,
+    at bigint not null,
+    healthy smallint not null,
+    because text not null,
+    primary key (subject, at)
+);
+create index health_change_at on relet.health_change (at);
+
+-- The time since which each queue has been monitored.
+create table relet.watched (
+    queue text collate "C" not null primary key,
+    since_at bigint not null
+);
+
+-- A period in which a queue had no healthy worker. `ended_at` is null while the outage lasts.
+create table relet.outage (
+    queue text collate "C" not null,
+    began_at bigint not null,
+    ended_at bigint,
+    because text not null,
+    primary key (queue, began_at)
+);
+create index outage_open on relet.outage (queue) where ended_at is null;
+
+-- A channel that alerts are sent to.
+create table relet.alert_channel (
+    name text collate "C" not null primary key,
+    kind text not null,
+    sends_to text not null,
+    destination text not null,          -- The address and the credentials, as JSON.
+    severity text not null,
+    dashboard text not null,
+    changed_by text not null,
+    changed_at bigint not null,
+    token uuid,                         -- Written by the process that claimed the channel last.
+    next_at bigint not null,            -- No other process may claim the channel before this time.
+    delivered_at bigint,
+    failing_since bigint,
+    error text not null,
+    state text not null                 -- The alerts that are open or unsent.
+);
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 13. Outgoing webhooks
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- A receiver of events.
+create table relet.webhook (
+    name text collate "C" not null primary key,
+    url text not null,
+    format text not null,
+    events text not null check (jsonb_typeof(events::jsonb) = 'array'),
+    -- Selects events by queue. An empty array selects all, also in `tasks`.
+    queues text not null check (jsonb_typeof(queues::jsonb) = 'array'),
+    tasks text not null check (jsonb_typeof(tasks::jsonb) = 'array'),
+    -- [[secret, until]]. A signing secret with an end has been rotated out.
+    secrets text not null check (jsonb_typeof(secrets::jsonb) = 'array'),
+    active bigint not null,
+    disabled_at bigint,
+    disabled_by text,
+    disable_reason text,
+    failures bigint not null,           -- The consecutive failures since `failing_since`.
+    failing_since bigint,
+    delivered_at bigint,
+    error text,
+    changed_by text not null,
+    changed_at bigint not null
+) with (fillfactor = 50);
+
+-- Events that no delivery job has been created for yet. The transaction that causes an event writes its row. `webhook`
+-- is empty if the job names its own address.
+create table relet.outbox (
+    id bigint generated always as identity primary key,
+    webhook text collate "C" not null,
+    event text not null,
+    job_id uuid,
+    epoch bigint not null,
+    at bigint not null,
+    details text
+) with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 5000, autovacuum_vacuum_cost_delay = 0);
+
+-- One message for one receiver. `job_id` is the job that it is about, and `sender_id` the job that sends it. The body
+-- is built once.
+create table relet.delivery (
+    id uuid not null primary key,
+    webhook text collate "C" not null,
+    url text not null,
+    event text not null,
+    job_id uuid,
+    epoch bigint not null,
+    at bigint not null,
+    details text,
+    sender_id uuid not null,
+    body text,
+    format text,
+    attempts bigint not null,
+    delivered_at bigint
+) with (fillfactor = 70);
+create index delivery_job on relet.delivery (job_id) where job_id is not null;
+create unique index delivery_sender on relet.delivery (sender_id);
+create index delivery_of on relet.delivery (webhook, id) where webhook is not null;
+
+-- One attempt to send a message, with the receiver's HTTP status and answer.
+create table relet.delivery_attempt (
+    delivery_id uuid not null,
+    n bigint not null,
+    at bigint not null,
+    took_us bigint not null,
+    status bigint,
+    answer text not null,
+    error text not null,
+    primary key (delivery_id, n)
+);
+
+-- Returns the webhooks that subscribe to an event of a job.
+create function relet.hearers(happened text, of_queue text, of_task text) returns setof text language sql stable as $$
+    select w.name from relet.webhook w
+    where w.active = 1 and w.events::jsonb ?| array['*', happened]
+      and (w.queues = '[]' or w.queues::jsonb ? of_queue) and (w.tasks = '[]' or w.tasks::jsonb ? of_task)
+$$;
+
+-- The transaction that ends a job or fails an attempt also records the event for its subscribers. The jobs that deliver
+-- webhooks cause no events, because that would never end.
+create function relet.tell_finished() returns trigger language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+    insert into relet.outbox (webhook, event, job_id, epoch, at)
+    select h.name, 'job.' || f.outcome, f.job_id, f.epoch, f.finished_at
+    from fresh f join relet.job j on j.id = f.job_id cross join lateral relet.hearers('job.' || f.outcome, j.queue, j.task) h(name)
+    where j.task <> 'webhooks:deliver';
+    return null;
+end $$;
+create trigger tell after insert on relet.finished
+    referencing new table as fresh for each statement execute function relet.tell_finished();
+
+-- Records the event job.dead.
+create function relet.tell_dead() returns trigger language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+    insert into relet.outbox (webhook, event, job_id, epoch, at)
+    select h.name, 'job.dead', d.job_id, d.epoch, d.failed_at
+    from fresh d join relet.job j on j.id = d.job_id cross join lateral relet.hearers('job.dead', j.queue, j.task) h(name)
+    where j.task <> 'webhooks:deliver';
+    return null;
+end $$;
+create trigger tell after insert on relet.dead
+    referencing new table as fresh for each statement execute function relet.tell_dead();
+
+-- Records the events job.failed and job.recovered.
+create function relet.tell_attempt() returns trigger language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+    insert into relet.outbox (webhook, event, job_id, epoch, at)
+    select h.name, a.event, a.job_id, a.epoch, a.ended_at
+    from (select f.job_id, f.epoch, f.ended_at, case when f.outcome = 'lost' then 'job.recovered' else 'job.failed' end as event
+          from fresh f
+          where f.outcome in ('lost', 'failure', 'timeout', 'retry_later', 'child_died', 'crash')) a
+    join relet.job j on j.id = a.job_id cross join lateral relet.hearers(a.event, j.queue, j.task) h(name)
+    where j.task <> 'webhooks:deliver';
+    return null;
+end $$;
+create trigger tell after insert on relet.attempt
+    referencing new table as fresh for each statement execute function relet.tell_attempt();
+
+-- Records that a queue was paused or resumed. This event and the next ones are rare, so their triggers fire for each
+-- row.
+create function relet.tell_queue() returns trigger language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+    happened text := case when new.paused_at is null then 'queue.resumed' else 'queue.paused' end;
+begin
+    insert into relet.outbox (webhook, event, epoch, at, details)
+    select h.name, happened, 0, relet.now_us(), json_build_object(
+        'queue', new.name, 'by', new.paused_by, 'reason', new.pause_reason, 'resume_at', new.resume_at)::text
+    from relet.hearers(happened, new.name, '') h(name);
+    return null;
+end $$;
+create trigger tell_new after insert on relet.queue for each row when (new.paused_at is not null)
+    execute function relet.tell_queue();
+create trigger tell after update of paused_at on relet.queue for each row
+    when ((old.paused_at is null) <> (new.paused_at is null)) execute function relet.tell_queue();
+
+-- Records that a schedule was disabled.
+create function relet.tell_schedule() returns trigger language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+    insert into relet.outbox (webhook, event, epoch, at, details)
+    select h.name, 'schedule.disabled', 0, new.disabled_at, json_build_object(
+        'schedule', new.name, 'by', new.disabled_by, 'reason', new.disable_reason)::text
+    from relet.hearers('schedule.disabled', new.definition::jsonb->>'queue', new.definition::jsonb->>'task') h(name);
+    return null;
+end $$;
+create trigger tell after update of disabled_at on relet.schedule for each row
+    when (old.disabled_at is null and new.disabled_at is not null) execute function relet.tell_schedule();
+
+-- Records that a circuit breaker opened or closed, unless it belongs to a webhook.
+create function relet.tell_breaker() returns trigger language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+    happened text := case when new.opened_at is null then 'breaker.closed' else 'breaker.opened' end;
+begin
+    insert into relet.outbox (webhook, event, epoch, at, details)
+    select h.name, happened, 0, new.changed_at, json_build_object(
+        'breaker', new.name, 'by', new.changed_by, 'because', new.because, 'error', new.error)::text
+    from relet.hearers(happened, case when new.name like 'queue:%' then substr(new.name, 7) else '' end,
+                       case when new.name like 'task:%' then substr(new.name, 6) else '' end) h(name)
+    where new.name not like 'webhook:%';
+    return null;
+end $$;
+create trigger tell after update of opened_at on relet.breaker for each row
+    when ((old.opened_at is null) <> (new.opened_at is null)) execute function relet.tell_breaker();
+
+-- Records a change in health.
+create function relet.tell_health() returns trigger language plpgsql set search_path = pg_catalog, pg_temp as $$
+begin
+    insert into relet.outbox (webhook, event, epoch, at, details)
+    select h.name, 'health.changed', 0, new.at, json_build_object(
+        'subject', new.subject, 'healthy', new.healthy = 1, 'because', new.because)::text
+    from relet.hearers('health.changed', case when new.subject like 'queue:%' then substr(new.subject, 7) else '' end, '') h(name);
+    return null;
+end $$;
+create trigger tell after insert on relet.health_change for each row execute function relet.tell_health();
+
+-- Enables the triggers above while a webhook is active, and disables them otherwise. Every change of webhooks calls it.
+create function relet.listen_out() returns void language plpgsql
+    security definer set search_path = pg_catalog, pg_temp as $$
+declare
+    wanted boolean := exists (select 1 from relet.webhook w where w.active = 1);
+    found record;
+begin
+    perform relet.require_privilege('relet.webhook', 'insert, update, delete');
+    if wanted = (select t.tgenabled <> 'D' from pg_trigger t where t.tgrelid = 'relet.finished'::regclass and t.tgname = 'tell') then
+        return;
+    end if;
+    perform set_config('lock_timeout', '1000', true);
+    lock table relet.attempt, relet.dead, relet.finished, relet.queue, relet.schedule, relet.breaker, relet.health_change in share row exclusive mode;
+    for found in
+        select t.tgrelid::regclass as place, t.tgname as tell from pg_trigger t
+        where t.tgname in ('tell', 'tell_new') and t.tgrelid = any(array[
+            'relet.attempt', 'relet.dead', 'relet.finished', 'relet.queue', 'relet.schedule', 'relet.breaker', 'relet.health_change']::regclass[])
+    loop
+        execute format('alter table only %s %s trigger %I', found.place, case when wanted then 'enable' else 'disable' end, found.tell);
+    end loop;
+end $$;
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 14. Operators' tools
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- A bulk action is one change to many jobs. `request` and `position` are JSON. `token` and `leased_until` belong to the
+-- process that runs the action's next step.
+create table relet.bulk_action (
+    id uuid not null primary key,
+    request text not null,
+    state text not null,
+    position text not null,
+    created_by text not null,
+    created_at bigint not null,
+    ended_at bigint,
+    token uuid,
+    leased_until bigint not null default 0
+);
+create index bulk_action_open on relet.bulk_action (id) where ended_at is null;
+
+-- A job that a bulk action has selected. `was` is the JSON that an undo needs.
+create table relet.bulk_item (
+    action_id uuid not null,
+    job_id uuid not null,
+    outcome text collate "C" not null,
+    was text not null,
+    why text not null,
+    primary key (action_id, job_id)
+);
+create index bulk_item_outcome on relet.bulk_item (action_id, outcome, job_id);
+
+-- The history of a failure cause, which outlives its dead letters.
+create table relet.cause (
+    cause text collate "C" not null primary key,
+    first_at bigint not null,
+    last_at bigint not null,
+    returned_at bigint,
+    note text not null default '',
+    noted_by text not null default ''
+);
+
+-- The failure causes whose dead letters are resolved automatically.
+create table relet.muted (
+    cause text collate "C" not null primary key,
+    task text not null,
+    line text not null,
+    muted_at bigint not null,
+    muted_by text not null,
+    notes text not null,
+    jobs bigint not null default 0,
+    last_at bigint
+);
+
+-- A job search that was saved in the dashboard under a name.
+create table relet.saved_view (
+    name text collate "C" not null primary key,
+    query text not null,
+    saved_by text not null
+);
+
+-- The audit log. An entry is written before its action, so without `outcome` the result is unknown. `asked`, `was` and
+-- `became` are JSON.
+create table relet.audit (
+    id uuid not null primary key,
+    at bigint not null,
+    who text not null,
+    role text not null,
+    via text not null,
+    act text not null,
+    subject text not null,
+    asked text not null,
+    reason text not null,
+    done bigint,
+    was text,
+    became text,
+    outcome text
+);
+create index audit_subject on relet.audit (subject, id) where subject is not null;
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 15. HTTP access
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- An API token, of which only the hash is stored. A token of the kind 'link' signs in one browser and is then used up.
+create table relet.token (
+    id text collate "C" not null primary key,
+    name text not null,
+    kind text not null,
+    hash text not null unique,
+    role text not null,
+    -- Patterns for the operations that the token may use.
+    scopes text not null check (jsonb_typeof(scopes::jsonb) = 'array'),
+    created_by text not null,
+    created_at bigint not null,
+    expires_at bigint,
+    revoked_by text,
+    revoked_at bigint,
+    used_at bigint,
+    spent_at bigint
+);
+
+-- A browser's sign-in, found by the hash of its cookie. If it was created with a token, it ends with that token.
+create table relet.visit (
+    hash text collate "C" not null primary key,
+    token_id text not null,
+    csrf text not null,
+    created_at bigint not null,
+    expires_at bigint not null
+);
+create index visit_expires on relet.visit (expires_at);
+
+-- HTTP requests with an idempotency key, which take effect only once. A repeated request gets the response of the
+-- first.
+create table relet.once (
+    scope text collate "C" not null,
+    key text collate "C" not null,
+    request text not null,
+    -- The job that the request creates, so that a lost response cannot cause a second one.
+    job_id uuid not null,
+    status bigint,
+    answer text,
+    created_at bigint not null,
+    held_until bigint,                  -- Until this time, one server is handling the request.
+    primary key (scope, key)
+);
+create index once_created on relet.once (created_at);
+
+-- Secrets that all processes of a deployment share. The first process that needs one creates it.
+create table relet.common_secret (
+    name text collate "C" not null primary key,
+    secret text not null
+);
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 16. The store itself
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- One row for each migration step that has been applied.
+create table relet.schema_version (
+    version integer primary key,
+    floor integer not null,             -- The oldest schema version that code must know in order to write to the store.
+    applied_at bigint not null
+);
+
+-- One row with a unique name for this store, so that a receiver of events from several stores can distinguish them.
+create table relet.origin (
+    name text not null primary key
+);
+
+-- When each maintenance task that one worker does on behalf of all was last done.
+create table relet.done_last (
+    what text collate "C" not null primary key,
+    at bigint not null
+) with (fillfactor = 50);
+
+-- The clocks are functions so that tests can replace them. `now_us` gives due times, and `lease_clock` decides leases.
+-- They are volatile because PostgreSQL would not inline them otherwise. A condition that should use an index must call
+-- them as `(select relet.now_us())`.
+create function relet.now_us() returns bigint language sql volatile parallel safe
+    as $$ select (extract(epoch from clock_timestamp()) * 1000000)::bigint $$;
+create function relet.lease_clock() returns bigint language sql volatile parallel safe
+    as $$ select (extract(epoch from clock_timestamp()) * 1000000)::bigint $$;
+
+-- Identifies the boot to which the lease clock belongs. It is constant, because the server's clock survives a reboot.
+create function relet.boot() returns text language sql immutable parallel safe
+    as $$ select ''::text $$;
+
+-- Raises an error unless the calling role has one of the comma-separated privileges on the table. Every `security
+-- definer` function calls this first. There `current_user` is the owner, so the caller is the role of SET ROLE, or else
+-- the session's user.
+create function relet.require_privilege(on_table regclass, privileges text) returns void language plpgsql
+    set search_path = pg_catalog, pg_temp as $$
+declare
+    caller name := coalesce(nullif(current_setting('role'), 'none'), session_user);
+begin
+    -- ANALYZE, autovacuum and REFRESH MATERIALIZED VIEW run a table owner's code in another role's session, so the session does
+    -- not identify the caller. PostgreSQL refuses UNLISTEN in these operations. Elsewhere it has no effect on this unused channel.
+    unlisten "privilege check";
+    if not has_table_privilege(caller, on_table, privileges) then
+        raise insufficient_privilege using message = format(
+            'permission denied: role %I needs the privilege %s on table %s to call this function', caller, privileges, on_table);
+    end if;
+end $$;
+
+-- A new store has no webhook, so its webhook triggers are disabled.
+select relet.listen_out();
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 17. Enqueueing
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- Numbers the positions of jobs in `ready`. A negative position comes before all others.
+create sequence relet.ready_seq as bigint;
+create function relet.next_seq() returns bigint language sql volatile
+    as $$ select nextval('relet.ready_seq') $$;
+
+-- A new job without options or needs has a copy of its arguments in `ready` if they are short, so that its claim need
+-- not read `job`. Such a job was created at `ready_at`. A job that enters `ready` in any other way has no copy.
+create function relet.copy_of(args text, options text, needs text) returns text language sql immutable parallel safe
+    as $$ select case when options is null and needs is null and octet_length(args) <= 200 then args end $$;
+
+-- Changing or deleting such a job removes its copy. A trigger does this, so that it also covers older code and psql.
+-- The settings prevent a plan that was made while `ready` was empty. A deletion fires the trigger once for all its
+-- rows, which keeps pruning cheap.
+create function relet.drop_copies() returns trigger language plpgsql set enable_seqscan = off set jit = off as $$
+declare
+    jobs uuid[] := array[old.id];
+begin
+    if tg_level = 'STATEMENT' then
+        jobs := array(select id from deleted);
+    end if;
+    update relet.ready set args = null where job_id = any(jobs) and args is not null;
+    return null;
+end $$;
+create trigger job_changed after update of args, options, needs, created_at on relet.job
+    for each row when (relet.copy_of(old.args, old.options, old.needs) is not null) execute function relet.drop_copies();
+create trigger jobs_deleted after delete on relet.job
+    referencing old table as deleted for each statement execute function relet.drop_copies();
+
+-- Lock the keyed limits of a new job, and check whether they admit it. `limits` lists them in lock order, each as
+-- [name, key, units, concurrency if the limit has no stored rule]. `place` is the job's position among waiting jobs.
+--
+-- This decides only the two clear cases. The job is admitted if all limits have room even when every stored rate
+-- counter still counts. It waits for a limit (`blocker`) that is full or has an earlier waiting job, because the end
+-- or the admission of another job then checks that limit again. Otherwise `decided` is false.
+create function relet.check_limits(limits jsonb, place bigint, out decided boolean, out blocker jsonb)
+language plpgsql as $$
+declare
+    asked jsonb;
+    usage record;
+begin
+    decided := false;
+    -- Jobs that still await their admission come first.
+    if exists (select 1 from relet.waiting w where w.told = 0) or exists (select 1 from relet.slot s where s.epoch < 0) then
+        return;
+    end if;
+    for n in 0 .. jsonb_array_length(limits) - 1 loop
+        perform from relet.limit_rule r where r.name = limits -> n ->> 0 for key share;
+        if not found and limits -> n ->> 3 is null then
+            return;
+        end if;
+    end loop;
+    for n in 0 .. jsonb_array_length(limits) - 1 loop
+        asked := limits -> n;
+        loop
+            perform from relet.gate g where g.limit_name = asked ->> 0 and g.key = asked ->> 1 for update;
+            exit when found;
+            insert into relet.gate (limit_name, key) values (asked ->> 0, asked ->> 1) on conflict do nothing;
+            exit when found;
+        end loop;
+        select s.units, r.rates::jsonb, greatest(r.paused_until, g.paused_until) > relet.now_us() as paused,
+               s.slots >= case when r.name is null then (asked ->> 3)::bigint else r.concurrency end as is_full,
+               (select w.line_place from relet.waiting w where w.limit_name = g.limit_name and w.limit_key = g.key
+                order by w.line_place limit 1) as first_place
+        into usage
+        from relet.gate g left join relet.limit_rule r on r.name = g.limit_name
+        cross join lateral (
+            select count(*) as slots, coalesce(sum(s.units), 0) as units from relet.slot s
+            where s.limit_name = g.limit_name and s.key = g.key) s
+        where g.limit_name = asked ->> 0 and g.key = asked ->> 1;
+        if usage.first_place < place or usage.is_full then
+            decided := true;
+            blocker := asked;
+            return;
+        elsif usage.paused or usage.first_place is not null then
+            return;
+        elsif usage.rates <> '[]' then
+            perform from jsonb_array_elements(usage.rates) rate
+            where (rate ->> 0)::bigint < (asked ->> 2)::bigint + usage.units + (
+                select coalesce(sum(t.units), 0) from relet.tally t
+                where t.limit_name = asked ->> 0 and t.key = asked ->> 1 and t.window_us = (rate ->> 1)::bigint);
+            if found then
+                return;
+            end if;
+        end if;
+    end loop;
+    decided := true;
+end $$;
+
+-- Enqueue one job, which may have a due time, a unique key and keyed limits. `outcome` is one of:
+--
+--   created     The job is written.
+--   unresolved  The job is written, and the next dependency resolution checks its limits.
+--   duplicate   The job `holder` has the unique key, is not being cancelled and waits for no parent. Nothing is written.
+--   declined    Nothing is written, and the caller must use the general statements.
+--   cancelled   Nothing is written, because the statement was cancelled or has reached its `statement_timeout`.
+--
+-- An error or a long wait for a lock also declines, so the caller's transaction stays usable without a savepoint of its
+-- own. The general statements then wait as long as the caller allows, and raise the error.
+--
+-- `admit` is false in a transaction that may stay open, which must not lock a limit. With `hold`, the caller sends the
+-- returned `notifications` after its commit.
+create function relet.enqueue_single(
+    new_id uuid, task text, queue text, priority bigint, args text, options text, needs text, trace text, flags bigint,
+    run_at bigint, delay_us bigint, unique_key text, limits jsonb, head_start_us bigint, admit boolean, hold boolean,
+    out outcome text, out holder uuid, out holder_options text, out notifications text)
+language plpgsql set lock_timeout = 200 set enable_seqscan = off set enable_bitmapscan = off set jit = off
+set plan_cache_mode = force_generic_plan as $$
+declare
+    now_at bigint := relet.now_us();
+    due_at bigint := coalesce(run_at, now_at + delay_us);
+    decided boolean := limits is null;
+    blocker jsonb;
+begin
+    outcome := 'declined';
+    perform from relet.queue q
+    where q.name = queue and (q.closed_at is not null and (q.reopen_at is null or q.reopen_at > now_at) or q.fair = 1);
+    if found then
+        return;
+    end if;
+
+    if unique_key is not null then
+        insert into relet.unique_key as k (scope, key, job_id)
+        select task, unique_key, new_id
+        where not exists (select 1 from relet.unique_key n where n.scope = task and n.key > unique_key and n.key < unique_key || ' ')
+        on conflict do nothing;
+        if not found then
+            select k.job_id, (select j.options from relet.job j where j.id = k.job_id) into holder, holder_options
+            from (select k.job_id, k.key from relet.unique_key k
+                  where k.scope = task and k.key >= unique_key and k.key < unique_key || ' ' order by k.key desc limit 1) k
+            where k.key = unique_key
+              and not exists (select 1 from relet.job j where j.id = new_id)
+              and not exists (select 1 from relet.control c where c.job_id = k.job_id and c.verb = 'cancel' offset 0)
+              and not exists (select 1 from relet.waiting w where w.job_id = k.job_id and w.edges > 0 offset 0);
+            if found then
+                -- Make the commit wait for the synchronous standby, which may not have the holder yet.
+                perform pg_logical_emit_message(true, 'relet', '') where current_setting('synchronous_standby_names') <> '';
+                outcome := 'duplicate';
+            end if;
+            return;
+        end if;
+    end if;
+
+    insert into relet.job (id, task, queue, priority, args, options, needs, created_at, trace)
+    values (new_id, task, queue, priority, args, options, needs, now_at, trace);
+    outcome := 'created';
+    if due_at > now_at then
+        insert into relet.scheduled (job_id, run_at, queue, rank, task, needs, flags, epoch, attempt, crashes, suspicions, releases)
+        values (new_id, due_at, queue, -priority, task, needs, flags, 0, 0, 0, 0, 0);
+        return;
+    end if;
+
+    if limits is not null and admit then
+        select c.decided, c.blocker into decided, blocker from relet.check_limits(limits, now_at - head_start_us) c;
+    end if;
+    if not decided or blocker is not null then
+        insert into relet.waiting (job_id, run_at, queue, rank, task, needs, flags, epoch, attempt, crashes, suspicions, releases,
+                                   edges, told, since, limit_name, limit_key, line_place)
+        values (new_id, run_at, queue, -priority, task, needs, flags, 0, 0, 0, 0, 0,
+                0, decided::int, now_at, blocker ->> 0, blocker ->> 1, case when decided then now_at - head_start_us end);
+        outcome := case when decided then 'created' else 'unresolved' end;
+        return;
+    elsif limits is not null then
+        insert into relet.slot (limit_name, key, job_id, units, epoch)
+        select l ->> 0, l ->> 1, new_id, (l ->> 2)::bigint, 0 from jsonb_array_elements(limits) l;
+    end if;
+
+    if hold then
+        perform relet.hold_notifications();
+    end if;
+    insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at, args)
+    values (queue, -priority, relet.next_seq(), new_id, task, needs, flags, 0, 0, 0, 0, 0, now_at, relet.copy_of(args, options, needs));
+    if hold then
+        notifications := relet.take_notifications();
+    end if;
+exception
+    when query_canceled then
+        outcome := 'cancelled';
+    when others then
+        outcome := 'declined';
+end $$;
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 18. Waking workers
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- Wakes sleeping workers when a transaction that made jobs ready commits. It picks a few workers that serve the queue
+-- and know the task, starting at a random one, so that one job does not wake five hundred workers. For many jobs it
+-- wakes all workers. With at most three pairs of a sleeping worker and a job, it skips that costly choice.
+create function relet.ring() returns trigger language plpgsql as $$
+declare
+    pairs text[] := array(
+        select case when (s.queues = '[]' or s.queues::jsonb ?| array[f.queue, '*']) and s.tasks::jsonb ? f.task then s.id::text end
+        from relet.session s cross join (select queue, task from fresh limit 4) f
+        where s.asleep = 1 and s.ended_at is null and s.lease_until > relet.lease_clock() limit 4);
+    start uuid;
+    everybody boolean := false;
+    woken text := array_to_string(pairs, ' ');
+begin
+    if cardinality(pairs) = 4 then
+        start := gen_random_uuid();
+        with sleeper as materialized (
+            (select s.id, s.queues, s.tasks from relet.session s
+             where s.asleep = 1 and s.ended_at is null and s.id >= start and s.lease_until > relet.lease_clock()
+             order by s.id limit 64)
+            union all
+            (select s.id, s.queues, s.tasks from relet.session s
+             where s.asleep = 1 and s.ended_at is null and s.id < start and s.lease_until > relet.lease_clock()
+             order by s.id limit 64)),
+        kind as materialized (
+            select f.queue, f.task, count(*) as jobs from (select queue, task from fresh limit 1000) f group by f.queue, f.task)
+        select count(distinct (k.queue, k.task)) > 8 or max(k.jobs) > 6, string_agg(distinct s.id::text, ' ')
+        into everybody, woken
+        from kind k cross join lateral (
+            select s.id from sleeper s
+            where (s.queues = '[]' or s.queues::jsonb ?| array[k.queue, '*']) and s.tasks::jsonb ? k.task
+            limit least(k.jobs + 2, 9)) s;
+    end if;
+    if woken <> '' then
+        perform relet.wake('relet_' || tg_table_schema, case when everybody then '' else replace(woken, '-', '') end);
+    end if;
+    return null;
+end $$;
+create trigger ready_ring after insert on relet.ready
+    referencing new table as fresh for each statement execute function relet.ring();
+
+-- Wakes the sleeping workers that serve this queue.
+create function relet.ring_queue(served text) returns void language plpgsql as $$
+declare
+    woken text;
+begin
+    select string_agg(replace(s.id::text, '-', ''), ' ') into woken from (
+        select s.id from relet.session s
+        where s.asleep = 1 and s.ended_at is null and s.lease_until > relet.lease_clock()
+          and (s.queues = '[]' or s.queues::jsonb ?| array[served, '*'])
+        order by s.id limit 64) s;
+    if woken is not null then
+        perform relet.wake('relet_' || (select n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace
+                                        where c.oid = 'relet.session'::regclass), woken);
+    end if;
+end $$;
+
+-- Wakes workers for the queues in which capacity was freed. Returns the number of queues notified, or 0 if no worker is
+-- asleep.
+create function relet.ring_freed(freed text[]) returns integer language plpgsql as $$
+declare
+    one text;
+    rung integer := 0;
+begin
+    if not exists (select 1 from relet.session s where s.asleep = 1 and s.ended_at is null) then
+        return 0;
+    end if;
+    for one in select distinct f from unnest(freed) f loop
+        if exists (select 1 from relet.ready r where r.queue = one) then
+            perform relet.ring_queue(one);
+            rung := rung + 1;
+        end if;
+    end loop;
+    return rung;
+end $$;
+
+-- Wakes the workers of a queue whose limit has changed.
+create function relet.limit_changed() returns trigger language plpgsql as $$
+declare
+    changed text := coalesce(new.name, old.name);
+begin
+    if changed >= 'queue:' and changed < 'queue;' then
+        perform relet.ring_queue(substr(changed, 7));
+    end if;
+    return null;
+end $$;
+create trigger limit_changed after insert or update or delete on relet.limit_rule
+    for each row execute function relet.limit_changed();
+
+-- Have a notification sent once this transaction has committed.
+--
+-- PostgreSQL commits the transactions that notify one at a time, including their waits for the disk. So if several
+-- are open, the notification goes back to the client, which sends it after its commit. A client offers that by calling
+-- `hold_notifications`, or by setting `relet_wake.by_notice`. Other clients, such as older versions, notify in the commit.
+create function relet.wake(channel text, payload text) returns void language plpgsql as $$
+declare
+    held text := current_setting('relet_wake.held', true);
+    concurrent boolean := relet.others_notify();
+begin
+    if concurrent and held <> '' then
+        held := set_config('relet_wake.held', (held::jsonb || jsonb_build_array(array[channel, payload]))::text, true);
+    elsif concurrent and current_setting('relet_wake.by_notice', true) = 'on' then
+        raise info using errcode = 'RL001', message = jsonb_build_array(array[channel, payload])::text;
+    elsif relet.may_ring() then
+        perform pg_notify(channel, payload);
+    end if;
+end $$;
+
+-- If the server's notification queue is full, a transaction that sends a notification fails at its commit. The queue
+-- fills up while any program on the server listens and keeps a transaction open. So no worker is notified while the
+-- queue is half full, and polling finds the jobs. Asking how full the queue is also frees the entries that all
+-- listeners have read, which nothing else does once it is full.
+create function relet.may_ring() returns boolean language sql volatile as $$ select pg_notification_queue_usage() < 0.5 $$;
+
+-- Return whether another open transaction has also called this function. Each caller holds a shared advisory lock
+-- until it ends, so only a caller that is alone can briefly take the lock exclusively. This never waits.
+--
+-- The exclusive lock belongs to the session, because only such a lock can be released early. One expression takes and
+-- releases it, so that no cancellation can come in between, and a pooler never passes it on to another client.
+--
+-- A session remembers a positive answer for a second. Busy producers share their disk writes and so finish together,
+-- and the first one to continue would otherwise seem to be alone.
+create function relet.others_notify() returns boolean language plpgsql as $$
+declare
+    lock_class constant integer := 1919249509;  -- "rele" in ASCII
+    now_at bigint := relet.now_us();
+    alone boolean := case when not pg_try_advisory_xact_lock_shared(lock_class, 1) then false
+                          when pg_try_advisory_lock(lock_class, 1) then pg_advisory_unlock(lock_class, 1)
+                          else false end;
+    seen_at text := case when alone then nullif(current_setting('relet_wake.others_seen_at', true), '')
+                         else set_config('relet_wake.others_seen_at', now_at::text, false) end;
+begin
+    return coalesce(abs(now_at - seen_at::bigint) < 1000000, false);
+end $$;
+
+-- Let `wake` hold notifications back until `take_notifications` is called. The result is always true.
+create function relet.hold_notifications() returns boolean language sql volatile
+    as $$ select set_config('relet_wake.held', '[]', true) is not null $$;
+
+-- Stop holding notifications back. Return them as a JSON list of channels and payloads, or null if there are none.
+create function relet.take_notifications() returns text language plpgsql as $$
+declare
+    held text := current_setting('relet_wake.held', true);
+begin
+    perform set_config('relet_wake.held', '', true);
+    return nullif(held, '[]');
+end $$;
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 19. Partitions and retention
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- Returns the smallest id (UUIDv7) that can have been created on the UTC day of this time. No id is older than the
+-- epoch.
+create function relet.day_id(us bigint) returns uuid language sql immutable parallel safe
+    as $$ select (lpad(to_hex(greatest(us, 0) / 86400000000 * 86400000), 12, '0') || repeat('0', 20))::uuid $$;
+
+-- Creates the missing daily partitions (job_YYYYMMDD and finished_YYYYMMDD) from yesterday until `days` ahead, and
+-- returns how many it created. Attaching a partition locks the default one exclusively.
+create function relet.ensure_partitions(days integer default 3, older_us bigint default 86400000000) returns integer language plpgsql
+    security definer set search_path = pg_catalog, pg_temp as $$
+declare
+    day bigint;
+    part text;
+    kind text;
+    made integer := 0;
+    defaults regclass[] := array['relet.job_other', 'relet.finished_other'];
+    checked boolean := false;
+begin
+    perform relet.require_privilege('relet.job', 'delete');
+    -- A concurrent call waits here, and then finds the partitions that this call has created.
+    perform pg_advisory_xact_lock(hashtext('relet partitions'), 'relet.job'::regclass::integer);
+    for i in -1 .. days loop
+        day := relet.now_us() + i * 86400000000;
+        continue when relet.day_id(day + 86400000000) <= relet.day_id(relet.now_us() - older_us);
+        foreach kind in array array['job', 'finished'] loop
+            part := kind || to_char(to_timestamp(day / 1000000) at time zone 'UTC', '_YYYYMMDD');
+            continue when to_regclass('relet.' || part) is not null;
+            if not checked and (relet.is_replicated() or not relet.await_lock_holders(defaults)) then
+                return 0;
+            end if;
+            checked := true;
+            begin
+                execute format('create table relet.%I (like relet.%I including defaults)', part, kind);
+                execute format('alter table relet.%I attach partition relet.%I for values from (%L) to (%L)',
+                               kind, part, relet.day_id(day), relet.day_id(day + 86400000000));
+                made := made + 1;
+            exception when check_violation then null;
+            end;
+        end loop;
+    end loop;
+    return made;
+end $$;
+
+-- Returns the jobs in a range of ids that must be kept when their day is dropped: unfinished jobs, dead jobs, jobs that
+-- finished after `since`, and jobs that another job still needs. The last part is the rule `needed_by` of
+-- `sql/deletion.sql`, applied to a whole range.
+create function relet.staying(low uuid, high uuid, since bigint) returns setof uuid language sql stable as $$
+    select job_id from relet.waiting where job_id >= low and job_id < high
+    union select job_id from relet.scheduled where job_id >= low and job_id < high
+    union select job_id from relet.ready where job_id >= low and job_id < high
+    union select job_id from relet.running where job_id >= low and job_id < high
+    union select job_id from relet.dead where job_id >= low and job_id < high
+    union select job_id from relet.finished where job_id >= low and job_id < high and finished_at >= since
+    union select n.job_id from (
+        select e.parent_id, e.child_id from relet.edge e where e.place >= 0
+        union all
+        select m.job_id, e.child_id from relet.member m join relet.edge e on e.parent_id = m.batch_id
+        union all
+        select s.child_id, s.job_id from relet.step s where s.state = 'open' and s.child_id is not null
+    ) n(job_id, reader_id)
+    where n.job_id >= low and n.job_id < high
+      and exists (select 1 from relet.job j where j.id = n.job_id)
+      and exists (select 1 from relet.job j where j.id = n.reader_id)
+      and not exists (select 1 from relet.finished f where f.job_id = n.reader_id)
+$$;
+
+-- Drops the oldest expired day that has at most `most` jobs to keep, and moves those to the default partitions. Returns
+-- how many jobs it deleted, or null if it dropped no day.
+create function relet.retire(older_us bigint, most integer) returns bigint language plpgsql
+    security definer set search_path = pg_catalog, pg_temp
+    set enable_seqscan = on set enable_sort = on set enable_hashjoin = on set plan_cache_mode = auto as $$
+declare
+    since bigint := relet.now_us() - older_us;
+    day text;
+    low uuid;
+    high uuid;
+    total bigint;
+    kept uuid[];
+    fits boolean := false;
+begin
+    perform relet.require_privilege('relet.job', 'delete');
+    perform relet.require_privilege('relet.finished', 'delete');
+    for day in select right(c.relname, 8) from pg_inherits i join pg_class c on c.oid = i.inhrelid
+               where i.inhparent = 'relet.job'::regclass and c.relname ~ '^job_[0-9]{8}$' order by 1 loop
+        low := relet.day_id(extract(epoch from to_date(day, 'YYYYMMDD'))::bigint * 1000000);
+        high := relet.day_id((extract(epoch from to_date(day, 'YYYYMMDD'))::bigint + 86400) * 1000000);
+        if high > relet.day_id(since) or not pg_try_advisory_xact_lock(hashtext('relet retire'), 'relet.job'::regclass::integer) then
+            return null;
+        end if;
+        fits := (select count(*) from (select relet.staying(low, high, since) limit most + 1) s) <= most;
+        exit when fits;
+    end loop;
+    if not fits or relet.is_replicated() then
+        return null;
+    end if;
+    execute format('select count(*) from relet.%I', 'job_' || day) into total;
+    if not relet.await_lock_holders(array['relet.job', 'relet.finished']::regclass[]) then
+        return null;
+    end if;
+    perform set_config('lock_timeout', '1000', true);
+    lock table relet.job, relet.finished in access exclusive mode;
+    kept := array(select relet.staying(low, high, since));
+    execute format('alter table relet.job detach partition relet.%I', 'job_' || day);
+    execute format('alter table relet.finished detach partition relet.%I', 'finished_' || day);
+    execute format('insert into relet.job select * from relet.%I where id = any($1)', 'job_' || day) using kept;
+    execute format('insert into relet.finished_other select * from relet.%I where job_id = any($1)', 'finished_' || day) using kept;
+    execute format('drop table relet.%I, relet.%I', 'job_' || day, 'finished_' || day);
+    insert into relet.retired values (low, high) on conflict do nothing;
+    return total - cardinality(kept);
+end $$;
+
+-- The id ranges of days whose partitions were dropped, but whose jobs' history has not been deleted yet.
+create table relet.retired (
+    low uuid not null primary key,
+    high uuid not null
+);
+
+-- Deletes up to `most` rows from each history table for the jobs of a dropped day, and returns how many it deleted.
+create function relet.sweep_retired(most integer) returns bigint language plpgsql
+    security definer set search_path = pg_catalog, pg_temp as $$
+declare
+    gone relet.retired;
+    kind text;
+    owner text;
+    part bigint;
+    total bigint := 0;
+    more boolean := false;
+begin
+    perform relet.require_privilege('relet.job', 'delete');
+    perform relet.require_privilege('relet.finished', 'delete');
+    select * into gone from relet.retired order by low limit 1 for update skip locked;
+    if not found then
+        return 0;
+    end if;
+    foreach kind in array array['attempt', 'log_line', 'usage', 'control', 'edge', 'step', 'flow'] loop
+        owner := case kind when 'edge' then 'child_id' else 'job_id' end;
+        execute format('delete from relet.%I where ctid = any(array(select h.ctid from relet.%I h where h.%I >= $1 and h.%I < $2
+                        and not exists (select 1 from relet.job j where j.id = h.%I) limit $3))', kind, kind, owner, owner, owner)
+        using gone.low, gone.high, most;
+        get diagnostics part = row_count;
+        total := total + part;
+        more := more or part = most;
+    end loop;
+    if not more then
+        delete from relet.retired where low = gone.low;
+    end if;
+    return total;
+end $$;
+
+-- Returns jobs that finished before `since` although their ids are `low` or later, which happens when a clock was
+-- wrong. The BRIN index finds them.
+create function relet.finished_early(low uuid, since bigint, most integer) returns setof uuid language sql volatile
+    set enable_seqscan = off set enable_indexscan = off set enable_bitmapscan = on as $$
+    select job_id from relet.finished where job_id >= low and finished_at < since limit most
+$$;
+
+-- Returns whether this database publishes the partitioned tables, or subscribes to them. Logical replication does not
+-- copy DDL. A subscriber stops at a row for a partition that it lacks, and at a row that `retire` moves out of a
+-- partition that it still has.
+create function relet.is_replicated() returns boolean language sql stable set search_path = pg_catalog, pg_temp as $$
+    select exists (
+        select 1 from pg_class c join pg_namespace n on n.oid = c.relnamespace
+        where c.oid = any(array['relet.job', 'relet.job_other', 'relet.finished', 'relet.finished_other']::regclass[])
+          and ((n.nspname, c.relname) in (select p.schemaname, p.tablename from pg_publication_tables p)
+               or c.oid in (select s.srrelid from pg_subscription_rel s)))
+$$;
+
+-- Waits up to a second for the transactions that now hold a lock on one of the tables, and returns whether all of them
+-- have ended. It requests no lock, because every later statement would queue behind the request. NOWAIT is no
+-- alternative: on a busy database, some short transaction always holds a lock.
+create function relet.await_lock_holders(tables regclass[]) returns boolean language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+    deadline timestamptz := clock_timestamp() + interval '1 second';
+    holders text[];
+begin
+    loop
+        holders := array(
+            select l.virtualtransaction from pg_locks l
+            where l.relation = any(tables) and l.pid is distinct from pg_backend_pid()
+              and l.database = (select d.oid from pg_database d where d.datname = current_database())
+              and (holders is null or l.virtualtransaction = any(holders)));
+        exit when cardinality(holders) = 0 or clock_timestamp() > deadline;
+        perform pg_sleep(0.05);
+    end loop;
+    return cardinality(holders) = 0;
+end $$;
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 20. Views for use at a SQL prompt
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- Every job with its state. `attempts` includes the attempt that is running.
+create view relet.v_jobs as
+    select j.id, j.task, j.queue, j.priority,
+           case when r.job_id is not null then 'running' when y.job_id is not null then 'ready'
+                when s.job_id is not null then 'scheduled' when w.job_id is not null then 'waiting'
+                when d.job_id is not null then 'dead' else f.outcome end as status,
+           coalesce(r.attempt + 1, y.attempt, s.attempt, w.attempt, d.attempt, f.attempt + (f.outcome = 'succeeded')::integer, 0) as attempts,
+           coalesce(d.error, f.error, (select a.error from relet.attempt a where a.job_id = j.id order by a.epoch desc limit 1)) as last_error,
+           o.worker as locked_by, to_timestamp((o.renewed_at + o.lease_us) / 1000000.0) as locked_until,
+           to_timestamp(j.created_at / 1000000.0) as created_at, to_timestamp(s.run_at / 1000000.0) as due_at,
+           to_timestamp(coalesce(r.claimed_at, f.started_at) / 1000000.0) as started_at,
+           to_timestamp(coalesce(d.failed_at, f.finished_at) / 1000000.0) as ended_at
+    from relet.job j
+    left join relet.running r on r.job_id = j.id left join relet.ready y on y.job_id = j.id
+    left join relet.scheduled s on s.job_id = j.id left join relet.waiting w on w.job_id = j.id
+    left join relet.dead d on d.job_id = j.id left join relet.finished f on f.job_id = j.id
+    left join relet.session o on o.id = r.session_id;
+
+-- The dead letters with their jobs' arguments.
+create view relet.v_dead_letters as
+    select d.job_id as id, d.job_id, j.queue as queue_name, j.task, j.args::json as job_data,
+           d.reason, d.error as error_message, d.stack as error_stack, d.attempt as attempts_made,
+           to_timestamp(d.failed_at / 1000000.0) as failed_at, d.resolved = 1 as resolved,
+           to_timestamp(d.resolved_at / 1000000.0) as resolved_at, d.resolved_by, d.notes
+    from relet.dead d join relet.job j on j.id = d.job_id;
+
+-- The running jobs, with their workers and the ends of their leases.
+create view relet.v_leases as
+    select r.job_id, j.task, r.queue, s.worker as locked_by,
+           to_timestamp((s.renewed_at + s.lease_us) / 1000000.0) as locked_until,
+           r.attempt + 1 as attempts, r.epoch as claims, 'running' as status,
+           to_timestamp(r.claimed_at / 1000000.0) as claimed_at, r.percent as progress, r.message
+    from relet.running r join relet.job j on j.id = r.job_id left join relet.session s on s.id = r.session_id;
+
+-- The sessions of workers.
+create view relet.v_workers as
+    select s.worker as worker_id, s.host as hostname, s.pid, s.queues, s.offers as capabilities,
+           to_timestamp(s.renewed_at / 1000000.0) as last_heartbeat,
+           case when s.ended_at is not null then 'ended'
+                when s.boot <> relet.boot() or s.lease_until <= relet.lease_clock() then 'lapsed'
+                else 'active' end as status,
+           s.slots as max_jobs, (select count(*) from relet.running r where r.session_id = s.id) as active_jobs,
+           s.done as jobs_completed, coalesce(s.dead, s.failed) as jobs_failed, to_timestamp(s.started_at / 1000000.0) as started_at
+    from relet.session s;
+
+-- The numbers of jobs in each queue. Here `waiting` counts ready jobs, and `delayed` scheduled ones.
+create view relet.v_queues as
+    select q.name as queue_name,
+           (select count(*) from relet.ready r where r.queue = q.name) as waiting,
+           (select count(*) from relet.running r where r.queue = q.name) as active,
+           (select count(*) from relet.scheduled r where r.queue = q.name) as delayed,
+           (select count(*) from relet.dead d join relet.job j on j.id = d.job_id where j.queue = q.name and d.resolved = 0) as dead,
+           max(q.paused) as paused
+    from (select name, (paused_at is not null)::integer as paused from relet.queue union all select distinct queue, 0 from relet.ready
+          union all select distinct queue, 0 from relet.running union all select distinct queue, 0 from relet.scheduled
+          union all select distinct j.queue, 0 from relet.dead d join relet.job j on j.id = d.job_id where d.resolved = 0) q
+    group by q.name;
+
+-- The active limits, and how many jobs count against each.
+create view relet.v_limits as
+    select l.name as limit_name, l.concurrency, l.per_worker, l.rates, l.origin, l.changed_by,
+           to_timestamp(l.changed_at / 1000000.0) as changed_at,
+           case when l.name >= 'queue:' and l.name < 'queue;'
+                then (select count(*) from relet.running r where r.queue = substr(l.name, 7))
+                else (select count(*) from relet.slot s where s.limit_name = l.name) end as active
+    from relet.limit_rule l where l.active = 1;
+
+-- The circuit breakers with their states.
+create view relet.v_breakers as
+    select b.name as breaker_name, b.rule,
+           case when b.opened_at is null then 'closed'
+                when b.probe_at <= relet.now_us() then 'half-open' else 'open' end as state,
+           b.failures, b.trips, to_timestamp(b.opened_at / 1000000.0) as opened_at,
+           to_timestamp(b.probe_at / 1000000.0) as probe_at, b.because, b.error, b.changed_by,
+           to_timestamp(b.changed_at / 1000000.0) as changed_at
+    from relet.breaker b;
+
+-- The costs of each day (UTC).
+create view relet.v_costs as
+    select (to_timestamp(s.at / 1000000.0) at time zone 'UTC')::date as day, s.queue, s.task, s.model, s.tenant, s.kind, s.unit,
+           s.whole + s.part / 1000000000000.0 as amount
+    from relet.spend s where s.step_us = 86400000000;
+
+
+-- ---------------------------------------------------------------------------------------------------------------------
+-- 21. Grants
+-- ---------------------------------------------------------------------------------------------------------------------
+
+-- Other functions call these, and a database's default privileges may not let every role execute them.
+grant execute on function relet.require_privilege(regclass, text) to public;
+grant execute on function relet.is_replicated(), relet.await_lock_holders(regclass[]) to public;
+grant execute on function relet.others_notify, relet.wake, relet.hold_notifications, relet.take_notifications,
+    relet.check_limits, relet.enqueue_single to public;
