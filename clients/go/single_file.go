@@ -1,6 +1,6 @@
 //go:build ignore
 
-// This file is part of the single-file copy in examples/remote, and not of the module.
+// This file is part of the single-file copy that clients/bundle.py writes, and not of the module.
 package relet
 
 import (

@@ -10,6 +10,8 @@ import (
 	"os/signal"
 	"syscall"
 	"time"
+
+	"relet"
 )
 
 type digestArgs struct {
@@ -17,7 +19,7 @@ type digestArgs struct {
 	Seconds float64 `json:"seconds"`
 }
 
-func digest(ctx context.Context, args digestArgs, _ Job) (string, error) {
+func digest(ctx context.Context, args digestArgs, _ relet.Job) (string, error) {
 	if args.Text == "" {
 		return "", errors.New("the text is empty")
 	}
@@ -32,9 +34,9 @@ func digest(ctx context.Context, args digestArgs, _ Job) (string, error) {
 func main() {
 	ctx, restore := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	context.AfterFunc(ctx, restore) // A second signal then terminates the process.
-	tasks := map[string]TaskFunc{"text.digest": Typed(digest)}
-	options := WorkerOptions{Name: fmt.Sprint("go-", os.Getpid()), Slots: 100}
-	if err := (Client{}).Work(ctx, tasks, options); err != nil {
+	tasks := map[string]relet.TaskFunc{"text.digest": relet.Typed(digest)}
+	options := relet.WorkerOptions{Name: fmt.Sprint("go-", os.Getpid()), Slots: 100}
+	if err := (relet.Client{}).Work(ctx, tasks, options); err != nil {
 		log.Fatalln("relet:", err)
 	}
 }

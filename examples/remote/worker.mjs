@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
-import { work } from "./relet.mjs";
+import { work } from "../../clients/node/relet.mjs";
 
 async function digest({ text, seconds }, { signal }) {
   if (!text) throw new Error("the text is empty");

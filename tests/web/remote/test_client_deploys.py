@@ -3,6 +3,7 @@
 import os
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -11,9 +12,10 @@ import pytest
 
 from relet.operations.tokens import make_token
 from relet.operations.visitor import Role
+from tests.support.pages import ROOT
 from tests.support.programs import require_program
 from tests.support.waiting import until
-from tests.web.remote.test_clients import EXAMPLE, TIMEOUT_S, Deployment
+from tests.web.remote.test_clients import TIMEOUT_S, Deployment
 
 pytestmark = pytest.mark.system
 
@@ -91,8 +93,8 @@ each_language = pytest.mark.parametrize("language", ["node", "go"])
 def programs(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[str]]:
     """The command that runs the program, by language."""
     folder = tmp_path_factory.mktemp("programs")
-    for client in ("relet.mjs", "relet.go"):
-        shutil.copy(EXAMPLE / client, folder)
+    shutil.copy(ROOT / "clients/node/relet.mjs", folder)
+    subprocess.run([sys.executable, ROOT / "clients/bundle.py", folder / "relet.go"], check=True)
     (folder / "main.mjs").write_text(NODE_PROGRAM)
     (folder / "main.go").write_text(GO_PROGRAM)
     env = {"HOME": str(folder), **os.environ, "CGO_ENABLED": "0"}

@@ -2,7 +2,6 @@
 
 import json
 import os
-import runpy
 import shutil
 import subprocess
 from pathlib import Path
@@ -33,14 +32,6 @@ def repository(tmp_path: Path) -> Path:
     run("git", "add", ".", cwd=folder)
     run("git", "-c", "user.name=a", "-c", "user.email=a@example.com", "commit", "-m", "Add the clients", cwd=folder)
     return folder
-
-
-def test_bundled_single_file_clients_are_up_to_date():
-    bundles = runpy.run_path(str(ROOT / "clients" / "bundle.py"))["bundles"]()
-
-    outdated = [path.name for path, text in bundles.items() if path.read_text("utf-8") != text]
-
-    assert outdated == [], "run python clients/bundle.py"
 
 
 def test_npm_package_has_the_version_of_relet():

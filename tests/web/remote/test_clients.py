@@ -37,9 +37,7 @@ def client(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         missing_program("the example needs Go 1.22")
     folder = tmp_path_factory.mktemp("go")
     env = {"HOME": str(folder), **os.environ, "CGO_ENABLED": "0"}
-    subprocess.run(
-        [program, "build", "-o", folder / "worker", "relet.go", "worker.go"], cwd=EXAMPLE, env=env, check=True
-    )
+    subprocess.run([program, "build", "-o", folder / "worker", "worker.go"], cwd=EXAMPLE, env=env, check=True)
     return [str(folder / "worker")]
 
 
@@ -186,7 +184,7 @@ def test_remote_worker_exits_on_a_bad_token_and_can_stop_cleanly_while_the_serve
 
 
 ODD_WORKER = """
-import { work } from "./relet.mjs";
+import { work } from "../../clients/node/relet.mjs";
 const thrown = { bare: Object.create(null), retry: Object.assign(new Error("no"), { retry: 5n }) };
 const deep = JSON.parse("[".repeat(1500) + "]".repeat(1500));
 const results = { digits: 10n ** 5000n, deep, large: "x".repeat(1.4e6) };
@@ -210,7 +208,7 @@ def test_nodejs_worker_keeps_running_when_jobs_fail_with_unusual_errors_or_overs
 
 
 ENQUEUE_IN_NODE = """
-import { enqueue, work } from "./relet.mjs";
+import { enqueue, work } from "../../clients/node/relet.mjs";
 await enqueue("text.digest", { text: "a" }, { maxAttempts: 1, tags: { from: "node" }, at: new Date() });
 const stop = new AbortController();
 const digest = (_, { signal }) => new Promise((_, reject) => (stop.abort(), (signal.onabort = reject)));
