@@ -16,6 +16,7 @@ from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.webhooks.webhook import LONGEST_WAIT_US, SHORTEST_WAIT_US
 from relet.settings import kinds
 from tests.fuzz.mutations import fuzz
+from tests.support.stored_rules import stored_and_read
 
 NOW = 1_800_000_000 * SECOND
 DURATIONS = ("30", "0.25", "250ms", "1h30m", "2d 4h", "1.5w", "5min10s7us")
@@ -61,7 +62,7 @@ def test_budget_is_unchanged_after_being_formatted_and_parsed() -> None:
 def test_cron_expression_round_trips_and_can_be_described() -> None:
     for rule in fuzz(lambda text: Recurrence.of(cron=text), CRON_EXPRESSIONS):
         assert Recurrence.of(cron=cron.parse(rule.cron).fields).has_same_times_as(rule)
-        assert Recurrence.from_text(rule.to_text()) == rule
+        assert stored_and_read(rule) == rule
         assert rule.describe().endswith(", UTC")
         assert rule.next_after(NOW) > NOW
 

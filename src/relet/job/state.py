@@ -1,4 +1,4 @@
-"""The states of a job, and the table of allowed transitions between them.
+"""The states of a job, and the transitions between them.
 
                     ┌────────────── retry, snooze ───────────────┐
                     ▼                                            │
@@ -42,22 +42,6 @@ class State(StrEnum):
 
 
 ENDED = frozenset({State.SUCCEEDED, State.CANCELLED, State.DEAD})
-
-TRANSITIONS: dict[State, frozenset[State]] = {
-    State.WAITING: frozenset({State.READY, State.SCHEDULED, State.CANCELLED}),
-    State.SCHEDULED: frozenset({State.WAITING, State.READY, State.SCHEDULED, State.CANCELLED}),
-    State.READY: frozenset({State.RUNNING, State.SCHEDULED, State.CANCELLED}),
-    State.RUNNING: frozenset({State.READY, State.SCHEDULED, State.SUCCEEDED, State.CANCELLED, State.DEAD}),
-    State.SUCCEEDED: frozenset(),
-    State.CANCELLED: frozenset(),
-    State.DEAD: frozenset({State.READY, State.WAITING}),
-}
-
-
-def is_valid_transition(old: State, new: State) -> bool:
-    """Return whether a job may change from state `old` to state `new`."""
-    return new in TRANSITIONS[old]
-
 
 STATE_SYNONYMS = {
     **dict.fromkeys(("failed", "failure", "error", "discarded"), "dead"),

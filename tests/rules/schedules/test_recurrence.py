@@ -11,6 +11,7 @@ from relet.clock import DAY, HOUR, SECOND
 from relet.errors import UsageError
 from relet.formats.moment import LAST_AT
 from relet.rules.schedules.recurrence import MAX_CATCHUP, ON_TIME_US, Catchup, Due, Recurrence
+from tests.support.stored_rules import read_rule, stored_and_read
 
 MINUTE = 60 * SECOND
 YEAR = 365 * DAY
@@ -25,7 +26,7 @@ def test_interval_schedule_is_due_at_whole_intervals_after_its_reference_time() 
     assert rule.next_after(NOON) == NOON + 13
     assert rule.next_after(NOON + 13) == NOON + 13 + 7 * MINUTE
     assert rule.next_after(NOON + 13 + 7 * MINUTE - 1) == NOON + 13 + 7 * MINUTE
-    assert Recurrence.from_text(rule.to_text()).next_after(NOON + YEAR) == rule.next_after(NOON + YEAR)
+    assert stored_and_read(rule).next_after(NOON + YEAR) == rule.next_after(NOON + YEAR)
 
 
 def test_interval_is_unaffected_by_daylight_saving_time() -> None:
@@ -148,12 +149,12 @@ RULES = st.builds(
 @pytest.mark.slow
 @given(RULES)
 def test_recurrence_rule_is_unchanged_after_being_formatted_and_parsed(rule: Recurrence) -> None:
-    assert Recurrence.from_text(rule.to_text()) == rule
+    assert stored_and_read(rule) == rule
 
 
 def test_unknown_fields_that_a_newer_version_wrote_into_a_stored_schedule_are_ignored() -> None:
     text = '{"every_us":5000000,"anchor_at":7,"calendar":{"holidays":["NO"]}}'
-    assert Recurrence.from_text(text) == Recurrence(every_us=5 * SECOND, anchor_at=7)
+    assert read_rule(text) == Recurrence(every_us=5 * SECOND, anchor_at=7)
 
 
 def test_interval_schedule_also_fires_before_its_reference_time() -> None:
@@ -188,19 +189,19 @@ def test_differently_written_schedules_with_the_same_due_times_are_recognized_as
         ('{"cron":"* * *"}', "it has 3 fields"),
         ("{}", "either an interval or a cron expression"),
         ("[]", "array"),
-        ("", "truncated"),
+        ('{"cron":"@daily"', "truncated"),
     ],
 )
 def test_loading_an_unreadable_stored_schedule_raises_a_usage_error(text: str, said: str) -> None:
     with pytest.raises(
         UsageError, match=rf"A stored schedule cannot be read. A newer version may have written it: .*{said}"
     ):
-        Recurrence.from_text(text)
+        read_rule(text)
 
 
 @pytest.mark.slow
 def test_schedule_with_an_unknown_time_zone_can_be_described_but_computing_its_next_run_raises() -> None:
-    rule = Recurrence.from_text('{"cron":"@daily","tz":"Mars/Olympus"}')
+    rule = read_rule('{"cron":"@daily","tz":"Mars/Olympus"}')
     assert rule.describe() == "at 00:00 every day, Mars/Olympus"
     with pytest.raises(UsageError, match="'Mars/Olympus' cannot be used: there is no such time zone on this host"):
         rule.next_after(NOON)

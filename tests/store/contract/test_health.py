@@ -129,15 +129,13 @@ def test_a_long_period_without_health_checks_is_recorded_as_unhealthy(store: Sto
     store.evaluate_health(RULES)
     bed.advance(10 * MINUTE)
     store.evaluate_health(RULES)
-    changes = store.insights.health_changes(ALL, 0)
-    assert [(one.at - began, one.healthy) for one in changes] == [
+    changes = bed.rows("select at, healthy, because from relet.health_change where subject = '' order by at")
+    assert [(at - began, healthy) for at, healthy, _ in changes] == [
         (0, True),
         (90 * SECOND, False),
         (630 * SECOND, True),
     ]
-    assert changes[1].because == "no worker was running"
-    assert [one.healthy for one in store.insights.health_changes(ALL, began + MINUTE)] == [True, False, True]
-    assert [one.healthy for one in store.insights.health_changes(ALL, began + 5 * MINUTE)] == [False, True]
+    assert changes[1][2] == "no worker was running"
 
 
 def test_the_health_report_includes_the_success_and_error_counts_of_each_queue(store: Store) -> None:
@@ -152,7 +150,7 @@ def test_prune_deletes_old_health_status_changes_but_keeps_the_latest(store: Sto
     store.evaluate_health(RULES)
     bed.advance(500 * DAY)
     store.prune(DAY, DAY, 10)
-    assert [one.healthy for one in store.insights.health_changes(ALL, 0)] == [False]
+    assert bed.rows("select healthy from relet.health_change where subject = '' order by at") == [(False,)]
 
 
 def check_health(store: Store) -> None:

@@ -135,8 +135,8 @@ def test_prune_keeps_the_latest_health_change_of_each_queue(store: Store, bed: B
 
     store.prune(DAY, DAY, 10)
 
-    changes = store.insights.health_changes("queue:mail", store.now())
-    assert [(change.at, change.healthy) for change in changes] == [(began, False)]
+    changes = bed.rows("select at, healthy from relet.health_change where subject = 'queue:mail' order by at")
+    assert changes == [(began, False)]
 
 
 def test_outage_starts_at_the_last_health_check_when_all_workers_are_gone(store: Store, bed: Bed):

@@ -7,7 +7,7 @@ from relet.clock import DAY, HOUR, SECOND
 from relet.job.job import After, Claim
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, Settle, SettleAnswer, settle
-from relet.rules.monitoring.run_stats import COLUMNS, RUN, RUN_US, RunResult, counter_index
+from relet.rules.monitoring.run_stats import COLUMNS, EXCUSED_INDEX, RUN, RUN_US, RunResult, counter_index
 from relet.runtime.clock import MINUTE
 from relet.store.jobs.recovery import TOO_MANY_SUSPICIONS
 from relet.store.port.metrics import PendingStats
@@ -239,7 +239,7 @@ def test_finished_runs_are_counted_even_if_the_worker_dies_before_sending_its_st
     )
     assert other.count_ends(100) == 0
     (row,) = other.insights.run_stats_totals()
-    assert (row.figure.errors, row.figure.unexpected_errors) == (1, 0)
+    assert (row.figure.errors, row.figure.counts[EXCUSED_INDEX]) == (1, 1)
 
 
 def test_run_statistics_ignore_duplicate_and_rejected_results(store: Store, bed: Bed) -> None:

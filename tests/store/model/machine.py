@@ -13,13 +13,14 @@ from relet.errors import UniqueConflict
 from relet.job.job import After, Claim, NewBatch, NewJob, OnConflict, Options, ParentEnd
 from relet.job.outcome import Ended
 from relet.job.settlement import Settle, SettleAnswer
-from relet.job.state import State, is_valid_transition
+from relet.job.state import State
 from relet.rules.limits.limits import QueueRule, parse_rates
 from relet.store.port.values import Lane, Reclaimed
 from tests.store.beds import BEGINNING, Bed
 from tests.store.helpers import IDS, LEASE_US, Worker, decide, new
 from tests.store.invariants import check_invariants
 from tests.store.model.oracle import Oracle
+from tests.store.model.transitions import TRANSITIONS
 
 QUEUES = ("a", "b")
 PRIORITIES = (0, 1)
@@ -341,7 +342,7 @@ class StoreMachine(RuleBasedStateMachine):
         moves = {
             (before[job_id], state) for job_id, state in self.states.items() if before.get(job_id, state) is not state
         }
-        assert {move for move in moves if not is_valid_transition(*move)} == set()
+        assert {(old, new) for old, new in moves if new not in TRANSITIONS[old]} == set()
 
     @invariant()
     def nothing_is_lost(self) -> None:

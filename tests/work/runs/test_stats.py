@@ -12,7 +12,17 @@ from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, Settle, SettleAnswer, settle
 from relet.maintain.metrics import WriteMetrics
 from relet.rules.monitoring.health import HealthTally, Rules
-from relet.rules.monitoring.run_stats import BOUNDS_US, RUN, RUN_US, WAIT, WAIT_US, RunCounters, RunResult, bucket
+from relet.rules.monitoring.run_stats import (
+    BOUNDS_US,
+    EXCUSED_INDEX,
+    RUN,
+    RUN_US,
+    WAIT,
+    WAIT_US,
+    RunCounters,
+    RunResult,
+    bucket,
+)
 from relet.runtime.events import Emitter, silent
 from relet.store.open import open_store
 from relet.store.port.isolation import Isolation
@@ -131,7 +141,7 @@ def test_deliberate_failures_are_not_counted_as_unexpected_errors(how: Ended) ->
     """Reject and RetryLater still count as errors."""
     stats = WorkerRunStats()
     stats.settled([ended(1, how), ended(2, Ended.FAILURE)], [SettleAnswer.ACCEPTED] * 2)
-    assert (counters(stats).errors, counters(stats).unexpected_errors) == (2, 1)
+    assert (counters(stats).errors, counters(stats).counts[EXCUSED_INDEX]) == (2, 1)
 
 
 class FailingStore:

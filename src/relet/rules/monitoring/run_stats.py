@@ -185,11 +185,6 @@ class RunCounters(msgspec.Struct, frozen=True):
         return sum(_error_counts(self.counts))
 
     @property
-    def unexpected_errors(self) -> int:
-        """The number of failed runs, excluding `Reject` and `RetryLater`. Health checks use this number."""
-        return self.errors - self.counts[EXCUSED_INDEX]
-
-    @property
     def failure_rate(self) -> float:
         """The fraction of processed runs that failed, from 0 to 1."""
         return self.errors / self.processed if self.processed else 0.0

@@ -165,23 +165,6 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """
         return f"{parse(self.cron).explain()}, {self.tz}" if self.cron else f"every {_spell_out(self.every_us)}"
 
-    def to_text(self) -> str:
-        """Encode the rule as JSON for the store."""
-        return msgspec.json.encode(self).decode()
-
-    @classmethod
-    def from_text(cls, text: str) -> Self:
-        """Decode a stored rule.
-
-        Unknown fields from a newer version are ignored. Raises `UsageError` for unknown values.
-        """
-        try:
-            return msgspec.json.decode(text, type=cls)
-        except msgspec.DecodeError as error:
-            raise UsageError(
-                f"A stored schedule cannot be read. A newer version may have written it: {error}"
-            ) from None
-
     def _times(self) -> LocalTimes | Interval:
         if self.cron:
             return LocalTimes(parse(self.cron), zone_of(self.tz))

@@ -127,10 +127,6 @@ class HealthReading(StoreMethods):
         unheard = sum(row.ended_at is None for row in sessions)
         return HealthReport(now, looked_at, rows.get(ALL, _NEVER_UNHEALTHY), queues, workers, unheard)
 
-    def health_changes(self, subject: str, since_at: int) -> list[HealthChange]:
-        rows = self._read_rows("health_changes_since", subject=subject, since_at=since_at)
-        return [HealthChange(subject, at, bool(healthy), because) for at, healthy, because in rows]
-
 
 def _worker_health(row: SessionRow, rows: Mapping[str, HealthRow]) -> WorkerHealthRow:
     health = rows.get(f"{WORKER}{row.worker}", _NEVER_UNHEALTHY)

@@ -254,14 +254,6 @@ class MetricsInsights(Protocol):
         """Return the health of the system, queues and workers, with the underlying counts. Job counts stop at `cap`."""
         ...
 
-    def health_changes(self, subject: str, since_at: int) -> list[HealthChange]:
-        """Return the health changes of a queue, a worker or the whole system (`subject`) since `since_at`, oldest
-        first.
-
-        The last change before that time is included.
-        """
-        ...
-
     def watched_queues(self, since_at: int) -> tuple[int, list[WatchedQueue]]:
         """Return the store's current time and, for each queue, the periods in which no worker was able to run its jobs.
 

@@ -170,13 +170,6 @@ delete from relet.health where subject = :subject;
 insert into relet.health_change (subject, at, healthy, because) values (:subject, :at, :healthy, :because)
 on conflict (subject, at) do update set healthy = excluded.healthy, because = excluded.because;
 
--- name: health_changes_since
--- Return a subject's health changes since a time, and the last change before it, oldest first (primary key).
-select c.at, c.healthy, c.because from relet.health_change c
-where c.subject = :subject
-  and c.at >= coalesce((select max(b.at) from relet.health_change b where b.subject = :subject and b.at <= :since_at), :since_at)
-order by c.at;
-
 -- name: health_prune
 -- Delete old health changes, but keep the last change of each subject (index health_change_at).
 delete from relet.health_change
