@@ -61,7 +61,7 @@ class StepTry(Run):
     Its `Context` and other state are created lazily, because most steps just return a value and never need them.
     """
 
-    stop = requeue = effects = _info = None
+    stop = effects = _info = None
     began = 0
     error_kind = ""
     has_returned = False
