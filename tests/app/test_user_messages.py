@@ -64,9 +64,7 @@ def test_dead_letter_stack_starts_in_user_code(t: Harness, is_async: bool) -> No
 @pytest.mark.parametrize(
     ("url", "meant"),
     [
-        ("postgresql+psycopg://ann@db/shop", "postgresql://ann@db/shop"),
-        ("postgresql+asyncpg://ann:geheim@db/shop", "postgresql://ann:***@db/shop"),
-        ("sqlite+aiosqlite:///shop.db", "sqlite:///shop.db"),
+        ("sqlite+other:///shop.db", "sqlite:///shop.db"),
         ("mysql://ann@db/shop", "sqlite:///relet.db"),
     ],
 )

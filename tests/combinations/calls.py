@@ -11,7 +11,7 @@ from typing import Any
 Spec = dict[str, Any]
 
 OWN_KEYS = ("name", "task", "customer", "does", "children", "starts")
-"""`does` is the job's behaviour. A flow waits for the calls in `children`, and enqueues the call in `starts`."""
+"""`does` is the job's behaviour. A flow waits for the calls in `children`, and any job enqueues those in `starts`."""
 
 CUSTOMERS = ("ann", "bob")
 QUEUES = ("default", "other")
@@ -123,6 +123,9 @@ class CallSource:
             spec["children"] = [self.draw(parents, depth + 1) for _ in range(rng.choice((1, 1, 2)))]
         if task in FLOWS and rng.random() < 0.2:
             spec["starts"] = [self.draw(parents, depth + 1)]
+        if task not in FLOWS and "unique" in spec and rng.random() < 0.3:
+            keys = {key: spec[key] for key in ("task", "customer", "unique", "order") if key in spec}
+            spec["starts"] = [call(next(self._names), **keys)]
         return spec
 
     def _drop_contradictions(self, spec: Spec) -> None:

@@ -98,7 +98,8 @@ def _bulk(source: "StepSource") -> Arguments | None:
     job = rng.choice(jobs)
     filters: list[dict[str, Any]] = [{"state": str(job.state)}, {"queue": job.queue}, {"task": job.task}]
     source.bulk_actions.append(next(source.names))
-    return (source.bulk_actions[-1], verb), rng.choice(filters)
+    options = {"dependents": rng.random() < 0.5} if verb == "retry" else {}
+    return (source.bulk_actions[-1], verb), rng.choice(filters) | options
 
 
 def _undo_bulk(source: "StepSource") -> Arguments | None:
@@ -133,7 +134,7 @@ SOMETIMES: dict[str, tuple[float, Draw]] = {
     "resume_limit": (2, _paused("limit")),
     "set_slots": (0.5, _choices((1, 2))),
     "cancel": (3, _job_in((*PENDING, State.RUNNING))),
-    "retry": (5, _job_in((State.DEAD,))),
+    "retry": (5, _job_in((State.DEAD,), (False, True))),
     "resolve": (2, _job_in((State.DEAD,))),
     "undo_flow": (2, _job_in((State.DEAD,))),
     "delete": (3, _job_in((*FINISHED, State.DEAD))),
@@ -146,7 +147,7 @@ SOMETIMES: dict[str, tuple[float, Draw]] = {
     "release_line": (1, _line),
     "purge_queue": (1, _choices(QUEUES)),
     "cancel_all": (1, _choices(CUSTOMERS)),
-    "retry_all": (1, _choices()),
+    "retry_all": (1, _choices((False, True))),
     "bulk": (5, _bulk),
     "undo_bulk": (6, _undo_bulk),
 }

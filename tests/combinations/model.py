@@ -41,6 +41,7 @@ class KnownJob:
     """Whether a flow enqueued the job."""
     has_started: bool = False
     was_dead: bool = False
+    was_restored: bool = False
     may_be_merged: bool = False
     """Whether another call had the job's unique key, and so may have changed its options and parents."""
     left_line: bool = False
@@ -81,6 +82,8 @@ class Model:
         self.slots = 1
         """The highest concurrency that the limit `slots` has had."""
         self.is_recovering = False
+        self.may_restore = False
+        """Whether a retry with dependents may have happened since the jobs were last checked."""
         self.effects: Counter[str] = Counter()
         """How often each step and each option was accepted."""
         self._nested: set[str] = set()
@@ -133,11 +136,17 @@ class Model:
         for info in sorted(listed, key=lambda info: info.id):
             job = self.jobs.get(info.id) or self._add(info)
             before, was_deleted = job.info.state, job.is_deleted
+            was_skipped = before is State.CANCELLED and (job.info.error or "").startswith("skipped: its dependency")
             job.info, job.is_deleted = info, False
             if info.state is State.DEAD:
                 job.was_dead = True
                 job.not_before, job.expires_at, job.deadline_at = -inf, inf, inf
-            if before in (State.SUCCEEDED, State.CANCELLED) and info.state is not before:
+            if was_skipped and self.may_restore and info.state is not before:
+                job.was_restored = True
+                job.may_be_cancelled = job.must_not_start = False
+                job.expires_at = job.deadline_at = inf
+                self.effects["restored"] += 1
+            elif before in (State.SUCCEEDED, State.CANCELLED) and info.state is not before:
                 raise Violation(f"{job} had ended as {before}")
             if was_deleted and not info.state.ended:
                 raise Violation(f"{job} was deleted, and has come back unfinished")
@@ -196,7 +205,7 @@ class Model:
         needs_success = job.spec.get("on_dep_failure") != "run" and not job.may_be_merged
         for parent_id in job.parents:
             for parent in (self.jobs[member] for member in self.batches.get(parent_id, [parent_id])):
-                if parent.is_unfinished and not parent.was_dead:
+                if parent.is_unfinished and not (parent.was_dead or parent.was_restored):
                     yield f"it comes after {parent}"
                 was_replaced = "unique" in parent.spec and parent.info.state is State.CANCELLED
                 if needs_success and parent.info.state is not State.SUCCEEDED and not was_replaced:
@@ -205,4 +214,4 @@ class Model:
 
 def _keeps_its_place(job: KnownJob) -> bool:
     """Return whether the job's position in its line follows from the time of its enqueue."""
-    return bool(job.spec) and not (job.was_dead or job.left_line)
+    return bool(job.spec) and not (job.was_dead or job.was_restored or job.left_line)

@@ -84,6 +84,7 @@ class Player:
             checks.check_exclusion(self.model)
         if self.model.is_sequential:
             checks.check_cancellations(self.model)
+            self.model.may_restore = False
 
     def _job(self, name: str) -> KnownJob:
         job = self.model.jobs.get(self.model.ids.get(name, UUID(int=0)))
@@ -309,8 +310,9 @@ class Player:
             job.may_be_cancelled = job.must_not_start = True
 
     @step
-    def retry(self, name: str) -> None:
-        self.app.dead.retry(self._job(name).info.id)
+    def retry(self, name: str, dependents: bool = False) -> None:
+        self.model.may_restore |= dependents
+        self.app.dead.retry(self._job(name).info.id, dependents=dependents)
         self._note_retries()
 
     def _note_retries(self) -> None:
@@ -397,8 +399,9 @@ class Player:
         self._note_cancelled(job for job in self.model.unfinished() if job.info.args.get("customer") == customer)
 
     @step
-    def retry_all(self) -> None:
-        self.app.dead.retry_all()
+    def retry_all(self, dependents: bool = False) -> None:
+        self.model.may_restore |= dependents
+        self.app.dead.retry_all(dependents=dependents)
         self._note_retries()
 
     @step
@@ -407,6 +410,7 @@ class Player:
         if verb == "again":
             model.note_merges(model.unfinished())
         self._limits_before[name] = {job.info.id: (job.expires_at, job.deadline_at) for job in model.known_jobs()}
+        model.may_restore |= query.get("dependents", False)
         action = self.app.bulk.start(verb, due=15, priority="critical", **query)
         model.ids[name], self._bulk_verbs[name] = action.id, verb
         model.effects[f"bulk {verb}"] += bool(action.done)
@@ -448,7 +452,7 @@ class Player:
                 self._note_cancelled([job])
             case "snooze":
                 job.not_before = -inf
-                if not (job.was_dead or job.may_be_merged):
+                if not (job.was_dead or job.was_restored or job.may_be_merged):
                     job.expires_at, job.deadline_at = self._limits_before[action][job.info.id]
             case _:
                 pass

@@ -61,7 +61,9 @@ def _retry_dead_jobs(play: Player, retried: set[str]) -> bool:
     before = len(retried)
     for job in play.model.known_jobs():
         if job.is_dead and job.name not in retried:
-            play.retry(job.name)
+            play.retry(job.name, dependents=True)
+            if "with its dependents" in str(play.refusal) or "would wait" in str(play.refusal):
+                play.retry(job.name)
             _follow_advice_about_cycle(play, job)
             retried.update([job.name] if play.refusal is None else [])
     return len(retried) > before

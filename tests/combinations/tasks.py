@@ -61,6 +61,7 @@ class Tasks:
 
     def _run_job(self, ctx: Context, name: str) -> str:
         self._read_parents(ctx)
+        self._enqueue_next_page(ctx, self.model.calls[name])
         does = self.model.behaviour_of(name)
         if does == "overrun":
             self.model.clock.advance(2 * SECOND)
@@ -68,6 +69,13 @@ class Tasks:
             raise Snooze(5)
         _fail_if_described(does, ctx)
         return name
+
+    def _enqueue_next_page(self, ctx: Context, spec: Spec) -> None:
+        self.model.note_calls_of_flow(spec)
+        for page in spec.get("starts", ()):
+            (job,) = self.app.enqueue_many([self.call_of(page)])
+            if job.id == ctx.job_id and self.model.is_sequential:
+                self.model.report(f"{page['name']} was dropped as a duplicate of the job that enqueued it")
 
     def _run_flow(self, flow: Flow, name: str) -> str:
         self._read_parents(flow)

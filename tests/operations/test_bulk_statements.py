@@ -63,7 +63,7 @@ ACTIONS: dict[str, tuple[str, Callable[[App, str], int], int]] = {
     "prioritize": ("ready", lambda app, queue: app.jobs.prioritize_all("high", queue=queue), 17),
     "delete": ("succeeded", lambda app, queue: app.jobs.delete_all(queue=queue), 20),
     "again": ("succeeded", lambda app, queue: app.jobs.again_all(queue=queue), 8),
-    "retry dead": ("dead", lambda app, queue: app.dead.retry_all(queue=queue), 15),
+    "retry dead": ("dead", lambda app, queue: app.dead.retry_all(queue=queue), 17),
     "resolve dead": ("dead", lambda app, queue: app.dead.resolve_all(queue=queue), 6),
     "delete dead": ("dead", lambda app, queue: app.dead.delete_all(queue=queue), 24),
     "bulk cancel": ("scheduled", with_undo("cancel"), 85),

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, overload
+from functools import partial
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, cast, overload
 from uuid import UUID
 
 from relet.app.admin.attributes import AdminMixin
@@ -16,6 +17,7 @@ from relet.app.aliases import APP_ALIASES, WithAliases
 from relet.app.emit import EventMixin
 from relet.app.handles import Job
 from relet.app.migration_hints import AppAdvice
+from relet.app.tasks.declare import import_path
 from relet.app.tasks.hooks import mockable
 from relet.app.tasks.inbound import InboundHook, Received, inbound_hook_factory
 from relet.app.tasks.options import TaskOptions, check_option_names
@@ -255,13 +257,18 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         return self.budgets[checked_name]
 
     @overload
-    def routine(self, cls: type[Routine], /) -> Task[[], Any]: ...
+    def routine(self, cls: type[Routine] | Callable[..., Any], /) -> Task[[], Any]: ...
     @overload
     def routine(
         self, cls: None = None, /, *, name: str | None = None, **given: Unpack[RoutineOptions]
     ) -> RoutineDecorator: ...
     def routine(
-        self, cls: type[Routine] | None = None, /, *, name: str | None = None, **given: Unpack[RoutineOptions]
+        self,
+        cls: type[Routine] | Callable[..., Any] | None = None,
+        /,
+        *,
+        name: str | None = None,
+        **given: Unpack[RoutineOptions],
     ) -> Any:
         """Declare a periodic task by decorating a function, as in `@app.routine(every="1m")`.
 
@@ -293,7 +300,7 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
             options = routine_options_of(fn)
             options.update(given)
             return self._declare_routine(routine_function_of(fn), name or routine_name_of(fn), options)
-        task = self._declare(fn, None, task_options(given))
+        task = self._declare(fn, name if self._needs_own_task_name(fn, name) else None, task_options(given))
         definition = with_default_zone(build_routine_definition(task, name, given), given, self._default_cron_zone)
         existing = self._declared_schedules.get(definition.name)
         if existing is not None and existing.task != task.name:
@@ -303,6 +310,17 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
             )
         self._declared_schedules[definition.name] = definition
         return task
+
+    def _needs_own_task_name(self, fn: Callable[..., Any], routine: str | None) -> bool:
+        """Return whether a routine's task cannot be named after its function, as when a loop declares several."""
+        if not hasattr(fn, "__qualname__"):
+            return True
+        path = import_path(fn)
+        routines = {name for name, schedule in self._declared_schedules.items() if schedule.task == path}
+        if not routines or routine in routines:
+            return False
+        # Several routines may share one top-level function, and then share its task.
+        return self.tasks[path].fn is not fn or "<" in path
 
     def inbound(
         self,
@@ -422,7 +440,11 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
 
         return run_operation(self, workers.recover).recovered
 
-    def on_dead(self, task: AnyTask | str | None = None) -> Callable[[H], H]:
+    @overload
+    def on_dead(self, task: AnyTask | str | None = None) -> Callable[[H], H]: ...  # pyright: ignore[reportOverlappingOverload]  a task is callable too
+    @overload
+    def on_dead(self, task: H) -> H: ...
+    def on_dead(self, task: Any = None) -> Any:
         """Register a function to call when a job (of `task`, or of any task) fails permanently and becomes a dead
         letter.
 
@@ -434,7 +456,12 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         the worker is killed just after the job has failed, or if the job failed because its worker died. It is also lost
         if the dead letter is deleted or retried first. If you must see every failed job, poll `app.dead.list()`.
         """
-        return lambda hook: self._dead_hooks.add(task, hook)
+        is_hook = callable(task) and not isinstance(task, Task)
+        return (
+            self._dead_hooks.add(None, cast("Any", task))
+            if is_hook
+            else partial(self._dead_hooks.add, cast("Any", task))
+        )
 
     def worker(self, **given: Any) -> Worker:
         """Create a worker that runs in the background of this process during a `with` or `async with` block.

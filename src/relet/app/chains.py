@@ -73,9 +73,8 @@ def chain(*calls: Step) -> Chain:
     To pass a job's result on to the next job in the chain, write the next one as `task.partial(…)`. It gets the result
     as its first argument. A job that you write as `task.call(…)` gets only its own arguments.
 
-    If a job in the chain fails permanently or is cancelled, the later jobs are cancelled. To prevent that, set their
-    option `on_dep_failure`. With "run", they run anyway. With "hold", they wait until the failed job is retried and
-    succeeds.
+    If a job in the chain fails permanently or is cancelled, the later jobs are cancelled. A retry of the failed job
+    with `dependents=True` restores them. With the option `on_dep_failure`, they run anyway or keep waiting instead.
 
     Raises UsageError if the chain is empty.
     """

@@ -32,7 +32,7 @@ from relet.store.connections.connectivity import ReconnectWindow
 from relet.store.connections.open_transactions import open_transactions
 from relet.store.external_tx.django import find_django_transaction
 from relet.store.external_tx.location import StoreLocation
-from relet.store.external_tx.rollbacks import when_rolled_back
+from relet.store.external_tx.rollbacks import Undo, when_rolled_back
 from relet.store.open import open_store, working_folder
 from relet.store.port.store import Store
 from relet.store.port.values import Enqueued
@@ -335,13 +335,17 @@ class StoreOverrideMixin(ConnectionMixin):
         """
         connection = find_django_transaction(lambda: StoreLocation(self._program_url), in_test=True)
         if connection is not None:
-            shared = self._shared_store
-            created_ids = [job_id for job_id, created in answers if created]
+            when_rolled_back(connection, self._undo_of(answers))
 
-            def undo() -> None:
-                # Delete the rolled-back jobs only if the app still uses the test database, which is otherwise closed.
-                if shared is self._shared_store:
-                    with shared.use() as store:
-                        remove_rolled_back_jobs(store, created_ids)
+    def _undo_of(self, answers: Sequence[Enqueued]) -> Undo:
+        """Return a function that deletes the jobs that an enqueue has created in a test's store."""
+        shared = self._shared_store
+        created_ids = [job_id for job_id, created in answers if created]
 
-            when_rolled_back(connection, undo)
+        def undo() -> None:
+            # Delete the rolled-back jobs only if the app still uses the test database, which is otherwise closed.
+            if shared is self._shared_store:
+                with shared.use() as store:
+                    remove_rolled_back_jobs(store, created_ids)
+
+        return undo

@@ -18,7 +18,7 @@ from relet.app.binding import AppTransaction, Binding, BoundTransaction, bind_tr
 from relet.app.connect import StoreOverrideMixin
 from relet.app.handles import Job, decode_stored_result
 from relet.app.new_jobs import add_call_position, build_job_by_name, build_jobs, check_calls, link_to_batch, takes_input
-from relet.app.successors import after_running_flow
+from relet.app.successors import after_running_job
 from relet.app.tasks.declare import TaskMixin
 from relet.app.tasks.enqueue_hooks import run_enqueue_hooks
 from relet.app.tasks.options import CallOptions, check_option_names
@@ -127,15 +127,16 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             build_job_by_name(task, name, arguments, given, make_id, self._hash_key, self.settings.max_payload_bytes)
         ]
         tx = self._resolve_transaction(given.get("tx"))
-        ((stored_id, created),) = self._write_jobs(jobs, tx)
+        ((stored_id, created),) = self._follow_rollback(given.get("tx"), self._write_jobs(jobs, tx))
         return Job(self, stored_id, task, created, self._is_in_transaction(tx))
 
     def _enqueue_built_jobs(self, jobs: Sequence[NewJob]) -> list[Job[Any]]:
         """Enqueue jobs that are already built, in one transaction. This implements `app.jobs.again`."""
         tx = self._resolve_transaction(None)
+        answers = self._follow_rollback(None, self._write_jobs(list(jobs), tx))
         return [
             Job(self, stored_id, self.tasks.get(job.task), created, self._is_in_transaction(tx))
-            for job, (stored_id, created) in zip(jobs, self._write_jobs(list(jobs), tx), strict=True)
+            for job, (stored_id, created) in zip(jobs, answers, strict=True)
         ]
 
     def _run_now(self, call: Call[R]) -> Trial[R]:
@@ -199,7 +200,8 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         """Build a job for each call, write them all in one transaction, and return their handles."""
         jobs = self._build_jobs(calls, batch, callbacks)
         tx = self._resolve_transaction(given_tx)
-        return self._make_job_handles(calls, self._write_jobs(jobs, tx, (batch,) if batch else ()), tx)
+        answers = self._write_jobs(jobs, tx, (batch,) if batch else ())
+        return self._make_job_handles(calls, self._follow_rollback(given_tx, answers), tx)
 
     async def _aenqueue_calls(
         self,
@@ -212,7 +214,8 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             return await run_in_orm_thread(lambda: self._enqueue_calls(calls, given_tx, batch, callbacks))
         jobs = self._build_jobs(calls, batch, callbacks)
         tx = self._resolve_transaction(given_tx)
-        return self._make_job_handles(calls, await self._awrite_jobs(jobs, tx, (batch,) if batch else ()), tx)
+        answers = await self._awrite_jobs(jobs, tx, (batch,) if batch else ())
+        return self._make_job_handles(calls, self._follow_rollback(given_tx, answers), tx)
 
     def _build_jobs(self, calls: Sequence[Call[Any]], batch: NewBatch | None, callbacks: Callbacks) -> list[NewJob]:
         """Build the job for each task call, without writing anything.
@@ -296,7 +299,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch] = ()
     ) -> list[Enqueued]:
         """Write the jobs to the store, and run any `around_enqueue` hooks around the write."""
-        jobs = after_running_flow(jobs)
+        jobs = after_running_job(jobs, self.tasks)
         if not self._hooks.enqueues:
             return self._store_jobs(jobs, tx, batches)
         with run_enqueue_hooks(self._hooks.enqueues, jobs) as (jobs, created):
@@ -307,7 +310,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
     async def _awrite_jobs(
         self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch]
     ) -> list[Enqueued]:
-        jobs = after_running_flow(jobs)
+        jobs = after_running_job(jobs, self.tasks)
         if not self._hooks.enqueues:
             return await self._astore_jobs(jobs, tx, batches)
         with run_enqueue_hooks(self._hooks.enqueues, jobs) as (jobs, created):
@@ -354,6 +357,18 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             self._delete_on_rollback(answers)
         if self._when_enqueued is not None and self._shared_store.transaction is None:
             self._when_enqueued()
+        return answers
+
+    def _follow_rollback(self, given_tx: object | None, answers: list[Enqueued]) -> list[Enqueued]:
+        """With a test database, delete the new jobs if the caller's SQLAlchemy transaction rolls back. Return `answers`."""
+        if not self._uses_override_store:
+            return answers
+        binding = self._binding.get()
+        tx = binding.tx if given_tx is None and binding is not None and binding.is_active else given_tx
+        if kind_of(tx).startswith("sqlalchemy"):
+            from relet.store.external_tx.sqlalchemy_rollbacks import when_rolled_back
+
+            when_rolled_back(tx, self._undo_of(answers))
         return answers
 
     def _make_job_handles(

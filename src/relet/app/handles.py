@@ -4,8 +4,9 @@ it.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from decimal import Decimal
+from functools import partial
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar, cast
 from uuid import UUID
 
@@ -15,13 +16,14 @@ from relet.app.aio import Pause, Polled, Threads, Waiting, await_, wait
 from relet.app.migration_hints import JobAdvice
 from relet.app.watch import LOG_PAGE, JobEvent, JobWatcher
 from relet.codec import Codec
-from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout, UsageError
+from relet.errors import JobCancelled, JobFailed, NotFound, ReletError, ResultTimeout, UsageError
 from relet.formats.duration import Duration, format_us, to_us
 from relet.formats.envelope import require_decrypted
+from relet.formats.redact import redact
 from relet.formats.textsafe import storable
 from relet.job.state import State
 from relet.operations import jobs
-from relet.operations.python import OperationApp, run_and_count
+from relet.operations.python import OperationApp, run_and_count, run_operation
 from relet.records import AttemptInfo, BondInfo, JobInfo, LogEntry, UsageEntry
 from relet.records.formatting import plural
 from relet.rules.costs.costs import sum_by_unit, unit_of
@@ -213,11 +215,17 @@ class Job(JobAdvice, Generic[R_co]):
         does not exist. If `timeout` passes first, this raises ResultTimeout, and the job continues. Without
         `timeout`, the call waits indefinitely.
         """
-        return self._result_or_raise(wait(self._until_ended(timeout), self._poll))
+        try:
+            return self._result_or_raise(wait(self._until_ended(timeout), self._poll))
+        except ResultTimeout as error:
+            raise self._with_reason(error) from None
 
     async def aresult(self, timeout: Duration | None = None) -> R_co:  # noqa: ASYNC109  the same signature as result
         """The async version of `result`."""
-        return self._result_or_raise(await await_(self._until_ended(timeout), self._poll, self._app._threads))
+        try:
+            return self._result_or_raise(await await_(self._until_ended(timeout), self._poll, self._app._threads))
+        except ResultTimeout as error:
+            raise await self._app._threads.run(partial(self._with_reason, error), "read") from None
 
     def cancel(self, reason: str = "", *, grace: Duration | None = None, by: str = "") -> bool:
         """Cancel the job. Returns False if it had already ended.
@@ -235,6 +243,21 @@ class Job(JobAdvice, Generic[R_co]):
     async def acancel(self, reason: str = "", *, grace: Duration | None = None, by: str = "") -> bool:
         """The async version of `cancel`."""
         return await self._app._threads.run(lambda: self.cancel(reason, grace=grace, by=by))
+
+    def retry(self, *, patch: Mapping[str, Any] | None = None, dependents: bool = False, by: str = "") -> int:
+        """Run the job again after it has failed permanently, as `app.dead.retry` does.
+
+        Returns the number of dependent jobs that stay cancelled. Raises NotFound if the job is not a dead letter.
+        """
+        from relet.operations import dead
+
+        retried = run_operation(self._app, dead.retry, by, id=self.id, patch=dict(patch or {}), dependents=dependents)
+        self._app._shared_store.note_written(self._id_bytes)
+        return retried.still_cancelled
+
+    async def aretry(self, *, patch: Mapping[str, Any] | None = None, dependents: bool = False, by: str = "") -> int:
+        """The async version of `retry`."""
+        return await self._app._threads.run(lambda: self.retry(patch=patch, dependents=dependents, by=by))
 
     async def events(self, after: str = "") -> AsyncIterator[JobEvent]:
         """Iterate with `async for` over the job's state changes, progress and log lines until it has finished.
@@ -305,7 +328,7 @@ class Job(JobAdvice, Generic[R_co]):
         def timeout_message(polled: AwaitedJob, waited: str) -> str:
             return (
                 f"{self._label(polled.row)} did not finish within {waited}: it is {polled.row.state}. The job was not "
-                "stopped. Call app.why(id) to see what it is waiting for."
+                "stopped."
             )
 
         def ended(polled: AwaitedJob) -> bool:
@@ -319,6 +342,16 @@ class Job(JobAdvice, Generic[R_co]):
             return polled.row.state.ended
 
         return poll_until_ended(self._app, self._id_bytes, f"Job {self.id}", timeout, ended, timeout_message)
+
+    def _with_reason(self, timeout: ResultTimeout) -> ResultTimeout:
+        """Add to a timeout what the job is waiting for, if the store can tell."""
+        from relet.operations import why
+
+        try:
+            reasons = run_operation(self._app, why.why, id=self.id).why
+        except ReletError:
+            return timeout
+        return ResultTimeout(" ".join([str(timeout), *map(redact, reasons)]))
 
     def _waits_for_caller(self, state: State) -> bool:
         """Return whether waiting for this job would deadlock.

@@ -1,25 +1,27 @@
-"""Handle two risks of calling `task.enqueue` inside a flow.
+"""Handle two risks of calling `task.enqueue` inside a job.
 
-- The job may be enqueued twice, because a flow reruns its code each time it resumes.
-- The job may be lost. If a flow with a unique key enqueues itself again, the new job looks like a duplicate of the
-  running one.
+- The job may be lost. If a task with a unique key enqueues its own next page, the new job looks like a duplicate of
+  the running one.
+- In a flow, the job may be enqueued twice, because a flow reruns its code each time it resumes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
+from relet.app.tasks.task import AnyTask
+from relet.codec import stored_arguments
 from relet.job.job import NewJob, options_of
 from relet.store.connections.current import RUNNING
 
 
-def after_running_flow(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
-    """Let a running flow enqueue its own task again with the same unique key. Return the jobs to enqueue.
+def after_running_job(jobs: Sequence[NewJob], tasks: Mapping[str, AnyTask]) -> Sequence[NewJob]:
+    """Let a running job enqueue its own task again with the same unique key. Return the jobs to enqueue.
 
-    Normally the new job would be dropped as a duplicate of the running flow. If the job has different arguments, this
-    function sets its option `rerun`, so that it runs after the flow has ended.
+    Normally the new job would be dropped as a duplicate of the running one. If it has different arguments, this
+    function sets its option `rerun`, so that it runs after the running job has ended.
 
     This function also logs a warning if a flow enqueues outside `flow.step`, because that enqueue is repeated whenever
     the flow resumes.
@@ -30,11 +32,18 @@ def after_running_flow(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
             f"This flow enqueues {jobs[0].task} outside a step, so it enqueues another job each time it resumes. To "
             "enqueue the job once, write flow.start(task.call(…))."
         )
-    if run is None or (flow := run.flow_claim) is None or (key := options_of(flow.options).unique) is None:
+    if run is None or (claim := run.running_claim) is None or (key := options_of(claim.options).unique) is None:
         return jobs
     return [
         replace(job, rerun=True)
-        if (job.task, job.options.unique) == (flow.task, key) and job.args != flow.args
+        if (job.task, job.options.unique) == (claim.task, key) and _differ(tasks.get(job.task), job.args, claim.args)
         else job
         for job in jobs
     ]
+
+
+def _differ(task: AnyTask | None, args: str, other_args: str) -> bool:
+    """Compare encoded arguments, regardless of their order and of whether a plain default is spelled out."""
+    parameters = () if task is None else task._codec.signature.parameters.values()
+    defaults = {parameter.name: parameter.default for parameter in parameters}
+    return defaults | stored_arguments(args) != defaults | stored_arguments(other_args)

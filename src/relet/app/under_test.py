@@ -123,9 +123,9 @@ class StoreUnderTest(SharedStore):
 
 
 def remove_rolled_back_jobs(store: Store, job_ids: Sequence[bytes]) -> None:
-    """Delete the jobs that a Django test enqueued in a transaction that was then rolled back.
+    """Delete the jobs that a test enqueued in a transaction that was then rolled back.
 
-    During tests, jobs are kept in a separate database, so Django's rollback does not remove them.
+    During tests, jobs are kept in a separate database, so the rollback does not remove them.
     """
     for job_id in reversed(job_ids):
         store.cancel(job_id, "its transaction was rolled back", "test", 0)

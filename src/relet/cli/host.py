@@ -19,7 +19,6 @@ from relet.formats.typed_time import is_now
 from relet.operations.operation import AuditDetails, Host, Invocation, Operation
 from relet.operations.pages import ListPage, paginate
 from relet.operations.perform import convert_input, perform
-from relet.operations.stored_names import stored_names
 from relet.operations.typed_input import future_field, require_future, tidy_input
 from relet.operations.visitor import Role, Visitor, user_name
 from relet.records.formatting import parse_future_time, time_ahead
@@ -105,18 +104,6 @@ class CommandHost(ExitStack):
         if self.app is None:
             self._out.info("no App found: arguments are not checked against their task")
         return {} if self.app is None else self.app.tasks
-
-    def warn_about_short_task_name(self, name: str) -> None:
-        """Suggest the full name if the filter `--task` has only its last part, as in `charge` for `shop.charge`.
-
-        `relet enqueue` accepts such a name, but a filter would silently match nothing.
-        """
-        if "." in name:
-            return
-        known = stored_names(self.store)["task"] | {*self._loaded_tasks()}
-        full_names = sorted(task for task in known if task.endswith(f".{name}"))
-        if full_names and name not in known:
-            self._out.info(f"--task needs the task's full name. Did you mean {' or '.join(full_names)}?")
 
     def _loaded_tasks(self) -> Mapping[str, Any]:
         """Return the tasks of the user's App, without importing the App just for that purpose.

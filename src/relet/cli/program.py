@@ -126,6 +126,7 @@ def _parse(arguments: list[str]) -> Namespace:
     args, rest = parser.parse_known_args(arguments)
     if rest:
         args.leaf.reject_arguments(rest)
+    args.command_line = arguments
     return args
 
 
@@ -160,8 +161,6 @@ def _call_handler(args: Namespace, out: Output) -> int | None:
     from relet.cli.host import CommandHost
 
     with CommandHost(args, out) as host:
-        if getattr(args, "has_task_filter", False) and args.task:
-            host.warn_about_short_task_name(args.task)
         return args.run(host, args, out)
 
 

@@ -1,4 +1,4 @@
-"""Determine which store a command acts on. The user's code is imported only if nothing else names the store."""
+"""Determine which store a command acts on. The user's code is imported only for `-A`, or to find the store."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ def open_target_store(settings: Settings, out: Output, *, create: bool = False) 
 def resolve_settings(args: Namespace, out: Output) -> Settings:
     """Load the settings for a command that can run without importing the user's App.
 
-    They come from flags, environment variables and files. Only if those name no database is the App looked for, and its
-    settings are then used.
+    They come from flags, environment variables and files. The App's settings are used instead if `-A` names it, or if
+    nothing else names a database.
     """
     settings = Settings.load({"url": args.url, "app": args.app})
     if store_is_configured(args, settings):
@@ -47,13 +47,15 @@ def resolve_settings(args: Namespace, out: Output) -> Settings:
     found = find_app(settings, required=args.app is not None)
     if found is None:
         return settings
-    out.info(f"store {found.app.settings.whole_url}, from the App in {found.import_path} ({found.rule})")
-    return found.app.settings
+    settings = found.app.settings.override({"url": args.url, "app": args.app})
+    origin = "with" if args.url else "from"
+    out.info(f"store {settings.whole_url}, {origin} the App in {found.import_path} ({found.rule})")
+    return settings
 
 
 def store_is_configured(args: Namespace, settings: Settings) -> bool:
-    """Whether the store is known without importing the App."""
-    return args.url is not None or (args.app is None and settings.source("url") != "default")
+    """Whether the settings are known without importing the App."""
+    return args.app is None and settings.source("url") != "default"
 
 
 def load_app_or_empty(args: Namespace, out: Output) -> App:

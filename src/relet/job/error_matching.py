@@ -12,10 +12,13 @@ from __future__ import annotations
 import errno
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 
 from relet.errors import JobCancelled, JobFailed, StepFailed, UsageError, Verdict
+from relet.formats.moment import ends_at
 from relet.formats.textsafe import members_of
 from relet.job.outcome import Cancel, Reject, RetryLater, Snooze
+from relet.runtime.clock import DAY
 
 ErrorTypes = tuple[type[BaseException], ...]
 
@@ -177,6 +180,18 @@ def is_outage(error: BaseException) -> bool:
         return all(any(_indicates_outage(each) for each in _cause_chain(leaf)) for leaf in leaf_errors(error))
     except Exception:  # noqa: BLE001  attributes of a third-party exception may raise anything
         return False
+
+
+def retry_after_us(error: BaseException, now: int) -> int:
+    """Return the longest wait that a `Retry-After` header in the error or its causes asks for, from 0 up to a day."""
+    longest_us = 0
+    for each in causes(error):
+        with suppress(Exception):  # The header may be invalid, and third-party attributes may raise anything.
+            headers = getattr(each, "headers", None) or getattr(getattr(each, "response", None), "headers", None)
+            for name, value in headers.items() if headers else ():
+                if name.lower() == "retry-after":
+                    longest_us = max(longest_us, ends_at(value, now, name=name) - now)
+    return min(longest_us, DAY)
 
 
 def _cause_chain(error: BaseException) -> Iterator[BaseException]:

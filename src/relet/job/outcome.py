@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from enum import StrEnum
 from typing import Any
 
@@ -9,7 +10,7 @@ import msgspec
 
 from relet.errors import Verdict
 from relet.formats.duration import Duration, to_us
-from relet.formats.moment import from_at
+from relet.formats.moment import from_at, span_or_at
 from relet.job.stored_texts import BREAKER_OPEN
 
 
@@ -43,12 +44,15 @@ class BreakerOpen(Snooze):
 class RetryLater(Verdict):
     """Raise this in a task to fail the attempt and retry after `delay` instead of the usual backoff.
 
-    Unlike `Snooze`, `RetryLater` counts towards the job's retry limit.
+    `delay` is a duration, a datetime, or the value of a `Retry-After` header, which may be an HTTP date. Unlike
+    `Snooze`, `RetryLater` counts towards the job's retry limit.
     """
 
-    def __init__(self, delay: Duration, reason: str = "") -> None:
+    _until_at: int | None = None
+
+    def __init__(self, delay: Duration | datetime, reason: str = "") -> None:
         super().__init__(reason or "asked to retry later")
-        self.delay_us = to_us(delay, name="delay")
+        self.delay_us, self._until_at = span_or_at(delay, name="delay")
         self.reason = reason
 
 
@@ -137,6 +141,8 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     """
     option_changes: dict[str, Any] | None = None
     """New values for fields of the job's stored `Options`."""
+    retry_after_us: int = 0
+    """The wait that the `Retry-After` header of the job's error asks for."""
 
 
 class FlowSuspended(Verdict):
@@ -155,7 +161,7 @@ def success(result: str | None) -> Outcome:
     return Outcome(Ended.SUCCESS, result=result)
 
 
-def from_verdict(verdict: Verdict) -> Outcome:
+def from_verdict(verdict: Verdict, now: int) -> Outcome:
     """Convert a `Snooze`, `RetryLater`, `Reject` or `Cancel` from a task into an outcome."""
     match verdict:
         case FlowSuspended():
@@ -164,7 +170,8 @@ def from_verdict(verdict: Verdict) -> Outcome:
             breaker = verdict.breaker if isinstance(verdict, BreakerOpen) else None
             return Outcome(Ended.SNOOZE, error=str(verdict.reason), delay_us=verdict.delay_us, breaker=breaker)
         case RetryLater():
-            return Outcome(Ended.RETRY_LATER, error=str(verdict), delay_us=verdict.delay_us)
+            delay_us = verdict.delay_us if verdict._until_at is None else max(0, verdict._until_at - now)
+            return Outcome(Ended.RETRY_LATER, error=str(verdict), delay_us=delay_us)
         case Reject():
             return Outcome(Ended.REJECT, error=str(verdict))
         case _:

@@ -33,6 +33,8 @@ class Retry:
     - `outage`: a higher number of attempts than `max`, for errors that show that a service is down. These are
       connection errors, timeouts, and HTTP statuses such as 429, 502, 503 and 504. The default is 0 (off), but a task
       without a `retry` option gets 10.
+    - `retry_after`: if the error has an HTTP response with a `Retry-After` header, wait at least that long, up to a
+      day. It is off by default, but on for a task without a `retry` option.
 
     If your task wraps one exception in another, with `raise … from cause`, Relet first looks for the outer exception in
     `on` and `give_up_on`. If it is in neither, Relet looks for the cause.
@@ -51,6 +53,7 @@ class Retry:
     on: tuple[type[BaseException], ...] = (Exception,)
     give_up_on: tuple[type[BaseException], ...] = ()
     outage: int = 0
+    retry_after: bool = False
     _waits: tuple[int, int, tuple[int, ...]] = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:

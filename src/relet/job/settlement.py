@@ -240,4 +240,5 @@ def _delay_us(counters: Counters, outcome: Outcome, policy: Policy, rng: Rng) ->
     if outcome.delay_us is not None:
         return outcome.delay_us
     failed = counters.crashes if outcome.ended is Ended.CRASH else counters.attempt
-    return policy.retry.wait_us(max(failed, 1), rng)
+    wait_us = policy.retry.wait_us(max(failed, 1), rng)
+    return max(wait_us, outcome.retry_after_us) if policy.retry.retry_after else wait_us

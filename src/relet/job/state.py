@@ -10,6 +10,7 @@
     enqueue ──► waiting ── its parents have finished and its limits admit it ──► ready, scheduled, or cancelled
 
 A job with keyed limits goes from scheduled or dead to waiting, and becomes ready when its limits admit it again.
+A job that was cancelled because of a dead job returns to waiting if that job is retried with its dependents.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ class State(StrEnum):
 
     @property
     def ended(self) -> bool:
-        """Whether the state is final. Only a manual retry of a dead job leaves a final state."""
+        """Whether the state is final. Only a manual retry reopens a dead job, and optionally its dependents."""
         return self in ENDED
 
 

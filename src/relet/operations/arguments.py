@@ -85,12 +85,13 @@ def apply_argument_changes(call: Invocation, task: str, stored: str, changes: Ne
     )
 
 
-def retry_with(call: Invocation, job_id: bytes, args: str | None) -> bool:
+def retry_with(call: Invocation, job_id: bytes, args: str | None, *, dependents: bool) -> bool:
     """Retry a dead job, with new arguments if `args` is given.
 
     Returns False if the job is not dead. Raises UniqueConflict.
     """
-    return call.store.retry_dead(job_id, args, call.by, None if args is None else _changed_keys(call, job_id, args))
+    keys = None if args is None else _changed_keys(call, job_id, args)
+    return call.store.retry_dead(job_id, args, call.by, keys, dependents=dependents)
 
 
 def _changed_keys(call: Invocation, job_id: bytes, args: str) -> dict[str, Any]:

@@ -82,6 +82,8 @@ class StartBulk(JobQuery, kw_only=True):
 
     Durations in the filters then count back from this time, and jobs that were enqueued later are excluded.
     """
+    dependents: bool = False
+    """For `retry`, also restore the jobs that were cancelled because of the failure."""
 
 
 class OneBulk(Input):
@@ -126,13 +128,18 @@ def preview(call: Invocation, params: StartBulk) -> BulkPreview:
     cursor = SelectionCursor()
     matched = 0
     examples = list[JobRow]()
+    dependents = set[bytes]()
     while cursor is not None and call.app.clock.steady() <= until:
         rows, cursor = select(call.store, request, now, cursor)
         matched = matched + len(rows)
         examples = (examples + rows)[:MAX_EXAMPLES]
+        if params.verb == "retry":
+            dependents |= call.store.insights.skipped_dependents([row.id for row in rows])
         call.yield_connection()
     undoable = kind_of(request).undo is not None
-    return BulkPreview(matched, cursor is not None, list(map(JobInfo.of, examples)), undoable, from_at(now))
+    return BulkPreview(
+        matched, cursor is not None, list(map(JobInfo.of, examples)), undoable, from_at(now), len(dependents)
+    )
 
 
 @act("bulk.start", "/bulk", status=202, repeatable=True)
@@ -298,6 +305,7 @@ def _build_request(call: Invocation, params: StartBulk, now: int) -> BulkRequest
         else None,
         priority=0 if params.priority is None else to_priority(params.priority),
         grace_us=call.app.settings.cancel_grace_us,
+        dependents=params.dependents,
     )
 
 

@@ -63,6 +63,7 @@ class BulkRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     Other processes may continue the action. They must filter jobs with the same access as that user, so that they
     select the jobs which the user saw in the preview.
     """
+    dependents: bool = False
 
 
 class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
@@ -382,10 +383,11 @@ def _retry(run: BulkRun, jobs: Jobs) -> list[str]:
             run.undo_data[row.id] = replace(
                 snapshot, letter=DeadLetterFacts(*(getattr(dead, name) for name in DeadLetterFacts._fields))
             )
-    retried = frozenset(run.store.retry_many_dead(_ids(jobs), run.by))
+    dependents = run.request.dependents
+    retried = frozenset(run.store.retry_many_dead(_ids(jobs), run.by, dependents=dependents))
 
     def retry_one(job_id: bytes) -> str:
-        return "" if run.store.retry_dead(job_id, None, run.by) else "it is not dead"
+        return "" if run.store.retry_dead(job_id, None, run.by, dependents=dependents) else "it is not dead"
 
     return ["" if row.id in retried else _try_change(partial(retry_one, row.id)) for row, _ in jobs]
 

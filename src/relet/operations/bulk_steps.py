@@ -41,6 +41,7 @@ from relet.operations.bulk_changes import (
 )
 from relet.operations.matching import build_matcher, filters_by_argument
 from relet.operations.selection import is_undo
+from relet.rules.monitoring.search import parse_search
 from relet.runtime.clock import SECOND, Ids, SystemClock
 from relet.store.db.contention import retry_after_disconnect
 from relet.store.port.admin import BulkItem, BulkRow
@@ -83,6 +84,7 @@ class SelectionCursor(msgspec.Struct, frozen=True):
 
 
 _SEARCH_KEY = "search:"
+_FILTERS_KEY = "filters:"
 
 
 def encode_request(request: BulkRequest) -> str:
@@ -90,21 +92,32 @@ def encode_request(request: BulkRequest) -> str:
 
     Older workers cannot decode the `search` filter, so the filter is stored as a fake entry in `keys`, the list of
     required encryption keys. An older worker does not have that "key". It therefore lets an upgraded process select the
-    jobs.
+    jobs. The filters by unique key and tag, which are newer still, get an entry of their own.
     """
     stored = msgspec.to_builtins(request)
-    if search := stored["query"].pop("search"):
-        stored["keys"] = [*request.keys, _SEARCH_KEY + search]
-    return msgspec.json.encode(stored).decode()
+    keys = list(request.keys)
+    search = stored["query"].pop("search")
+    filters = {name: value for name in ("unique", "tags") if (value := stored["query"].pop(name))}
+    if filters or any(term.field in ("unique", "tag") for clause in parse_search(search or "") for term in clause):
+        keys.append(_FILTERS_KEY + msgspec.json.encode(filters).decode())
+    if search:
+        keys.append(_SEARCH_KEY + search)
+    return msgspec.json.encode(stored | {"keys": keys} if keys else stored).decode()
 
 
 def request_of(row: BulkRow) -> BulkRequest:
     """Decode the request of a stored bulk action."""
     request = msgspec.json.decode(require_decrypted(row.request, "The bulk action"), type=BulkRequest)
-    if not (request.keys and request.keys[-1].startswith(_SEARCH_KEY)):
-        return request
-    query = replace(request.query, search=request.keys[-1].removeprefix(_SEARCH_KEY))
-    return replace(request, query=query, keys=request.keys[:-1])
+    query = request.query
+    keys: list[str] = []
+    for key in request.keys:
+        if key.startswith(_SEARCH_KEY):
+            query = replace(query, search=key.removeprefix(_SEARCH_KEY))
+        elif key.startswith(_FILTERS_KEY):
+            query = replace(query, **msgspec.json.decode(key.removeprefix(_FILTERS_KEY)))
+        else:
+            keys.append(key)
+    return replace(request, query=query, keys=tuple(keys))
 
 
 def select(

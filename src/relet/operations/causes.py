@@ -13,6 +13,7 @@ import msgspec
 from relet.errors import NotFound
 from relet.operations.matching import error_contains
 from relet.operations.operation import Input, Invocation, Name, Note, act, query
+from relet.operations.stored_names import TaskFilter
 from relet.records.dead import CauseInfo, MutedCause
 from relet.records.formatting import parse_past_time
 from relet.records.output import RedactedText
@@ -25,7 +26,7 @@ MOST_FAILURES = 10_000
 Keys = Annotated[list[Name], msgspec.Meta(min_length=1, max_length=100)]
 
 
-class ListCauses(Input):
+class ListCauses(TaskFilter):
     """Filters that select the dead letters to group by task and error."""
 
     task: Name | None = None

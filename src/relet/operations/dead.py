@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from itertools import islice
 from typing import Annotated, Any, Literal
 from uuid import UUID
 
@@ -15,7 +16,15 @@ from relet.formats.ids import as_uuid, id_or_none, id_text
 from relet.operations import bulk
 from relet.operations.arguments import apply_argument_changes, changes_arguments, encode_arguments, retry_with
 from relet.operations.bulk import Changes
+from relet.operations.matching import SearchText, matching_search
 from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, act, query
+from relet.operations.retries import (
+    Retried,
+    Retries,
+    report_retries,
+    report_retry,
+)
+from relet.operations.stored_names import TaskFilter
 from relet.records.dead import DeadJob, DeadStats
 from relet.records.formatting import parse_past_time
 from relet.records.jobs import Change
@@ -25,11 +34,12 @@ from relet.store.port.rows import DeadFilter, DeadRow
 from relet.store.port.store import Store
 
 PAGE_SIZE = 500
+MAX_COUNT = 100_000
 
 Resolved = bool | Literal["any"] | None
 
 
-class DeadQuery(Input):
+class DeadQuery(TaskFilter):
     """Filters for dead letters. A dead letter must match every filter that is given."""
 
     task: Name | None = None
@@ -52,6 +62,8 @@ class DeadQuery(Input):
     """
     causes: Annotated[list[Name], msgspec.Meta(max_length=100)] | None = None
     """Match dead letters in these groups of similar failures, given by their keys from `GET /dead/causes`."""
+    search: SearchText | None = None
+    """Match by a search text, as in the list of jobs."""
 
 
 class ListDead(DeadQuery):
@@ -98,6 +110,8 @@ class RetryDead(OneDead):
     """Names of arguments to remove."""
     args: dict[str, Any] | None = None
     """A complete set of new arguments, which replaces the stored ones."""
+    dependents: bool = False
+    """Also restore the jobs that were cancelled because of the failure, so that a chain or batch goes on."""
 
 
 class ResolveDead(OneDead):
@@ -137,6 +151,8 @@ class RetryMany(ManyDead):
     """Names of arguments to remove."""
     strict: bool = False
     """Stop at the first job whose task does not accept the new arguments, instead of skipping that job."""
+    dependents: bool = False
+    """Also restore the jobs that were cancelled because of the failure, so that a chain or batch goes on."""
 
 
 class ResolveMany(ManyDead):
@@ -150,10 +166,10 @@ class ResolveMany(ManyDead):
 @query("dead.list", "/dead")
 def ls(call: Invocation, params: ListDead) -> DeadPage:
     """List dead letters, newest first, with the total number of matches."""
-    insights = call.store.insights
     dead_filter = replace(filter_of(call.store, params), before=id_or_none(params.before), limit=params.limit)
-    letters = [DeadJob.of(row) for row in insights.dead(dead_filter)]
-    total = insights.dead_count(dead_filter) if params.counted else None
+    rows = call.store.insights.dead(dead_filter) if params.search is None else _matching(call, params, dead_filter)
+    letters = [DeadJob.of(row) for row in islice(rows, params.limit)]
+    total = _count(call, params, dead_filter) if params.counted else None
     return DeadPage(letters, total, letters[-1].id if len(letters) == params.limit else None)
 
 
@@ -164,22 +180,26 @@ def stats(call: Invocation, _params: Input) -> DeadCounts:
 
 
 @act("dead.retry-matching", "/dead/retry")
-def retry_many(call: Invocation, params: RetryMany) -> Changes:
+def retry_many(call: Invocation, params: RetryMany) -> Retries:
     """Retry all matching dead jobs. With `dry_run`, only count them.
 
     A dead job is not retried if another job with the same unique key exists now. If new arguments are given and are
     invalid for all of the jobs, the whole request is rejected.
     """
+    selected: list[bytes] = []
 
     def retry(job_ids: list[bytes]) -> Iterator[Change]:
+        selected.extend(job_ids)
         if changes_arguments(params):
             return _retry_with_new_arguments(call, params, job_ids)
-        retried = frozenset(call.store.retry_many_dead(job_ids, call.by))
+        retried = frozenset(call.store.retry_many_dead(job_ids, call.by, dependents=params.dependents))
         return _change_each(
-            job_ids, "retried", lambda job_id: job_id in retried or call.store.retry_dead(job_id, None, call.by)
+            job_ids,
+            "retried",
+            lambda job_id: job_id in retried or retry_with(call, job_id, None, dependents=params.dependents),
         )
 
-    return _change_many(call, params, retry, oldest_first=True)
+    return report_retries(call, _change_many(call, params, retry, oldest_first=True), selected)
 
 
 @act("dead.resolve-matching", "/dead/resolve")
@@ -218,10 +238,11 @@ def delete(call: Invocation, params: OneDead) -> Change:
 
 
 @act("dead.retry", "/dead/{id}/retry")
-def retry(call: Invocation, params: RetryDead) -> Change:
+def retry(call: Invocation, params: RetryDead) -> Retried:
     """Retry a dead job with its counters reset, and optionally with new arguments."""
     args = _new_arguments(call, params) if changes_arguments(params) or params.args is not None else None
-    return _change_one(call, params, "retried", lambda job_id: retry_with(call, job_id, args))
+    change = _change_one(call, params, "retried", partial(retry_with, call, args=args, dependents=params.dependents))
+    return report_retry(call, change)
 
 
 @act("dead.resolve", "/dead/{id}/resolve")
@@ -296,7 +317,7 @@ def _change_many(
     dead_filter = filter_of(call.store, params)
     dead_filter = replace(dead_filter, resolved=True) if resolved else dead_filter
     if params.dry_run and params.ids is None and call.on_item is None:
-        return Changes(matched=call.store.insights.dead_count(dead_filter), done=0, refused=[], more=False)
+        return Changes(matched=_count(call, params, dead_filter), done=0, refused=[], more=False)
 
     def preview(job_id: bytes) -> Change:
         return bulk.refused(id_text(job_id), "", "dead")
@@ -310,16 +331,23 @@ def _change_many(
 def _selected_ids(call: Invocation, params: ManyDead, dead_filter: DeadFilter) -> Iterator[bytes]:
     """Return the given ids, or else the ids of all dead letters that match the filter."""
     if params.ids is None:
-        return _matching_ids(call, dead_filter)
+        return (row.job_id for row in _matching(call, params, dead_filter))
     # All ids are parsed first, so that an invalid id fails the call before anything is changed.
     return iter(dict.fromkeys([as_uuid(text).bytes for text in params.ids]))
 
 
-def _matching_ids(call: Invocation, dead_filter: DeadFilter) -> Iterator[bytes]:
-    before: bytes | None = None
+def _matching(call: Invocation, params: DeadQuery, dead_filter: DeadFilter) -> Iterator[DeadRow]:
+    before = dead_filter.before
     while page := call.store.insights.dead(replace(dead_filter, before=before, limit=PAGE_SIZE)):
-        yield from (row.job_id for row in page)
+        found = matching_search(call.store, params.search, [row.job_id for row in page])
+        yield from (row for row in page if row.job_id in found)
         before = page[-1].job_id
+
+
+def _count(call: Invocation, params: DeadQuery, dead_filter: DeadFilter) -> int:
+    if params.search is None:
+        return call.store.insights.dead_count(dead_filter, MAX_COUNT)
+    return sum(1 for _ in islice(_matching(call, params, replace(dead_filter, before=None)), MAX_COUNT))
 
 
 def _change_each(job_ids: Iterable[bytes], did: str, change: Callable[[bytes], bool]) -> Iterator[Change]:
@@ -353,7 +381,7 @@ def _retry_with_new_arguments(call: Invocation, params: RetryMany, job_ids: list
         args = new_args[job_id]
         if isinstance(args, ReletError):
             raise Refused(str(args))
-        return retry_with(call, job_id, args)
+        return retry_with(call, job_id, args, dependents=params.dependents)
 
     return _change_each(job_ids, "retried", retry)
 

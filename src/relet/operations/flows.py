@@ -3,29 +3,38 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterator
+from itertools import islice
 from typing import Annotated, Any
 from uuid import UUID
 
 import msgspec
+from msgspec.structs import replace
 
 from relet.codec import encode_event, stored_value
 from relet.errors import NotFound, UsageError
 from relet.formats.ids import as_uuid, id_or_none
 from relet.formats.moment import from_at
 from relet.job.steps import NAME_BYTES, checked_name
+from relet.operations.matching import SearchText, matching_search
 from relet.operations.operation import Id, Input, Invocation, Name, PageSize, act, query
+from relet.operations.retries import (
+    report_cancelled,
+)
 from relet.operations.selection import OneJob, require_job
+from relet.operations.stored_names import TaskFilter
 from relet.records.flows import FlowInfo, FlowSteps, StepInfo
 from relet.records.output import RedactedText
 from relet.records.record import Record
 from relet.store.port.flows import FlowFilter, FlowRow, NewEvent
 from relet.store.port.insights import Insights
+from relet.store.port.page import MAX_PAGE_SIZE
 
 EventName = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_BYTES)]
 StepLabel = Annotated[str, msgspec.Meta(min_length=1, max_length=2 * NAME_BYTES + 2)]
 
 
-class ListFlows(Input):
+class ListFlows(TaskFilter):
     """Filters and paging for the list of flows."""
 
     task: Name | None = None
@@ -35,6 +44,8 @@ class ListFlows(Input):
     """Also list flows that succeeded or were cancelled."""
     before: Id | None = None
     limit: PageSize = 50
+    search: SearchText | None = None
+    """Match by a search text, as in the list of jobs."""
 
 
 class FlowPage(Record, frozen=True):
@@ -51,10 +62,19 @@ def ls(call: Invocation, params: ListFlows) -> FlowPage:
     flow_filter = FlowFilter(
         params.task or "", params.waiting_for or "", params.finished, id_or_none(params.before), params.limit
     )
-    rows = insights.flows(flow_filter)
+    found = insights.flows(flow_filter) if params.search is None else _search(call, flow_filter, params.search)
+    rows = list(islice(found, params.limit))
     open_steps = insights.open_steps([row.job_id for row in rows])
     flows = [FlowInfo.of(row, [StepInfo.of(step, row) for step in open_steps[row.job_id]]) for row in rows]
     return FlowPage(flows, flows[-1].id if len(flows) == params.limit else None)
+
+
+def _search(call: Invocation, flow_filter: FlowFilter, search: str) -> Iterator[FlowRow]:
+    before = flow_filter.before
+    while page := call.store.insights.flows(replace(flow_filter, before=before, limit=MAX_PAGE_SIZE)):
+        found = matching_search(call.store, search, [row.job_id for row in page])
+        yield from (row for row in page if row.job_id in found)
+        before = page[-1].job_id
 
 
 @query("jobs.steps", "/jobs/{id}/steps")
@@ -156,6 +176,8 @@ class RetryFrom(OneStep):
     """A flow that has failed permanently, and the step from which to retry it."""
 
     dry_run: bool = False
+    dependents: bool = False
+    """Also restore the jobs that were cancelled because of the failure, so that a chain or batch goes on."""
 
 
 class StepsReset(Record, frozen=True):
@@ -165,17 +187,22 @@ class StepsReset(Record, frozen=True):
     steps: list[RedactedText]
     """The steps that run again: the chosen step and all later ones. Their saved results are discarded."""
     dry_run: bool
+    still_cancelled: int = 0
+    """The number of jobs that depend on the flow, and stay cancelled. A dry run does not count them."""
 
 
 @act("dead.retry-from", "/dead/{id}/retry-from")
 def retry_from(call: Invocation, params: RetryFrom) -> StepsReset:
     """Retry a dead flow, and run this step and all later ones again. With `dry_run`, only list those steps."""
     job_id = as_uuid(params.id)
-    rows = call.store.retry_flow_from(job_id.bytes, params.step, call.by, dry_run=params.dry_run)
+    rows = call.store.retry_flow_from(
+        job_id.bytes, params.step, call.by, dry_run=params.dry_run, dependents=params.dependents
+    )
     if rows is None:
         raise NotFound(f"There is no dead letter {job_id}. It may have been retried or deleted.")
     call.audit.done = int(not params.dry_run)
-    return StepsReset(job_id, [row.label for row in rows], params.dry_run)
+    still_cancelled = 0 if params.dry_run else report_cancelled(call, [job_id.bytes])
+    return StepsReset(job_id, [row.label for row in rows], params.dry_run, still_cancelled)
 
 
 class UndoStarted(Record, frozen=True):

@@ -14,6 +14,10 @@ from relet.formats.ids import id_text
 from relet.job.state import State
 from relet.operations import bulk
 from relet.operations.operation import Id, Input, Invocation, Note, PageSize, act, query
+from relet.operations.retries import (
+    Retried,
+    report_retry,
+)
 from relet.operations.selection import require_job
 from relet.records.jobs import Change, JobInfo, LineInfo
 from relet.records.record import Record
@@ -81,21 +85,30 @@ class Head(Input):
     """The id of the job that you expect to be first for this order key. If another job is first, nothing is done."""
 
 
+class RetryHead(Head):
+    """The input for retrying the first job in a group of jobs that run in order."""
+
+    dependents: bool = False
+    """Also restore the jobs that were cancelled because of the failure, so that a chain or batch goes on."""
+
+
 @act("lines.retry", "/lines/{key}/retry")
-def retry(call: Invocation, params: Head) -> Change:
+def retry(call: Invocation, params: RetryHead) -> Retried:
     """Retry the first job in a group of jobs that run in order. It runs now, and stays ahead of the others.
 
     The job must be dead or waiting for its next attempt.
     """
     head = _require_head(call, params)
     if head.state is State.DEAD:
-        return _report_change(call, head, "retried", done=call.store.retry_dead(head.id, None, call.by))
-    if head.state is State.SCHEDULED:
-        return _report_change(call, head, "retried", done=call.store.snooze(head.id, None) is State.SCHEDULED)
-    raise Refused(
-        f"The first job with the order key {params.key!r} is {head.state}: there is nothing to retry. Only a dead or "
-        "scheduled job can be retried. Nothing was done."
-    )
+        done = call.store.retry_dead(head.id, None, call.by, dependents=params.dependents)
+    elif head.state is State.SCHEDULED:
+        done = call.store.snooze(head.id, None) is State.SCHEDULED
+    else:
+        raise Refused(
+            f"The first job with the order key {params.key!r} is {head.state}: there is nothing to retry. Only a dead "
+            "or scheduled job can be retried. Nothing was done."
+        )
+    return report_retry(call, _report_change(call, head, "retried", done=done))
 
 
 class SkipHead(Head):

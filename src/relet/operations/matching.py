@@ -9,7 +9,7 @@ secrets have been redacted. A secret therefore never matches a filter. Otherwise
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Annotated, NamedTuple
 
@@ -20,10 +20,12 @@ from relet.errors import UsageError
 from relet.formats.duration import to_us
 from relet.formats.envelope import key_of
 from relet.formats.redact import redact, redact_json, redact_value
+from relet.job.job import options_of
 from relet.job.outcome import Ended
 from relet.job.state import State
 from relet.job.steps import UNDO_SUFFIX
-from relet.operations.operation import Input, Name
+from relet.operations.operation import Name
+from relet.operations.stored_names import TaskFilter
 from relet.records.formatting import parse_past_time
 from relet.records.output import compact
 from relet.records.record import decode_object
@@ -49,7 +51,7 @@ _FAILURES = (
 )
 _COLUMN_FIELDS = ("state", "queue", "task", "worker")
 _ABSENT = object()
-_AMBIGUOUS_IN_JSON = re.compile(r"[\[{]|-?\d+[.e]|.*[^ -~\w]", re.DOTALL)
+_AMBIGUOUS_IN_JSON = re.compile(r"[\[{]|-?\d+[.e]|.*([^ -~\w]|[\"\\])", re.DOTALL)
 _NO_CLOSING_QUOTE = re.compile(r"-?\d+|true|false|null|.{100,}")
 """Matches the search values to which no closing quote may be appended.
 
@@ -58,10 +60,11 @@ numbers, `true`, `false` and `null` have no quotes, and a very long tenant name 
 """
 
 RowPredicate = Callable[[JobRow], bool]
+SearchText = Annotated[str, msgspec.Meta(min_length=1, max_length=2_000)]
 Argument = Annotated[str, msgspec.Meta(min_length=3, max_length=1_000)]
 
 
-class JobQuery(Input):
+class JobQuery(TaskFilter):
     """Filters for jobs. A job must match every filter that is given."""
 
     state: State | None = None
@@ -118,13 +121,17 @@ class JobQuery(Input):
 
     Relet's own jobs deliver webhooks, or wait to undo a flow in case it fails.
     """
-    search: Annotated[str, msgspec.Meta(min_length=1, max_length=2_000)] | None = None
+    search: SearchText | None = None
     """Match jobs by a search text as in the dashboard, for example `acme timeout -queue:mail`.
 
     A job must match every term. Terms are alternatives if they are joined by `OR`, or if they use the same field. A
     leading minus sign excludes matching jobs. The fields are state, queue, task, customer, tenant, worker, error,
-    cause, id and `args.PATH`.
+    cause, id, unique, tag and `args.PATH`.
     """
+    unique: SearchText | None = None
+    """Match jobs that were enqueued with this unique key, such as `order:7`, including finished ones."""
+    tags: Annotated[list[SearchText], msgspec.Meta(max_length=10)] | None = None
+    """Match jobs by their tags, each written as `name=value`, or as `name` for any value."""
 
 
 class Matcher(NamedTuple):
@@ -192,14 +199,23 @@ def build_matcher(store: Callable[[], Store], query: JobQuery, now: int | None =
     )
 
 
+def matching_search(store: Store, search: str | None, job_ids: Sequence[bytes]) -> set[bytes]:
+    """Return the given jobs that match a search, or all of them if there is none. Raises UsageError."""
+    if search is None:
+        return set(job_ids)
+    matcher = build_matcher(lambda: store, JobQuery(search=search))
+    return {job_id for job_id, row in store.insights.jobs_by_id(job_ids).items() if matcher.matches(row)}
+
+
 def _required_text(query: JobQuery) -> str | None:
     """Return a substring that the stored JSON of every matching job must contain, or None if there is none.
 
-    The store searches for this text as a cheap first filter. The text is the longest of the query's tenant, customer
-    and argument values. Floats, lists and objects are not used, because JSON can spell them in several ways. A string
-    value gets its closing quote appended, so that "shop-7" does not also find "shop-70".
+    The store searches for this text as a cheap first filter. The text is the longest of the query's tenant, customer,
+    unique key, tag and argument values. Floats, lists and objects are not used, because JSON can spell them in several
+    ways. A string value gets its closing quote appended, so that "shop-7" does not also find "shop-70".
     """
-    values = (query.tenant, query.customer, *(condition.partition("=")[2] for condition in query.args or ()))
+    conditions = (*(query.args or ()), *(query.tags or ()))
+    values = (query.tenant, query.customer, query.unique, *(condition.partition("=")[2] for condition in conditions))
     longest = max((value for value in values if value and not _AMBIGUOUS_IN_JSON.match(value)), key=len, default=None)
     return longest if longest is None or _NO_CLOSING_QUOTE.fullmatch(longest) else f'{longest}"'
 
@@ -272,6 +288,9 @@ def _content_predicates(store: Callable[[], Store], query: JobQuery) -> Iterator
                 "user.id=42."
             )
         yield partial(_has_argument, store, path.split("."), value)
+    if (key := query.unique) is not None:
+        yield lambda row: options_of(row.options).unique == key and redact(key) == key
+    yield from (partial(_has_tag, tag) for tag in query.tags or ())
     if query.text is not None:
         yield partial(_contains_text, store, query.text.lower())
 
@@ -307,7 +326,7 @@ def _term_predicate(store: Callable[[], Store], term: Term) -> RowPredicate:
     holds = _any_of(list(_interpretations(store, term)))
     if not term.excluded:
         return holds
-    if term.field in (*_COLUMN_FIELDS, "id", TENANT):
+    if term.field in (*_COLUMN_FIELDS, "id", "unique", "tag", TENANT):
         return lambda row: not holds(row)
     # The search asks for jobs that do not contain the term.
     # Leave out jobs that cannot be decrypted, because their arguments might contain it.
@@ -329,7 +348,9 @@ def _interpretations(store: Callable[[], Store], term: Term) -> Iterator[RowPred
         yield lambda row: getattr(row, field) == value
     elif field == "cause":
         yield lambda row: row.state is State.DEAD and cause_key(row.task, row.error or "") == value
-    elif field in (TENANT, CUSTOMER, "error", ""):
+    elif field == "tag":
+        yield partial(_has_tag, value)
+    elif field in (TENANT, CUSTOMER, "error", "unique", ""):
         yield from _content_predicates(store, replace(JobQuery(), **{field or "text": value}))
 
 
@@ -351,6 +372,14 @@ def _is_internal(row: JobRow) -> bool:
 
 def _has_field_value(field: str, value: str, row: JobRow) -> bool:
     return field_value(field, row.args, row.options) == value and redact(value) == value
+
+
+def _has_tag(condition: str, row: JobRow) -> bool:
+    name, equals, value = condition.partition("=")
+    tags = options_of(row.options).tags
+    if not equals:
+        return name in tags
+    return tags.get(name) == value and redact_value({name: value}) == {name: value}
 
 
 def _has_argument(store: Callable[[], Store], path: list[str], value: str, row: JobRow) -> bool:

@@ -15,6 +15,7 @@ from relet.formats.redact import redact, redact_json
 from relet.formats.textsafe import clip, describe, storable
 from relet.operations.input_advice import NOT_VALID, field_advice
 from relet.operations.operation import AnyOperation, AuditDetails, Input, Invocation, Operation
+from relet.operations.stored_names import TaskFilter, with_full_task_names
 from relet.operations.visitor import Visitor
 from relet.records.output import to_output
 from relet.store.db.db_connection import SelfDeadlock
@@ -103,6 +104,8 @@ def perform(call: Invocation, operation: Operation[T], params: Input, reason: st
     Before an action runs, an entry is written to the audit log. The outcome is added to that entry afterwards. Queries
     and dry runs are not audited.
     """
+    if isinstance(params, TaskFilter):
+        params = with_full_task_names(call, params)
     if not operation.changes or getattr(params, "dry_run", False):
         return operation.run(call, params)
     visitor = call.visitor

@@ -20,6 +20,10 @@ from relet.operations.bulk import Changes
 from relet.operations.bulk_changes import MAX_TRANSACTION_CHARS
 from relet.operations.job_copy import copy_of, with_arguments, with_declaration
 from relet.operations.operation import EnqueuedHandle, Invocation, act
+from relet.operations.retries import (
+    Retries,
+    report_retries,
+)
 from relet.operations.selection import (
     ManyJobs,
     OneJob,
@@ -147,28 +151,40 @@ RETRY = StateRule(
 )
 
 
+class RetryJobs(ManyJobs):
+    """The dead jobs to retry."""
+
+    dependents: bool = False
+    """Also restore the jobs that were cancelled because of the failure, so that a chain or batch goes on."""
+
+
 @act("jobs.retry-matching", "/jobs/retry")
-def retry_many(call: Invocation, params: ManyJobs) -> Changes:
+def retry_many(call: Invocation, params: RetryJobs) -> Retries:
     """Retry the selected dead jobs, oldest first, with their counters reset. With `dry_run`, only count them."""
+    selected: list[bytes] = []
 
     def retry_one(job_id: bytes) -> Change:
-        if call.store.retry_dead(job_id, None, call.by):
+        if call.store.retry_dead(job_id, None, call.by, dependents=params.dependents):
             return RETRY.result(job_id, State.DEAD)
         row = call.store.insights.job(job_id)
         return RETRY.refusal(job_id, row and row.state)
 
     def retry_batch(batch: list[SelectedJob]) -> Iterator[Change]:
-        retried = frozenset(call.store.retry_many_dead([job.id for job in batch], call.by))
+        selected.extend(job.id for job in batch)
+        retried = frozenset(
+            call.store.retry_many_dead([job.id for job in batch], call.by, dependents=params.dependents)
+        )
         for job in batch:
             if job.id in retried:
                 yield RETRY.result(job.id, State.DEAD)
             else:
                 yield bulk.try_change(id_text(job.id), partial(retry_one, job.id))
 
-    return bulk.apply_in_batches(
+    changes = bulk.apply_in_batches(
         call,
         oldest_first(select_jobs(call, params, RETRY)),
         retry_batch,
         RETRY.preview,
         dry_run=params.dry_run,
     )
+    return report_retries(call, changes, selected)

@@ -4,7 +4,7 @@ backfill.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import datetime
 from typing import Annotated, Any, Literal, cast
 from uuid import UUID
@@ -72,6 +72,18 @@ class FiringPage(Record, frozen=True):
 
     firings: list[FiringInfo]
     next: datetime | None
+
+
+class Upcoming(OneSchedule):
+    """The name of a routine or schedule, and the number of due times to list."""
+
+    limit: PageSize = 5
+
+
+class DueTimes(Record, frozen=True):
+    """The next times at which a schedule's rule is due, whether or not the schedule is paused."""
+
+    due_times: list[datetime]
 
 
 class TriggerOne(OneSchedule):
@@ -187,6 +199,23 @@ def routine_status(store: Store, row: ScheduleRow) -> RoutineStatus:
     return RoutineStatus.of(row, standing_by=count_standby_workers(store, row))
 
 
+def routine_of_function(store: Store, function: str) -> ScheduleRow | None:
+    """Return the stored routine whose function or class has this name, if there is exactly one."""
+    rows = {row.definition.name: row for row in store.insights.schedules(ScheduleKind.ROUTINE.value)}
+    definition = _of_function(function, (row.definition for row in rows.values()))
+    return None if definition is None else rows[definition.name]
+
+
+def _of_function(function: str, routines: Iterable[Schedule]) -> Schedule | None:
+    found = [routine for routine in routines if f".{routine.task}".endswith(f".{function}")]
+    return found[0] if len(found) == 1 else None
+
+
+def _declared_routine(call: Invocation, name: str) -> Schedule | None:
+    declared = cast("dict[str, Schedule]", call.app._declared_schedules)
+    return declared.get(name) or _of_function(name, declared.values())
+
+
 class ScheduleOperations:
     """The queries and actions that are offered for both kinds of schedules, such as pause and trigger.
 
@@ -208,6 +237,7 @@ class ScheduleOperations:
         self.delete: Operation[RoutineStatus] = Operation(f"{noun}.delete", "DELETE", path, Role.OPERATOR, self._delete)
         self.why: Operation[WhySchedule] = make_query("why", self._why, "/why")
         self.history: Operation[FiringPage] = make_query("history", self._history, "/history")
+        self.upcoming: Operation[DueTimes] = make_query("upcoming", self._upcoming, "/upcoming")
         self.trigger: Operation[Triggered] = make_action("trigger", self._trigger, repeatable=True)
         self.pause: Operation[RoutineStatus] = make_action("pause", self._pause)
         self.resume: Operation[RoutineStatus] = make_action("resume", self._resume)
@@ -221,16 +251,18 @@ class ScheduleOperations:
         return tuple(cast("AnyOperation", value) for value in vars(self).values() if isinstance(value, Operation))
 
     def row(self, call: Invocation, name: str) -> ScheduleRow:
-        """Return the row of the routine or schedule with this name.
+        """Return the row of the routine or schedule with this name. A routine is also found by its function's name.
 
         Raises NotFound, with a suggested name if one is similar.
         """
         insights = call.store.insights
         kind = self.kind.value
         row = insights.schedule(name)
+        if row is None and self.kind is ScheduleKind.ROUTINE:
+            row = routine_of_function(call.store, name)
+            if row is None and (declared := _declared_routine(call, name)):
+                raise UnregisteredRoutine(declared.name)
         if row is None:
-            if self.kind is ScheduleKind.ROUTINE and name in call.app._declared_schedules:
-                raise UnregisteredRoutine(name)
             raise Missing(kind, name, (other.definition.name for other in insights.schedules(kind)))
         if row.definition.kind is not self.kind:
             raise NotFound(
@@ -247,67 +279,87 @@ class ScheduleOperations:
     def _why(self, call: Invocation, params: OneSchedule) -> WhySchedule:
         """Explain why a routine or schedule is not running, or when it will run."""
         row = self.row(call, params.name)
-        situation = call.store.insights.why_schedule(params.name)
+        name = row.definition.name
+        situation = call.store.insights.why_schedule(name)
         if situation is None:
-            raise NotFound(f"The routine or schedule {params.name} was deleted a moment ago.")
-        return WhySchedule(params.name, row.state, explain_schedule(situation))
+            raise NotFound(f"The routine or schedule {name} was deleted a moment ago.")
+        return WhySchedule(name, row.state, explain_schedule(situation))
 
     def _history(self, call: Invocation, params: History) -> FiringPage:
         """List the past due times of a routine or schedule, with their outcomes."""
-        self.row(call, params.name)
+        name = self.row(call, params.name).definition.name
         before = None if params.before is None else _parse_time(call, params.before, "before")
-        firings = [FiringInfo.of(row) for row in call.store.insights.firings(params.name, before, params.limit)]
+        firings = [FiringInfo.of(row) for row in call.store.insights.firings(name, before, params.limit)]
         return FiringPage(firings, firings[-1].due_at if len(firings) == params.limit else None)
+
+    def _upcoming(self, call: Invocation, params: Upcoming) -> DueTimes:
+        """List the next due times of a routine or schedule."""
+        try:
+            rule = self.row(call, params.name).definition.rule
+        except UnregisteredRoutine:
+            # A cron rule can be checked before a worker has stored it. An interval starts only then.
+            declared = _declared_routine(call, params.name)
+            if declared is None or (rule := declared.rule) is None or not rule.cron:
+                raise
+        due_times: list[datetime] = []
+        at = call.store.now()
+        while rule is not None and len(due_times) < params.limit and (at := rule.next_after(at)) is not None:
+            due_times.append(from_at(at))
+        return DueTimes(due_times)
 
     def _trigger(self, call: Invocation, params: TriggerOne) -> Triggered:
         """Run a routine or schedule now. If it may not run, the error gives the reason."""
-        self.row(call, params.name)
+        name = self.row(call, params.name).definition.name
         job_id = call.job_id if params.job_id is None else as_uuid(params.job_id).bytes
-        result = call.store.trigger_schedule(params.name, call.by, job_id, force=params.force)
+        result = call.store.trigger_schedule(name, call.by, job_id, force=params.force)
         if result.job_id is None:
             kind = self.kind.value.capitalize()
-            raise NotTriggered(f"{kind} {params.name!r} was not triggered: {result.refusal}. Nothing was enqueued.")
+            raise NotTriggered(f"{kind} {name!r} was not triggered: {result.refusal}. Nothing was enqueued.")
         call.audit.done = 1
-        return Triggered(params.name, UUID(bytes=result.job_id))
+        return Triggered(name, UUID(bytes=result.job_id))
 
     def _pause(self, call: Invocation, params: Hold) -> RoutineStatus:
         """Pause a routine or schedule, so that no scheduled runs start until it is resumed.
 
         Manual triggers still work.
         """
-        return self._change(call, params, lambda store: store.pause_schedule(params.name, call.by, params.reason))
+        return self._change(call, params, lambda store, name: store.pause_schedule(name, call.by, params.reason))
 
     def _resume(self, call: Invocation, params: OneSchedule) -> RoutineStatus:
         """Resume a paused routine or schedule."""
-        return self._change(call, params, lambda store: store.resume_schedule(params.name))
+        return self._change(call, params, lambda store, name: store.resume_schedule(name))
 
     def _enable(self, call: Invocation, params: OneSchedule) -> RoutineStatus:
         """Enable a routine or schedule, and reset its failure count."""
-        return self._change(call, params, lambda store: store.enable_schedule(params.name))
+        return self._change(call, params, lambda store, name: store.enable_schedule(name))
 
     def _disable(self, call: Invocation, params: Hold) -> RoutineStatus:
         """Disable a routine or schedule, so that it does not run until it is enabled again.
 
         Unlike a pause, this also blocks manual triggers.
         """
-        return self._change(call, params, lambda store: store.disable_schedule(params.name, call.by, params.reason))
+        return self._change(call, params, lambda store, name: store.disable_schedule(name, call.by, params.reason))
 
-    def _change(self, call: Invocation, params: OneSchedule, change: Callable[[Store], bool]) -> RoutineStatus:
-        return call.change_existing(lambda: self._show(call, params), lambda: change(call.store))
+    def _change(self, call: Invocation, params: OneSchedule, change: Callable[[Store, str], bool]) -> RoutineStatus:
+        name = self.row(call, params.name).definition.name
+        return call.change_existing(lambda: self._show(call, params), lambda: change(call.store, name))
 
     def _delete(self, call: Invocation, params: OneSchedule) -> RoutineStatus:
         """Delete a routine or schedule with its history.
 
         If it is declared in code, it is created again when a worker next starts.
         """
-        return call.remove(lambda: self._show(call, params), lambda: call.store.delete_schedule(params.name))
+        # Repeating the deletion of a renamed routine must not delete its successor, which has the same function.
+        if (name := self.row(call, params.name).definition.name) != params.name:
+            raise Missing(self.kind.value, params.name, [name])
+        return call.remove(lambda: self._show(call, params), lambda: call.store.delete_schedule(name))
 
     def _backfill(self, call: Invocation, params: BackfillOne) -> Backfill:
         """Create the runs that a schedule missed in a past period. With `dry_run`, only list their due times."""
         start_at = _parse_time(call, params.start, "start")
         end_at = _parse_time(call, params.end, "end")
-        self.row(call, params.name)
-        result = Backfill((), (), 0, from_at(start_at), params.name)
+        name = self.row(call, params.name).definition.name
+        result = Backfill((), (), 0, from_at(start_at), name)
         begun = call.app.clock.steady()
         with bulk.counting(call) as count:
             while result.next_at is not None and (left := params.limit - len(result.due_times)) > 0:
@@ -316,9 +368,9 @@ class ScheduleOperations:
                 at = to_at(result.next_at, name="next")
                 store = call.store
                 if params.dry_run:
-                    result += store.preview_backfill(params.name, at, end_at, left)
+                    result += store.preview_backfill(name, at, end_at, left)
                 else:
-                    more = store.backfill_schedule(params.name, at, end_at, call.by, call.app.ids.jobs, left)
+                    more = store.backfill_schedule(name, at, end_at, call.by, call.app.ids.jobs, left)
                     result += more
                     count(len(more.fired))
                 call.yield_connection()

@@ -1,9 +1,18 @@
-"""Find the queue and task names that a store knows, in order to suggest one for a mistyped name."""
+"""Find the queue and task names that a store knows, in order to complete a short name or to correct a typo."""
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
+from relet.errors import UsageError
+from relet.operations.operation import Input, Invocation
+from relet.rules.monitoring.search import Term, format_search, parse_search
 from relet.store.port.rows import JobFilter
 from relet.store.port.store import Store
+
+
+class TaskFilter(Input):
+    """An input whose filters `task` and `search` accept the last part of a task's name."""
 
 
 def stored_names(store: Store) -> dict[str, set[str]]:
@@ -11,3 +20,28 @@ def stored_names(store: Store) -> dict[str, set[str]]:
     rows = [*store.insights.run_stats_totals(), *store.insights.jobs(JobFilter())]
     queues = {row.queue for row in rows} | {row.name for row in store.insights.queues(1)}
     return {"queue": queues, "task": {row.task for row in rows}}
+
+
+def with_full_task_names(call: Invocation, params: TaskFilter) -> TaskFilter:
+    """Replace names such as `charge` with `shop.charge`. Raises UsageError if a name fits several tasks."""
+
+    def complete(term: Term) -> Term:
+        return term._replace(value=_full_name(call, term.value)) if term.field == "task" else term
+
+    if task := getattr(params, "task", None):
+        params = replace(params, task=_full_name(call, task))
+    clauses = parse_search(getattr(params, "search", None) or "")
+    completed = tuple(tuple(map(complete, clause)) for clause in clauses)
+    return params if completed == clauses else replace(params, search=format_search(completed))
+
+
+def _full_name(call: Invocation, name: str) -> str:
+    if "." in name or name in call.loaded_tasks:
+        return name
+    known = stored_names(call.store)["task"] | {*call.loaded_tasks}
+    full_names = sorted(task for task in known if task.endswith(f".{name}"))
+    if not full_names or name in known or call.store.insights.jobs(JobFilter(task=name, limit=1)):
+        return name
+    if len(full_names) > 1:
+        raise UsageError(f"More than one task is called {name!r}: {', '.join(full_names)}. Use the full name.")
+    return full_names[0]

@@ -55,6 +55,8 @@ class BulkPreview(Record, frozen=True):
 
     Pass it as `as_of` when starting the bulk action, to exclude jobs that were enqueued later.
     """
+    cancelled_dependents: int = 0
+    """For a retry, the number of dependent jobs that stay cancelled unless `dependents` is set."""
 
 
 class BulkJob(Record, frozen=True):

@@ -90,12 +90,22 @@ def _parse_url(value: object, name: str) -> str:
         raise UsageError(
             f"{name}: the value is not a string, or contains control characters or bytes that are not valid text."
         )
-    url = _escape_password(value.strip())
+    url = without_driver(_escape_password(value.strip()))
     try:
         urlsplit(url)
     except ValueError:
         raise UsageError(f"{name}: {redact_url(url)} does not have a valid host.") from None
     return url
+
+
+def without_driver(url: str) -> str:
+    """Convert SQLAlchemy's spelling of a URL, such as `postgresql+asyncpg://`, to the plain one."""
+    scheme, separator, rest = url.partition("://")
+    engine, _, driver = scheme.partition("+")
+    if driver == "asyncpg":
+        rest = re.sub(r"(?<=[?&])ssl=", "sslmode=", rest)
+    is_known = engine in ("postgresql", "postgres") or scheme in ("sqlite+pysqlite", "sqlite+aiosqlite")
+    return f"{engine}://{rest}" if separator and is_known else url
 
 
 def _escape_password(url: str) -> str:

@@ -154,13 +154,9 @@ def check_listen_url(url: str) -> str | None:
 
 
 def suggest_url(url: str) -> str | None:
-    """Suggest the URL without its driver name, for SQLAlchemy-style schemes such as postgresql+psycopg://.
-
-    Returns None if the database is neither PostgreSQL nor SQLite.
-    """
+    """Suggest the URL without its driver's name if it names an unknown driver of SQLite. Otherwise return None."""
     scheme, _, rest = url.partition("://")
-    engine = scheme.partition("+")[0]
-    return f"{engine}://{rest}" if engine in ("postgresql", "postgres", "sqlite") else None
+    return f"sqlite://{rest}" if scheme.startswith("sqlite+") else None
 
 
 def is_local(url: str) -> bool:

@@ -209,9 +209,9 @@ def test_retrying_all_dead_jobs_uses_one_transaction_instead_of_one_per_job(app:
     with app._shared_store.use() as store:
         write, begun = store.retry_many_dead, list[int]()
 
-    def counted(job_ids: Sequence[bytes], by: str) -> list[bytes]:
+    def counted(job_ids: Sequence[bytes], by: str, *, dependents: bool) -> list[bytes]:
         begun.append(len(job_ids))
-        return write(job_ids, by)
+        return write(job_ids, by, dependents=dependents)
 
     store.retry_many_dead = counted  # type: ignore[method-assign]
     assert app.dead.retry_all() == count

@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from relet import App
 from relet.clock import SECOND
 from relet.job.outcome import Ended
 from relet.job.state import State
@@ -66,13 +67,16 @@ def test_ls_with_the_stuck_flag_shows_only_long_running_jobs(cli: Cli, shop: Sam
 @pytest.mark.parametrize(
     "command", ["jobs ls", "jobs retry --dry-run", "dead ls", "dead causes", "dead retry --dry-run", "flows ls"]
 )
-def test_task_filter_suggests_the_full_name_for_a_short_name(cli: Cli, shop: SampleStore, command: str) -> None:
+def test_task_filter_accepts_a_short_name_unless_it_is_ambiguous(cli: Cli, shop: SampleStore, command: str) -> None:
     shop.die(task="shop.charge")
-    assert "Did you mean shop.charge?" in cli(*command.split(), "--task", "charge").err
-    assert "Did you mean" not in cli(*command.split(), "--task", "shop.charge").err
+    short, full = (cli(*command.split(), "--task", name).rows for name in ("charge", "shop.charge"))
+    assert [row[0] for row in short] == [row[0] for row in full]
+
+    shop.die(task="bank.charge")
+    assert "bank.charge, shop.charge" in cli(*command.split(), "--task", "charge").err
 
 
-def test_task_filter_suggests_nothing_if_a_task_has_exactly_that_name(cli: Cli, shop: SampleStore) -> None:
+def test_task_filter_prefers_the_task_with_exactly_that_name(cli: Cli, shop: SampleStore) -> None:
     shop.die(task="shop.charge")
     shop.die(task="charge")
     ran = cli("jobs", "ls", "--task", "charge")
@@ -268,3 +272,19 @@ def test_release_command_requeues_only_running_jobs(cli: Cli, shop: SampleStore)
     assert shop.state(running) is State.READY
     refused = cli("jobs", "release", text(waiting))
     assert (refused.status, "not running" in refused.out) == (4, True)
+
+
+@pytest.mark.parametrize("command", ["dead retry", "jobs retry", "bulk start retry"])
+@pytest.mark.parametrize("flags", [[], ["--dependents"]])
+def test_retry_restores_dependents_or_counts_them(cli: Cli, shop: SampleStore, command: str, flags: list[str]) -> None:
+    shop.die()
+    with App(shop.url) as app:
+        (letter,) = app.dead.list()
+        child = app.enqueue_by_name("ship", {}, after=letter.id)
+        ran = cli(*command.split(), str(letter.id), "--yes", *flags)
+        assert child.state == ("waiting" if flags else "cancelled")
+    assert ("1 dependent job stays cancelled" in ran.err) is not bool(flags)
+
+
+def test_named_app_is_loaded_even_with_a_url(cli: Cli, shop: SampleStore) -> None:
+    assert "no_such_module" in cli("jobs", "ls", "-A", "no_such_module", "--url", shop.url).err

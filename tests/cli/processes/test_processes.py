@@ -402,3 +402,14 @@ def test_run_once_leaves_the_jobs_of_other_queues(project: Project, shop: Sample
     jobs = [shop.add(task="tasks.greet", args='{"name":"Ada"}', queue=queue)[0] for queue in ("mine", "other")]
     assert project.run("run", "--once", "-q", "mine").returncode == 0
     assert [shop.state(job_id) for job_id in jobs] == ["succeeded", "ready"]
+
+
+@pytest.mark.slow
+def test_worker_with_reload_runs_the_changed_code(project: Project) -> None:
+    worker = project.start("worker", "--reload", "--concurrency", "2")
+    try:
+        (project.folder / "tasks.py").write_text(f"{TASKS}\n@app.task\ndef added() -> str: return 'new code'\n")
+        assert "new code" in project.run("enqueue", "added", "--wait").stdout
+    finally:
+        worker.terminate()
+    assert worker.wait(TIMEOUT) == 0

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from starlette.testclient import TestClient
 
-from relet import App
+from relet import App, chain
 from relet.rules.costs.budget import rule_of
 from tests.app.work import work_off
 from tests.store.contract.test_budgets import cost_update
@@ -134,3 +134,17 @@ def test_resume_says_that_a_budget_still_applies(app: App, open_site: TestClient
     submit_form(open_site, f"{noun}s.pause", name="default")
     page = submit_form(open_site, f"{noun}s.resume", name="default").text
     assert f"{noun.capitalize()} default is still paused by budget claude" in page
+
+
+@pytest.mark.parametrize("is_ticked", [True, False])
+def test_retry_offers_to_restore_dependents(app: App, open_site: TestClient, is_ticked: bool):
+    send = app.tasks["mail.send"]
+    first, second = chain(send.call("bad"), send.call("ann")).enqueue()
+    work_off(app)
+    option = 'name="dependents" value="true" checked> <span>Also restore 1 dependent job<'
+    assert option in open_site.get(f"{BASE}/jobs/{first.id}").text
+    assert option in submit_form(open_site, "bulk.start", verb="retry", task="send").text
+
+    page = submit_form(open_site, "dead.retry", id=str(first.id), dependents="true" if is_ticked else "")
+    assert second.state == ("waiting" if is_ticked else "cancelled")
+    assert ("1 dependent job stays cancelled" in page.text) is not is_ticked

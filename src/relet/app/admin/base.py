@@ -77,7 +77,7 @@ def reject_empty_filters(method: str, query: Mapping[str, object]) -> None:
     action would apply to the jobs of every queue.
     """
     for name, value in query.items():
-        if value is None or value == "":
+        if value is None or value == "" or (name == "tags" and not value):
             raise UsageError(
                 f"{method}: the filter {name}={value!r} is empty, and ignoring it would select more jobs than intended. "
                 "Nothing was done. Give it a value, or leave it out."

@@ -41,6 +41,7 @@ class BulkActions(AdminNamespace):
         due: datetime | Duration | None = None,
         priority: Priority | None = None,
         note: str = "",
+        dependents: bool = False,
         by: str = "",
         **query: Unpack[JobConditions],
     ) -> BulkAction:
@@ -51,6 +52,7 @@ class BulkActions(AdminNamespace):
         - `due`: for "snooze", the jobs' new start time, as a datetime or a duration from now.
         - `priority`: for "prioritize", the jobs' new priority.
         - `note`: the reason for the action.
+        - `dependents`: for "retry", also restore the jobs that were cancelled because of the failures.
 
         The call itself works on the jobs for up to a second, and then returns. If any jobs are left, the workers change
         them in the background.
@@ -66,6 +68,7 @@ class BulkActions(AdminNamespace):
             due=due,
             priority=priority,
             note=note,
+            dependents=dependents,
             **filter_arguments(query),
         )
 

@@ -14,6 +14,7 @@ from typing import Any, TypedDict, TypeVar, Unpack
 from uuid import UUID
 
 from relet.app.admin.base import AdminApp, AdminNamespace, reject_empty_filters, task_name_of
+from relet.app.handles import Job
 from relet.app.tasks.awaitables import with_awaited_result
 from relet.app.tasks.options import check_option_names
 from relet.app.tasks.task import AnyTask
@@ -61,6 +62,8 @@ class DeadConditions(TypedDict, total=False):
     """Select jobs that died before this moment. A duration counts back from now."""
     resolved: bool | None
     """True selects only resolved dead letters, False only unresolved ones, and None both."""
+    search: str
+    """A search as in the dashboard, such as "acme timeout -queue:mail"."""
 
 
 class Dead(AdminNamespace):
@@ -115,20 +118,27 @@ class Dead(AdminNamespace):
         """Count the dead letters of each queue."""
         return run_operation(self._app, dead.stats).queues
 
-    def retry(self, job_id: UUID | str, *, patch: Mapping[str, Any] | None = None, by: str = "") -> None:
+    def retry(
+        self, job_id: UUID | str, *, patch: Mapping[str, Any] | None = None, dependents: bool = False, by: str = ""
+    ) -> int:
         """Run a permanently failed job again, with its full number of attempts.
 
         To correct some of the job's arguments first, pass their new values as `patch`, for example `{"currency":
         "EUR"}`.
 
+        With `dependents=True`, the jobs that were cancelled because of this one wait for it again, so that its chain or
+        batch goes on. If one of them cannot get its unique key back, the call raises Refused and changes nothing.
+        Returns the number of dependent jobs that stay cancelled.
+
         Raises NotFound if the job is not a dead letter, and PayloadError if the new arguments in `patch` do not fit the
         task's parameters. Raises UniqueConflict if the task has the option `unique`, and another job has taken the same
         key in the meantime.
         """
-        run_operation(self._app, dead.retry, by, id=as_uuid(job_id), patch=dict(patch or {}))
-        self._app._shared_store.note_written(as_uuid(job_id).bytes)
+        return Job[Any](self._app, as_uuid(job_id).bytes, None).retry(patch=patch, dependents=dependents, by=by)
 
-    def retry_from(self, job_id: UUID | str, step: str, *, dry_run: bool = False, by: str = "") -> Sequence[str]:
+    def retry_from(
+        self, job_id: UUID | str, step: str, *, dependents: bool = False, dry_run: bool = False, by: str = ""
+    ) -> Sequence[str]:
         """Retry a permanently failed flow (a durable workflow), and repeat some steps that it had already completed.
         Use this, for example, if a step fetched data that is now out of date.
 
@@ -139,6 +149,7 @@ class Dead(AdminNamespace):
         - `job_id`: the flow's job id.
         - `step`: the label of the first step to run again, as `app.flows.show` lists it. A label is the step's name,
           with its key in brackets if it has one: "download" or "mail[ann]".
+        - `dependents`: also restore the jobs that were cancelled because of the failure, as in `retry`.
         - `dry_run`: if True, only return the labels, and change nothing.
 
         A step of a workflow can be a separate job, started with `flow.run` for example. If you try to repeat such a
@@ -154,7 +165,9 @@ class Dead(AdminNamespace):
         """
         from relet.operations import flows
 
-        reset = run_operation(self._app, flows.retry_from, by, id=as_uuid(job_id), step=step, dry_run=dry_run)
+        reset = run_operation(
+            self._app, flows.retry_from, by, id=as_uuid(job_id), step=step, dependents=dependents, dry_run=dry_run
+        )
         self._app._shared_store.note_written(reset.id.bytes)
         return reset.steps
 
@@ -162,6 +175,7 @@ class Dead(AdminNamespace):
         self,
         *,
         patch: Mapping[str, Any] | None = None,
+        dependents: bool = False,
         dry_run: bool = False,
         by: str = "",
         **query: Unpack[DeadConditions],
@@ -172,13 +186,16 @@ class Dead(AdminNamespace):
         the option `unique` is skipped if another job has taken the same key in the meantime.
 
         - `patch`: new values for the jobs' arguments, by name. Use it, for example, if the task has gained a parameter.
+        - `dependents`: also restore the jobs that were cancelled because of the failure, as in `retry`.
         - `dry_run`: if True, only count the matching jobs, and change nothing.
 
         If you change the jobs' arguments with `patch`, the call raises PayloadError at the first job whose new
         arguments do not fit its task. Raises UsageError if you pass a filter with the value None or an empty value,
         such as `queue=""`.
         """
-        return self._change_matching(dead.retry_many, by, query, dry_run, patch=dict(patch or {}), strict=True)
+        return self._change_matching(
+            dead.retry_many, by, query, dry_run, patch=dict(patch or {}), strict=True, dependents=dependents
+        )
 
     def resolve_all(
         self, *, note: str = "", dry_run: bool = False, by: str = "", **query: Unpack[DeadConditions]

@@ -22,6 +22,7 @@ class Flows:
         *,
         task: AnyTask | str | None = None,
         waiting_for: str | None = None,
+        search: str | None = None,
         finished: bool = False,
         before: UUID | str | None = None,
         limit: int = 50,
@@ -30,11 +31,17 @@ class Flows:
 
         - `task`: only the flows of this task.
         - `waiting_for`: only flows that wait for an event with this name. `*` matches any text, as in "approved:*".
+        - `search`: only flows that match this search, as in `app.jobs.list`.
         - `finished`: if True, include the finished flows too.
         - `before`: to get the next page, pass the last id of the previous page.
         - `limit`: the page size, 50 by default.
         """
-        filters = {"task": getattr(task, "name", task), "waiting_for": waiting_for, "finished": finished}
+        filters = {
+            "task": getattr(task, "name", task),
+            "waiting_for": waiting_for,
+            "search": search,
+            "finished": finished,
+        }
         return [*iterate_items(self._app, flows.ls, lambda page: page.flows, before=before, limit=limit, **filters)]
 
     def show(self, job_id: UUID | str) -> FlowSteps:

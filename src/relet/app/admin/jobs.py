@@ -53,6 +53,10 @@ class JobConditions(TypedDict, total=False):
     """Select the jobs of this customer. A job's customer is its tenant, or else an argument such as `account_id`."""
     args: Mapping[str, object]
     """Select jobs whose arguments have these values. Use a dotted path for a nested value: `{"user.id": 42}`."""
+    unique: str
+    """Select jobs that were enqueued with this unique key, such as "order:7", including finished ones."""
+    tags: Mapping[str, str]
+    """Select jobs whose tags have these values."""
     text: str
     """Select jobs that have this text in their task's name, their arguments or their errors."""
     error: str
@@ -193,14 +197,16 @@ class Jobs(AdminNamespace):
         """
         return self._change_matching(rerun.run_many_again, by, query, dry_run)
 
-    def retry_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
+    def retry_all(
+        self, *, dependents: bool = False, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]
+    ) -> int:
         """Retry the permanently failed jobs that match the filters, and return their number.
 
-        Each job starts again with its full number of attempts.
+        Each job starts again with its full number of attempts. `dependents` works as in `app.dead.retry`.
 
         With `dry_run`, only count the jobs. Raises UsageError without a filter.
         """
-        return self._change_matching(rerun.retry_many, by, query, dry_run)
+        return self._change_matching(rerun.retry_many, by, query, dry_run, dependents=dependents)
 
     def _change_matching(
         self, operation: Operation[Changes], by: str, query: JobConditions, dry_run: bool, **given: Any
@@ -267,6 +273,12 @@ class Jobs(AdminNamespace):
         or if an unfinished job depends on it and still needs its outcome.
         """
         run_operation(self._app, jobs.delete, by, id=as_uuid(job_id))
+
+    def retry(
+        self, job_id: UUID | str, *, patch: Mapping[str, Any] | None = None, dependents: bool = False, by: str = ""
+    ) -> int:
+        """Run a permanently failed job again, as `app.dead.retry` does."""
+        return Job[Any](self._app, as_uuid(job_id).bytes, None).retry(patch=patch, dependents=dependents, by=by)
 
     def again(self, job_id: UUID | str, *, patch: Mapping[str, Any] | None = None, by: str = "") -> Job[Any]:
         """Enqueue a copy of a job, with the same task and options.
@@ -342,6 +354,8 @@ def filter_arguments(query: JobConditions) -> dict[str, Any]:
     state = arguments.get("state")
     if (args := query.get("args")) is not None:
         arguments["args"] = [f"{path}={compact(value)}" for path, value in args.items()]
+    if (tags := query.get("tags")) is not None:
+        arguments["tags"] = [f"{name}={value}" for name, value in tags.items()]
     return arguments | {
         "task": task_name_of(query.get("task")),
         "state": None if state is None else _parse_state(state),

@@ -43,14 +43,14 @@ class OrderLine:
         """
         return run_operation(self._app, lines.show, key=self.key, limit=page_size(limit)).jobs
 
-    def retry(self, *, head: UUID | str | None = None, by: str = "") -> Change:
+    def retry(self, *, head: UUID | str | None = None, dependents: bool = False, by: str = "") -> Change:
         """Retry the job at the front of this line now, for example after you have fixed its error. The jobs in a line
         run one at a time, so those behind it keep waiting until it has finished.
 
         `line.retry` raises Refused if the job at the front of the line has nothing to retry. That job must have failed
-        permanently, or be scheduled for a later time.
+        permanently, or be scheduled for a later time. `dependents` works as in `app.dead.retry`.
         """
-        return run_operation(self._app, lines.retry, by, key=self.key, head=head)
+        return run_operation(self._app, lines.retry, by, key=self.key, head=head, dependents=dependents)
 
     def skip(self, reason: str = "", *, head: UUID | str | None = None, by: str = "") -> Change:
         """Give up on the job at the front of this line, so that the job behind it can run.

@@ -73,6 +73,13 @@ class RoutineHandle(Handle):
         limit = max(1, min(limit, MAX_PAGE_SIZE))
         return run_operation(self._app, self._operations.history, name=self.name, before=before, limit=limit).firings
 
+    def upcoming(self, limit: int = 5) -> list[datetime]:
+        """Return the next times at which the periodic task's rule is due, in UTC and without jitter.
+
+        For a routine with `cron=`, this works even before a worker has started.
+        """
+        return run_operation(self._app, self._operations.upcoming, name=self.name, limit=limit).due_times
+
     def trigger(self, *, force: bool = False, by: str = "", job_id: UUID | None = None) -> UUID:
         """Run the periodic task now, and return the job's id.
 

@@ -131,6 +131,8 @@ class TaskMixin(Producer):
     @overload
     def around_run(self, task: AnyTask | str, /, *more: AnyTask | str) -> Callable[[AroundRun], AroundRun]: ...
     @overload
+    def around_run(self) -> Callable[[AroundRun], AroundRun]: ...
+    @overload
     def around_run(self, hook: AroundRun, /) -> AroundRun: ...
     def around_run(self, *given: Any) -> Any:
         """Register middleware: a generator function that wraps each run of a task.
@@ -168,7 +170,11 @@ class TaskMixin(Producer):
 
         return declare
 
-    def around_enqueue(self, hook: AroundEnqueue, /) -> AroundEnqueue:
+    @overload
+    def around_enqueue(self, hook: AroundEnqueue, /) -> AroundEnqueue: ...
+    @overload
+    def around_enqueue(self, /) -> Callable[[AroundEnqueue], AroundEnqueue]: ...
+    def around_enqueue(self, hook: Any = None, /) -> Any:
         """Register a generator function that wraps each enqueue, for example to pass a request id on to the jobs.
 
             @app.around_enqueue
@@ -181,10 +187,16 @@ class TaskMixin(Producer):
 
         Raises DefinitionError if the hook is async, is not a generator function, or requires more than one parameter.
         """
+        if hook is None:
+            return self.around_enqueue
         self._hooks.enqueues.append(Hook(hook, "enqueue"))
         return hook
 
-    def around_worker(self, hook: AroundWorker, /) -> AroundWorker:
+    @overload
+    def around_worker(self, hook: AroundWorker, /) -> AroundWorker: ...
+    @overload
+    def around_worker(self, /) -> Callable[[AroundWorker], AroundWorker]: ...
+    def around_worker(self, hook: Any = None, /) -> Any:
         """Register setup and cleanup code for workers, for example to open and close a connection pool.
 
         Write the hook as a generator function. The code before its `yield` runs when a worker starts, and the code
@@ -202,6 +214,8 @@ class TaskMixin(Producer):
 
         Raises DefinitionError if the hook is not a generator function, or has required parameters.
         """
+        if hook is None:
+            return self.around_worker
         self._hooks.workers.append(Hook(hook, "worker"))
         return hook
 

@@ -5,6 +5,7 @@ Options are validated as soon as they are given, and converted to base units suc
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
@@ -117,6 +118,8 @@ class TaskOptions(TypedDict, total=False):
     """"low", "normal" (the default), "high", "critical", or a 16-bit integer. Higher priorities run first within a queue."""
     retry: Retry | int
     """A `Retry` policy, or the total number of attempts. The default is 3, or 10 if the error shows that a service is down."""
+    max_attempts: int
+    """The total number of attempts, whatever the error. It overrides the numbers in a `Retry` policy."""
     timeout: Duration
     """How long one run may take. A run that takes longer is asked to stop, and counts as a failed attempt."""
     expires: Duration
@@ -306,8 +309,19 @@ def parse_task_options(task: str, signature: inspect.Signature, given: TaskOptio
     return spec
 
 
+def _retry_policy(given: TaskOptions) -> Retry:
+    retry = given.get("retry", Retry(outage=OUTAGE_ATTEMPTS, retry_after=True))
+    attempts = given.get("max_attempts")
+    if attempts is None:
+        return Retry(retry) if isinstance(retry, int) else retry
+    if isinstance(retry, int):
+        raise UsageError(f"retry={retry} and max_attempts={attempts} both set the number of attempts. Remove one.")
+    if type(attempts) is not int or attempts < 1:
+        raise UsageError(f"max_attempts={attempts!r} is not valid. Give a whole number of at least 1.")
+    return dataclasses.replace(retry, max=attempts, outage=0)
+
+
 def _build_task_spec(task: str, signature: inspect.Signature, given: TaskOptions) -> TaskSpec:
-    retry = given.get("retry", Retry(outage=OUTAGE_ATTEMPTS))
     unique = given.get("unique")
     template = KeyTemplate.parse(unique, signature, task) if unique is not None else None
     fair_by = given.get("fair_by")
@@ -320,7 +334,7 @@ def _build_task_spec(task: str, signature: inspect.Signature, given: TaskOptions
     return TaskSpec(
         queue=queue_name(given.get("queue", "default")),
         priority=to_priority(given.get("priority", NORMAL)),
-        retry=Retry(retry) if isinstance(retry, int) else retry,
+        retry=_retry_policy(given),
         timeout_us=_parse_time_limit(given.get("timeout"), "timeout"),
         expires_us=_parse_time_limit(given.get("expires"), "expires"),
         deadline_us=_parse_time_limit(given.get("deadline"), "deadline"),

@@ -122,7 +122,8 @@ def routine_options_of(cls: type[Routine]) -> RoutineOptions:
 
     Raises DefinitionError for an attribute that looks like a misspelled option.
     """
-    known = RoutineOptions.__annotations__
+    # Classes that are older than the option `max_attempts` may use that name for their own purposes.
+    known = [name for name in RoutineOptions.__annotations__ if name != "max_attempts"]
     for base in cls.__mro__[: cls.__mro__.index(Routine)]:
         for attribute in vars(base):
             meant = nearest(attribute, known)

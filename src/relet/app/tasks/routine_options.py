@@ -143,6 +143,8 @@ class RoutineOptions(WhenOptions, total=False):
     queue: str
     priority: Priority
     retry: Retry | int
+    max_attempts: int
+    """The total number of attempts of a run. A `Routine` class sets `retry` instead."""
     timeout: Duration
     """How long one run may take. With `continuous=True`, the limit applies to each call of the function."""
     deadline: Duration

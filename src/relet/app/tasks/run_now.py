@@ -109,9 +109,9 @@ class DetachedRun:
         return None if self._enclosing_run is None else self._enclosing_run.transaction
 
     @property
-    def flow_claim(self) -> Claim | None:
+    def running_claim(self) -> Claim | None:
         """The job of the flow that called this task as a plain function, or None if the caller is not a flow."""
-        return None if self._enclosing_run is None else self._enclosing_run.flow_claim
+        return None if self._enclosing_run is None else self._enclosing_run.running_claim
 
     @property
     def between_steps(self) -> ReplayedCode | None:

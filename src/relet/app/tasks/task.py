@@ -35,6 +35,7 @@ from relet.app.tasks.options import (
     parent_id,
 )
 from relet.app.tasks.run_now import Trial
+from relet.app.tasks.snapshot import snapshot
 from relet.app.tasks.task_reference import import_name
 from relet.codec import Codec
 from relet.context import Context
@@ -65,7 +66,7 @@ Without such a limit (the option `max_wait`), a steady stream of enqueues would 
 class Call(Generic[R_co]):
     """A task together with its arguments, as `task.call(…)` returns it. Creating a `Call` does not enqueue a job.
 
-    Relet checks the arguments and converts them to JSON only when you enqueue the call.
+    The call keeps a copy of its arguments. Relet checks them when you enqueue the call.
     """
 
     __slots__ = ("args", "kwargs", "parents", "task")
@@ -238,7 +239,7 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
         The returned `Call` describes a job that does not exist yet. Pass it to `app.enqueue_many`, add it to a batch or
         a chain, or run it as a step of a workflow with `flow.step`.
         """
-        return Call(self, args, kwargs)
+        return Call(self, *snapshot(self._codec, args, kwargs))
 
     def partial(self, *args: Any, **kwargs: Any) -> Call[R]:
         """Return a `Call` for use in a chain, like Celery's `s()`.
@@ -247,7 +248,7 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
         argument, and "strict" as its second. Where there is no previous task, at the start of a chain or outside one,
         `partial` behaves like `call`.
         """
-        return PartialCall(self, args, kwargs)
+        return PartialCall(self, *snapshot(self._codec, args, kwargs, is_partial=True))
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Store a job that calls the task with these arguments, and return its `Job`. Once it is committed, the job survives any

@@ -5,8 +5,8 @@ from __future__ import annotations
 from argparse import Namespace
 from typing import get_args
 
-from relet.cli.admin.changes import nothing_matches
-from relet.cli.admin.flags import add_job_filter, add_selection_arguments, job_filter_values
+from relet.cli.admin.changes import nothing_matches, print_still_cancelled
+from relet.cli.admin.flags import add_dependents_flag, add_job_filter, add_selection_arguments, job_filter_values
 from relet.cli.exits import Exit
 from relet.cli.host import CommandHost
 from relet.cli.output import TYPED_CONFIRMATION_THRESHOLD, Output
@@ -34,6 +34,7 @@ def configure(parser: Parser) -> None:
     start.add_argument("--due", metavar="WHEN", help='for snooze: "2h" from now on, an ISO 8601 time, or now')
     start.add_argument("--priority", help="for prioritize: low, normal, high, critical, or a number")
     start.add_argument("--note", default="", help="a reason, kept with the action")
+    add_dependents_flag(start)
     add_selection_arguments(start, add_job_filter)
     show = subcommands.add("show", "show the progress of an action, and why jobs were skipped", run_show)
     stop = subcommands.add("stop", "stop an action; the changes made so far stay", run_stop)
@@ -57,12 +58,18 @@ def run_ls(host: CommandHost, args: Namespace, out: Output) -> None:
 
 def run_start(host: CommandHost, args: Namespace, out: Output) -> int:
     ids = [resolve_job_id(host.store, text) for text in args.ids] or None
-    inputs = {"verb": args.action, "ids": ids, **job_filter_values(args, "all", "due", "priority", "note")}
+    inputs = {
+        "verb": args.action,
+        "ids": ids,
+        **job_filter_values(args, "all", "due", "priority", "note", "dependents"),
+    }
     preview = host.perform(bulk_actions.preview, **inputs)
     if not (preview.matched or preview.more):
         raise nothing_matches("job")
     for job in preview.examples:
         out.info(f"for example {job.id} {job.task} {clip(compact(to_output(job)['args']), 120)}")
+    if not args.dependents:
+        print_still_cancelled(args, out, preview.cancelled_dependents)
     if args.action == "delete":
         out.info("an undo restores the deleted jobs, except for flows, which get no backup")
     description = f"{'at least ' if preview.more else ''}{plural(preview.matched, 'job')}"

@@ -18,8 +18,13 @@ from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.table import Column
 from relet.errors import NotFound, PayloadError, Refused
+from relet.formats.ids import as_uuid
 from relet.operations.bulk import Changes
 from relet.operations.operation import Operation
+from relet.operations.retries import (
+    count_cancelled,
+    still_cancelled_text,
+)
 from relet.records.formatting import plural
 from relet.records.jobs import Change
 from relet.store.port.store import Store
@@ -88,6 +93,22 @@ def apply_action(
             return Exit.OK, preview
         confirmed_ids = frozenset(item.id for item in eligible)
     return _report(out, action, _apply_to_many(host, action, ids, confirmed_ids, inputs))
+
+
+def apply_retry(host: CommandHost, args: Namespace, out: Output, action: JobAction, /, **inputs: Any) -> int:
+    """Retry the selected jobs, say how many of their dependents stay cancelled, and return the exit status."""
+    status, changes = apply_action(host, args, out, action, dependents=args.dependents, **inputs)
+    if not (args.dry_run and args.dependents):
+        job_ids = [as_uuid(change.id).bytes for change in changes if not change.why]
+        print_still_cancelled(args, out, count_cancelled(host.store, job_ids))
+    return status
+
+
+def print_still_cancelled(args: Namespace, out: Output, count: int) -> None:
+    """Say how many dependent jobs a retry leaves cancelled, if there are any."""
+    if count:
+        reason = ", for example because another dependency has failed" if args.dependents else " without --dependents"
+        out.info(still_cancelled_text(count) + reason)
 
 
 def _apply_to_one(host: CommandHost, operation: SingleAction, item_id: str, inputs: dict[str, Any]) -> Change:

@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from relet.cli.admin.changes import JobAction, apply_action
-from relet.cli.admin.flags import add_dead_filter, add_selection_arguments, add_task_filter
+from relet.cli.admin.changes import JobAction, apply_action, apply_retry, print_still_cancelled
+from relet.cli.admin.flags import add_dead_filter, add_dependents_flag, add_selection_arguments, add_task_filter
 from relet.cli.arguments import parse_arguments_object
 from relet.cli.exits import Exit
 from relet.cli.host import CommandHost
@@ -42,6 +42,7 @@ def configure(parser: Parser) -> None:
     for subparser in (retry, resolve, remove):
         add_selection_arguments(subparser, add_dead_filter)
     _add_argument_flags(retry)
+    add_dependents_flag(retry)
     retry.add_argument("--from", dest="step", metavar="STEP", help="for one flow: run this and all later steps again")
     resolve.add_argument("--notes", default="", help="what was done about it")
     resolve.add_argument("--reopen", action="store_true", help="mark them as unresolved instead")
@@ -136,7 +137,7 @@ def run_retry(host: CommandHost, args: Namespace, out: Output) -> int:
     if args.step is not None:
         return _retry_from(host, args, out, arguments)
     try:
-        return apply_action(host, args, out, _action("retry", "retried", dead.retry_many, dead.retry), **arguments)[0]
+        return apply_retry(host, args, out, _action("retry", "retried", dead.retry_many, dead.retry), **arguments)
     except PayloadError as error:
         raise Refused(str(error)) from None
 
@@ -148,10 +149,11 @@ def _retry_from(host: CommandHost, args: Namespace, out: Output, arguments: dict
             "arguments. Nothing was changed."
         )
     job_id = resolve_dead_letter_id(host.store, args.ids[0])
-    reset = host.perform(flows.retry_from, id=job_id, step=args.step, dry_run=args.dry_run)
+    reset = host.perform(flows.retry_from, id=job_id, step=args.step, dependents=args.dependents, dry_run=args.dry_run)
     out.record(reset, lambda: map(out.safe_line, to_output(reset)["steps"]))
     steps = plural(len(reset.steps), "step")
     out.info(f"would reset {steps}; nothing was changed" if args.dry_run else f"reset {steps}, and retried the flow")
+    print_still_cancelled(args, out, reset.still_cancelled)
     return Exit.OK
 
 

@@ -65,7 +65,7 @@ def run(_host: CommandHost, args: Namespace, out: Output) -> int:
     findings = list[Finding]()
     tasks = dict[str, AnyTask]()
     if not args.checklist:
-        app_findings, tasks = _check_app(settings.override({"app": args.app}) if args.app else settings)
+        app_findings, tasks = _check_app(settings)
         findings = [*check_host(settings, clock), *app_findings, *_check_supervisor()]
     status = Exit.OK
     try:

@@ -12,9 +12,13 @@ from relet.operations.matching import JobQuery
 
 
 def add_task_filter(group: FlagGroup, noun: str = "jobs") -> None:
-    """Add the filter `--task`. The command then warns if it is given only the last part of a task's name."""
-    group.add_argument("--task", help=f"only {noun} of this task (its full name)")
-    group.set_defaults(has_task_filter=True)
+    """Add the filter `--task`."""
+    group.add_argument("--task", help=f"only {noun} of this task; the last part of its name is enough")
+
+
+def add_search_filter(group: FlagGroup, noun: str = "jobs") -> None:
+    """Add the filter `--search`."""
+    group.add_argument("--search", help=f'only {noun} that match a search, such as --search="-queue:mail acme timeout"')
 
 
 def add_job_filter(group: FlagGroup) -> None:
@@ -36,7 +40,9 @@ def add_job_filter(group: FlagGroup) -> None:
     group.add_argument("--customer", help="only jobs with this tenant, or this value in an argument such as customer")
     group.add_argument("--arg", dest="args", action="append", metavar="PATH=VALUE", help="only jobs with this argument")
     group.add_argument("--text", help="only jobs with this text in their task, arguments or errors")
-    group.add_argument("--search", help='only jobs that match a search, such as --search="-queue:mail acme timeout"')
+    group.add_argument("--unique", metavar="KEY", help="only jobs with this unique key")
+    group.add_argument("--tag", dest="tags", action="append", metavar="NAME=VALUE", help="only jobs with this tag")
+    add_search_filter(group)
     group.add_argument("--cause", dest="causes", action="append", metavar="CAUSE", help="only dead jobs of this cause")
     group.add_argument("--error", metavar="TEXT", help="only jobs with this text in their last error")
     group.add_argument("--resolved", action="store_true", help="only dead jobs that are resolved")
@@ -57,6 +63,7 @@ def add_dead_filter(group: FlagGroup) -> None:
         "--reason", help="only jobs that died for this reason: attempts, permanent, rejected, poison, deadline"
     )
     group.add_argument("--error", metavar="TEXT", help="only jobs with this text in their error, ignoring case")
+    add_search_filter(group)
     group.add_argument("--cause", help="only jobs with this cause, as named by `relet dead causes`")
     group.add_argument("--since", metavar="WHEN", help='only jobs that died since WHEN: "2h" ago, or an ISO 8601 time')
     group.add_argument("--until", metavar="WHEN", help="only jobs that died before WHEN")
@@ -77,3 +84,10 @@ def add_selection_arguments(parser: Parser, add_filter: Callable[[FlagGroup], No
     parser.add_argument("--all", action="store_true", help="select all")
     add_confirmation_flags(parser)
     return parser
+
+
+def add_dependents_flag(parser: Parser) -> None:
+    """Add the flag `--dependents` to a command that retries dead jobs."""
+    parser.add_argument(
+        "--dependents", action="store_true", help="with a retry, restore the jobs that the failure has cancelled"
+    )

@@ -6,7 +6,7 @@ from argparse import Namespace
 from typing import Any
 
 from relet.cli.admin import flows_check, flows_watch
-from relet.cli.admin.flags import add_task_filter
+from relet.cli.admin.flags import add_search_filter, add_task_filter
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, positive_int
@@ -24,6 +24,7 @@ def configure(parser: Parser) -> None:
     subcommands = Subcommands(parser)
     ls = subcommands.add("ls", "list active and dead flows, with what each waits for", run_ls)
     add_task_filter(ls, "flows")
+    add_search_filter(ls, "flows")
     ls.add_argument("--waiting-for", metavar="EVENT", help="only flows that wait for this event; * matches any text")
     ls.add_argument("--all", action="store_true", help="also flows that succeeded or were cancelled")
     ls.add_argument("--limit", type=positive_int, default=50, metavar="N", help="at most N flows (50)")
@@ -46,7 +47,7 @@ def configure(parser: Parser) -> None:
 def run_ls(host: CommandHost, args: Namespace, out: Output) -> None:
     now = host.now
     before = resolve_job_id(host.store, args.before) if args.before else None
-    filters = {"task": args.task, "waiting_for": args.waiting_for, "finished": args.all}
+    filters = {"task": args.task, "search": args.search, "waiting_for": args.waiting_for, "finished": args.all}
     rows = host.collect_pages(flows.ls, lambda page: page.flows, before=before, limit=args.limit, **filters)
     cursor = rows[-1].id if len(rows) == args.limit else None
     columns = [

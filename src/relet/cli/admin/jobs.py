@@ -8,8 +8,8 @@ from datetime import timedelta
 from functools import partial
 from shlex import quote
 
-from relet.cli.admin.changes import JobAction, SingleAction, apply_action
-from relet.cli.admin.flags import add_job_filter, add_selection_arguments, job_filter_values
+from relet.cli.admin.changes import JobAction, SingleAction, apply_action, apply_retry
+from relet.cli.admin.flags import add_dependents_flag, add_job_filter, add_selection_arguments, job_filter_values
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, positive_int
@@ -55,6 +55,8 @@ Each subcommand has only some of these flags.
 
 
 def run_action(name: str, host: CommandHost, args: Namespace, out: Output) -> int:
+    if name == "retry":
+        return apply_retry(host, args, out, ACTIONS[name])
     inputs = {field: getattr(args, flag) for flag, field in _ACTION_FLAGS.items() if flag in args}
     grace = inputs.get("grace")
     grace_us = host.settings.cancel_grace_us if grace is None else to_us(grace, name="--grace")
@@ -107,7 +109,7 @@ def configure(parser: Parser) -> None:
     snooze = _add_action(subcommands, "snooze", "reschedule pending jobs to a later time or to now")
     snooze.add_argument("--due", required=True, metavar="WHEN", help='"2h" from now on, an ISO 8601 time, or now')
     _add_action(subcommands, "release", "take hanging jobs from their workers, and requeue them")
-    _add_action(subcommands, "retry", "run dead jobs again, with their attempts reset")
+    add_dependents_flag(_add_action(subcommands, "retry", "run dead jobs again, with their attempts reset"))
     _add_action(subcommands, "again", "enqueue copies of jobs that succeeded or were cancelled")
     _add_action(subcommands, "rm", "permanently delete finished jobs and their history")
 

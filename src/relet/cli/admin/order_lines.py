@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from functools import partial
 from shlex import quote
 
+from relet.cli.admin.changes import print_still_cancelled
+from relet.cli.admin.flags import add_dependents_flag
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, positive_int
@@ -19,6 +21,7 @@ from relet.formats.ids import ID_DIGITS, ShortId
 from relet.operations import lines
 from relet.operations.lines import ShownLine
 from relet.operations.operation import Operation
+from relet.operations.retries import Retried
 from relet.operations.short_ids import resolve_job_id
 from relet.records.formatting import ago
 from relet.records.jobs import Change
@@ -34,6 +37,7 @@ def configure(parser: Parser) -> None:
     retry = subcommands.add(
         "retry", "run the head again now, keeping its place in the line", partial(run_action, lines.retry)
     )
+    add_dependents_flag(retry)
     skip = subcommands.add("skip", "give up the head: resolve or cancel it", partial(run_action, lines.skip))
     skip.add_argument("--reason", default="", help="a reason, kept with the job")
     release = subcommands.add(
@@ -78,6 +82,8 @@ def _detail_lines(out: Output, details: ShownLine, now: int) -> Iterator[str]:
 def run_action(operation: Operation[Change], host: CommandHost, args: Namespace, out: Output) -> None:
     change = host.perform_with_args(operation, head=_whole_id(host, args.head))
     out.record(change, lambda: [f"{change.did} {change.id}"])
+    if isinstance(change, Retried):
+        print_still_cancelled(args, out, change.still_cancelled)
 
 
 def _whole_id(host: CommandHost, text: str | None) -> str | None:

@@ -1,7 +1,7 @@
 """The command `relet routines`, which manages periodic tasks that are declared in code.
 
-`relet schedules` shares these subcommands with it: ls, show, history, trigger, backfill, enable, disable, pause, resume
-and delete.
+`relet schedules` shares these subcommands with it: ls, show, history, upcoming, trigger, backfill, enable, disable,
+pause, resume and delete.
 """
 
 from __future__ import annotations
@@ -50,12 +50,14 @@ def add_shared_subcommands(subcommands: Subcommands, kind: ScheduleKind) -> None
             help=f"at most N due times ({DEFAULT_HISTORY_COUNT})",
         )
     history.add_argument("--before", metavar="TIME", help="only due times before this one (ISO 8601): the next page")
+    upcoming = subcommands.add("upcoming", f"list the next due times of a {noun}", run_upcoming)
+    upcoming.add_argument("--limit", type=positive_int, default=5, metavar="N", help="N due times (5)")
     trigger = subcommands.add("trigger", f"run a {noun} now", run_trigger)
     trigger.add_argument(
         "--force", action="store_true", help="even if it is disabled, is running, or waits for a dependency"
     )
     backfill = subcommands.add("backfill", "create runs for past due times that have none", run_backfill)
-    for subparser in (show, history, trigger, backfill):
+    for subparser in (show, history, upcoming, trigger, backfill):
         subparser.add_argument("name", help=f"name of a {noun}")
     backfill.add_argument("start", help="the first due time (ISO 8601)")
     backfill.add_argument("end", help="due times before this one (ISO 8601)")
@@ -68,7 +70,7 @@ def add_shared_subcommands(subcommands: Subcommands, kind: ScheduleKind) -> None
     )
     add_confirmation_flags(backfill)
     changes = _add_change_subcommands(subcommands, noun, schedules.operations_for(kind))
-    for subparser in (ls, show, history, trigger, backfill, *changes):
+    for subparser in (ls, show, history, upcoming, trigger, backfill, *changes):
         subparser.set_defaults(kind=kind)
 
 
@@ -104,7 +106,11 @@ def run_ls(host: CommandHost, args: Namespace, out: Output) -> None:
     kind: ScheduleKind = args.kind
     rows = _list_all(host, kind)
     now = host.now
-    empty = "no worker has declared a routine" if kind is ScheduleKind.ROUTINE else "no schedules yet"
+    empty = (
+        "no worker has declared a routine"
+        if kind is ScheduleKind.ROUTINE
+        else "no schedules yet; for those in your code, see: relet routines ls"
+    )
     out.records(f"{kind}s", rows, columns(now, kind.value), empty)
 
 
@@ -171,6 +177,13 @@ def run_show(host: CommandHost, args: Namespace, out: Output) -> None:
     now = host.now
     firings = host.perform(operations.history, name=args.name, limit=min(args.limit, MAX_PAGE_SIZE)).firings
     out.record({kind.value: routine, "history": firings}, lambda: _detail_lines(out, routine, firings, now))
+
+
+def run_upcoming(host: CommandHost, args: Namespace, out: Output) -> None:
+    upcoming = host.perform_with_args(schedules.operations_for(args.kind).upcoming)
+    out.record(upcoming, lambda: map(clock, upcoming.due_times))
+    if not upcoming.due_times:
+        out.info("it has no due times")
 
 
 def _detail_lines(out: Output, routine: RoutineStatus, firings: Sequence[FiringInfo], now: int) -> Iterator[str]:

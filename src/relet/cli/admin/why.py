@@ -15,6 +15,7 @@ from relet.formats.ids import SHOWN_DIGITS, ShortId
 from relet.job.state import State
 from relet.operations import jobs
 from relet.operations.not_found import UnregisteredRoutine, look_up
+from relet.operations.schedules import routine_of_function
 from relet.operations.short_ids import resolve_batch_id, resolve_job_id
 from relet.operations.stored_names import stored_names
 from relet.operations.why import why
@@ -49,6 +50,11 @@ def run(host: CommandHost, args: Namespace, out: Output) -> None:
 
 def _explain_schedule(store: Store, name: str) -> Mapping[str, Any] | None:
     row = store.insights.schedule(name)
+    if row is None and "." not in name and (routine := routine_of_function(store, name)):
+        if name in stored_names(store)["queue"]:
+            return None
+        row = routine
+        name = routine.definition.name
     facts = store.insights.why_schedule(name)
     if row is None or facts is None:
         return None

@@ -39,7 +39,7 @@ def configure(parser: Parser) -> None:
     parser.add_argument(
         "-q", "--queues", action="append", metavar="QUEUE[=SHARE]", help="with --once: only these queues"
     )
-    parser.add_argument("--slots", metavar="NUMBER", help="with --once: jobs at once")
+    parser.add_argument("--slots", "--concurrency", metavar="NUMBER", help="with --once: jobs at once")
 
 
 def run(_host: CommandHost, args: Namespace, out: Output) -> int | None:
@@ -50,6 +50,7 @@ def run(_host: CommandHost, args: Namespace, out: Output) -> int | None:
 
 def _run_now(args: Namespace, out: Output) -> None:
     found = find_app(Settings.load({"url": args.url, "app": args.app}))
+    found.app.settings = found.app.settings.override({"url": args.url})
     out.info(f"App {found.import_path} ({found.rule})")
     task = find_task(found.app.tasks, args.task)
     if task._spec.executor == "remote":

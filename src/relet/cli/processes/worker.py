@@ -66,11 +66,10 @@ def configure(parser: Parser) -> None:
     parser.set_handler(run)
     parser.suggests_app_flag = True
     parser.usage = "relet worker [-A MODULE[:ATTR]] [-q QUEUE=SHARE] [--slots NUMBER] [--burst] [option …]"
-    common = parser.add_argument_group(
-        "common settings", "also settable in the environment (RELET_SLOTS=20) or in relet.toml"
-    )
+    common = parser.add_argument_group("common settings, also read from the environment (RELET_SLOTS=20) or relet.toml")
     others = parser.add_rare_group("all other settings")
     short = {"app": ["-A"], "queues": ["-q"]}
+    aliases = {"slots": ["--concurrency"]}
     for row in sorted(
         table(),
         key=lambda row: COMMON_SETTINGS.index(row.name) if row.name in COMMON_SETTINGS else len(COMMON_SETTINGS),
@@ -78,14 +77,17 @@ def configure(parser: Parser) -> None:
         group = common if row.name in COMMON_SETTINGS else others
         options: dict[str, Any] = {"action": "append"} if row.name == "queues" else {}
         help_text = f"{row.description.replace('`', '').replace('%', '%%')} ({row.default.replace('%', '%%')})"
-        group.add_argument(*short.get(row.name, []), row.flag, metavar=_metavar(row.unit), help=help_text, **options)
+        flags = (*short.get(row.name, []), row.flag, *aliases.get(row.name, []))
+        group.add_argument(*flags, metavar=_metavar(row.unit), help=help_text, **options)
     others.add_argument(
         "--patience",
         metavar="DURATION",
         default="30s",
         help="how long to wait for an unreachable store at start, and during a burst (30s)",
     )
-    parser.add_argument("--burst", action="store_true", help="run everything that is due, and exit")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--reload", action="store_true", help="for development: restart when the code changes")
+    mode.add_argument("--burst", action="store_true", help="run everything that is due, and exit")
     output = parser.add_argument_group("output")
     output.add_argument(
         "--json", dest="form", action="store_const", const="json", default="text", help="with --burst: a JSON summary"
@@ -115,6 +117,11 @@ def run(args: Namespace, out: Output) -> int:
         )
     flags = settings_from_flags(args)
     patience_us = to_us(args.patience, name="--patience")
+    if args.reload:
+        from relet.cli.processes.worker_reload import run_reloading
+
+        Settings.load(flags)  # An invalid flag must end the command, because no change of the code can repair it.
+        return run_reloading([word for word in args.command_line if word != "--reload"], out)
     from relet.cli.lookup import find_app
     from relet.work.burst import Burst
 

@@ -13,6 +13,7 @@ from relet.cli.parser import Parser, add_confirmation_flags, add_output_flags
 from relet.errors import Refused, StoreError
 from relet.records.formatting import plural
 from relet.runtime.clock import SECOND, SystemClock
+from relet.settings.kinds import without_driver
 from relet.store.move.copier import Progress
 from relet.store.move.protocol import Move, Plan, open_move
 from relet.store.open import is_cluster
@@ -45,7 +46,7 @@ def configure(parser: Parser) -> None:
 
 
 def run(args: Namespace, out: Output) -> None:
-    with open_move(args.source, args.target) as move:
+    with open_move(without_driver(args.source), without_driver(args.target)) as move:
         facts: dict[str, object] = {"source": move.source.url, "target": move.target.url, "dry_run": args.dry_run}
         if args.rollback:
             _roll_back(move, args, out)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar, Unpack
+from typing import Any, TypeVar, Unpack, overload
 
 from asgiref.sync import sync_to_async
 from django.utils import timezone
@@ -37,11 +37,15 @@ get_logger("django.tasks")
 get_logger("django_tasks")
 
 
-def policy(**options: Unpack[TaskOptions]) -> Callable[[F], F]:
+@overload
+def policy(fn: F, /) -> F: ...
+@overload
+def policy(**options: Unpack[TaskOptions]) -> Callable[[F], F]: ...
+def policy(fn: Callable[..., Any] | None = None, /, **options: Unpack[TaskOptions]) -> Any:
     """Set Relet's task options (as in `app.task`) on a Django task. Other task backends ignore them.
 
         @task(queue_name="billing")
-        @policy(retry=5, timeout="2m", unique="order:{order_id}")
+        @policy(timeout="2m", unique="order:{order_id}")
         def charge(order_id): ...
 
     Raises TypeError for an unknown option. Raises DefinitionError for `queue` or `priority`, which belong in `@task`,
@@ -55,7 +59,7 @@ def policy(**options: Unpack[TaskOptions]) -> Callable[[F], F]:
         setattr(function, _POLICY_ATTRIBUTE, options)
         return function
 
-    return mark
+    return mark if fn is None else mark(fn)
 
 
 def check_options(where: str, options: Mapping[str, Any]) -> None:

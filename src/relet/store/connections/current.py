@@ -50,8 +50,8 @@ class Running(Protocol):
         ...
 
     @property
-    def flow_claim(self) -> Claim | None:
-        """The claimed job of the currently running flow, or None if the calling code is not part of a flow."""
+    def running_claim(self) -> Claim | None:
+        """The claimed job that is running, which for a step is its flow. None under `task.run_now` outside a job."""
         ...
 
     @property

@@ -65,9 +65,9 @@ def check(engine: str, version: int, floor: int, url: str) -> None:
     supported = newest(engine)
     if version == 0:
         raise SchemaMismatch(
-            f"Store {url} has none of Relet's tables. Nothing was written. If the store has held jobs before, check "
-            "the URL. If the URL is correct, its schema has been dropped, so restore a backup. Create an empty store "
-            "with: relet migrate"
+            f"Store {url} has none of Relet's tables. Nothing was written. Create them with: relet migrate. If the "
+            "store has held jobs before, check the URL instead. If the URL is correct, its schema has been dropped, so "
+            "restore a backup."
         )
     if version < supported:
         raise SchemaMismatch(

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Row, Tx
+from relet.store.dependencies.skipped import find_skipped
 from relet.store.port.dependencies import BatchRow, EdgeRow, ParentRow
 from relet.store.port.page import ANY_TEXT, FIRST_ID, LAST_ID, page_size
 
@@ -17,6 +20,10 @@ class DependencyReading(StoreMethods):
 
     def children(self, node_id: bytes, limit: int = 100) -> list[EdgeRow]:
         return [_edge_row(row) for row in self._read_rows("insight_children", job_id=node_id, limit=page_size(limit))]
+
+    def skipped_dependents(self, job_ids: Sequence[bytes]) -> set[bytes]:
+        with self._db.read() as tx:
+            return set(find_skipped(tx, job_ids))
 
     def results(self, job_id: bytes) -> list[ParentRow]:
         return [ParentRow(*row) for row in self._read_rows("insight_results", job_id=job_id)]

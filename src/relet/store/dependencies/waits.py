@@ -90,9 +90,9 @@ def find_cycle(job_id: bytes) -> SqlScript[bytes | None]:
     if it finds a cycle.
     """
     awaited = yield from _Search({job_id}).awaited_by([job_id])
-    if awaited and (yield from waits_for(awaited, job_id)):
+    if awaited and (yield from _Search({job_id}, may_have_cycle=True).starting_at(awaited)):
         for other in sorted(awaited):
-            if (yield from waits_for([other], job_id)):
+            if (yield from _Search({job_id}, may_have_cycle=True).starting_at([other])):
                 return other
     return None
 
@@ -134,8 +134,14 @@ class _Search:
     """A breadth-first search of the dependency graph of jobs and batches, for any of the `targets`."""
 
     def __init__(
-        self, targets: Collection[bytes], retried: Collection[bytes] = (), more_waits: MoreWaits | None = None
+        self,
+        targets: Collection[bytes],
+        retried: Collection[bytes] = (),
+        more_waits: MoreWaits | None = None,
+        *,
+        may_have_cycle: bool = False,
     ) -> None:
+        self._may_have_cycle = may_have_cycle
         self._more_waits = more_waits
         self._targets = set(targets)
         self._retried = set(retried)
@@ -170,7 +176,7 @@ class _Search:
             if depth > max_depth:
                 return False
             seen |= level
-            if len(self._targets) == 1:
+            if len(self._targets) == 1 and not self._may_have_cycle:
                 level = yield from _without_parents_of(min(self._targets), level)
             level = (yield from self.awaited_by(level)) - seen
         return bool(level)

@@ -44,6 +44,7 @@ from relet.store.flows.undo import refuse_child_retry, refuse_retry, reopen_flow
 from relet.store.flows.undo_conflicts import rival_of_retry
 from relet.store.flows.waits import assign_positions
 from relet.store.jobs.deletion import abandon_batches, erase, refuse_if_needed, unneeded
+from relet.store.jobs.dependents import RetryRefused, refuse_cycles, restore_dependents
 from relet.store.port.page import ANY_TEXT, ANY_TIME, LAST_ID, like_pattern, page_size
 from relet.store.port.rows import DeadFilter, DeadRow
 
@@ -64,7 +65,15 @@ class DeadLetterMethods(StoreMethods):
     """Store methods that retry, resolve and delete dead letters."""
 
     @retry_transient
-    def retry_dead(self, job_id: bytes, args: str | None, by: str, keys: Mapping[str, Any] | None = None) -> bool:
+    def retry_dead(
+        self,
+        job_id: bytes,
+        args: str | None,
+        by: str,
+        keys: Mapping[str, Any] | None = None,
+        *,
+        dependents: bool = False,
+    ) -> bool:
         notify_remaining_children(self._db, [job_id])
         with self._db.write() as tx:
             letters = _lock_letters(tx, [job_id])
@@ -83,11 +92,13 @@ class DeadLetterMethods(StoreMethods):
                 )
                 run_script(tx, set_arguments({job_id: stored}))
                 letters = [letters[0]._replace(options=with_changes(letters[0].options, {"fingerprint": None}))]
-            _requeue(tx, letters, unique_flags, f"{by} with other arguments" if args is not None else by)
+            _requeue(tx, letters, unique_flags, f"{by} with other arguments" if args is not None else by, dependents)
             return bool(letters)
 
     @retry_transient
-    def retry_flow_from(self, job_id: bytes, step: str, by: str, *, dry_run: bool = False) -> list[StepRow] | None:
+    def retry_flow_from(
+        self, job_id: bytes, step: str, by: str, *, dry_run: bool = False, dependents: bool = False
+    ) -> list[StepRow] | None:
         if dry_run:
             with self._db.read() as tx:
                 return records_to_reset(tx, job_id, step) if tx.all("dead_letter", job_id=job_id) else None
@@ -103,17 +114,17 @@ class DeadLetterMethods(StoreMethods):
             rows = records_to_reset(tx, job_id, step)
             unique_flags = {job_id: _take_unique(tx, *letters[0])}
             reset_records(tx, rows)
-            _requeue(tx, letters, unique_flags, f"{by}, from the step {rows[0].label}")
+            _requeue(tx, letters, unique_flags, f"{by}, from the step {rows[0].label}", dependents)
             return rows
 
     @retry_transient
-    def retry_many_dead(self, job_ids: Sequence[bytes], by: str) -> list[bytes]:
+    def retry_many_dead(self, job_ids: Sequence[bytes], by: str, *, dependents: bool = False) -> list[bytes]:
         notify_remaining_children(self._db, job_ids)
         while True:
             try:
                 with self._db.write() as tx:
-                    return _retry_all(tx, job_ids, by)
-            except _RetryWouldDeadlock as refusal:
+                    return _retry_all(tx, job_ids, by, dependents=dependents)
+            except RetryRefused as refusal:
                 job_ids = [job_id for job_id in job_ids if job_id != refusal.job_id]
 
     def resolve_dead(self, job_id: bytes, resolved: bool, by: str, notes: str) -> bool:
@@ -147,15 +158,6 @@ class DeadLetterMethods(StoreMethods):
             deleted = unneeded(tx, [letter.job_id for letter in _lock_letters(tx, job_ids)], is_dead=True)
             _delete_letters(tx, deleted)
             return deleted
-
-
-class _RetryWouldDeadlock(Refused):
-    """Raised when retrying the job `job_id` would create a dependency cycle. The retry is rolled back.
-
-    The cycle may involve the job itself or one of its child jobs.
-    """
-
-    job_id = b""
 
 
 class _LockedLetter(NamedTuple):
@@ -195,7 +197,9 @@ def _delete_letters(tx: Tx, job_ids: Sequence[bytes]) -> None:
     erase(tx, job_ids)
 
 
-def _retry_all(tx: Tx, job_ids: Sequence[bytes], by: str, *, with_flow: bool = False) -> list[bytes]:
+def _retry_all(
+    tx: Tx, job_ids: Sequence[bytes], by: str, *, with_flow: bool = False, dependents: bool = False
+) -> list[bytes]:
     """Retry each of these jobs that is dead and can be retried, and return their ids.
 
     `with_flow` means that they are child jobs of a flow that is being retried.
@@ -210,11 +214,13 @@ def _retry_all(tx: Tx, job_ids: Sequence[bytes], by: str, *, with_flow: bool = F
             if not with_flow:
                 refuse_child_retry(tx, letter.job_id, options_of(letter.options))
             unique_flags[letter.job_id] = _take_unique(tx, *letter)
-    _requeue(tx, [letter for letter in letters if letter.job_id in unique_flags], unique_flags, by)
+    _requeue(tx, [letter for letter in letters if letter.job_id in unique_flags], unique_flags, by, dependents)
     return list(unique_flags)
 
 
-def _requeue(tx: Tx, letters: Sequence[_LockedLetter], unique_flags: Mapping[bytes, int], by: str) -> None:
+def _requeue(
+    tx: Tx, letters: Sequence[_LockedLetter], unique_flags: Mapping[bytes, int], by: str, dependents: bool
+) -> None:
     """Put these dead jobs back into their queues. The caller must have locked them.
 
     Some jobs go to the state `waiting` first: jobs with a per-key concurrency or rate limit, jobs in a queue that is
@@ -224,6 +230,7 @@ def _requeue(tx: Tx, letters: Sequence[_LockedLetter], unique_flags: Mapping[byt
     """
     if not letters:
         return
+    awaited = restore_dependents(tx, {letter.job_id: letter.options for letter in letters}, by) if dependents else []
     message = storable(f"retried from the dead letters by {by}")
     rows = [{"job_id": letter.job_id} for letter in letters]
     # Expiry and deadline are dropped, because a user who retries a job wants it to run even if they have passed.
@@ -261,17 +268,18 @@ def _requeue(tx: Tx, letters: Sequence[_LockedLetter], unique_flags: Mapping[byt
     for letter in letters:
         if letter.job_id in moved_to_front or flags[letter.job_id] & Flag.FLOW:
             _refuse_cycle(tx, letter)
+    refuse_cycles(tx, awaited)
 
 
 def _retry_children(tx: Tx, flow_by_child: Mapping[bytes, bytes], by: str) -> None:
     """Retry the dead child jobs of flows, as part of retrying the flows themselves.
 
-    Raises `_RetryWouldDeadlock` if retrying a child would create a dependency cycle. The exception names the child's
+    Raises `RetryRefused` if retrying a child would create a dependency cycle. The exception names the child's
     flow, because the whole retry of that flow fails.
     """
     try:
         _retry_all(tx, list(flow_by_child), by, with_flow=True)
-    except _RetryWouldDeadlock as refusal:
+    except RetryRefused as refusal:
         refusal.job_id = flow_by_child[refusal.job_id]
         raise
 
@@ -293,7 +301,7 @@ def _refuse_cycle(tx: Tx, letter: _LockedLetter) -> None:
     )
     if (key := options_of(letter.options).order) is not None:
         message += f" If the order key causes the wait, you can instead run: relet lines release {shlex.quote(key)}"
-    refusal = _RetryWouldDeadlock(message)
+    refusal = RetryRefused(message)
     refusal.job_id = letter.job_id
     raise refusal
 

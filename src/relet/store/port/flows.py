@@ -251,7 +251,9 @@ class FlowPort(Protocol):
         """
         ...
 
-    def retry_flow_from(self, job_id: bytes, step: str, by: str, *, dry_run: bool = False) -> list[StepRow] | None:
+    def retry_flow_from(
+        self, job_id: bytes, step: str, by: str, *, dry_run: bool = False, dependents: bool = False
+    ) -> list[StepRow] | None:
         """Retry a dead flow from the step labelled `step`, so that this step and all later ones run again.
 
         Steps are ordered by when the flow first requested them. Returns the steps that were reset, or None if the job

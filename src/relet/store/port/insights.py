@@ -123,6 +123,10 @@ class Insights(
         """Return one dependency row for each job that depends on this job or batch, oldest first."""
         ...
 
+    def skipped_dependents(self, job_ids: Sequence[bytes]) -> set[bytes]:
+        """Return the jobs that depend on these jobs, even indirectly, and were cancelled because a dependency failed."""
+        ...
+
     def results(self, job_id: bytes) -> list[ParentRow]:
         """Return the results of all parents of a job, in the order in which the job named them."""
         ...

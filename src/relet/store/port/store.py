@@ -505,17 +505,26 @@ class Store(
         """Request that a live worker "drain" or "stop". Returns False if there is no such live session."""
         ...
 
-    def retry_dead(self, job_id: bytes, args: str | None, by: str, keys: Mapping[str, Any] | None = None) -> bool:
+    def retry_dead(
+        self,
+        job_id: bytes,
+        args: str | None,
+        by: str,
+        keys: Mapping[str, Any] | None = None,
+        *,
+        dependents: bool = False,
+    ) -> bool:
         """Make a dead job ready again, optionally with new arguments.
 
         `keys` has new values for the fields of `Options` that depend on the arguments, such as `unique` and `order`.
+        With `dependents`, the same transaction restores the jobs that were cancelled because of this one.
 
         Its counters of attempts, crashes and so on are reset. The count of how often it was claimed is not reset.
         Returns False if the job is not in the dead letters. Raises UniqueConflict if its unique key is taken.
         """
         ...
 
-    def retry_many_dead(self, job_ids: Sequence[bytes], by: str) -> list[bytes]:
+    def retry_many_dead(self, job_ids: Sequence[bytes], by: str, *, dependents: bool = False) -> list[bytes]:
         """Retry several dead jobs in one transaction, and return their ids.
 
         A job whose unique key is taken stays dead.

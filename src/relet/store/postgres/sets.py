@@ -34,6 +34,7 @@ SET_STATEMENTS = frozenset(
         *("erase_job", "erase_finished", "erase_dead", "erase_attempts", "erase_logs", "erase_usage"),
         *("erase_control", "erase_edges", "erase_steps", "erase_flow"),
         *("enqueue_job", "enqueue_scheduled", "enqueue_ready", "unique_key_of", "unique_later_runs", "needed_parents"),
+        *("dependents_of", "dependent_edges", "dependent_waiting", "dependent_log", "fan_out_lock"),
         "inbox_content",
         *backup_statements(),
     )

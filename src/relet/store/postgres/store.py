@@ -151,6 +151,7 @@ class PostgresStore(RelationalStore):
     def _erase(self, tx: Tx, job_ids: Sequence[bytes]) -> int:
         if job_ids:
             job_ids = [job_id for (job_id,) in tx.all("erase_lock", gone_ids=ids(job_ids))]
+            job_ids = [job_id for (job_id,) in tx.all("erase_still_unneeded", gone_ids=ids(job_ids))]
             tx.run("erase_jobs", gone_ids=ids(job_ids))
         return len(job_ids)
 

@@ -164,9 +164,10 @@ from relet.waiting w where w.job_id = :job_id;
 delete from relet.waiting where job_id in (values (:job_id));
 
 -- name: skip_finished
--- Record a waiting job as cancelled, because its dependency has failed and it can never run.
-insert into relet.finished (job_id, outcome, session_id, epoch, attempt, started_at, finished_at, result, error)
-select w.job_id, 'cancelled', null, w.epoch, w.attempt, null, relet.now_us(), null, :error
+-- Record a waiting job as cancelled, because its dependency has failed and it cannot run. `ready_at` keeps its due
+-- time, in case a retry of the dependency restores the job.
+insert into relet.finished (job_id, outcome, session_id, epoch, attempt, started_at, finished_at, result, error, ready_at)
+select w.job_id, 'cancelled', null, w.epoch, w.attempt, null, relet.now_us(), null, :error, w.run_at
 from relet.waiting w where w.job_id = :job_id;
 
 -- name: edge_close_all

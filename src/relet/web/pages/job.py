@@ -16,6 +16,7 @@ from msgspec.structs import asdict
 from relet.errors import NotFound
 from relet.job.trace import decode_trace
 from relet.operations.jobs import ShownJob
+from relet.operations.retries import count_cancelled
 from relet.records.jobs import AttemptInfo, JobInfo, UsageEntry
 from relet.records.output import RedactedText, to_output
 from relet.records.record import Record
@@ -70,6 +71,7 @@ def load_page(request: PageRequest) -> PageData:
     return {
         **asdict(details),
         **flow_variables(details),
+        "cancelled_dependents": count_cancelled(request.call.store, [job.id.bytes]) if job.state == "dead" else 0,
         "history": job_history(job, attempts),
         "attempts": attempts[: -MAX_ATTEMPTS_SHOWN - 1 : -1],
         "attempts_in_all": len(attempts),

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from relet.errors import Contended, ReletError
 from relet.formats.textsafe import clip
 from relet.operations.operation import Invocation
-from relet.operations.perform import check_permission, convert_input
+from relet.operations.perform import check_permission, convert_input, perform
 from relet.operations.registry import BY_NAME
 from relet.runtime.clock import MS, SECOND
 from relet.web.problem import HttpProblem
@@ -63,7 +63,7 @@ class PageRequest:
         """
         operation = BY_NAME[name]
         check_permission(operation, self.call.visitor)
-        return operation.run(self.call, convert_input(params, operation.input_type))
+        return perform(self.call, operation, convert_input(params, operation.input_type))
 
     def may(self, name: str) -> bool:
         """Return whether the current user may run the named operation."""

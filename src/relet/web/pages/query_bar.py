@@ -44,6 +44,7 @@ class PageQuery:
         """Convert API filter parameters, such as those of `jobs.list`, to a search that the search bar can show."""
         terms = [Term(name, compact(params[name])) for name in FIELDS if name in params and name != "internal"]
         terms += (Term("cause", cause) for cause in params.get("causes", ()))
+        terms += (Term("tag", tag) for tag in params.get("tags", ()))
         terms += (
             Term(ARGS + path, value) for path, _, value in (text.partition("=") for text in params.get("args", ()))
         )
@@ -70,7 +71,7 @@ class PageQuery:
             term = clause[0]
             if common_field(clause) == "cause":
                 params["causes"] = [cause.value for cause in clause]
-            elif len(clause) > 1 or term.excluded or term.field == "id" or not term.field:
+            elif len(clause) > 1 or term.excluded or term.field in ("", "id", "tag"):
                 rest.append(clause)
             elif term.argument:
                 params.setdefault("args", []).append(term.argument)

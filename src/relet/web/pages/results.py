@@ -10,6 +10,7 @@ import msgspec
 from relet.formats.typed_time import is_now
 from relet.operations.bulk_changes import BULK_KINDS
 from relet.operations.operation import AnyOperation
+from relet.operations.retries import still_cancelled_text
 from relet.records.admin import HoldChange
 from relet.records.formatting import plural
 from relet.records.queues import CAP
@@ -51,11 +52,11 @@ def result_message(
     """Return the flash message for an action's result. `time` is the time that the user entered, formatted for display."""
     if why := answer.get("why"):
         return f"That did not work: {why}."
+    cancelled = f" {still_cancelled_text(count)}." if (count := answer.get("still_cancelled")) else ""
     if message := _FIXED_MESSAGES.get(operation.name) or _count_message(verb, answer):
-        return message
-    return " ".join(
-        filter(None, (_change(operation, verb, fields, answer, time) + ".", _affected_jobs_text(operation, answer)))
-    )
+        return message + cancelled
+    sentences = (_change(operation, verb, fields, answer, time) + ".", _affected_jobs_text(operation, answer))
+    return " ".join(filter(None, sentences)) + cancelled
 
 
 def new_value(verb: str, fields: Mapping[str, Any], time: str) -> str:

@@ -133,7 +133,7 @@ class RemoteRun(Run):
         """
         if (key_id := key_of(self.claim.args)) is not None:
             postponed = Snooze(MISSING_KEY_DELAY_S, f"this server cannot decrypt its arguments (key {key_id})")
-            return replace(verdict(postponed), started=False)
+            return replace(verdict(postponed, self.now()), started=False)
         plain = self.claim.cancel is None and self.claim.options is None and not self._task.can_expire
         try:
             return (self.claim.hold if plain else self.admit()) or self._check_arguments() or self._to_remote_job()
@@ -220,9 +220,11 @@ class RemoteRun(Run):
         if report.release or report.aborted:
             return Outcome(Ended.RELEASE, error="given back by its worker")
         try:
-            return _failure(report) if report.snooze is None else verdict(Snooze(report.snooze))
+            return _failure(report, self.now()) if report.snooze is None else verdict(Snooze(report.snooze), self.now())
         except UsageError as error:
-            return _failure(RunReport(report.job, report.claim, error=f"{report.error or 'snoozed'} ({error})"))
+            return _failure(
+                RunReport(report.job, report.claim, error=f"{report.error or 'snoozed'} ({error})"), self.now()
+            )
 
     def _outcome_of_unknown_argument(self, path: str) -> Outcome:
         """Requeue the job for a worker with newer code, or fail it permanently if it has waited too long for one."""
@@ -249,12 +251,12 @@ class RemoteRun(Run):
         return success(text)
 
 
-def _failure(report: RunReport) -> Outcome:
+def _failure(report: RunReport, now: int) -> Outcome:
     error = storable_text(report.error or "failed", REASON_CHARS)
     stack = storable_text(report.stack or "", STACK_CHARS)
     if report.retry is None or isinstance(report.retry, bool):
         return Outcome(Ended.FAILURE, error=error, stack=stack, retryable=report.retry is not False)
-    return replace(verdict(RetryLater(report.retry, error)), stack=stack)
+    return replace(verdict(RetryLater(report.retry, error), now), stack=stack)
 
 
 def _parent(parent: ParentResult) -> RemoteParent:

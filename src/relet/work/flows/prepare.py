@@ -5,7 +5,6 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Hashable, Mapping
 from contextlib import suppress
-from copy import deepcopy
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, cast
@@ -17,6 +16,7 @@ from relet.app import App
 from relet.app.tasks.awaitables import with_awaited_result, with_awaited_result_async
 from relet.app.tasks.hooks import wrap_in_hooks
 from relet.app.tasks.options import CallSpec, TaskSpec, parse_task_options
+from relet.app.tasks.snapshot import snapshot
 from relet.app.tasks.task import AnyTask, Call, Task
 from relet.codec import Codec, HintError, hints_of
 from relet.errors import UsageError
@@ -26,7 +26,6 @@ from relet.job.settlement import Policy
 from relet.job.steps import checked_name
 from relet.work.registry import RegisteredTask
 
-_IMMUTABLE_TYPES = frozenset((str, int, float, bool, bytes, type(None)))
 _PLAIN_TASK = TaskSpec()
 _PLAIN_CALL = CallSpec()
 _STEP_OPTIONS = (
@@ -222,14 +221,7 @@ def own_arguments(call: Call[Any]) -> tuple[tuple[Any, ...], Mapping[str, Any]]:
     The flow must not see changes that the step makes to its arguments, because a resumed flow skips the step and would
     not see them. Arguments that cannot be serialized, such as a client or a connection, are passed without copying.
     """
-    arguments = call.args, call.kwargs
-    if not call.kwargs and _IMMUTABLE_TYPES.issuperset(map(type, call.args)):
-        return arguments
-    try:
-        call.task._codec.encode_args(*arguments)
-        return deepcopy(arguments)
-    except Exception:  # noqa: BLE001  encoding and copying call the user's own classes
-        return arguments
+    return snapshot(call.task._codec, call.args, call.kwargs)
 
 
 def name_of(fn: Callable[..., Any], given_name: str | None) -> str:

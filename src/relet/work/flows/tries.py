@@ -281,7 +281,7 @@ class StepTry(Run):
         self._flow.on_lost(callback)
 
     @property
-    def flow_claim(self) -> Claim | None:
+    def running_claim(self) -> Claim | None:
         return self._flow.claim
 
     def wait_for(self, job_id: bytes) -> None:

@@ -328,8 +328,8 @@ class RunContextBackend(ABC):
         return effects
 
     @property
-    def flow_claim(self) -> Claim | None:
-        return self.claim if self.registered.spec.flow else None
+    def running_claim(self) -> Claim | None:
+        return self.claim
 
     # ── waiting for other jobs ────────────────────────────────────────────────────────────────────────────────────
     def wait_for(self, job_id: bytes) -> None:

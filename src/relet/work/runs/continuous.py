@@ -12,7 +12,6 @@ from typing import Any, Protocol
 from relet.app.tasks.awaitables import with_awaited_result_async
 from relet.errors import Verdict
 from relet.job.outcome import Outcome
-from relet.work.runs.outcomes import verdict
 from relet.work.runs.pace import Pace
 from relet.work.runs.run import Run
 
@@ -74,6 +73,6 @@ def _end_pass(run: Run, value: Any, observer: PassObserver) -> Outcome | None:
     if run.stop is not None:
         return run.outcome_if_stopped()
     if isinstance(value, Verdict):
-        return verdict(value)
+        return run.returned(value)
     observer.end_pass(run)
     return None

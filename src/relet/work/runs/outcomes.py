@@ -61,13 +61,13 @@ def unserialisable_result(error: PayloadError) -> Outcome:
     return Outcome(Ended.FAILURE, error=message, stack=storable(stack), retryable=False, defect=True)
 
 
-def verdict(task_verdict: Verdict) -> Outcome:
+def verdict(task_verdict: Verdict, now: int) -> Outcome:
     """Return the outcome of a run whose task returned or raised `Snooze`, `Reject` or a similar `Verdict`.
 
     The verdict's reason is arbitrary text, so it is truncated and made safe to store.
     """
     try:
-        outcome = from_verdict(task_verdict)
+        outcome = from_verdict(task_verdict, now)
     except Exception as error:  # noqa: BLE001  a user's subclass may lack its delay, or have a __str__ that raises
         return failure(error, retryable=True)
     return replace(outcome, error=storable(clip(outcome.error, REASON_CHARS)))

@@ -16,7 +16,14 @@ from relet.codec import may_have_input, with_input
 from relet.errors import LeaseLost, OutcomeUnknown, PayloadError, Refused, Verdict
 from relet.formats.envelope import key_of
 from relet.formats.textsafe import clip, describe, stack_of, storable
-from relet.job.error_matching import chain_contains, is_defect, is_final_flow_error, leaf_errors, verdict_in
+from relet.job.error_matching import (
+    chain_contains,
+    is_defect,
+    is_final_flow_error,
+    leaf_errors,
+    retry_after_us,
+    verdict_in,
+)
 from relet.job.job import Claim, Counters, decode_options, options_of
 from relet.job.newer_code import OtherCode, has_waited_in_vain, unknown_in_arguments, wait_for_newer_code
 from relet.job.outcome import Ended, Outcome
@@ -297,7 +304,7 @@ class Run(RunContextBackend):
         if value is None and self.registered.none_outcome is not None:
             return self.registered.none_outcome
         if isinstance(value, Verdict):
-            return verdict(value)
+            return verdict(value, self.now())
         try:
             result = self.registered.codec.encode_result(value)
             if change := self.registered.codec.change_without_hint(value, result):
@@ -315,7 +322,7 @@ class Run(RunContextBackend):
             return self._stop_outcome(self.stop)
         task_verdict = verdict_in(error)
         if task_verdict is not None:
-            return verdict(task_verdict)
+            return verdict(task_verdict, self.now())
         if any(isinstance(leaf, LeaseLost) for leaf in leaf_errors(error)):
             return Outcome(Ended.RELEASE, error=describe(error))
         if self._is_store_outage(error):
@@ -329,7 +336,8 @@ class Run(RunContextBackend):
         # Mark any unexpected error in a flow's own code as a bug (`defect`).
         # After a bug, Relet does not undo the finished steps of the flow or of its parent flows.
         defect = bool(self.registered.spec.flow) or all(is_defect(error, retry.give_up_on) for retry in retries)
-        return failure(error, retryable=retryable, spares=spares, defect=defect)
+        outcome = failure(error, retryable=retryable, spares=spares, defect=defect)
+        return replace(outcome, retry_after_us=retry_after_us(error, self.now()))
 
     @property
     def _breaker_names(self) -> tuple[str, ...]:

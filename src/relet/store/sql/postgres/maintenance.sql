@@ -65,6 +65,13 @@ limit :limit;
 -- call.
 select j.id from relet.job j where j.id = any(:gone_ids) for update skip locked;
 
+-- name: erase_still_unneeded
+-- Return the locked jobs that may still be deleted. Since they were selected, a retry may have restored one of them,
+-- or a job that needs it.
+select g.id from unnest(:gone_ids) as g(id)
+where coalesce((select 1 from relet.finished f where f.job_id = g.id), (select 1 from relet.dead d where d.job_id = g.id)) = 1
+  and not exists (relet.needed_by(g.id));
+
 -- name: erase_jobs
 -- Delete every trace of these ended jobs.
 with finished as (delete from relet.finished where job_id = any(:gone_ids)),
