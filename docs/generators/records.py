@@ -107,6 +107,8 @@ COMMAND_OUTPUTS = (
     ("relet breakers ls, open, close, reset", '{"breakers": [Breaker]}'),
     ("relet alerts ls", '{"channels": [AlertChannel]}'),
     ("relet alerts add, test, rm", "AlertChannel"),
+    ("relet alerts silences", '{"silences": [Silence]}'),
+    ("relet alerts silence, unsilence", "Silence"),
     ("relet webhooks ls, enable, disable, rm", '{"webhooks": [Webhook]}'),
     ("relet webhooks show", "Webhook"),
     ("relet webhooks add, rotate", '{"webhook": Webhook, "secret": str | null}'),

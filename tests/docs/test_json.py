@@ -51,6 +51,7 @@ COMMANDS = {
     "relet uptime": "uptime",
     "relet scale-hint": "scale-hint",
     "relet alerts ls": "alerts ls",
+    "relet alerts silences": "alerts silences",
     "relet webhooks ls, enable, disable, rm": "webhooks ls",
     "relet webhooks deliveries, test, redeliver": "webhooks deliveries",
     "relet migrate": "migrate status",

@@ -192,6 +192,20 @@ CASES = (
         lambda app: app.alerts.add("slack", CHAT).name,
     ),
     OperationCase(
+        "alerts.silence",
+        lambda app, key: app.alerts.silence(key, "known", until="2h"),
+        "alerts silence ID --for 2h --reason known",
+        ("POST", "/silences", {"problem": "queue_paused:mail", "until": "2h", "reason": "known"}),
+        lambda app: app.queues["mail"].pause() or "queue_paused:mail",
+    ),
+    OperationCase(
+        "alerts.unsilence",
+        lambda app, key: app.alerts.unsilence(key),
+        "alerts unsilence ID",
+        ("POST", "/silences/end", {"problem": "queue_paused:mail"}),
+        lambda app: app.queues["mail"].pause() or app.alerts.silence("queue_paused:mail", "known", until="2h").problem,
+    ),
+    OperationCase(
         "webhooks.put",
         lambda app, _: app.webhooks.add(HOOK, ["job.dead"], name="ops", queues=["mail"]),
         f"webhooks add {HOOK} -e job.dead --name ops --queue mail",

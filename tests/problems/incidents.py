@@ -26,6 +26,7 @@ from relet.store.port.limits import BreakerReport
 from relet.store.port.metrics import PendingStats
 from relet.store.port.values import SessionInfo, SessionStats
 from relet.testing.manual_worker import ManualWorker
+from tests.docs.pages import ROOT
 from tests.store.beds import Bed, SqliteBed
 
 LEASE_US = 100 * DAY
@@ -102,11 +103,11 @@ class Shop:
         self.app.dead.retry_all(task=task)
         self.run(task)
 
-    def check_alerts(self, minutes: int, processes: int = 1) -> None:
-        """Let some minutes pass. After each, several senders with their own connections check for alerts at once."""
+    def check_alerts(self, steps: int, processes: int = 1, step_us: int = MINUTE) -> None:
+        """Let time pass in steps. After each, several senders with their own connections check for alerts at once."""
         self._senders += [self.bed.open() for _ in range(processes - len(self._senders))]
-        for _ in range(minutes):
-            self.advance(MINUTE)
+        for _ in range(steps):
+            self.advance(step_us)
             rounds = [AlertRound(store, self.app.settings, self.clock, silent) for store in self._senders]
             with ThreadPoolExecutor(processes) as threads:
                 list(threads.map(AlertRound.run, rounds))
@@ -269,11 +270,28 @@ def batch_fails(shop: Shop) -> Repair:
     return lambda: shop.repair("post", "post")
 
 
-@causes(Kind.DEAD_LETTERS)
+@causes(Kind.JOBS_FAILING)
 def job_dies(shop: Shop) -> Repair:
     shop.app.tasks["post"].enqueue()
     shop.run("post")
     return lambda: shop.repair("post", "post")
+
+
+@causes(Kind.DEAD_LETTERS)
+def job_died_before_the_upgrade(shop: Shop) -> Repair:
+    repair = job_dies(shop)
+    (step,) = ROOT.glob("src/relet/store/migrations/*_alert_outcomes.sqlite.sql")
+    shop.bed.rows(step.read_text("utf-8").split(";")[-2].partition(".\n")[2])
+    return repair
+
+
+@causes(Kind.JOBS_BLOCKED)
+def retries_hold_an_order_key(shop: Shop) -> Repair:
+    cancels = [shop.add("post", options=Options(order="account:7", max_attempts=9)) for _ in range(2)]
+    shop.store.resolve_dependencies(100)
+    shop.run("post")
+    shop.advance(6 * MINUTE)
+    return cancels[1]
 
 
 @causes(Kind.LIMIT_UNDECLARED)

@@ -8,7 +8,7 @@ import pytest
 from relet.clock import DAY, MINUTE, SECOND, SystemClock
 from relet.maintain.alert_round import HOLD_US, AlertRound
 from relet.rules.monitoring.alert_destination import Destination
-from relet.rules.monitoring.alerts import AFTERMATH_US, FLOOD_KEY, MAX_ALERTS_PER_HOUR, Alert, AlertState
+from relet.rules.monitoring.alerts import FLOOD_KEY, MAX_ALERTS_PER_HOUR, Alert, AlertState
 from relet.rules.monitoring.severity import Severity
 from relet.runtime.events import silent
 from relet.settings import Settings
@@ -68,12 +68,9 @@ def test_escalation_from_warning_to_critical_alerts_each_channel_once(shop: Shop
     with Receiver() as urgent, Receiver(status(202)) as pagerduty:
         shop.app.alerts.add("slack", urgent.url, name="urgent", severity="critical")
         shop.app.alerts.add("pagerduty", ROUTING_KEY, events_url=pagerduty.url)
-        shop.stop_worker()
-        shop.check_alerts(2)
-        shop.add()
-        shop.check_alerts(3)
-        shop.start_worker("new")
-        shop.run("work")
+        repairs = [incidents.job_dies(shop) for _ in range(5)]
+        shop.check_alerts(7)
+        repairs[0]()
         shop.check_alerts(2)
 
     assert labels(chat) == ["Warning", "Critical", "Resolved"]
@@ -102,23 +99,34 @@ def test_critical_only_channel_is_alerted_each_time_a_problem_becomes_critical(s
     shop.app.alerts.add("slack", chat.url, severity="critical")
     shop.stop_worker()
     cancel = shop.add()
-    shop.check_alerts(2)
+    shop.check_alerts(6)
     cancel()
     shop.check_alerts(2)
     shop.add()
-    shop.check_alerts(2)
+    shop.check_alerts(6)
     assert labels(chat) == ["Critical", "Resolved", "Critical"]
+
+
+@pytest.mark.slow
+def test_critical_only_channel_hears_that_a_task_with_dead_letters_succeeds_again(shop: Shop, chat: Receiver):
+    shop.app.alerts.add("slack", chat.url, severity="critical")
+    for _ in range(5):
+        incidents.job_dies(shop)
+    shop.check_alerts(6)
+    shop.broken.clear()
+    shop.add("post")
+    shop.run("post")
+    shop.check_alerts(2)
     assert "still listed, with the lower severity warning" in chat_entries(chat)[1]
 
 
 @pytest.mark.slow
 def test_problem_hidden_by_a_bigger_one_is_not_reported_as_resolved(shop: Shop, chat: Receiver):
     incidents.gpu_is_missing(shop)
-    incidents.worker_is_killed(shop)
-    shop.check_alerts(2)
+    shop.check_alerts(6)
     shop.stop_worker()
     shop.check_alerts(4)
-    assert labels(chat) == ["Critical", "Warning", "Critical"]
+    assert labels(chat) == ["Critical", "Critical"]
 
 
 @pytest.mark.slow
@@ -126,7 +134,7 @@ def test_alert_and_recovery_message_arrive_in_order_after_the_chat_service_was_d
     shop.app.alerts.add("slack", chat.url, severity="critical")
     chat.reply = status(500, text="rollup_error")
     repair = incidents.queue_is_paused(shop)
-    shop.check_alerts(2)
+    shop.check_alerts(6)
     repair()
     shop.check_alerts(4)
     assert [one.what for one in shop.problems()] == ["alerts to channel slack are failing: answered 500 rollup_error"]
@@ -141,7 +149,7 @@ def test_alert_and_recovery_message_arrive_in_order_after_the_chat_service_was_d
 
 def test_alert_is_resent_only_after_the_retry_after_delay_of_the_chat_service(shop: Shop, chat: Receiver):
     chat.reply = first(429, "retry-after: 180")
-    incidents.breaker_opens(shop)
+    incidents.backup_is_disabled(shop)
     shop.check_alerts(4)
     assert len(chat.received) == 1
     shop.check_alerts(1)
@@ -149,7 +157,7 @@ def test_alert_is_resent_only_after_the_retry_after_delay_of_the_chat_service(sh
 
 
 def test_another_process_sends_the_alerts_when_the_first_process_stalls(shop: Shop, chat: Receiver):
-    incidents.breaker_opens(shop)
+    incidents.backup_is_disabled(shop)
     shop.check_alerts(1)
     shop.advance(MINUTE)
     token = shop.ids.session()
@@ -164,7 +172,7 @@ def test_another_process_sends_the_alerts_when_the_first_process_stalls(shop: Sh
 
 
 def test_alerts_are_still_sent_after_the_clock_is_set_back(shop: Shop, chat: Receiver):
-    incidents.breaker_opens(shop)
+    incidents.backup_is_disabled(shop)
     shop.check_alerts(1)
     shop.bed.jump(-DAY)
     assert PendingWork.ALERTS in shop.store.pending_work(0, 0)
@@ -183,6 +191,7 @@ def test_store_asks_workers_to_check_for_alerts_only_when_a_check_is_due(shop: S
 
 def test_alert_redacts_passwords_and_defuses_chat_mentions_in_the_error_text(shop: Shop, chat: Receiver):
     incidents.breaker_opens(shop, error="OSError: <!channel> @here postgresql://shop:hunter2@db/shop")
+    shop.advance(5 * MINUTE)
     shop.check_alerts(2)
     (entry,) = chat_entries(chat)
     assert "&lt;!channel&gt; @\u200bhere" in entry
@@ -196,7 +205,7 @@ def test_encryption_keeps_job_errors_out_of_alerts_and_protects_channel_urls(bed
         incidents.breaker_opens(shop, error="LookupError: patient Ann")
         assert "patient Ann" in shop.problems()[0].what
         for _ in range(2):
-            shop.advance(MINUTE)
+            shop.advance(5 * MINUTE)
             for store in (without_key, with_key):
                 AlertRound(store, shop.app.settings, shop.clock, silent).run()
 
@@ -204,43 +213,6 @@ def test_encryption_keeps_job_errors_out_of_alerts_and_protects_channel_urls(bed
     stored = str(bed.rows("select * from relet.alert_channel"))
     assert "patient Ann" not in entry + stored
     assert chat.url not in stored
-
-
-@pytest.mark.slow
-def test_backlog_left_by_an_outage_triggers_an_alert_only_if_it_persists(shop: Shop, chat: Receiver):
-    incidents.worker_is_killed(shop)
-    incidents.breaker_opens(shop, "task:work")
-    shop.add()
-    shop.stop_worker()
-    shop.check_alerts(2)
-    shop.start_worker("new")
-    shop.check_alerts(5)
-    shop.app.breakers["task:work"].close()
-    shop.check_alerts(3)
-    assert labels(chat) == ["Critical", "Warning", "Resolved", "Resolved"]
-
-    shop.check_alerts(20)
-
-    (late,) = chat_entries(chat)[4:]
-    assert "1 job waits in queue default" in late
-
-
-@pytest.mark.parametrize(
-    ("severity", "expected_us"), [("critical", 3 * MINUTE), ("warning", AFTERMATH_US + 2 * MINUTE)]
-)
-def test_problem_gets_its_own_alert_if_it_outlasts_its_root_cause(severity: Severity, expected_us: int):
-    """The alert is delayed unless the problem is critical."""
-    state = AlertState()
-    for now in (0, MINUTE):
-        state.observe([problem("cause")], {"effect"}, "warning", now)
-        state.note_effects({"cause": ["effect"]}, now)
-
-    for now in range(2 * MINUTE, expected_us + 1, MINUTE):
-        assert "effect" not in state.announced
-        state.observe([problem("effect", severity)], (), "warning", now)
-        state.note_effects({}, now)
-
-    assert "effect" in [alert.key for alert in state.unsent]
 
 
 def test_alert_about_a_failed_undo_stays_open_when_more_jobs_fail(
@@ -252,7 +224,7 @@ def test_alert_about_a_failed_undo_stays_open_when_more_jobs_fail(
     for _ in range(3):
         incidents.job_dies(shop)
     shop.check_alerts(3)
-    assert labels(chat) == ["Critical"]
+    assert labels(chat) == ["Critical", "Warning"]
 
 
 @pytest.mark.slow

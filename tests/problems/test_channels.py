@@ -113,11 +113,16 @@ def test_invalid_alert_channel_is_refused(cli: Cli, arguments: str, complaint: s
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("process", "key"), [("worker", "queue_paused:mail"), ("web", "no_worker")])
-def test_either_a_worker_or_the_web_server_alone_can_send_alerts(tmp_path: Path, process: str, key: str):
+def test_either_a_worker_or_the_web_server_alone_can_send_alerts(
+    tmp_path: Path, process: str, key: str, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setenv("RELET_ALERT_AFTER", "1s")
     with App(f"sqlite:///{tmp_path}/relet.db") as app, Receiver() as chat, closing(app.open_store()) as store:
         app.task(name="work", queue="mail")(lambda: None).enqueue()
-        app.queues["mail"].pause()
+        if process == "worker":
+            app.queues["mail"].pause()
         app.alerts.add("slack", chat.url)
+        until(lambda: any(problem.alert for problem in app.status().problems))
         # Record the problem as seen long ago, to skip the wait before its alert.
         store.claim_alert_channel("slack", bytes(16), 0)
         store.save_alert_state("slack", bytes(16), AlertState(first_seen={key: 0}), 0)

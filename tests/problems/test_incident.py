@@ -6,6 +6,7 @@ import re
 import pytest
 from starlette.testclient import TestClient
 
+from relet.clock import MINUTE
 from relet.web.site import make_site
 from tests.problems.incidents import Shop, queue_fails, stage_ten_problems
 from tests.problems.services import ROUTING_KEY, bodies, chat_entries, mail_server
@@ -17,18 +18,23 @@ EXPECTED = [
     ("queue_paused:mail", "critical"),
     ("key_missing:8d315d8a", "critical"),
     ("no_capable_worker:ai/work", "critical"),
+    ("backlog:imports", "critical"),
     ("schedule_failing:nightly-backup", "warning"),
     ("breaker_open:stripe", "warning"),
     ("lines_blocked", "warning"),
     ("flow_held:order", "warning"),
-    ("backlog:imports", "warning"),
-    ("worker_lost:host-1", "warning"),
 ]
+
+
+def failures(shop: Shop) -> dict[str, tuple[str, str]]:
+    """Return the entries for the dead letters of the two tasks that fail. Their keys end in a hash of the error."""
+    keys = {problem.key.partition("/")[0]: problem.key for problem in shop.problems()}
+    return {task: (keys[f"jobs_failing:{task}"], "warning") for task in ("order", "post")}
 
 
 def test_dashboard_status_doctor_and_metrics_list_the_same_problems_with_the_most_serious_first(shop: Shop):
     stage_ten_problems(shop)
-    expected = [*EXPECTED, ("dead_letters", "info")]
+    expected = [*EXPECTED, *failures(shop).values(), ("worker_lost:host-1", "warning"), ("dead_letters", "info")]
     problems = shop.problems()
     with TestClient(make_site(shop.app, open_to_all=True).asgi) as site:
         page = html.unescape(site.get("/admin/workers").text)
@@ -43,7 +49,7 @@ def test_dashboard_status_doctor_and_metrics_list_the_same_problems_with_the_mos
     assert [finding["problem"] for finding in findings if finding["problem"]] == [key for key, _ in expected]
     assert sum(line.startswith("relet_problem{") for line in metrics) == len(expected)
     assert set(metrics) >= {
-        'relet_problems{severity="critical"} 4.0',
+        'relet_problems{severity="critical"} 5.0',
         'relet_schedule_disabled{schedule="nightly-backup"} 1.0',
         "relet_lines_blocked 1.0",
         "relet_undos_failed 1.0",
@@ -58,23 +64,26 @@ def test_every_alert_channel_is_notified_once_when_each_problem_begins_and_ends(
         shop.app.alerts.add("pagerduty", ROUTING_KEY, events_url=pagerduty.url, dashboard=DASHBOARD)
         shop.app.alerts.add("email", f"smtp+insecure://{mail.address}", to="ops@example.com", dashboard=DASHBOARD)
         repairs = stage_ten_problems(shop)
+        shop.advance(4 * MINUTE)
         shop.check_alerts(2, processes=3)
-        problems = shop.problems()[:10]
+        # The blocked line and the held flow share the alerts of their dead letters. One worker's death has none.
+        expected = [*EXPECTED[:5], *failures(shop).values(), *EXPECTED[5:7]]
+        listed = {problem.key: problem for problem in shop.problems()}
+        problems = [listed[key] for key, _ in expected]
         shop.check_alerts(2, processes=3)
-        assert len(pagerduty.received) == 10
+        assert len(pagerduty.received) == 9
         for repair in repairs:
             repair()
+        shop.app.dead.resolve_all(task="order")
         shop.check_alerts(4, processes=3)
 
     links = [f"{DASHBOARD}/admin/workers{problem.page}" for problem in problems]
     events = bodies(pagerduty)
-    assert [event["event_action"] for event in events] == ["trigger"] * 10 + ["resolve"] * 10
-    assert [
-        (one["payload"]["custom_details"]["problem"], one["payload"]["severity"]) for one in events[:10]
-    ] == EXPECTED
-    assert [event["links"][0]["href"] for event in events[:10]] == links
-    assert [event["dedup_key"] for event in events[:10]] == [event["dedup_key"] for event in events[10:]]
-    assert len({event["dedup_key"] for event in events}) == 10
+    assert [event["event_action"] for event in events] == ["trigger"] * 9 + ["resolve"] * 9
+    assert [(one["payload"]["custom_details"]["problem"], one["payload"]["severity"]) for one in events[:9]] == expected
+    assert [event["links"][0]["href"] for event in events[:9]] == links
+    assert [event["dedup_key"] for event in events[:9]] == [event["dedup_key"] for event in events[9:]]
+    assert len({event["dedup_key"] for event in events}) == 9
 
     headlines = [f"{problem.severity.capitalize()}: {problem.what}" for problem in problems]
     headlines += [f"Resolved: {problem.what}" for problem in problems]

@@ -24,6 +24,7 @@ from tests.store.postgres.test_hosts import multi_host_url
 from tests.support.proxy import PostgresProxy
 from tests.support.waiting import until
 
+FAILURES = {Kind.JOBS_FAILING, Kind.DEAD_LETTERS}
 TESTED_WITH_MOVES = {Kind.OLD_STORE, Kind.MOVE_UNFINISHED}
 TESTED_WITH_A_CLUSTER = {Kind.NODE_UNAVAILABLE, Kind.CLUSTER_DEGRADED}
 """The tests of these kinds, which also check `since`, are in the `test_command*.py` of the move and the cluster."""
@@ -66,7 +67,7 @@ def test_each_kind_of_problem_is_listed_until_it_is_repaired(shop: Shop, inciden
 
     problem, *others = shop.problems()
     assert problem.kind == INCIDENTS[incident]
-    assert {other.kind for other in others} <= {Kind.DEAD_LETTERS}
+    assert {other.kind for other in others} <= FAILURES
     assert problem.next
     assert problem.since is not None
     assert began.now - timedelta(hours=2) < problem.since <= shop.app.status().now
@@ -75,7 +76,7 @@ def test_each_kind_of_problem_is_listed_until_it_is_repaired(shop: Shop, inciden
 
     repair()
 
-    assert {left.kind for left in shop.problems()} <= {Kind.DEAD_LETTERS} - {problem.kind}
+    assert {left.kind for left in shop.problems()} <= FAILURES - {problem.kind}
 
 
 @pytest.mark.parametrize("engine", ["file"])
@@ -149,7 +150,7 @@ def test_many_problems_of_one_kind_are_summarized_so_that_other_kinds_stay_visib
         incidents.breaker_opens(shop, f"api-{number:02}")
     incidents.line_is_blocked(shop)
 
-    rest, line, _ = shop.problems()[MAX_PER_KIND:]
+    rest, line, *_ = shop.problems()[MAX_PER_KIND:]
 
     assert (rest.what, rest.effects[-1]) == ("7 more problems of the kind breaker_open", "and 2 more")
     assert line.kind == Kind.LINES_BLOCKED

@@ -3,7 +3,6 @@
 import pytest
 
 from relet import Flow, StepFailed
-from relet.clock import DAY, MINUTE
 from relet.job.job import After, Options, ParentEnd
 from relet.store.port.problems import StuckReason
 from tests.problems.incidents import Shop, event_never_comes, flow_has_a_bug, undo_fails
@@ -64,11 +63,11 @@ def test_batch_callback_is_not_reported_as_stuck_while_its_batch_is_unfinished(s
     assert stuck(shop, StuckReason.DEAD_PARENT) == {"work": 1}
 
 
-def test_jobs_waiting_for_a_paused_limit_are_reported_as_stuck_only_if_the_pause_is_long(shop: Shop):
+def test_jobs_waiting_for_a_paused_limit_are_reported_as_stuck_only_if_the_pause_has_no_end(shop: Shop):
     for limit in ("bank", "crm"):
         shop.app.limits[limit].set(concurrency=1)
-    for limit, key, pause_us in (("bank", "long", DAY), ("bank", "short", MINUTE), ("crm", "long", DAY)):
-        shop.store.pause_limit(limit, key, shop.store.now() + pause_us, "ann")
+    for limit, key, until in (("bank", "long", None), ("bank", "short", "1d"), ("crm", "long", None)):
+        shop.app.limits[limit].pause(key, until=until)
     for limit, key in (("bank", "long"), ("bank", "short"), ("crm", "busy"), ("crm", "busy")):
         shop.add(options=Options(gates=((limit, key, 1),)))
 

@@ -200,10 +200,10 @@ def test_waiting_job_is_a_problem_until_a_newer_worker_starts_it(narrow, release
     narrow.work()
     assert severities() == ["info"]
     narrow.work(6 * MINUTE)
-    assert severities() == ["warning"]
+    assert severities() == ["critical"]
     narrow.bed.advance(MINUTE)
     narrow.store.promote(100)
-    assert (job.state, severities()) == ("ready", ["warning"])
+    assert (job.state, severities()) == ("ready", ["critical"])
 
     wide.start()
     wide.work()

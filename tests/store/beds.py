@@ -197,6 +197,7 @@ class PostgresBed(Bed):
             "hold",
             "inbox",
             "alert_channel",
+            "silence",
             "task_fingerprint",
             "bulk_action",
             "bulk_item",

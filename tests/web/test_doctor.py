@@ -7,7 +7,8 @@ from relet import App
 
 def test_doctor_endpoint_reports_a_paused_queue_and_suggests_the_command_to_resume_it(app: App, open_site: TestClient):
     with app._shared_store.use() as store:
-        store.pause_queue("mail", "ann", "login with password=hunter2 fails", None)
+        store.pause_queue("mail", "ann", "", None)
+        store.pause_queue("sms", "ann", "login with password=hunter2 fails", None)
     app.task(name="one", queue="mail")(print).enqueue()
     report = open_site.get("/api/v1/doctor").json()
     assert not report["healthy"]

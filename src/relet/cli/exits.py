@@ -79,4 +79,10 @@ def to_command_error(error: errors.ReletError) -> CommandError:
 
 def _list_command(noun: str) -> str:
     """Return the command that lists items of this kind."""
-    return {"webhook message": "webhooks deliveries", "alert channel": "alerts ls"}.get(noun, f"{noun}s ls")
+    commands = {
+        "webhook message": "webhooks deliveries",
+        "alert channel": "alerts ls",
+        "silence": "alerts silences",
+        "problem": "status",
+    }
+    return commands.get(noun, f"{noun}s ls")

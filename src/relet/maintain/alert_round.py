@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from relet.formats.redact import redact
-from relet.formats.textsafe import clip
-from relet.operations.problems.find import describe_problem, find_problems, undetectable_kinds
-from relet.operations.problems.kinds import Problem
-from relet.operations.problems.snapshot import Snapshot, read_snapshot
+from contextlib import suppress
+
+from relet.errors import StoreError
+from relet.operations.problems.alerts import CurrentAlerts
+from relet.operations.problems.snapshot import read_snapshot
 from relet.outbound.alert_messages import Source
 from relet.outbound.alerts import AlertSender, can_send
-from relet.rules.monitoring.alerts import Alert, AlertState
+from relet.rules.monitoring.alerts import AlertState
 from relet.runtime.clock import MINUTE, SECOND, Clock, Ids
 from relet.runtime.events import Emitter
 from relet.runtime.forksafe import cached_property
@@ -25,7 +25,6 @@ If that process dies, another process may use the channel after this time.
 """
 MAX_RETRY_US = 2 * MINUTE
 COUNT_CAP = 10_000
-MAX_TEXT_CHARS = 1_000
 
 
 class AlertRound:
@@ -63,32 +62,22 @@ class AlertRound:
         if destination is None or (state := store.claim_alert_channel(channel.name, self._token, HOLD_US)) is None:
             return
         now = store.now()
-        state.observe(
-            [_alert_of(problem, now) for problem in self._problems], self._ongoing(state), channel.severity, now
-        )
-        state.note_effects({problem.key: [effect.key for effect in problem.effects] for problem in self._problems}, now)
+        state.observe(self._current.alerts, self._current.ongoing(state.announced), channel.severity, now)
         source = Source(store.insights.origin(), channel.dashboard)
         sender = AlertSender(destination, source, self._settings.webhook_allow, self._clock)
         delay_us = self._send_unsent(channel, state, sender, now)
         store.save_alert_state(channel.name, self._token, state, delay_us)
 
     @cached_property
-    def _snapshot(self) -> Snapshot:
-        return read_snapshot(self._store, self._settings.url, COUNT_CAP)
-
-    @cached_property
-    def _problems(self) -> list[Problem]:
-        return find_problems(self._snapshot)
-
-    def _ongoing(self, state: AlertState) -> set[str]:
-        """Return the keys of the problems that are no longer listed, but must not be reported as resolved.
-
-        A problem can drop out of the list of current problems and still exist. Either it is now shown as part of the
-        problem that caused it, or Relet cannot check for it right now.
-        """
-        keys = {effect.key for problem in self._problems for effect in problem.effects}
-        unknown = undetectable_kinds(self._snapshot)
-        return keys | {key for key in state.announced if key.partition(":")[0] in unknown}
+    def _current(self) -> CurrentAlerts:
+        # Workers that have exited leave their last runs uncounted, and those show that the work has moved.
+        # A failure to count them must not stop the alerts. The workers' maintenance reports it.
+        with suppress(StoreError):
+            self._store.count_ends(COUNT_CAP)
+        settings = self._settings
+        return CurrentAlerts(
+            read_snapshot(self._store, settings.url, COUNT_CAP, alert_after_us=settings.alert_after_us)
+        )
 
     def _send_unsent(self, channel: AlertChannelRow, state: AlertState, sender: AlertSender, now: int) -> int:
         """Send the pending alerts of one channel, such as Slack, in order. Return the delay until its next check.
@@ -106,9 +95,3 @@ class AlertRound:
                 return max(CHECK_INTERVAL_US, min(failing_us, MAX_RETRY_US), result.retry_after_us)
             del state.unsent[: result.accepted]
         return CHECK_INTERVAL_US
-
-
-def _alert_of(problem: Problem, now: int) -> Alert:
-    info = describe_problem(problem)
-    what, advice, *effects = (clip(text, MAX_TEXT_CHARS) for text in (info.what, redact(info.next), *info.effects))
-    return Alert(info.key, info.severity, what, advice, info.page, problem.since_at, tuple(effects), noticed_at=now)

@@ -37,7 +37,7 @@ class ReportMissingKeys:
         known = store.encryption.key_ids if store.encryption else ()
         for queue in sorted({queue for queue, _ in store.ranks(self._queues)})[:MAX_QUEUES]:
             needs = {
-                need for *_, text in store.insights.queue_head(queue, HEAD_JOBS) for need in decode_string_list(text)
+                need for job in store.insights.queue_head(queue, HEAD_JOBS) for need in decode_string_list(job.needs)
             }
             keys = {need.removeprefix(NEED) for need in needs if need.startswith(NEED)}
             for key in sorted(keys.difference(known, self._reported)):

@@ -1,6 +1,6 @@
 """Operations on alert channels, which are the chat, e-mail and PagerDuty destinations that alerts are sent to.
 
-Changing where alerts go requires the admin role.
+An operator may silence a problem. Changing where alerts go requires the admin role.
 """
 
 from __future__ import annotations
@@ -11,13 +11,16 @@ from typing import Annotated
 import msgspec
 from msgspec.structs import replace
 
-from relet.errors import Refused
+from relet.errors import Refused, UsageError
 from relet.formats.names import checked_name
 from relet.formats.textsafe import one_line
 from relet.operations.not_found import Missing
-from relet.operations.operation import Input, Invocation, Name, act, query
+from relet.operations.operation import Input, Invocation, Name, Note, act, query
+from relet.operations.problems.find import all_problems
+from relet.operations.problems.snapshot import read_snapshot
 from relet.operations.visitor import Role
-from relet.records.alerts import AlertChannel
+from relet.records.alerts import AlertChannel, Silence
+from relet.records.formatting import parse_future_time
 from relet.records.record import Record
 from relet.rules.monitoring.alert_destination import (
     DEFAULT_DASHBOARD,
@@ -140,3 +143,70 @@ def _read(call: Invocation, name: str) -> AlertChannel:
     if name not in rows:
         raise Missing("alert channel", name, known=rows)
     return AlertChannel.of(rows[name])
+
+
+class SilenceList(Record, frozen=True):
+    """The silences that have not ended, ordered by problem."""
+
+    silences: list[Silence]
+
+
+@query("alerts.silences", "/silences")
+def silences(call: Invocation, _params: Input) -> SilenceList:
+    """List the problems that are silenced."""
+    return SilenceList([Silence.of(row) for row in call.store.silences()])
+
+
+class OneProblem(Input):
+    """One problem of the status."""
+
+    problem: Annotated[str, msgspec.Meta(min_length=1, max_length=1_000)]
+    """The problem's key, such as "breaker_open:stripe"."""
+
+
+class SilenceProblem(OneProblem):
+    """The problem to silence."""
+
+    until: str | float
+    """End the silence after this duration or at this time."""
+    reason: Note
+
+
+@act("alerts.silence", "/silences")
+def silence(call: Invocation, params: SilenceProblem) -> Silence:
+    """Send no alerts about one problem for a time. The problem stays on the list."""
+    now = call.store.now()
+    until_at = parse_future_time(params.until, now, name="until")
+    if until_at <= now:
+        raise UsageError(
+            f"until={params.until!r} is not in the future. Nothing was silenced. Give a duration such as 2h."
+        )
+    if not params.reason.strip():
+        raise UsageError("A silence needs a reason. Nothing was silenced. Say why, so that others know.")
+    if params.problem not in (known := _problem_keys(call)):
+        raise Missing("problem", params.problem, known)
+    return call.change(
+        lambda: _read_silence(call, params.problem),
+        lambda: call.store.put_silence(params.problem, until_at, params.reason, call.by),
+    )
+
+
+@act("alerts.unsilence", "/silences/end")
+def unsilence(call: Invocation, params: OneProblem) -> Silence:
+    """End a problem's silence early."""
+    return call.remove(lambda: _read_silence(call, params.problem), lambda: call.store.delete_silence(params.problem))
+
+
+def _problem_keys(call: Invocation) -> set[str]:
+    """Return the keys of the current problems, of their alerts, and of the silences, which may be extended."""
+    settings = call.app.settings
+    problems = all_problems(read_snapshot(call.store, settings.url, alert_after_us=settings.alert_after_us))
+    keys = {key for problem in problems for one in (problem, *problem.effects) for key in (one.key, one.alert_key)}
+    return keys | {row.problem for row in call.store.silences()}
+
+
+def _read_silence(call: Invocation, problem: str) -> Silence:
+    rows = {row.problem: row for row in call.store.silences()}
+    if problem not in rows:
+        raise Missing("silence", problem, known=rows)
+    return Silence.of(rows[problem])

@@ -64,7 +64,8 @@ def pause(call: Invocation, params: PauseQueue) -> QueueInfo:
 def resume(call: Invocation, params: OneQueue) -> QueueInfo:
     """Resume a paused queue. A queue that was drained (closed to new jobs) also accepts new jobs again.
 
-    A budget that is used up still stops the queue afterwards, unless only budgets had stopped it.
+    If only a used-up budget has stopped the queue, this switches that budget off until its period ends. Otherwise
+    such a budget still stops the queue afterwards.
     """
     return _change_queue(call, params, lambda store, name: store.resume_queue(name))
 

@@ -17,6 +17,7 @@ from relet.records.breakers import BreakerStatus
 from relet.records.queues import CAP
 from relet.records.record import Record
 from relet.records.status import ScheduleCounts, Status, TaskInfo, Who
+from relet.rules.monitoring.alerts import DEFAULT_ALERT_AFTER_US
 from relet.settings.sources import project_dir
 from relet.store.port.store import Store
 
@@ -25,14 +26,19 @@ from relet.store.port.store import Store
 def show(call: Invocation, _params: Input) -> Status:
     """Show job counts by state, the queues, the workers, and problems that need attention."""
     project = project_dir(Path.cwd()) if call.visitor.via == "cli" else None
-    return read_status(call.store, call.app.settings.url, call.loaded_tasks, project)
+    settings = call.app.settings
+    return read_status(call.store, settings.url, call.loaded_tasks, project, settings.alert_after_us)
 
 
 def read_status(
-    store: Store, url: str = "", declared: Mapping[str, Any] | None = None, project: Path | None = None
+    store: Store,
+    url: str = "",
+    declared: Mapping[str, Any] | None = None,
+    project: Path | None = None,
+    alert_after_us: int = DEFAULT_ALERT_AFTER_US,
 ) -> Status:
     """Read the overall status with a few bounded queries. With the store's `url`, its nodes are checked too."""
-    snapshot = read_snapshot(store, url, declared=declared, project=project)
+    snapshot = read_snapshot(store, url, declared=declared, project=project, alert_after_us=alert_after_us)
     counts = store.insights.counts(CAP)
     # A flow can have an undo job, which sits in the state `waiting` until it is needed.
     # To leave those jobs out of the total, add up the per-queue counts, which exclude them.

@@ -43,7 +43,7 @@ def future_field(operation: AnyOperation, values: Mapping[str, Any]) -> str | No
     fields = operation.input_type.__struct_fields__
     if "due" in fields:
         return "due" if "due" in values and values.get("verb", "snooze") == "snooze" else None
-    ends_a_pause = operation.noun in ("queues", "limits", "breakers", "customers")
+    ends_a_pause = operation.noun in ("queues", "limits", "breakers", "customers", "alerts")
     return "until" if ends_a_pause and "until" in values else None
 
 

@@ -1,8 +1,9 @@
-"""Format alerts for Slack's incoming webhooks, for e-mail, and for PagerDuty's Events API v2."""
+"""Format alerts for the webhooks of Slack and Microsoft Teams, for e-mail, and for PagerDuty's Events API v2."""
 
 from __future__ import annotations
 
 import html
+import json
 import re
 from collections.abc import Sequence
 from email.message import EmailMessage
@@ -21,6 +22,9 @@ CHAT_CHARS = 2_000
 
 It is the limit of Discord's Slack-compatible endpoint, which is the lowest among the supported services.
 """
+TEAMS_BYTES = 20_000
+"""The maximum size of a card's body. Teams refuses a message of about 28 KB, including what it adds itself."""
+_TEAMS_COLOURS = {"Critical": "attention", "Warning": "warning", "Info": "default", "Resolved": "good"}
 _TEXT_CHARS = 400
 _EFFECT_CHARS = 120
 _MENTION = re.compile(r"(?<!\w)@(?=\w)")
@@ -63,6 +67,31 @@ def _chat_entry(alert: Alert, source: Source) -> str:
     # In services other than Slack, a zero-width space keeps "@channel" from notifying everyone.
     escaped = _MENTION.sub("@\u200b", html.escape(text, quote=False))
     return _shorten(escaped, max(_TEXT_CHARS, CHAT_CHARS - len(link))) + link
+
+
+def teams_message(alerts: Sequence[Alert], source: Source) -> tuple[dict[str, Any], int]:
+    """Build one Adaptive Card from as many of the alerts as fit. Return the message and the number of alerts in it."""
+    body = [_teams_entry(alerts[0], source)]
+    for alert in alerts[1:]:
+        if len(json.dumps(longer := [*body, _teams_entry(alert, source)])) > TEAMS_BYTES:
+            break
+        body = longer
+    schema = "http://adaptivecards.io/schemas/adaptive-card.json"
+    card = {"$schema": schema, "type": "AdaptiveCard", "version": "1.2", "body": body}
+    attachment = {"contentType": "application/vnd.microsoft.card.adaptive", "contentUrl": None, "content": card}
+    return {"type": "message", "attachments": [attachment]}, len(body)
+
+
+def _teams_entry(alert: Alert, source: Source) -> dict[str, Any]:
+    def line(text: str, **style: str) -> dict[str, Any]:
+        # Unlike a TextBlock, a TextRun is not read as Markdown, so an error's text cannot add a link.
+        return {"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": text, **style}]}
+
+    label = _label(alert)
+    headline = line(f"{label}: {_shorten(alert.what)}", weight="bolder", color=_TEAMS_COLOURS[label])
+    link = {"type": "Action.OpenUrl", "title": f"Open on {source.name}", "url": source.link(alert)}
+    items = [headline, *map(line, _details(alert)), {"type": "ActionSet", "actions": [link]}]
+    return {"type": "Container", "separator": True, "items": items}
 
 
 def email_message(alerts: Sequence[Alert], source: Source, destination: Destination, now: int) -> EmailMessage:

@@ -11,7 +11,7 @@ import msgspec
 
 from relet.formats.redact import redact
 from relet.formats.textsafe import clip, describe, one_line
-from relet.outbound.alert_messages import Source, chat_message, email_message, pagerduty_event
+from relet.outbound.alert_messages import Source, chat_message, email_message, pagerduty_event, teams_message
 from relet.outbound.smtp import send_email
 from relet.rules.monitoring.alert_destination import Destination
 from relet.rules.monitoring.alerts import Alert
@@ -38,7 +38,7 @@ class SendResult(NamedTuple):
 
 def can_send(kind: str) -> bool:
     """Return whether the libraries for this kind of channel are installed."""
-    return kind == "email" or (kind in ("slack", "pagerduty") and all(map(find_spec, ("anyio", "httpcore2"))))
+    return kind == "email" or (kind in ("slack", "teams", "pagerduty") and all(map(find_spec, ("anyio", "httpcore2"))))
 
 
 class AlertSender:
@@ -62,6 +62,8 @@ class AlertSender:
         match self._destination.kind:
             case "slack":
                 result = self._post(*chat_message(alerts, self._source))
+            case "teams":
+                result = self._post(*teams_message(alerts, self._source))
             case "pagerduty":
                 result = self._post(pagerduty_event(alerts[0], self._source, self._destination), 1)
             case "email":

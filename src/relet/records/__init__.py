@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from relet.records.admin import SavedView as SavedView
     from relet.records.admin import TaskStats as TaskStats
     from relet.records.alerts import AlertChannel as AlertChannel
+    from relet.records.alerts import Silence as Silence
     from relet.records.breakers import BreakerStatus as BreakerStatus
     from relet.records.costs import BudgetInfo as BudgetInfo
     from relet.records.costs import BudgetUse as BudgetUse
@@ -59,7 +60,7 @@ _NAMES_BY_MODULE = {
     "costs": ("BudgetInfo", "BudgetUse", "Cost"),
     "flows": ("FlowInfo", "FlowSteps", "StepInfo"),
     "limits": ("KeyInfo", "LimitInfo"),
-    "alerts": ("AlertChannel",),
+    "alerts": ("AlertChannel", "Silence"),
     "webhooks": ("Delivery", "DeliveryTry", "WebhookInfo"),
     "dead": ("CauseInfo", "DeadJob", "DeadStats", "MutedCause"),
     "jobs": (

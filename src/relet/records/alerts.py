@@ -1,14 +1,15 @@
-"""The record of an alert channel."""
+"""The records of alert channels and silences."""
 
 from __future__ import annotations
 
 from datetime import datetime
 
+from relet.formats.moment import from_at
 from relet.records.output import RedactedText
 from relet.records.record import Record
 from relet.rules.monitoring.alert_destination import ChannelKind
 from relet.rules.monitoring.severity import Severity
-from relet.store.port.alerts import AlertChannelRow
+from relet.store.port.alerts import AlertChannelRow, SilenceRow
 
 
 class AlertChannel(Record, frozen=True):
@@ -34,3 +35,19 @@ class AlertChannel(Record, frozen=True):
     def of(cls, row: AlertChannelRow) -> AlertChannel:
         """Build the record from a store row."""
         return cls._from(row)
+
+
+class Silence(Record, frozen=True):
+    """An operator's request to send no alerts about one problem for a time."""
+
+    problem: str
+    """The problem's key, such as "breaker_open:stripe"."""
+    until: datetime
+    reason: RedactedText
+    created_by: RedactedText
+    created_at: datetime
+
+    @classmethod
+    def of(cls, row: SilenceRow) -> Silence:
+        """Build the record from a store row."""
+        return cls._from(row, until=from_at(row.until_at))

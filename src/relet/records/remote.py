@@ -42,7 +42,7 @@ class RemoteTasks:
 
         A remote worker is suggested if the queue's first job needs one, and `relet worker` otherwise.
         """
-        for _, task, _ in self._insights.queue_head(queue, 1):
+        for _, task, *_ in self._insights.queue_head(queue, 1):
             if task in self:
                 return f"start a remote worker for {task}"
         return f"relet worker -q {quote(queue)}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any
 
+from relet.records.alerts import Silence
 from relet.records.breakers import BreakerStatus
 from relet.records.output import RedactedText
 from relet.records.queues import QueueInfo
@@ -30,6 +31,10 @@ class ProblemInfo(Record, frozen=True):
     """The dashboard page with the details, relative to the overview."""
     effects: tuple[RedactedText, ...] = ()
     """The other problems that this one causes. They are not listed separately."""
+    alert: Severity | None = None
+    """The severity of the problem's alert. None if the problem is silenced, or has done no harm so far."""
+    silence: Silence | None = None
+    """The silence that keeps this problem from raising alerts, if any."""
 
 
 class ScheduleCounts(Record, frozen=True):

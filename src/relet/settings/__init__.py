@@ -77,6 +77,7 @@ class Settings(msgspec.Struct, frozen=True):
     keep_finished_us: int
     keep_dead_us: int
     keep_audit_us: int
+    alert_after_us: int
     health_window_us: int
     health_errors: int
     health_recovered_errors: int

@@ -263,6 +263,14 @@ TABLE: tuple[Setting, ...] = (
     ),
     Setting("keep_audit", kinds.DURATION, 90 * DAY, "How long entries of the audit log are kept."),
     Setting(
+        "alert_after",
+        kinds.DURATION,
+        300 * SECOND,
+        "How long due jobs may wait without a start, a task may fail without a success, or the store may be "
+        "unreachable, before a critical alert is sent.",
+        at_least(SECOND, "must be at least 1s"),
+    ),
+    Setting(
         "health_window",
         kinds.DURATION,
         300 * SECOND,

@@ -30,7 +30,7 @@ from relet.store.port.values import JobUpdate, JobUsage, LogLine
 from relet.testing.crashes import RecordHook
 from relet.work.claiming.update_buffer import group_updates, key_of
 from relet.work.cleanup.libraries import RunLibraries
-from relet.work.registry import RegisteredTask, Registry, fingerprints_of
+from relet.work.registry import RegisteredTask, Registry, fingerprints_of, timeouts_of
 from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.flow_acks import acknowledge
 from relet.work.runs.run import NullExecutor, Run, RunStop
@@ -88,7 +88,15 @@ class ManualWorker:
         Otherwise None.
         """
         info = SessionInfo(
-            session_id, self.worker, "test", 1, (), tuple(registry), offers, fingerprints=fingerprints_of(registry)
+            session_id,
+            self.worker,
+            "test",
+            1,
+            (),
+            tuple(registry),
+            offers,
+            fingerprints=fingerprints_of(registry),
+            timeouts=timeouts_of(registry),
         )
         self._renewed_at = clock.steady()
         self._store.open_session(info, lease_us)

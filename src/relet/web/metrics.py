@@ -25,6 +25,7 @@ from relet.operations.registry import BY_NAME
 from relet.records.queues import QueueInfo
 from relet.rules.costs.costs import decimal_of
 from relet.rules.limits.breaker import BreakerState
+from relet.rules.monitoring.alerts import DEFAULT_ALERT_AFTER_US
 from relet.rules.monitoring.health import Rules
 from relet.rules.monitoring.run_stats import BOUNDS_US, DurationHistogram, RunResult
 from relet.rules.webhooks.webhook import TASK
@@ -59,7 +60,12 @@ BREAKER_STATES = (BreakerState.CLOSED, BreakerState.HALF_OPEN, BreakerState.OPEN
 
 
 def exposition(
-    store: Store, rules: Rules, accept: str = "", rising: Rising | None = None, url: str = ""
+    store: Store,
+    rules: Rules,
+    accept: str = "",
+    rising: Rising | None = None,
+    url: str = "",
+    alert_after_us: int = DEFAULT_ALERT_AFTER_US,
 ) -> tuple[bytes, str]:
     """Return the metrics as (body, content type). `accept` is the request's Accept header, which selects the format.
 
@@ -69,7 +75,7 @@ def exposition(
     encode, content_type = choose_encoder(accept)
     rising = Rising() if rising is None else rising
     with rising.lock:
-        families = list(rising.adjust(limit_samples(metrics(store, rules, url))))
+        families = list(rising.adjust(limit_samples(metrics(store, rules, url, alert_after_us))))
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_Snapshot(families))
     return encode(registry), content_type
@@ -107,7 +113,9 @@ class _Snapshot(Collector):
         return self._families
 
 
-def metrics(store: Store, rules: Rules, url: str = "") -> Iterator[Metric]:
+def metrics(
+    store: Store, rules: Rules, url: str = "", alert_after_us: int = DEFAULT_ALERT_AFTER_US
+) -> Iterator[Metric]:
     """Yield all metrics, using a few bounded queries."""
     insights = store.insights
     now = store.now()
@@ -123,7 +131,9 @@ def metrics(store: Store, rules: Rules, url: str = "") -> Iterator[Metric]:
     yield from _webhook_metrics(sums)
     yield from _model_metrics(store)
     queues = [QueueInfo.of(row) for row in outlook.queues]
-    yield from problem_metrics(read_snapshot(store, url, queues=queues, schedules=MAX_SAMPLES))
+    yield from problem_metrics(
+        read_snapshot(store, url, queues=queues, schedules=MAX_SAMPLES, alert_after_us=alert_after_us)
+    )
     info = GaugeMetricFamily("relet_build_info", "The Relet version of this server.", labels=["version"])
     info.add_metric([__version__], 1)
     yield info
@@ -260,7 +270,10 @@ def routes(pool: RequestPool, auth: Auth) -> list[Route]:
         rules = pool.app.settings.health_rules
         cache_key = "metrics", choose_encoder(accept)[1]
         text, content_type = await pool.run_shared(
-            cache_key, lambda store: exposition(store, rules, accept, rising, pool.app.settings.url)
+            cache_key,
+            lambda store: exposition(
+                store, rules, accept, rising, pool.app.settings.url, pool.app.settings.alert_after_us
+            ),
         )
         return Response(text, headers={"content-type": content_type})
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from math import ceil
-from threading import Event
+from threading import Event, Thread
 from types import FrameType
 
 import uvicorn
@@ -21,6 +21,7 @@ from relet.errors import Refused, StoreError
 from relet.maintain.alerts import SendAlerts
 from relet.maintain.node_health import node_health_tasks
 from relet.maintain.runner import MaintenanceRunner
+from relet.maintain.store_alerts import StoreWatch
 from relet.operations import tokens
 from relet.operations.visitor import Role
 from relet.runtime.clock import SECOND, jitter
@@ -152,15 +153,19 @@ def serve(
 
 @contextmanager
 def _sending_alerts(app: App, emit: Emitter) -> Generator[None]:
-    """Send alerts from the web server in the background, so that they still go out when no worker is running."""
+    """Send alerts from the web server in the background, so that they go out without a worker or the store."""
     clock = app.clock
     alerts = SendAlerts(app.open_store, app.settings, clock, emit, polls=True)
     tasks = [alerts, *node_health_tasks(app.open_store, app.settings.url)]
     runner = MaintenanceRunner(tasks, app.open_store, clock, jitter(), Connectivity(clock, emit), emit)
     runner.start()
+    stopped = Event()
+    watch = StoreWatch(app.open_store, app.settings, clock, emit)
+    Thread(target=watch.run, args=(stopped,), name="relet-store-watch", daemon=True).start()
     try:
         yield
     finally:
+        stopped.set()
         runner.finish(SECOND)
 
 

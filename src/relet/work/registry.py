@@ -29,6 +29,11 @@ def local_tasks(registry: Registry, *, continuous: bool = True) -> dict[str, Any
     }
 
 
+def timeouts_of(registry: Registry) -> dict[str, int]:
+    """Return the timeout of each task that has one, by task name."""
+    return {name: timeout_us for name, task in registry.items() if (timeout_us := task._spec.timeout_us)}
+
+
 def fingerprints_of(registry: Registry) -> dict[str, str]:
     """Return the fingerprint of each task whose parameters contain classes, by task name."""
     return {name: fingerprint for name, task in registry.items() if (fingerprint := task._codec.fingerprint)}

@@ -47,7 +47,7 @@ from relet.work.executors.thread_pool import ThreadPool
 from relet.work.heartbeat import Heartbeat
 from relet.work.heartbeat_thread import HeartbeatThread
 from relet.work.maintenance import MaintenanceTaskFactory, WorkerParts, downtime_tracker, maintenance_tasks
-from relet.work.registry import Registry, fingerprints_of, local_tasks
+from relet.work.registry import Registry, local_tasks
 from relet.work.runs.effect_connections import EffectConnections
 from relet.work.runs.lifespans import Lifespans
 from relet.work.runs.run import RunStop
@@ -470,7 +470,7 @@ class Worker(WorkerContextManager):
             tuple(self._app._declared_schedules),
             self._clock.boot(),
             self._locks.directory_id,
-            fingerprints_of(local_tasks(self._app.tasks)),
+            local_tasks(self._app.tasks),
         )
 
     def _beat(self) -> SessionStats:

@@ -102,7 +102,7 @@ def test_status_command_reports_a_manually_opened_breaker_as_a_problem(cli: Cli,
     declare(shop)
     cli("breakers", "open", "stripe", "--reason", "maintenance")
     (problem,) = [each for each in cli("status", "--json").json["problems"] if "breaker" in each["what"]]
-    assert problem["next"] == "relet breakers close stripe"
+    assert problem["next"] == "to let all its jobs and calls through again: relet breakers close stripe"
 
 
 def test_breaker_declared_in_code_can_be_opened_before_any_worker_starts(

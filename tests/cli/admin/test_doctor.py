@@ -89,7 +89,7 @@ def test_doctor_warns_about_jobs_and_dead_letters_that_have_waited_too_long(shop
     shop.add(queue="b")
     shop.die(queue="c")
     assert levels(findings_of("queues", doctor_input(shop))) == {"queues": "ok"}
-    assert levels(findings_of("queues", doctor_input(shop, HOUR))) == {"queues": "warning"}
+    assert levels(findings_of("stuck jobs", doctor_input(shop, HOUR))) == {"stuck jobs": "bad"}
     assert levels(findings_of("stuck jobs", doctor_input(shop))) == {"stuck jobs": "ok"}
     assert levels(findings_of("dead letters", doctor_input(shop))) == {"dead letters": "note"}
     assert levels(findings_of("dead letters", doctor_input(shop, 240 * HOUR))) == {"dead letters": "warning"}

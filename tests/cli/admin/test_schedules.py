@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from typing import Any
 
 import pytest
 
@@ -164,7 +165,8 @@ def test_top_command_lists_all_scheduled_tasks_with_their_state(cli: Cli, shop: 
     declare(shop)
     put(cli)
     view = BY_LETTER["r"]
-    rows, columns = view.rows(shop.store), view.columns(shop.store.now(), Style(False, False))
+    host: Any = shop  # This view needs only a store.
+    rows, columns = view.rows(host), view.columns(shop.store.now(), Style(False, False))
     assert [[column.text(row) for column in columns][:2] for row in rows] == [
         ["fetch", "idle"],
         ["hourly", "idle"],

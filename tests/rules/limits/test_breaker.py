@@ -225,3 +225,10 @@ def test_breaker_description_states_the_failure_thresholds_and_the_cooldown(
     failures: int | None, rate: float | None, text: str
 ) -> None:
     assert str(Breaker(failures=failures, rate=rate, within="5m").rule) == f"{text}; tries again after 1m"
+
+
+def test_failed_trial_keeps_the_time_at_which_the_breaker_opened():
+    rule = BreakerRule(1)
+    opened = record_outcomes(rule, BreakerFacts(), [-1], 7)
+    again = record_probe(rule, opened, False, 7 + rule.cool_us)
+    assert (again.opened_at, again.probe_at) == (7, 7 + 2 * rule.cool_us)

@@ -242,6 +242,6 @@ def test_continuous_routine_is_not_promised_a_run_while_its_queue_is_closed() ->
     assert explain_schedule(closed) == [
         (
             "Queue data was closed by budget ai 1m ago (spent): no new run is created until it is open. "
-            "Open it: relet queues resume data"
+            "See the spending: relet budgets ls"
         )
     ]

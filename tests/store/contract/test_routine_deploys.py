@@ -85,7 +85,7 @@ def test_overdue_dormant_routine_with_a_waiting_run_is_one_warning(store: Store,
     assert row(store).state == "dormant"
     (problem,) = find_problems(read_snapshot(store))
     assert (problem.kind, problem.severity) == ("schedule_unrunnable", "warning")
-    assert {effect.kind for effect in problem.effects} == {"no_capable_worker", "backlog"}
+    assert {effect.kind for effect in problem.effects} == {"no_capable_worker"}
 
 
 def test_old_name_of_a_renamed_routine_can_be_deleted(store: Store):

@@ -215,6 +215,11 @@ def on_hold(app: App) -> str:
     return ""
 
 
+def forgotten_queue(app: App) -> str:
+    app.queues["forgotten"].pause()
+    return "/silence?problem=queue_paused:forgotten"
+
+
 FORMS_BY_PAGE: list[tuple[str | Callable[[App], str], str]] = [
     (
         "/queues/email",
@@ -231,6 +236,7 @@ FORMS_BY_PAGE: list[tuple[str | Callable[[App], str], str]] = [
     ),
     ("/customers", "customers:customers.hold#3 customers:customers.resume"),
     (on_hold, "problems:form"),
+    (forgotten_queue, "silence:alerts.silence problems:alerts.unsilence"),
     ("/jobs?q=queue:email", "jobs:views.save jobs:views.delete jobs:jobs.enqueue"),
     (waiting, "job:jobs.prioritize job:jobs.snooze#2 job:jobs.snooze job:jobs.cancel"),
     (cancelled, "job:jobs.run-again job:form job:jobs.delete"),

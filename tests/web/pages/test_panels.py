@@ -35,7 +35,7 @@ def test_failed_query_shows_error_only_in_affected_panels(sqlite_app: App, tmp_p
     connection.execute("drop table relet_figure; create table relet_figure (wrong_column)")
     connection.close()
     page = overview_of(sqlite_app)
-    assert page.count(PANEL_ERROR) == 2  # The key metrics and the charts both read the per-minute statistics.
+    assert page.count(PANEL_ERROR) == 3  # The problems, the key metrics and the charts read the run statistics.
     assert "No job is running." in page
     assert 'href="/admin/workers/queues/email"' in page
 

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from datetime import datetime
 
 from relet.app.admin.base import AdminNamespace
+from relet.formats.duration import Duration
 from relet.operations import alerts
 from relet.operations.python import run_operation
-from relet.records.alerts import AlertChannel
+from relet.records.alerts import AlertChannel, Silence
 from relet.rules.monitoring.alert_destination import ChannelKind
 from relet.rules.monitoring.severity import Severity
 
 
 class Alerts(AdminNamespace):
-    """Use `app.alerts` to set up where Relet sends its alerts: to Slack, by e-mail, or to PagerDuty.
+    """Use `app.alerts` to set up where Relet sends its alerts: to Slack or Teams, by e-mail, or to PagerDuty.
 
     Each destination for alerts is called a channel. A channel gets one message when a problem begins, and another when
     the problem ends.
@@ -34,7 +36,7 @@ class Alerts(AdminNamespace):
     ) -> AlertChannel:
         """Add a channel to which Relet sends alerts, or replace the channel with the same name.
 
-        - `kind`: "slack", "email" or "pagerduty".
+        - `kind`: "slack", "teams", "email" or "pagerduty".
         - `secret`: the chat webhook's URL, the mail server's URL, or PagerDuty's integration key.
         - `name`: the channel's name. The default is its kind.
         - `severity`: the lowest level to send: "info", "warning" (the default) or "critical".
@@ -69,6 +71,22 @@ class Alerts(AdminNamespace):
     def delete(self, name: str, *, by: str = "") -> AlertChannel:
         """Delete an alert channel. Raises NotFound if no channel has this name."""
         return run_operation(self._app, alerts.delete, by, name=name)
+
+    def silence(self, problem: str, reason: str, *, until: datetime | Duration, by: str = "") -> Silence:
+        """Send no alerts about one problem for a time. An alert that was already sent still gets its recovery.
+
+        `problem` is the `key` of an entry in `app.status().problems`. `until` is a datetime, or a duration from now such
+        as "2h". Raises NotFound if there is no such problem, and UsageError for an empty reason or a past time.
+        """
+        return run_operation(self._app, alerts.silence, by, problem=problem, reason=reason, until=until)
+
+    def unsilence(self, problem: str, *, by: str = "") -> Silence:
+        """End a problem's silence early. Raises NotFound if the problem is not silenced."""
+        return run_operation(self._app, alerts.unsilence, by, problem=problem)
+
+    def silences(self) -> list[Silence]:
+        """List the silences that have not ended."""
+        return run_operation(self._app, alerts.silences).silences
 
     def list(self) -> list[AlertChannel]:
         """List the alert channels, and show for each whether its last alert was delivered."""

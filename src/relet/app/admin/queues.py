@@ -29,7 +29,8 @@ class Queue(Handle):
     def resume(self, *, by: str = "") -> bool:
         """Undo `pause` or `close`: the queue starts jobs and accepts new ones again.
 
-        A budget that is used up still stops the queue afterwards, unless only budgets had stopped it.
+        If only a used-up budget has stopped the queue, this switches that budget off until its period ends. Otherwise
+        such a budget still stops the queue afterwards.
 
         Returns False if the queue was neither paused nor closed (drained).
         """

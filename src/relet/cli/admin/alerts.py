@@ -13,6 +13,7 @@ from relet.cli.parser import Parser, Subcommands
 from relet.cli.table import Column
 from relet.operations import alerts
 from relet.records.formatting import ago
+from relet.records.output import safe_text
 from relet.rules.monitoring.alert_destination import DEFAULT_DASHBOARD, ChannelKind
 from relet.rules.monitoring.severity import RANKS
 
@@ -47,6 +48,12 @@ def configure(parser: Parser) -> None:
         subcommands.add("rm", "delete a channel", run_rm),
     ):
         subparser.add_argument("name", help="name of an alert channel")
+    silence = subcommands.add("silence", "send no alerts about one problem for a time", run_silence)
+    silence.add_argument("--for", dest="span", required=True, metavar="DURATION", help="how long, such as 2h")
+    silence.add_argument("--reason", required=True, help="why, which is shown with the problem")
+    for subparser in (silence, subcommands.add("unsilence", "end a silence early", run_unsilence)):
+        subparser.add_argument("problem", help="the problem's key, which `relet status` shows")
+    subcommands.add("silences", "list silenced problems", run_silences)
 
 
 def run_ls(host: CommandHost, _args: Namespace, out: Output) -> None:
@@ -96,3 +103,26 @@ def _send_test(host: CommandHost, name: str, out: Output) -> None:
 def run_rm(host: CommandHost, args: Namespace, out: Output) -> None:
     channel = host.perform(alerts.delete, name=args.name)
     out.record(channel, lambda: [f"deleted channel {channel.name}"])
+
+
+def run_silence(host: CommandHost, args: Namespace, out: Output) -> None:
+    silence = host.perform(alerts.silence, problem=args.problem, until=args.span, reason=args.reason)
+    out.record(
+        silence, lambda: [f"silenced {safe_text(silence.problem)}; alerts resume {ago(silence.until, host.now)}"]
+    )
+
+
+def run_unsilence(host: CommandHost, args: Namespace, out: Output) -> None:
+    silence = host.perform(alerts.unsilence, problem=args.problem)
+    out.record(silence, lambda: [f"ended the silence of {safe_text(silence.problem)}"])
+
+
+def run_silences(host: CommandHost, _args: Namespace, out: Output) -> None:
+    now = host.now
+    columns = [
+        Column("problem", lambda silence: silence.problem),
+        Column("ends", lambda silence: ago(silence.until, now), right=True),
+        Column("by", lambda silence: silence.created_by),
+        Column("reason", lambda silence: silence.reason, flexible=True),
+    ]
+    out.records("silences", host.perform(alerts.silences).silences, columns, "no problem is silenced")

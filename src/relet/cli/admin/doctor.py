@@ -153,7 +153,13 @@ def _check_store(settings: Settings, clock: Clock, checklist: str | None, tasks:
         if checklist:
             yield from run_checklist(checklist, store, settings, clock)
         else:
-            snapshot = read_snapshot(store, settings.url, schedules=CAP, project=project_dir(Path.cwd()))
+            snapshot = read_snapshot(
+                store,
+                settings.url,
+                schedules=CAP,
+                alert_after_us=settings.alert_after_us,
+                project=project_dir(Path.cwd()),
+            )
             yield from check_store(store, settings, clock, snapshot)
         if tasks:
             yield from check_waiting(tasks, store.insights)

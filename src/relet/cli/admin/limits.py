@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from functools import partial
 from shlex import quote
 
+from relet.cli.admin.protections import confirm_resume
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, closest_match, positive_int
@@ -14,6 +15,7 @@ from relet.cli.table import Column
 from relet.operations import limits
 from relet.operations.limits import KeyPage
 from relet.operations.operation import Operation
+from relet.operations.protections import protection_lifted
 from relet.records.formatting import ago, plural
 from relet.records.limits import KeyInfo, LimitInfo
 from relet.store.port.page import page_size
@@ -136,6 +138,7 @@ def run_action(
 
 def run_resume(host: CommandHost, args: Namespace, out: Output) -> None:
     """Resume each named limit, and name the budgets that keep one paused."""
+    confirm_resume(out, (protection_lifted(host.store, "limits.resume", name, args.key) for name in args.names))
     changed = _change_limits(limits.resume, host, args)
     budgets = {name: host.store.insights.budgets_pausing(name, args.key or "") for name in args.names}
     messages = [_still_paused(name, args.key, found[0]) for name, found in budgets.items() if found]

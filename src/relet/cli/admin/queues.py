@@ -8,6 +8,7 @@ from functools import partial
 from shlex import quote
 from typing import Any
 
+from relet.cli.admin.protections import confirm_resume
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, add_confirmation_flags, closest_match
@@ -18,6 +19,7 @@ from relet.operations import queues
 from relet.operations.breakers import open_breakers
 from relet.operations.operation import Operation
 from relet.operations.partial_update import parse_partial_rule
+from relet.operations.protections import protection_lifted
 from relet.records.breakers import BreakerStatus
 from relet.records.formatting import ago, plural
 from relet.records.queues import CAP, QueueInfo
@@ -116,6 +118,7 @@ def _note(queue: QueueInfo, now: int, breakers: Mapping[str, str]) -> str:
 
 def run_resume(host: CommandHost, args: Namespace, out: Output) -> None:
     _require_known_queues(host, args.queues)
+    confirm_resume(out, (protection_lifted(host.store, "queues.resume", queue) for queue in args.queues))
     unchanged = [queue for queue in args.queues if not host.perform_traced(queues.resume, name=queue)[1].done]
     _print_queues(host, out, args.queues)
     stopped = [queue for queue in host.perform(queues.ls).queues if queue.name in args.queues and queue.state != "open"]

@@ -45,6 +45,11 @@ def lines(report: Status, out: Output) -> Iterator[str]:
         yield f"{severity}  {problem.what}{since}"
         yield from (f"{'':10}- {effect}" for effect in problem.effects)
         yield f"{'':10}Next: {out.style.bold(safe_text(problem.next))}"
+        if silence := problem.silence:
+            note = f"Silenced by {silence.created_by}, ends {ago(silence.until, now)}: {silence.reason}"
+            yield f"{'':10}{out.style.dim(safe_text(note))}"
+        elif problem.severity != "info":
+            yield f"{'':10}{out.style.dim(f'Key: {safe_text(problem.key)}')}"
 
 
 def _schedule_summary(counts: ScheduleCounts) -> Iterator[str]:

@@ -34,7 +34,6 @@ from relet.records.status import Status
 from relet.records.workers import LeaseInfo, WorkerInfo
 from relet.runtime.clock import SECOND, pause
 from relet.store.port.rows import DeadFilter, JobFilter
-from relet.store.port.store import Store
 
 MAX_ROWS = 200
 BAR_WIDTH = 8
@@ -63,7 +62,7 @@ class View(msgspec.Struct, frozen=True):
 
     letter: str
     name: str
-    rows: Callable[[Store], Sequence[Row]]
+    rows: Callable[[CommandHost], Sequence[Row]]
     columns: Callable[[int, Style], list[Column]]
 
 
@@ -104,42 +103,46 @@ def _progress(lease: LeaseInfo, style: Style) -> str:
     return f"{_bar(lease.progress / 100, style)} {lease.progress:.0f} % {lease.message or ''}"
 
 
+def _read_status(host: CommandHost) -> Status:
+    return read_status(host.store, alert_after_us=host.settings.alert_after_us)
+
+
 VIEWS: tuple[View, ...] = (
-    View("o", "overview", lambda store: [read_status(store)], lambda _now, _style: []),
+    View("o", "overview", lambda host: [_read_status(host)], lambda _now, _style: []),
     View(
         "j",
         "jobs",
-        lambda store: [JobInfo.of(row) for row in store.insights.jobs(JobFilter(limit=MAX_ROWS))],
+        lambda host: [JobInfo.of(row) for row in host.store.insights.jobs(JobFilter(limit=MAX_ROWS))],
         lambda now, _style: jobs.columns(now),
     ),
     View(
         "q",
         "queues",
-        lambda store: [QueueInfo.of(row) for row in store.insights.queues()],
+        lambda host: [QueueInfo.of(row) for row in host.store.insights.queues()],
         lambda now, _style: queues.columns(now),
     ),
     View(
         "r",
         "routines and schedules",
-        lambda store: [routine_status(store, row) for row in store.insights.schedules()[:MAX_ROWS]],
+        lambda host: [routine_status(host.store, row) for row in host.store.insights.schedules()[:MAX_ROWS]],
         lambda now, _style: routines.columns(now),
     ),
     View(
         "w",
         "workers",
-        lambda store: [WorkerInfo.of(row) for row in store.insights.sessions()],
+        lambda host: [WorkerInfo.of(row) for row in host.store.insights.sessions()],
         _worker_columns,
     ),
     View(
         "l",
         "leases",
-        lambda store: [LeaseInfo.of(row) for row in store.insights.leases(MAX_ROWS)],
+        lambda host: [LeaseInfo.of(row) for row in host.store.insights.leases(MAX_ROWS)],
         _lease_columns,
     ),
     View(
         "d",
         "dead letters",
-        lambda store: [DeadJob.of(row) for row in store.insights.dead(DeadFilter(limit=MAX_ROWS))],
+        lambda host: [DeadJob.of(row) for row in host.store.insights.dead(DeadFilter(limit=MAX_ROWS))],
         lambda now, _style: dead.columns(now),
     ),
 )
@@ -177,12 +180,12 @@ def run(host: CommandHost, args: Namespace, out: Output) -> None:
         with full_screen(out.stdin, out.stdout) as screen:
             TopLoop(host, screen, out, interval_us).run()
     else:
-        _print_status(host.store, out, interval_us, stream=out.form == "jsonl" and not args.once)
+        _print_status(host, out, interval_us, stream=out.form == "jsonl" and not args.once)
 
 
-def _print_status(store: Store, out: Output, interval_us: int, *, stream: bool) -> None:
+def _print_status(host: CommandHost, out: Output, interval_us: int, *, stream: bool) -> None:
     while True:
-        report = read_status(store)
+        report = _read_status(host)
         out.record(report, lambda report=report: status.lines(report, out))
         out.flush()
         if not stream:
@@ -222,7 +225,7 @@ class TopLoop:
         """Refresh the rows. If the store is unavailable, keep the old rows and show the error."""
         try:
             self.state.now = self._store.now()
-            self.state.rows = self.state.view.rows(self._store)
+            self.state.rows = self.state.view.rows(self._host)
             self.state.store_error = ""
         except StoreError as error:
             self.state.store_error = safe_text(str(error).partition(". ")[0])

@@ -94,5 +94,5 @@ def read_doctor_input(store: Store, settings: Settings, clock: Clock, snapshot: 
         now=now,
         skew_us=now - (sent + slack // 2),
         round_trip_us=slack,
-        snapshot=snapshot or read_snapshot(store, settings.url, schedules=CAP),
+        snapshot=snapshot or read_snapshot(store, settings.url, schedules=CAP, alert_after_us=settings.alert_after_us),
     )

@@ -25,7 +25,10 @@ def webhook_problems(snapshot: Snapshot) -> Problems:
         elif row.active and row.failing_since is not None:
             what = f"webhook {name} is failing: {row.error}"
             advice = f"relet webhooks deliveries {quote(name)}"
-            yield Problem(Kind.WEBHOOK_FAILING, name, "warning", what, advice, row.failing_since, "/webhooks")
+            quiet = snapshot.is_recent(row.failing_since)
+            yield Problem(
+                Kind.WEBHOOK_FAILING, name, "warning", what, advice, row.failing_since, "/webhooks", quiet=quiet
+            )
     # Workers start their webhook sender on demand, so a missing sender is a problem only if messages are waiting.
     queue = next((queue for queue in snapshot.queues if queue.name == QUEUE), None)
     has_sender = any(worker.live and QUEUE in worker.queues for worker in snapshot.workers)
@@ -33,7 +36,10 @@ def webhook_problems(snapshot: Snapshot) -> Problems:
         what = f"no worker sends webhooks ({plural(queue.ready, 'message waits', 'messages wait')})"
         advice = "pip install 'relet[web]' where a worker runs; webhook_slots must not be 0"
         since_at = to_epoch_us(queue.oldest_ready_at)
-        yield Problem(Kind.WEBHOOKS_UNSENT, "", "critical", what, advice, since_at, "/webhooks", (Kind.NO_WORKER,))
+        quiet = snapshot.is_recent(max(since_at, snapshot.last_run_at(QUEUE)))
+        yield Problem(
+            Kind.WEBHOOKS_UNSENT, "", "critical", what, advice, since_at, "/webhooks", (Kind.NO_WORKER,), quiet=quiet
+        )
 
 
 def failing_alerts(snapshot: Snapshot) -> Problems:

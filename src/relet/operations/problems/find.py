@@ -9,13 +9,15 @@ from msgspec.structs import replace
 from relet.formats.moment import from_at
 from relet.formats.redact import urls_to_hosts
 from relet.formats.textsafe import one_line
-from relet.operations.problems import deliveries, inbox, jobs, queues, schedules, store, workers
+from relet.operations.problems import deliveries, failures, inbox, jobs, queues, runs, schedules, store, workers
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
+from relet.records.alerts import Silence
 from relet.records.formatting import plural
 from relet.records.output import safe_text
 from relet.records.status import ProblemInfo
 from relet.rules.monitoring.severity import RANKS
+from relet.store.port.alerts import SilenceRow
 
 DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     workers.no_worker,
@@ -33,8 +35,10 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     jobs.blocked_lines,
     jobs.blocking_limits,
     jobs.held_customers,
-    jobs.long_runs,
-    jobs.dead_letters,
+    runs.blocked_keys,
+    runs.long_runs,
+    failures.failing_jobs,
+    failures.dead_letters,
     schedules.schedule_problems,
     inbox.stalled_inbox,
     deliveries.webhook_problems,
@@ -45,11 +49,18 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
 
 MAX_PER_KIND = 10
 """The maximum number of problems of one kind to list individually. The rest are summarized in one entry."""
+SUMMARY = "*"
+"""The subject of that entry."""
 MAX_EFFECTS = 5
 _POSITIONS = {kind: position for position, kind in enumerate(Kind)}
 
 
 def find_problems(snapshot: Snapshot) -> list[Problem]:
+    """Return the list of problems that people see, in which many problems of one kind are summarized."""
+    return limit_each_kind(all_problems(snapshot))
+
+
+def all_problems(snapshot: Snapshot) -> list[Problem]:
     """Return all problems, the most serious first. A problem caused by another is nested in that problem's `effects`."""
     found = sorted((problem for detect in DETECTORS for problem in detect(snapshot)), key=_urgency)
     by_key: dict[str, Problem] = {}
@@ -59,8 +70,10 @@ def find_problems(snapshot: Snapshot) -> list[Problem]:
     for problem in by_key.values():
         cause = _root_cause(problem, by_key)
         effects.setdefault(cause.key, []).extend(() if cause is problem else (problem,))
-    causes = sorted((_with_effects(by_key[key], some) for key, some in effects.items()), key=_urgency)
-    return _limit_each_kind(causes)
+    silences = {row.problem: row for row in snapshot.store.silences()} if found else {}
+    # Problems that share an alert are silenced together.
+    silences |= {problem.alert_key: silences[key] for key, problem in by_key.items() if key in silences}
+    return sorted((_with_effects(by_key[key], some, silences) for key, some in effects.items()), key=_urgency)
 
 
 def undetectable_kinds(snapshot: Snapshot) -> set[Kind]:
@@ -74,6 +87,8 @@ def undetectable_kinds(snapshot: Snapshot) -> set[Kind]:
         kinds |= {Kind.KEY_MISSING, Kind.NO_CAPABLE_WORKER, Kind.SCHEDULE_UNRUNNABLE, Kind.BACKLOG, Kind.SEAT_AT_RISK}
     if sum(queue.dead for queue in snapshot.queues) >= snapshot.cap:
         kinds |= {Kind.UNDO_FAILED, Kind.FLOW_HELD, Kind.DEPENDENCY_DEAD}
+    if failures.has_unread_failures(snapshot):
+        kinds.add(Kind.JOBS_FAILING)
     return kinds
 
 
@@ -91,6 +106,8 @@ def describe_problem(problem: Problem) -> ProblemInfo:
         since=from_at(problem.since_at),
         page=problem.page,
         effects=tuple(effects),
+        alert=None if problem.silence else problem.alert_severity,
+        silence=problem.silence and Silence.of(problem.silence),
     )
 
 
@@ -103,15 +120,22 @@ def _root_cause(problem: Problem, by_key: Mapping[str, Problem]) -> Problem:
     return problem if cause is None else _root_cause(cause, by_key)
 
 
-def _with_effects(cause: Problem, effects: Sequence[Problem]) -> Problem:
+def _with_effects(cause: Problem, effects: Sequence[Problem], silences: Mapping[str, SilenceRow]) -> Problem:
     """Return the problem `cause` with the problems that it causes attached as its `effects`.
 
     The result has the highest severity of all these problems.
     """
-    return replace(cause, effects=tuple(effects), severity=min((cause, *effects), key=_urgency).severity)
+    alerting = [one for one in (cause, *effects) if not one.quiet and (one is cause or one.key not in silences)]
+    return replace(
+        cause,
+        effects=tuple(effects),
+        severity=min((cause, *effects), key=_urgency).severity,
+        alert_severity=min(alerting, key=_urgency).severity if alerting else None,
+        silence=silences.get(cause.alert_key),
+    )
 
 
-def _limit_each_kind(problems: Iterable[Problem]) -> list[Problem]:
+def limit_each_kind(problems: Iterable[Problem]) -> list[Problem]:
     """Keep at most `MAX_PER_KIND` problems of each kind. One summary entry takes the place of the rest."""
     by_kind: dict[Kind, list[Problem]] = {}
     for problem in problems:
@@ -125,4 +149,4 @@ def _entry_for(problem: Problem, overflow: Sequence[Problem]) -> Problem:
         return problem
     what = f"{plural(len(overflow), 'more problem')} of the kind {problem.kind}"
     effects = (*overflow, *(effect for other in overflow for effect in other.effects))
-    return replace(problem, subject="*", what=what, fix=None, effects=effects)
+    return replace(problem, subject=SUMMARY, what=what, fix=None, alerted_with="", effects=effects)

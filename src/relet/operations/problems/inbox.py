@@ -27,13 +27,16 @@ def stalled_inbox(snapshot: Snapshot) -> Problems:
             task = shown(group.task)
             what = f"{snapshot.count(group.rows, 'row')} of task {task} stuck in the inbox: {cause}"
             causes = (Kind.NO_WORKER, Kind.QUEUE_CLOSED.key(group.closed_queue))
-            yield Problem(Kind.INBOX_STALLED, task, "warning", what, advice, group.oldest_at, "/workers", causes)
+            quiet = snapshot.is_recent(group.oldest_at)
+            yield Problem(
+                Kind.INBOX_STALLED, task, "warning", what, advice, group.oldest_at, "/workers", causes, quiet=quiet
+            )
 
 
 def _explain_wait(group: InboxGroup, snapshot: Snapshot) -> tuple[str, str]:
     """Return why rows that were enqueued by SQL INSERT have not become jobs, and what to do about it."""
     if any(queue.name == group.closed_queue and queue.closed_at for queue in snapshot.queues):
-        return f"queue {group.closed_queue} is drained or full", f"relet queues resume {group.closed_queue}"
+        return f"queue {group.closed_queue} is drained or full", "see who closed it and why: relet queues ls"
     known = {task for worker in snapshot.workers if worker.live for task in worker.tasks}
     if group.task in known:
         return (

@@ -1,6 +1,6 @@
 """Detect jobs that are stuck for a reason other than their queue.
 
-Such a job may be a flow that cannot continue, may wait for another job or for a limit, or may have failed permanently.
+Such a job may be a flow that cannot continue, or may wait for another job, for a limit or for newer code.
 """
 
 from __future__ import annotations
@@ -8,22 +8,22 @@ from __future__ import annotations
 from shlex import quote
 from urllib.parse import urlencode
 
-from relet.formats.duration import format_us
+from msgspec.structs import replace
+
+from relet.formats.envelope import PREFIX
 from relet.formats.ids import id_text
+from relet.formats.textsafe import clip
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
+from relet.records.output import compact, redact_data
+from relet.records.record import decode_object
 from relet.rules.limits.keyed_limits import FOREVER
 from relet.rules.monitoring.severity import Severity
-from relet.rules.schedules.schedule import Mode
-from relet.runtime.clock import DAY, HOUR, MINUTE
 from relet.store.port.problems import MAX_STUCK_JOBS, StuckJobs, StuckReason
 
-LONG_RUN_US = HOUR
-USUAL_DEPLOY_US = 5 * MINUTE
-OLD_DEAD_US = 7 * DAY
 MAX_BLOCKED_LINES = 20
-MAX_LONG_RUNS = 100
+MAX_ARGUMENT_CHARS = 200
 
 
 def stuck_flows(snapshot: Snapshot) -> Problems:
@@ -38,12 +38,13 @@ def stuck_flows(snapshot: Snapshot) -> Problems:
     stuck = snapshot.facts.stuck
     for group in stuck[StuckReason.FAILED_UNDO]:
         what = f"the undo of {_count(group, 'flow')} of {group.name} has failed, so some steps are still in effect"
+        what += _undone_flow(snapshot, group)
         yield _stuck(Kind.UNDO_FAILED, "critical", group, what, "relet dead show {id}")
     for group in stuck[StuckReason.HELD_FLOW]:
         what = f"{_count(group, 'dead flow')} neither finished nor undone ({group.name})"
-        yield _stuck(
-            Kind.FLOW_HELD, "warning", group, what, "undo it, or fix the error and continue it: relet dead retry {id}"
-        )
+        advice = "undo it, or fix the error and continue it: relet dead retry {id}"
+        problem = _stuck(Kind.FLOW_HELD, "warning", group, what, advice)
+        yield replace(problem, alerted_with=snapshot.failures.key_of_job(group.oldest_id))
     for group in stuck[StuckReason.EVENT_WAIT]:
         what = (
             f"no event has come for {_count(group, 'flow')} of {group.name} in over a week of waiting without a timeout"
@@ -51,20 +52,43 @@ def stuck_flows(snapshot: Snapshot) -> Problems:
         yield _stuck(Kind.FLOW_WAITING, "info", group, what, "relet why {id}")
 
 
+def _undone_flow(snapshot: Snapshot, group: StuckJobs) -> str:
+    """Name the flow of the group's oldest undo job by its arguments, or by its id if they are encrypted."""
+    insights = snapshot.store.insights
+    undo = insights.flow(group.oldest_id)
+    flow = insights.job(undo.undoes) if undo and undo.undoes else None
+    if flow is None:
+        return ""
+    name = id_text(flow.id) if flow.args.startswith(PREFIX) else compact(redact_data(decode_object(flow.args)))
+    return f"{', the first' if group.jobs > 1 else ''} for {clip(name, MAX_ARGUMENT_CHARS)}"
+
+
 def dead_dependencies(snapshot: Snapshot) -> Problems:
     """Report jobs that depend on a permanently failed job, and so cannot run until an operator retries that job."""
     for group in snapshot.facts.stuck[StuckReason.DEAD_PARENT]:
         what = f"{_count(group, 'job')} of {group.name} cannot start, because a dependency has failed permanently"
-        yield _stuck(Kind.DEPENDENCY_DEAD, "warning", group, what, "relet why {id}")
+        problem = _stuck(Kind.DEPENDENCY_DEAD, "warning", group, what, "relet why {id}")
+        yield replace(problem, alerted_with=_failure_of_parents(snapshot, group.oldest_id))
+
+
+def _failure_of_parents(snapshot: Snapshot, job_id: bytes) -> str:
+    """Return the key of the problem that reports a dead parent of this job, or a dead member of its parent batch."""
+    insights = snapshot.store.insights
+    for edge in insights.parents(job_id):
+        dead = insights.members(edge.parent_id, "dead", limit=1) if edge.is_batch else [edge.parent_id]
+        if dead and (key := snapshot.failures.key_of_job(dead[0])):
+            return key
+    return ""
 
 
 def waits_for_newer_code(snapshot: Snapshot) -> Problems:
-    """Report jobs that wait for a worker with newer code, as a warning if that takes longer than a usual deploy."""
+    """Report jobs that wait for a worker with newer code, which is normal for the first minutes of a deploy."""
     for group in snapshot.facts.code_waits:
-        severity = "warning" if snapshot.now - group.since_at > USUAL_DEPLOY_US else "info"
+        is_recent = snapshot.is_recent(group.since_at)
         what = f"{_count(group, 'job')} of {group.name} waiting for a worker with newer code, for up to an hour"
         advice = "finish the deploy, or see what the workers do not know: relet why {id}"
-        yield _stuck(Kind.NEWER_CODE_NEEDED, severity, group, what, advice)
+        problem = _stuck(Kind.NEWER_CODE_NEEDED, "info" if is_recent else "critical", group, what, advice)
+        yield replace(problem, quiet=is_recent, causes=(Kind.NO_WORKER,))
 
 
 def _count(group: StuckJobs, noun: str) -> str:
@@ -87,13 +111,16 @@ def blocked_lines(snapshot: Snapshot) -> Problems:
         waiting = snapshot.jobs_wait(sum(line.waiting for line in lines))
         what = f"dead jobs block {count}, such as {lines[0].key} ({waiting})"
         since_at = min(line.head.ended_at or snapshot.now for line in lines)
-        yield Problem(Kind.LINES_BLOCKED, "", "warning", what, "relet lines ls --blocked", since_at, "/lines")
+        problem = Problem(Kind.LINES_BLOCKED, "", "warning", what, "relet lines ls --blocked", since_at, "/lines")
+        # The empty key sorts first, so a line whose dead job has no alert gives this problem one of its own.
+        yield replace(problem, alerted_with=min(snapshot.failures.key_of_job(line.head.id) for line in lines))
 
 
 def blocking_limits(snapshot: Snapshot) -> Problems:
     """Report jobs that are blocked by an undeclared or paused rate or concurrency limit.
 
-    The pause may apply to the whole limit, or only to one key, such as a customer id.
+    The pause may apply to the whole limit, or only to one key, such as a customer id. An operator's pause with a
+    reason or an end is not a problem.
     """
     stuck = snapshot.facts.stuck
     for group in (*stuck[StuckReason.UNDECLARED_LIMIT], *stuck[StuckReason.PAUSED_LIMIT]):
@@ -102,52 +129,50 @@ def blocking_limits(snapshot: Snapshot) -> Problems:
             continue
         waiting = snapshot.jobs_wait(limit.waiting)
         page = page_of("limits", name)
+        quiet = snapshot.is_recent(group.since_at)
         if not limit.origin:
             what = f"{waiting} for limit {name}, which has not been declared"
             advice = f"start a worker of the app that declares it; or relet limits set {quote(name)} …"
             yield Problem(
-                Kind.LIMIT_UNDECLARED, name, "critical", what, advice, group.since_at, page, (Kind.NO_WORKER,)
+                Kind.LIMIT_UNDECLARED,
+                name,
+                "critical",
+                what,
+                advice,
+                group.since_at,
+                page,
+                (Kind.NO_WORKER,),
+                quiet=quiet,
             )
-        elif (limit.paused_until or 0) >= FOREVER:
+        elif (limit.paused_until or 0) >= FOREVER and not limit.pause_reason:
             what = f"limit {name} is paused by {limit.changed_by}, with no end time, and {waiting} for it"
             advice = f"relet limits resume {quote(name)}"
-            yield Problem(Kind.LIMIT_PAUSED, name, "warning", what, advice, group.since_at, page)
+            yield Problem(Kind.LIMIT_PAUSED, name, "warning", what, advice, group.since_at, page, quiet=quiet)
         else:
             what = f"limit {name} is paused for {_count(group, 'key')} with waiting jobs"
-            yield _stuck(Kind.LIMIT_PAUSED, "warning", group, what, "relet why {id}")
+            situation = snapshot.store.insights.why(group.oldest_id)
+            if situation and situation.line and situation.line.budgets:
+                what += f", because budget {situation.line.budgets[0]} is used up"
+                quiet = False
+            yield replace(_stuck(Kind.LIMIT_PAUSED, "warning", group, what, "relet why {id}"), quiet=quiet)
 
 
 def held_customers(snapshot: Snapshot) -> Problems:
-    """Report customers that are paused or throttled, so that they are not forgotten."""
+    """Report customers that are paused or throttled, so that they are not forgotten.
+
+    A pause with neither a reason nor an end becomes a warning once it has held a job for some time.
+    """
+    stuck = snapshot.facts.stuck[StuckReason.PAUSED_CUSTOMER]
+    forgotten = {group.name for group in stuck if not snapshot.is_recent(group.since_at)}
     for hold in snapshot.store.insights.holds():
         customer = f"{hold.field} {hold.value}" if snapshot.names_customers else "a customer"
         what = f"{customer} is {f'throttled to {hold.rate}' if hold.rate else 'paused'} by {hold.created_by}"
+        severity: Severity = "info"
+        if hold.name in forgotten:
+            severity = "warning"
+            what += " without a reason, and jobs wait"
         page = f"/customers?{urlencode({'field': hold.field})}"
         fix = ("customers.resume", {"field": hold.field, "value": hold.value}) if snapshot.names_customers else None
         yield Problem(
-            Kind.CUSTOMER_HELD, hold.name, "info", what, "relet customers holds", hold.created_at, page, fix=fix
+            Kind.CUSTOMER_HELD, hold.name, severity, what, "relet customers holds", hold.created_at, page, fix=fix
         )
-
-
-def long_runs(snapshot: Snapshot) -> Problems:
-    """Report jobs that have been running for over an hour, unless their task is meant to loop forever."""
-    if not any(worker.held for worker in snapshot.workers):
-        return
-    continuous = {row.definition.task for row in snapshot.facts.schedules if row.definition.mode is Mode.CONTINUOUS}
-    claim_times: dict[str, list[int]] = {}
-    for lease in snapshot.store.insights.leases(MAX_LONG_RUNS + len(continuous)):
-        if not lease.expired and snapshot.now - lease.claimed_at > LONG_RUN_US and lease.task not in continuous:
-            claim_times.setdefault(lease.task, []).append(lease.claimed_at)
-    for task, times in claim_times.items():
-        what = f"task {task} has {plural(len(times), 'job')} running for more than {format_us(LONG_RUN_US)}"
-        advice = f"give the task a timeout, and see: relet jobs ls --stuck {format_us(LONG_RUN_US)}"
-        yield Problem(Kind.LONG_RUN, task, "warning", what, advice, min(times), "/workers")
-
-
-def dead_letters(snapshot: Snapshot) -> Problems:
-    """Report unresolved dead letters, as a warning if the oldest is more than a week old."""
-    oldest_at = snapshot.facts.oldest_dead_at
-    if oldest_at is not None and (count := sum(queue.dead for queue in snapshot.queues)):
-        severity = "warning" if snapshot.now - oldest_at > OLD_DEAD_US else "info"
-        what = f"{snapshot.count(count, 'dead letter')} to review"
-        yield Problem(Kind.DEAD_LETTERS, "", severity, what, "relet dead ls", oldest_at, "/dead")

@@ -9,6 +9,7 @@ from urllib.parse import quote
 import msgspec
 
 from relet.rules.monitoring.severity import Severity
+from relet.store.port.alerts import SilenceRow
 
 
 class Kind(StrEnum):
@@ -34,6 +35,8 @@ class Kind(StrEnum):
     LINES_BLOCKED = auto()
     FLOW_HELD = auto()
     DEPENDENCY_DEAD = auto()
+    JOBS_FAILING = auto()
+    JOBS_BLOCKED = auto()
     QUEUE_FAILING = auto()
     QUEUE_CLOSED = auto()
     BACKLOG = auto()
@@ -85,6 +88,17 @@ class Problem(msgspec.Struct, frozen=True):
 
     It is left empty for a queue that is simply paused or has no worker.
     """
+    quiet: bool = False
+    """Whether the problem is only listed. It raises no alert by itself, because it has done no harm so far."""
+    alerted_with: str = ""
+    """The key of another listed problem whose alert covers this one too, such as the failure that opened a breaker."""
+    alert_severity: Severity | None = None
+    """The highest severity of this problem and its unsilenced effects, leaving out the quiet ones. None if all are.
+
+    It is filled in after all problems have been detected.
+    """
+    silence: SilenceRow | None = None
+    """The silence that covers this problem. It is filled in after all problems have been detected."""
     effects: tuple[Problem, ...] = ()
     """The other problems that this one causes. They are filled in after all problems have been detected."""
 
@@ -92,6 +106,11 @@ class Problem(msgspec.Struct, frozen=True):
     def key(self) -> str:
         """The text that identifies this problem for as long as it lasts."""
         return self.kind.key(self.subject)
+
+    @property
+    def alert_key(self) -> str:
+        """The key of the alert that reports this problem."""
+        return self.alerted_with or self.key
 
 
 Problems = Iterator[Problem]

@@ -2,26 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Iterable, Sequence
 from shlex import quote
+
+from msgspec.structs import replace
 
 from relet.formats.duration import format_us
 from relet.formats.envelope import NEED
 from relet.formats.ids import id_text
 from relet.job.requirements import CURRENT_FLOWS
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
+from relet.operations.problems.runs import held_by_runs, tasks_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import ago, plural, to_epoch_us
 from relet.records.queues import QueueInfo
 from relet.records.record import decode_string_list
-from relet.rules.costs.budget import by_budget
+from relet.rules.costs.budget import by_budget, is_by_budget
+from relet.rules.limits.breaker import TASK, queue_breaker, task_breaker
 from relet.rules.limits.limits import BY_MAX_BACKLOG
 from relet.rules.monitoring.run_conditions import LiveWorker
 from relet.rules.monitoring.severity import Severity
 from relet.rules.webhooks import webhook
-from relet.runtime.clock import MINUTE
+from relet.store.port.problems import ReadyJob
 
-OLD_READY_US = 5 * MINUTE
+_BUDGETS = "relet budgets ls"
 HEAD_JOBS = 200
 MAX_QUEUES_CHECKED = 20
 """How many queues are checked for jobs that no worker is able to run.
@@ -31,7 +35,7 @@ The queues with the longest waits are chosen. In each, only the first `HEAD_JOBS
 
 
 def stalled_queues(snapshot: Snapshot) -> Problems:
-    """Report paused queues, and queues whose ready jobs have no suitable worker or have waited too long."""
+    """Report paused queues, and queues whose ready jobs have no suitable worker or do not start."""
     served: list[tuple[int, str, QueueInfo]] = []
     for queue in snapshot.queues:
         if queue.paused_at:
@@ -44,25 +48,43 @@ def stalled_queues(snapshot: Snapshot) -> Problems:
             yield _unserved(snapshot, queue, to_epoch_us(queue.oldest_ready_at))
     for position, (ready_at, name, queue) in enumerate(sorted(served)):
         head = snapshot.store.insights.queue_head(name, HEAD_JOBS) if position < MAX_QUEUES_CHECKED else []
-        unrunnable = list(_unrunnable_jobs(snapshot, queue, ready_at, head))
-        yield from unrunnable
-        if snapshot.now - ready_at > OLD_READY_US:
-            breakers = [Kind.BREAKER_OPEN.key(f"task:{task}") for _, task, _ in head[:1]]
-            yield _backlog(snapshot, queue, ready_at, [*breakers, *(problem.key for problem in unrunnable)])
+        runnable: list[ReadyJob] = []
+        for jobs in _by_requirements(head):
+            if problem := _unrunnable(snapshot, queue, jobs):
+                yield problem
+            else:
+                runnable += jobs
+                yield from _capable_workers_hang(snapshot, queue, jobs)
+        if runnable or not head:
+            oldest_at = ready_at if len(runnable) == len(head) else min(job.ready_at for job in runnable)
+            yield from _backlog(snapshot, queue, oldest_at, {job.task for job in runnable})
 
 
 def _paused(snapshot: Snapshot, queue: QueueInfo, paused_at: int) -> Problem:
     name = queue.name
     what = f"queue {name} is paused by {queue.paused_by}"
-    severity: Severity = "critical" if queue.ready else "info"
     if queue.ready:
         what += f" ({snapshot.jobs_wait(queue.ready)})"
     if queue.paused_until:
         what += f", and resumes {ago(queue.paused_until, snapshot.now)}"
-        severity = "warning" if _is_automatic(queue.paused_by) else "info"
+    page = page_of("queues", name)
+    if is_by_budget(queue.paused_by or ""):
+        first = next(other for other in snapshot.queues if other.paused_at and other.paused_by == queue.paused_by)
+        problem = Problem(
+            Kind.QUEUE_PAUSED, name, "warning", f"{what}: the budget is used up", _BUDGETS, paused_at, page
+        )
+        return replace(problem, alerted_with=Kind.QUEUE_PAUSED.key(first.name))
     advice = f"relet queues resume {quote(name)}"
-    fix = ("queues.resume", {"name": name})
-    return Problem(Kind.QUEUE_PAUSED, name, severity, what, advice, paused_at, page_of("queues", name), fix=fix)
+    if queue.pause_reason:
+        what += f": {queue.pause_reason}"
+        advice = f"when that is over: {advice}"
+    problem = Problem(
+        Kind.QUEUE_PAUSED, name, "info", what, advice, paused_at, page, fix=("queues.resume", {"name": name})
+    )
+    if queue.pause_reason or queue.paused_until or queue.oldest_ready_at is None:
+        return problem
+    stalled_at = max(paused_at, to_epoch_us(queue.oldest_ready_at))
+    return replace(problem, severity="critical", quiet=snapshot.is_recent(stalled_at))
 
 
 def _is_automatic(actor: str | None) -> bool:
@@ -78,41 +100,128 @@ def _unserved(snapshot: Snapshot, queue: QueueInfo, ready_at: int) -> Problem:
     what = f"no worker is running for queue {name} ({snapshot.jobs_wait(queue.ready)})"
     causes = (Kind.NO_WORKER, Kind.WEBHOOKS_UNSENT) if name == webhook.QUEUE else (Kind.NO_WORKER,)
     advice = snapshot.remote.remedy(name)
-    return Problem(Kind.QUEUE_UNSERVED, name, "critical", what, advice, ready_at, page_of("queues", name), causes)
+    since_at = max(ready_at, snapshot.last_run_at(name))
+    # A worker that is being replaced takes no new jobs, but may still be finishing a long one.
+    is_finishing = queue.running > 0 and any(run.queue == name and snapshot.is_working(run) for run in snapshot.runs)
+    quiet = is_finishing or snapshot.is_recent(_stalled_since(snapshot, queue, ready_at))
+    page = page_of("queues", name)
+    return Problem(Kind.QUEUE_UNSERVED, name, "critical", what, advice, since_at, page, causes, quiet=quiet)
 
 
-def _backlog(snapshot: Snapshot, queue: QueueInfo, ready_at: int, causes: Sequence[str]) -> Problem:
+def _stalled_since(snapshot: Snapshot, queue: QueueInfo, ready_at: int) -> int:
+    """Return since when a job of the queue has been ready and allowed by its rate, while no run has ended."""
+    ran_at = snapshot.last_run_at(queue.name)
+    limit = snapshot.store.insights.queue(queue.name, 1).limit if queue.rate else None
+    if limit is None:
+        return max(ready_at, ran_at)
+    interval_us = max((rate.window_us // rate.units for rate in limit.rule.rates), default=0)
+    return limit.next_at or max(ready_at, ran_at + interval_us)
+
+
+def _backlog(snapshot: Snapshot, queue: QueueInfo, ready_at: int, tasks: Collection[str]) -> Problems:
+    """Report old ready jobs that a worker could run. While jobs still start, the backlog is only listed."""
+    if snapshot.is_recent(ready_at):
+        return
     name = queue.name
-    what = f"{snapshot.jobs_wait(queue.ready)} in queue {name}, the oldest for {format_us(snapshot.now - ready_at)}"
+    waiting = f"{snapshot.jobs_wait(queue.ready)} in queue {name}"
+    breakers = _breakers_holding(snapshot, name, tasks)
+    causes = (
+        *map(Kind.BREAKER_OPEN.key, breakers),
+        *(Kind.WORKER_HUNG.key(worker.name) for worker in snapshot.claiming if worker.serves(name)),
+    )
+    what = f"{waiting}, the oldest for {format_us(snapshot.now - ready_at)}"
     advice = f"start more workers: relet worker -q {quote(name)}"
     if queue.limit:
         advice = f"check its limit of {queue.limit}: relet queues limit {quote(name)}"
-    hung = [Kind.WORKER_HUNG.key(worker.name) for worker in snapshot.claiming if worker.serves(name)]
-    causes = (Kind.BREAKER_OPEN.key(f"queue:{name}"), *causes, *hung)
-    return Problem(Kind.BACKLOG, name, "warning", what, advice, ready_at, page_of("queues", name), causes, queue=name)
+    backlog = Problem(Kind.BACKLOG, name, "info", what, advice, ready_at, page_of("queues", name), causes, queue=name)
+    since_at = _stalled_since(snapshot, queue, ready_at)
+    if not snapshot.is_recent(since_at):
+        since_at = max([since_at, *(run.claimed_at for run in snapshot.runs if run.queue == name)])
+    if not (breakers or snapshot.is_recent(since_at)):
+        what = f"{waiting}, and none has started for {format_us(snapshot.now - since_at)}"
+        yield from _explain_stall(snapshot, queue, replace(backlog, severity="critical", what=what, since_at=since_at))
+    elif breakers or not queue.limit:
+        yield replace(backlog, quiet=True)
 
 
-def _unrunnable_jobs(
-    snapshot: Snapshot, queue: QueueInfo, ready_at: int, head: Sequence[tuple[bytes, str, str | None]]
-) -> Problems:
-    """Report ready jobs that no worker can run, because it lacks the task's code, a capability or an encryption key."""
-    groups: dict[tuple[str, str | None], list[bytes]] = {}
-    for job_id, task, needs in head:
-        if task != webhook.TASK:
-            groups.setdefault((task, needs), []).append(job_id)
-    for (task, needs), jobs in groups.items():
-        with_task = [worker for worker in snapshot.claiming if worker.can_run(task, queue.name, ())]
-        if not (lack := _what_workers_lack(with_task, decode_string_list(needs))):
-            continue
-        count = f"{'at least ' if queue.ready > HEAD_JOBS else ''}{plural(len(jobs), 'job')}"
-        kind, missing, key_id = lack
-        what = f"{count} of {task} cannot start: no worker of queue {queue.name} {missing}"
-        first = id_text(jobs[0])
-        subject = key_id or f"{queue.name}/{task}"
-        causes = () if with_task else _dormant_routines_of(snapshot, task, queue.name)
-        severity: Severity = "warning" if causes else "critical"
-        advice = f"relet why {first}"
-        yield Problem(kind, subject, severity, what, advice, ready_at, f"/jobs/{first}", causes, queue=queue.name)
+def _breakers_holding(snapshot: Snapshot, queue: str, tasks: Collection[str]) -> list[str]:
+    """Return the open breakers that keep all of these tasks from starting in a queue, or none if one task may start."""
+    open_names = {row.name for row in snapshot.open_breakers}
+    candidates = ([queue_breaker(queue)], sorted(map(task_breaker, tasks)))
+    return next(filter(open_names.issuperset, candidates), list[str]())
+
+
+def _explain_stall(snapshot: Snapshot, queue: QueueInfo, stall: Problem) -> Problems:
+    """Name the runs that occupy the slots of a queue in which no job starts. Report nothing if a long job is working."""
+    workers = {worker.name for worker in snapshot.workers if worker.serves(queue.name)}
+    holders = [run for run in snapshot.runs if run.worker in workers]
+    limits = (queue.concurrency, queue.per_worker and queue.per_worker * len(workers))
+    if any(limit and queue.running >= limit for limit in limits):
+        holders = [run for run in snapshot.runs if run.queue == queue.name]
+    working = [run for run in holders if snapshot.is_working(run)]
+    if any(run.queue == queue.name or not snapshot.is_recent(run.claimed_at) for run in working):
+        return
+    if working:
+        yield replace(
+            stall, severity="warning", what=f"{stall.what}, because its workers are busy with {tasks_of(working)}"
+        )
+    elif holders:
+        yield from held_by_runs(snapshot, stall, holders)
+    else:
+        yield replace(stall, what=f"{stall.what}, although its workers are idle")
+
+
+def _capable_workers_hang(snapshot: Snapshot, queue: QueueInfo, jobs: Sequence[ReadyJob]) -> Problems:
+    """Report similar ready jobs that only some workers can run, if those hang while the others keep the queue moving."""
+    name = queue.name
+    task = jobs[0].task
+    ready_at = min(job.ready_at for job in jobs)
+    serving = [worker for worker in snapshot.claiming if worker.serves(name)]
+    capable = {
+        worker.name: worker for worker in serving if worker.can_run(task, name, decode_string_list(jobs[0].needs))
+    }
+    if (
+        snapshot.is_recent(ready_at)
+        or len(capable) == len(serving)
+        or any(one.held < one.slots for one in capable.values())
+    ):
+        return
+    holders = [run for run in snapshot.runs if run.worker in capable]
+    if holders and not any(map(snapshot.is_working, holders)):
+        since_at = max(ready_at, *(run.claimed_at for run in holders))
+        what = f"jobs of {task} wait in queue {name}, and none has started for {format_us(snapshot.now - since_at)}"
+        advice = f"relet why {id_text(jobs[0].id)}"
+        stall = Problem(Kind.BACKLOG, name, "critical", what, advice, since_at, page_of("queues", name), queue=name)
+        yield from held_by_runs(snapshot, stall, holders)
+
+
+def _by_requirements(head: Sequence[ReadyJob]) -> Iterable[list[ReadyJob]]:
+    groups: dict[tuple[str, str | None], list[ReadyJob]] = {}
+    for job in head:
+        groups.setdefault((job.task, job.needs), []).append(job)
+    return groups.values()
+
+
+def _unrunnable(snapshot: Snapshot, queue: QueueInfo, jobs: Sequence[ReadyJob]) -> Problem | None:
+    """Report similar ready jobs if every worker lacks their task's code, a capability or an encryption key."""
+    task = jobs[0].task
+    needs = decode_string_list(jobs[0].needs)
+    with_task = [worker for worker in snapshot.claiming if worker.can_run(task, queue.name, ())]
+    if task == webhook.TASK or not (lack := _what_workers_lack(with_task, needs)):
+        return None
+    count = f"{'at least ' if queue.ready > HEAD_JOBS else ''}{plural(len(jobs), 'job')}"
+    kind, missing, key_id = lack
+    what = f"{count} of {task} cannot start: no worker of queue {queue.name} {missing}"
+    first = id_text(jobs[0].id)
+    subject = key_id or f"{queue.name}/{task}"
+    causes = () if with_task else _dormant_routines_of(snapshot, task, queue.name)
+    severity: Severity = "warning" if causes else "critical"
+    since_at = max(min(job.ready_at for job in jobs), 0 if with_task else snapshot.last_run_at(queue.name, task))
+    is_restarting = any(
+        worker.can_run(task, queue.name, needs) and snapshot.is_recent(at) for at, worker in snapshot.departures
+    )
+    problem = Problem(kind, subject, severity, what, f"relet why {first}", since_at, f"/jobs/{first}", causes)
+    return replace(problem, queue=queue.name, quiet=is_restarting or snapshot.is_recent(since_at))
 
 
 def _dormant_routines_of(snapshot: Snapshot, task: str, queue: str) -> tuple[str, ...]:
@@ -148,14 +257,14 @@ def closed_queues(snapshot: Snapshot) -> Problems:
         if queue.closed_at and _is_automatic(queue.closed_by):
             name = queue.name
             what = f"queue {name} was closed by {queue.closed_by} and refuses new jobs: {queue.close_reason}"
-            advice = f"relet worker -q {quote(name)}" if queue.closed_by == "max_backlog" else "relet budgets ls"
+            advice = f"relet worker -q {quote(name)}" if queue.closed_by == "max_backlog" else _BUDGETS
             closed_at = to_epoch_us(queue.closed_at)
             causes = (Kind.QUEUE_UNSERVED.key(name), Kind.QUEUE_PAUSED.key(name))
             yield Problem(Kind.QUEUE_CLOSED, name, "warning", what, advice, closed_at, page_of("queues", name), causes)
 
 
 def failing_queues(snapshot: Snapshot) -> Problems:
-    """Report queues with too many failed runs."""
+    """List the queues that `relet health` finds to have too many failed runs."""
     for subject, health in snapshot.facts.failing.items():
         noun, _, name = subject.partition(":")
         if noun == "queue" and health.since_at is not None:
@@ -163,17 +272,21 @@ def failing_queues(snapshot: Snapshot) -> Problems:
             advice = "read the errors in the workers' logs, or: relet dead causes"
             causes = (Kind.BREAKER_OPEN.key(subject),)
             page = page_of("queues", name)
-            yield Problem(Kind.QUEUE_FAILING, name, "warning", what, advice, health.since_at, page, causes)
+            yield Problem(Kind.QUEUE_FAILING, name, "info", what, advice, health.since_at, page, causes, quiet=True)
 
 
 def open_breakers(snapshot: Snapshot) -> Problems:
-    """Report circuit breakers that are open or half-open."""
+    """Report circuit breakers that are open or half-open. One that closes again soon raises no alert."""
     for row in snapshot.open_breakers:
         name = row.name
         status = row.status
+        severity: Severity = "warning"
         if status.probe_at is None:
             what = f"breaker {name} was opened by {row.changed_by}, and stays open until it is closed"
-            advice = f"relet breakers close {quote(name)}"
+            advice = f"to let all its jobs and calls through again: relet breakers close {quote(name)}"
+            if status.because:
+                severity = "info"
+                what += f": {status.because}"
         else:
             what = ": ".join(
                 filter(None, (f"breaker {name} is {status.state(snapshot.now)}", status.because, status.error))
@@ -183,4 +296,7 @@ def open_breakers(snapshot: Snapshot) -> Problems:
         causes = () if receiver == name else (Kind.WEBHOOK_FAILING.key(receiver),)
         fix = ("breakers.close", {"name": name})
         assert status.opened_at is not None, "The snapshot has only open breakers."
-        yield Problem(Kind.BREAKER_OPEN, name, "warning", what, advice, status.opened_at, "/limits", causes, fix)
+        problem = Problem(Kind.BREAKER_OPEN, name, severity, what, advice, status.opened_at, "/limits", causes, fix)
+        task = name.removeprefix(TASK) if name.startswith(TASK) else ""
+        failure = snapshot.failures.key_of_error(status.error, task) if status.error else ""
+        yield replace(problem, quiet=snapshot.is_recent(status.opened_at), alerted_with=failure)

@@ -34,10 +34,11 @@ def schedule_problems(snapshot: Snapshot) -> Problems:
             yield _dormant(row)
             continue
         if row.disabled_at is not None or row.failures:
-            yield _failing(row)
+            failure = snapshot.failures.key_of_error(row.error, row.definition.task) if row.error else ""
+            yield replace(_failing(row), alerted_with=failure)
         if row.disabled_at is None:
             yield from _unrunnable(row, snapshot)
-            yield from _overdue(row, snapshot.now)
+            yield from _overdue(row, snapshot)
 
 
 def _dormant(row: ScheduleRow) -> Problem:
@@ -73,7 +74,10 @@ def _unrunnable(row: ScheduleRow, snapshot: Snapshot) -> Problems:
             Kind.QUEUE_UNSERVED.key(schedule.queue),
             Kind.NO_CAPABLE_WORKER.key(f"{schedule.queue}/{schedule.task}"),
         )
-        yield _problem(kind, "critical", row, what, advice, row.ended_at or row.changed_at, *causes)
+        # The alert comes when a run is missed or waits, because the worker may be back before the next due time.
+        yield replace(
+            _problem(kind, "critical", row, what, advice, row.ended_at or row.changed_at, *causes), quiet=True
+        )
     elif schedule.rule is not None and schedule.rule.cron:
         try:
             zone_of(schedule.rule.tz)
@@ -83,13 +87,15 @@ def _unrunnable(row: ScheduleRow, snapshot: Snapshot) -> Problems:
             yield _problem(kind, "warning", row, what, advice, row.changed_at)
 
 
-def _overdue(row: ScheduleRow, now: int) -> Problems:
+def _overdue(row: ScheduleRow, snapshot: Snapshot) -> Problems:
+    now = snapshot.now
     name = row.definition.name
     advice = f"relet why {quote(name)}"
     if row.due_at is not None and now - row.due_at > OVERDUE_US:
         what = f"was due {format_us(now - row.due_at)} ago, and no worker has fired it"
         causes = Kind.NO_WORKER, Kind.SCHEDULE_UNRUNNABLE.key(name)
-        yield _problem(Kind.SCHEDULE_OVERDUE, "critical", row, what, advice, row.due_at, *causes)
+        problem = _problem(Kind.SCHEDULE_OVERDUE, "critical", row, what, advice, row.due_at, *causes)
+        yield replace(problem, quiet=snapshot.is_recent(row.due_at))
     elif (waits_since := _waiting_since(row)) is not None and now - waits_since > LONG_WAIT_US:
         others = row.definition.depends_on
         what = f"has waited for {', '.join(others)} for {format_us(now - waits_since)}"

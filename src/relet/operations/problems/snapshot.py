@@ -8,23 +8,27 @@ from typing import Any
 
 import msgspec
 
+from relet.operations.problems.failure_groups import FailureGroups
 from relet.records.formatting import plural
 from relet.records.queues import CAP, QueueInfo
 from relet.records.record import decode_string_list
 from relet.records.remote import RemoteTasks
 from relet.records.workers import WorkerInfo
+from relet.rules.monitoring.alerts import DEFAULT_ALERT_AFTER_US
 from relet.rules.monitoring.run_conditions import LiveWorker
 from relet.runtime.clock import MINUTE
-from relet.store.port.problems import ProblemFacts
+from relet.runtime.forksafe import cached_property
+from relet.store.port.problems import ProblemFacts, RunningJob
 from relet.store.port.rows import BreakerRow, SessionRow
 from relet.store.port.store import Store
 
 LOST_WORKER_US = 15 * MINUTE
 """How long a worker's death stays on the list of problems."""
 MAX_SCHEDULES = 200
+MAX_RUNS = 5_000
 
 
-class Snapshot(msgspec.Struct, frozen=True):
+class Snapshot(msgspec.Struct, dict=True):
     """The state of the queues, workers and store that every check for problems receives."""
 
     store: Store
@@ -38,11 +42,15 @@ class Snapshot(msgspec.Struct, frozen=True):
     """The workers that exited or died recently, at most `LOST_WORKER_US` ago."""
     claiming: list[LiveWorker]
     """The workers that are currently taking the application's jobs."""
+    departures: list[tuple[int, LiveWorker]]
+    """What each of the `ended_workers` could run, with the time at which it was last seen."""
     open_breakers: list[BreakerRow]
     facts: ProblemFacts
     remote: RemoteTasks
     url: str
     """The store's URL with its credentials, used to check the database servers. If empty, they are not checked."""
+    alert_after_us: int
+    """The setting `alert_after`."""
     names_customers: bool = False
     """Whether the descriptions of problems may include customer names.
 
@@ -53,6 +61,31 @@ class Snapshot(msgspec.Struct, frozen=True):
 
     Only CLI commands set this, because the folder differs between hosts.
     """
+
+    @cached_property
+    def runs(self) -> list[RunningJob]:
+        """The running jobs, the earliest claimed first. They are read only if a check needs them."""
+        return self.store.insights.running_jobs(MAX_RUNS)
+
+    @cached_property
+    def failures(self) -> FailureGroups:
+        """The dead letters and the jobs that are being retried, grouped by cause."""
+        has_failures = self.facts.dead or self.facts.retrying
+        muted = {row.cause for row in self.store.insights.muted()} if has_failures else set[str]()
+        return FailureGroups(self.facts, muted, by_task=self.store.encryption is not None)
+
+    def is_recent(self, at: int) -> bool:
+        """Return whether less than the setting `alert_after` has passed since a time."""
+        return self.now - at < self.alert_after_us
+
+    def is_working(self, run: RunningJob) -> bool:
+        """Return whether a run has recently started or reported progress, or is within its timeout."""
+        return self.is_recent(run.progress_at) or self.now - run.claimed_at < (run.timeout_us or 0)
+
+    def last_run_at(self, queue: str, task: str = "") -> int:
+        """Return when a run of this queue, or of one task in it, last ended. The result is 0 if none ever has."""
+        times = (row.ran_at for row in self.facts.activity if row.queue == queue and task in ("", row.task))
+        return min(self.now, max(times, default=0))
 
     def count(self, count: int, noun: str, nouns: str = "") -> str:
         """Format a count, as in "at least 10,000 jobs" if counting stopped at its maximum."""
@@ -72,6 +105,7 @@ def read_snapshot(
     queues: list[QueueInfo] | None = None,
     schedules: int = MAX_SCHEDULES,
     project: Path | None = None,
+    alert_after_us: int = DEFAULT_ALERT_AFTER_US,
 ) -> Snapshot:
     """Read the store's state with a few bounded queries.
 
@@ -89,10 +123,16 @@ def read_snapshot(
         claiming=[
             _live_worker(row, worker) for row, worker in sessions if worker.state == "live" and not row.sends_only
         ],
+        departures=[
+            (row.renewed_at, _live_worker(row, worker))
+            for row, worker in sessions
+            if worker.ended_at and not row.sends_only
+        ],
         open_breakers=[row for row in insights.breakers() if row.status.opened_at is not None],
         facts=insights.problem_facts(cap, schedules),
         remote=RemoteTasks(insights, declared),
         url=url,
+        alert_after_us=alert_after_us,
         project=project,
     )
 

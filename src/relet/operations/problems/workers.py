@@ -21,6 +21,9 @@ from relet.runtime.clock import SECOND
 MAX_REMEDIES = 5
 """The maximum number of queues for which a problem report suggests a command to start a worker."""
 
+CRASH_LOOP_DEATHS = 2
+"""A worker's death raises an alert only if this many workers that started afterwards on its host have died too."""
+
 RECOVERY_LEASES = 2
 """How long other workers may take to requeue a dead worker's jobs before that counts as overdue.
 
@@ -29,7 +32,7 @@ The value is a multiple of the lease duration, and is counted from when the leas
 
 
 def no_worker(snapshot: Snapshot) -> Problems:
-    """Report that no worker is running. The problem is critical if there is work waiting.
+    """Report that no worker is running. Only its effects, such as waiting jobs, make it critical or raise an alert.
 
     Nothing is reported for a new store that has no work yet.
     """
@@ -42,8 +45,14 @@ def no_worker(snapshot: Snapshot) -> Problems:
     needs_remote_worker = any(not remedy.startswith("relet worker") for remedy in remedies)
     remedy = "; ".join(remedies) if len(waiting) == 1 or needs_remote_worker else "relet worker"
     ready_at = min((to_epoch_us(queue.oldest_ready_at) for queue in waiting if queue.oldest_ready_at), default=None)
-    since_at = seen_at or ready_at or min(snapshot.facts.store_created_at, snapshot.now)
-    yield Problem(Kind.NO_WORKER, "", "warning", "no worker is running", remedy, since_at, "/workers")
+    since_at = min(seen_at or ready_at or snapshot.facts.store_created_at, snapshot.now)
+    yield Problem(Kind.NO_WORKER, "", "warning", "no worker is running", remedy, since_at, "/workers", quiet=True)
+    reported = {queue.name for queue in snapshot.queues if queue.ready or queue.paused_at}
+    for name, due_at in snapshot.store.insights.unreleased_jobs(snapshot.cap).items():
+        if name not in reported and not snapshot.is_recent(due_at):
+            what = f"no worker is running for queue {name}, in which jobs are due"
+            page = page_of("queues", name)
+            yield Problem(Kind.QUEUE_UNSERVED, name, "critical", what, remedy, due_at, page, (Kind.NO_WORKER,))
 
 
 def lost_workers(snapshot: Snapshot) -> Problems:
@@ -53,7 +62,7 @@ def lost_workers(snapshot: Snapshot) -> Problems:
     """
     lapsed = [worker for worker in snapshot.workers if worker.state == "lapsed" and worker.queues != (webhook.QUEUE,)]
     died = [worker for worker in snapshot.ended_workers if worker.end_cause not in CLEAN_EXITS]
-    yield from (_lapsed(workers, snapshot.now) for workers in _by_host(lapsed))
+    yield from (_lapsed(workers, snapshot) for workers in _by_host(lapsed))
     yield from map(_died, _by_host(died))
 
 
@@ -63,18 +72,26 @@ def _by_host(workers: Iterable[WorkerInfo]) -> list[list[WorkerInfo]]:
     return [list(group) for _, group in groupby(ordered, lambda worker: worker.host)]
 
 
-def _lapsed(workers: Sequence[WorkerInfo], now: int) -> Problem:
+def _lapsed(workers: Sequence[WorkerInfo], snapshot: Snapshot) -> Problem:
     first = workers[0]
-    seen_at = to_epoch_us(first.renewed_at)
-    overdue = now - seen_at > (1 + RECOVERY_LEASES) * first.lease_seconds * SECOND
+    lost_at = min(_lost_at(first), snapshot.now)
+    overdue = snapshot.now - lost_at > RECOVERY_LEASES * first.lease_seconds * SECOND
     what = f"the lease of worker {first.name} has lapsed"
     if len(workers) > 1:
         what = f"the leases of {len(workers)} workers on {first.host} have lapsed"
     if held := sum(worker.held for worker in workers):
         what += f", which held {plural(held, 'job')}"
     severity = "critical" if overdue and held else "warning"
-    problem = Problem(Kind.WORKER_LOST, first.host, severity, what, "relet recover", seen_at, "/workers")
-    return replace(problem, causes=(Kind.NO_WORKER,), fix=("leases.recover", {}))
+    problem = Problem(Kind.WORKER_LOST, first.host, severity, what, "relet recover", lost_at, "/workers")
+    return replace(
+        problem, causes=(Kind.NO_WORKER,), fix=("leases.recover", {}), quiet=not held or snapshot.is_recent(lost_at)
+    )
+
+
+def _lost_at(worker: WorkerInfo) -> int:
+    """Return when a worker's death was recorded or its lease ran out, whichever came first."""
+    lapsed_at = to_epoch_us(worker.renewed_at) + round(worker.lease_seconds * SECOND)
+    return min(lapsed_at, to_epoch_us(worker.ended_at)) if worker.ended_at else lapsed_at
 
 
 def _died(workers: Sequence[WorkerInfo]) -> Problem:
@@ -84,8 +101,11 @@ def _died(workers: Sequence[WorkerInfo]) -> Problem:
     else:
         what = f"{len(workers)} workers on {last.host} died, the last one because {last.end_cause}"
     advice = f"no job was lost; look for the cause in the logs on {last.host}"
-    since_at = to_epoch_us(workers[0].renewed_at)
-    return Problem(Kind.WORKER_LOST, last.host, "warning", what, advice, since_at, "/workers", (Kind.NO_WORKER,))
+    since_at = min(map(_lost_at, workers))
+    quiet = sum(to_epoch_us(worker.started_at) > since_at for worker in workers) < CRASH_LOOP_DEATHS
+    return Problem(
+        Kind.WORKER_LOST, last.host, "warning", what, advice, since_at, "/workers", (Kind.NO_WORKER,), quiet=quiet
+    )
 
 
 def hung_workers(snapshot: Snapshot) -> Problems:
@@ -105,20 +125,31 @@ def hung_workers(snapshot: Snapshot) -> Problems:
                 "check the database's disk and the worker's log, because the worker may hold unsaved results; "
                 f"if the store accepts writes: relet workers stop {quote(name)}"
             )
-            yield Problem(Kind.WORKER_HUNG, name, "warning", what, advice, polled_at, page_of("workers", name))
+            page = page_of("workers", name)
+            quiet = snapshot.is_recent(polled_at)
+            yield Problem(Kind.WORKER_HUNG, name, "warning", what, advice, polled_at, page, quiet=quiet)
 
 
 def failing_workers(snapshot: Snapshot) -> Problems:
-    """Report workers with too many failed runs. If a worker's queue is failing too, the queue is reported as the cause."""
+    """List the workers that `relet health` finds to have too many failed runs, under their failing queue if it is clear."""
     queues = [name.removeprefix("queue:") for name in snapshot.facts.failing if name.startswith("queue:")]
     for worker in snapshot.claiming:
         health = snapshot.facts.failing.get(f"worker:{worker.name}")
         if health and health.since_at is not None:
             what = f"worker {worker.name} is not healthy: {health.standing.because}"
             causes = tuple(Kind.QUEUE_FAILING.key(queue) for queue in queues if worker.serves(queue))
+            causes = causes if len(causes) == 1 else ()
             page = page_of("workers", worker.name)
             yield Problem(
-                Kind.WORKER_FAILING, worker.name, "warning", what, "relet health", health.since_at, page, causes
+                Kind.WORKER_FAILING,
+                worker.name,
+                "info",
+                what,
+                "relet health",
+                health.since_at,
+                page,
+                causes,
+                quiet=True,
             )
 
 
@@ -139,5 +170,5 @@ def seats_at_risk(snapshot: Snapshot) -> Problems:
             continue
         group += [worker for worker in snapshot.ended_workers if worker.seat == seat]
         changed_at = to_epoch_us(max(worker.ended_at or worker.started_at for worker in group))
-        causes = tuple(Kind.WORKER_LOST.key(worker.host) for worker in group)
-        yield Problem(Kind.SEAT_AT_RISK, seat, "warning", what, advice, changed_at, "/workers", causes)
+        quiet = snapshot.is_recent(changed_at)
+        yield Problem(Kind.SEAT_AT_RISK, seat, "warning", what, advice, changed_at, "/workers", quiet=quiet)

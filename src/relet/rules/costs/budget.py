@@ -7,6 +7,7 @@ day. This module does no I/O.
 import re
 from collections.abc import Sequence
 from decimal import Decimal
+from shlex import quote
 from typing import Literal, NamedTuple, TypedDict
 
 import msgspec
@@ -267,6 +268,13 @@ def decode_rule(text: str) -> BudgetRule:
 def by_budget(name: str) -> str:
     """Return the name to record as the author of a change that a budget made automatically, such as pausing a queue."""
     return f"budget {name}"
+
+
+def resume_advice(label: str, queue: str, stopped_by: str | None) -> str:
+    """Return the advice for a paused or closed queue. It does not suggest a resume that would switch a budget off."""
+    if is_by_budget(stopped_by or ""):
+        return "See the spending: relet budgets ls"
+    return f"{label}: relet queues resume {quote(queue)}"
 
 
 def is_by_budget(actor: str) -> bool:

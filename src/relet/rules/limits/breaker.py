@@ -205,7 +205,7 @@ class BreakerFacts(NamedTuple):
     """The current number of consecutive failures."""
     buckets: tuple[Bucket, ...] = ()
     opened_at: int | None = None
-    """The time at which the breaker opened, or None if it is closed."""
+    """The time at which the breaker opened, or None if it is closed. A failed trial call does not change it."""
     probe_at: int | None = None
     """The time at which the open breaker begins to allow trial calls.
 
@@ -302,8 +302,9 @@ def _trip_reason(rule: BreakerRule, status: BreakerFacts) -> str:
 
 
 def _trip(rule: BreakerRule, status: BreakerFacts, now: int, because: str) -> BreakerFacts:
+    opened_at = now if status.opened_at is None else status.opened_at
     return status._replace(
-        buckets=(), opened_at=now, probe_at=now + rule.cool_us, proved=0, trips=status.trips + 1, because=because
+        buckets=(), opened_at=opened_at, probe_at=now + rule.cool_us, proved=0, trips=status.trips + 1, because=because
     )
 
 

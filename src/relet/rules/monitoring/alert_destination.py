@@ -16,7 +16,7 @@ from relet.errors import UsageError
 from relet.formats.textsafe import shown
 from relet.rules.webhooks.webhook import url_problem
 
-ChannelKind = Literal["slack", "email", "pagerduty"]
+ChannelKind = Literal["slack", "teams", "email", "pagerduty"]
 
 PAGERDUTY_URL = "https://events.pagerduty.com/v2/enqueue"
 DEFAULT_DASHBOARD = "http://localhost:8700"
@@ -61,14 +61,14 @@ class Destination(msgspec.Struct, frozen=True):
 def destination_of(kind: ChannelKind, secret: str, to: Sequence[str], sender: str, events_url: str) -> Destination:
     """Validate the settings of an alert channel, and return where its alerts are sent. Raises UsageError.
 
-    `secret` is the URL of the Slack webhook or of the mail server, or the PagerDuty integration key.
+    `secret` is the URL of the chat webhook or of the mail server, or the PagerDuty integration key.
     """
     secret = secret.strip()
     if kind != "email" and (to or sender):
         raise UsageError(f"Only an e-mail channel has recipients and a sender. Leave them out for {kind}.")
     if kind != "pagerduty" and events_url:
         raise UsageError(f"Only a PagerDuty channel has an events URL. Leave it out for {kind}.")
-    if kind == "slack":
+    if kind in ("slack", "teams"):
         return Destination(kind, _checked_url("webhook URL", secret))
     if kind == "email":
         if not to:

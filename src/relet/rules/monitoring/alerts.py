@@ -13,19 +13,15 @@ from msgspec.structs import replace
 from relet.rules.monitoring.severity import RANKS, Severity
 from relet.runtime.clock import HOUR, MINUTE, SECOND
 
-ALERT_AFTER_US = 30 * SECOND
-"""How long a problem must last before an alert is sent, so that a quick worker restart triggers none."""
+DEFAULT_ALERT_AFTER_US = 5 * MINUTE
+"""The default of the setting `alert_after`."""
+CONFIRM_US = 30 * SECOND
+"""How long the checks must keep finding a problem before its alert is sent, so that no single reading sends one."""
 RECOVER_AFTER_US = MINUTE
 RECOVER_FLAPPING_AFTER_US = 30 * MINUTE
 """How long a flapping problem must stay away before it is reported as resolved.
 
 A problem is flapping if it came back within an hour of being resolved.
-"""
-AFTERMATH_US = 20 * MINUTE
-"""How long a side effect may outlast the problem that caused it before it gets an alert of its own.
-
-For example, an alert reports that no worker is running. The workers come back, but need time to clear the backlog. That
-backlog causes no second alert during this period.
 """
 MAX_ALERTS_PER_HOUR = 20
 """The hourly limit on alerts. It applies per severity, so that a flood of warnings cannot block a critical alert."""
@@ -66,11 +62,6 @@ class AlertState(msgspec.Struct):
     This detects flapping. If a problem comes back soon, it must stay away longer before it is reported as resolved
     again.
     """
-    explained: dict[str, int] = {}
-    """The problems that need no alert, because they are side effects of a problem that was already reported.
-
-    An example is a backlog that has built up because no worker is running. Each entry is {problem key: time last seen}.
-    """
     recent: list[tuple[int, Severity]] = []
     """The time and severity of each alert of the last hour."""
     unsent: list[Alert] = []
@@ -99,16 +90,8 @@ class AlertState(msgspec.Struct):
                 self._announce(flood)
         self._recover_absent(present, {problem.key: problem.severity for problem in problems}, now)
 
-    def note_effects(self, effects: Mapping[str, Sequence[str]], now: int) -> None:
-        """Remember which problems are side effects of a reported problem, and so need no alert of their own.
-
-        `effects` maps the key of each root problem to the keys of its side effects.
-        """
-        self.explained = {key: at for key, at in self.explained.items() if 0 <= now - at < AFTERMATH_US}
-        self.explained |= {key: now for cause in self.announced for key in effects.get(cause, ())}
-
     def _announce_new(self, problems: Sequence[Alert], now: int) -> list[Alert]:
-        """Queue alerts for new problems, once they have lasted for `ALERT_AFTER_US`.
+        """Queue alerts for new problems, once they have lasted for `CONFIRM_US`.
 
         Returns the problems that got no alert because the maximum number of alerts per hour was reached.
         """
@@ -116,8 +99,7 @@ class AlertState(msgspec.Struct):
         self.first_seen = {problem.key: min(now, self.first_seen.get(problem.key, now)) for problem in new}
         held_back: list[Alert] = []
         for problem in new:
-            is_aftermath = problem.key in self.explained and problem.severity != "critical"
-            if is_aftermath or now - self.first_seen[problem.key] < ALERT_AFTER_US:
+            if now - self.first_seen[problem.key] < CONFIRM_US:
                 continue
             if sum(severity == problem.severity for _, severity in self.recent) >= MAX_ALERTS_PER_HOUR:
                 held_back.append(problem)

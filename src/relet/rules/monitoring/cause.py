@@ -39,7 +39,7 @@ def mask_error(error: str) -> str:
     return _NUMBERED.sub("#", _QUOTED.sub("'…'", line))
 
 
-def _display_line(error: str) -> str:
+def display_line(error: str) -> str:
     """Return the first line of an error with secrets hidden.
 
     Do not pass the output of `mask_error`. A secret is recognized by the name beside it, as in `"password": hunter2`,
@@ -134,7 +134,7 @@ def group_by_cause(failures: Iterable[tuple[bytes, str, str, int]]) -> list[Caus
         key = cause_key(task, error)
         cause = causes.get(key)
         if cause is None:
-            message = _display_line(error)
+            message = display_line(error)
             cause = causes[key] = Cause(key, task, mask_error(message), message=message)
         cause.jobs.append(job_id)
         cause.times.append(at)

@@ -22,6 +22,7 @@ from relet.job.requirements import CURRENT_FLOWS
 from relet.job.settlement import DeadReason
 from relet.job.state import State
 from relet.job.stored_texts import DEAD_DEPENDENCY_PATTERN
+from relet.rules.costs.budget import resume_advice
 from relet.rules.limits.customer import HOLD
 from relet.rules.limits.limits import QueueLimit
 from relet.rules.monitoring.run_conditions import ClaimLease, Closed, LiveWorker, Pause
@@ -295,7 +296,7 @@ def _explain_queue_pause(job: JobSituation) -> Iterator[str]:
     yield (
         f"Queue {one_line(job.queue)} is paused by {one_line(job.paused.by or 'an unknown user')} since "
         f"{format_time(job.paused.at)}"
-        f"{end}{in_parentheses(job.paused.reason)}. Resume it: relet queues resume {quote(job.queue)}"
+        f"{end}{in_parentheses(job.paused.reason)}. {resume_advice('Resume it', job.queue, job.paused.by)}"
     )
 
 
@@ -425,7 +426,7 @@ def _remarks(job: JobSituation) -> Iterator[str]:
             f"Queue {one_line(job.queue)} was closed by {one_line(job.closed.by or 'an unknown user')} "
             f"{ago(job.now, job.closed.at)}"
             f"{in_parentheses(job.closed.reason)}: it accepts no new jobs, but its existing jobs still run. "
-            f"Open it: relet queues resume {quote(job.queue)}"
+            f"{resume_advice('Open it', job.queue, job.closed.by)}"
         )
 
 

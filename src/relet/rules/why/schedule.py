@@ -17,7 +17,7 @@ from relet.errors import UsageError
 from relet.formats.duration import format_us
 from relet.formats.textsafe import one_line
 from relet.job.stored_texts import AUTOMATIC
-from relet.rules.costs.budget import is_by_budget
+from relet.rules.costs.budget import is_by_budget, resume_advice
 from relet.rules.limits.limits import QueueLimit
 from relet.rules.monitoring.run_conditions import Closed, LiveWorker, Pause
 from relet.rules.schedules.firing import ScheduleProgress
@@ -200,7 +200,7 @@ def _explain_closed_queue(situation: ScheduleSituation) -> Iterator[str]:
             f"{one_line(situation.queue_closed.by or 'an unknown user')} "
             f"{ago(situation.now, situation.queue_closed.at)}{in_parentheses(situation.queue_closed.reason)}: "
             f"{effect} until it is open. "
-            f"Open it: relet queues resume {quote(situation.schedule.queue)}"
+            f"{resume_advice('Open it', situation.schedule.queue, situation.queue_closed.by)}"
         )
 
 
@@ -242,7 +242,7 @@ def _overlap_clause(situation: ScheduleSituation) -> str:
 def _effect_of_queue_pause(situation: ScheduleSituation, pause: Pause) -> str:
     if _is_looping(situation) and not is_by_budget(pause.by):
         return f"no new job starts, but the running loop continues. Stop it: {situation.command('pause')}"
-    return f"jobs are created but do not run. Resume it: relet queues resume {quote(situation.schedule.queue)}"
+    return f"jobs are created but do not run. {resume_advice('Resume it', situation.schedule.queue, pause.by)}"
 
 
 def _explain_blocked_jobs(situation: ScheduleSituation) -> Iterator[str]:

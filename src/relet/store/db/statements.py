@@ -45,6 +45,7 @@ SHARED_BLOCKS = (
     "has_steps_to_undo",
     "inbox_has_rows",
     "inbox_open_values",
+    "alert_check_at",
 )
 """The names of the SQL fragments that other statements include."""
 

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from relet.errors import NotFound, Refused
 from relet.job.dependencies import mark_parents, parents_of, topological_order
 from relet.job.job import After, NewBatch, NewJob, ParentEnd
+from relet.rules.costs.budget import resume_advice
 from relet.store.db.db_connection import Tx
 from relet.store.db.script import SqlScript, SqlStep, run_script
 from relet.store.dependencies import order_keys
@@ -287,7 +288,7 @@ def queue_closed_error(name: str, by: str, reason: str) -> Refused:
     """Build the error for an enqueue into a closed queue."""
     why = f" ({reason})" if reason else ""
     return Refused(
-        f"Queue {name!r} was closed by {by}{why}. Nothing was enqueued. Open it again with: relet queues resume {name}"
+        f"Queue {name!r} was closed by {by}{why}. Nothing was enqueued. {resume_advice('Open it again with', name, by)}"
     )
 
 

@@ -57,7 +57,11 @@ class SessionMethods(StoreMethods):
             offers = (*info.offers, CURRENT_FLOWS, *(tx.cipher.offers if tx.cipher else ()))
             lists = {"queues": json.dumps(info.queues), "tasks": json.dumps(info.tasks), "offers": json.dumps(offers)}
             routines = None if info.routines is None else json.dumps(info.routines)
-            code = {"routines": routines, "fingerprints": json.dumps(info.fingerprints)}
+            code = {
+                "routines": routines,
+                "fingerprints": json.dumps(info.fingerprints),
+                "timeouts": json.dumps(info.timeouts),
+            }
             former = info.former or _NO_SESSION
             tx.run("session_open", **asdict(info) | lists | code, lease_us=lease_us, session_id=former)
             write_fingerprints(tx, info.fingerprints)

@@ -17,8 +17,18 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from relet.formats.textsafe import storable
 from relet.job.job import Options
-from relet.rules.costs.budget import Action, BudgetRule, BudgetUsage, by_budget, decode_rule, encode_rule, spend
+from relet.rules.costs.budget import (
+    Action,
+    BudgetRule,
+    BudgetUsage,
+    by_budget,
+    decode_rule,
+    encode_rule,
+    is_by_budget,
+    spend,
+)
 from relet.rules.costs.costs import ONE, Spent, decimal_of, money_text
+from relet.rules.limits.limits import BY_MAX_BACKLOG
 from relet.runtime.clock import DAY
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
@@ -28,7 +38,7 @@ from relet.store.limits.timed_pauses import key_target, queue_target, read_timed
 from relet.store.port.costs import BudgetAlert, BudgetRow, BudgetUsageRow
 from relet.store.port.isolation import Selection
 from relet.store.port.page import ANY_TEXT, page_size
-from relet.store.port.rows import GateRow
+from relet.store.port.rows import GateRow, QueueRow
 from relet.store.port.values import LimitPause
 
 USAGE_RETENTION_US = 35 * DAY
@@ -137,6 +147,13 @@ def apply_budgets_to_key(tx: Tx, limit: str, key: str) -> None:
     """Let each exhausted budget that covers a key of a limit pause it. A pause that ends later is kept."""
     for until_at in exhausted_budgets(tx, limit, key).values():
         tx.run("run_pause_limit", **LimitPause(limit, key, 0, until_at)._asdict())
+
+
+def only_budgets_stop(paused_by: str | None, closed_by: str | None) -> bool:
+    """Return whether a queue was paused or closed by budgets, and by no operator."""
+    # A queue fills up because it is paused, so a closure by `max_backlog` does not count as the operator's.
+    authors = [by for by in (paused_by, closed_by) if by is not None and by != BY_MAX_BACKLOG]
+    return bool(authors) and all(map(is_by_budget, authors))
 
 
 def budget_stopping_queue(tx: Tx, queue: str, *, only: Action | None = None) -> str | None:
@@ -364,6 +381,16 @@ class BudgetReading(StoreMethods):
     def budgets_pausing(self, limit: str, key: str) -> list[str]:
         with self._db.read() as tx:
             return budgets_pausing(tx, gate_rows(tx, [(limit, key)])[0])
+
+    def budget_lifted_by_resume(self, name: str, key: str | None = None) -> str | None:
+        with self._db.read() as tx:
+            if read_timed_pause(tx, queue_target(name) if key is None else key_target(name, key)):
+                return None
+            if key is not None:
+                return next(iter(budgets_pausing(tx, gate_rows(tx, [(name, key)])[0])), None)
+            queues = [QueueRow(*row) for row in tx.all("queue_settings", queue=name)]
+            is_lifted = any(only_budgets_stop(queue.paused_by, queue.closed_by) for queue in queues)
+            return budget_stopping_queue(tx, name) if is_lifted else None
 
     def budgets(self) -> list[BudgetRow]:
         return [_budget_row(row) for row in self._read_rows("budget_all", budget=ANY_TEXT)]

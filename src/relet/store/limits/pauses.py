@@ -11,9 +11,7 @@ the same moment locks that row too, so either its usage is seen here or its paus
 from __future__ import annotations
 
 from relet.formats.textsafe import storable
-from relet.rules.costs.budget import is_by_budget
 from relet.rules.limits.keyed_limits import FOREVER
-from relet.rules.limits.limits import BY_MAX_BACKLOG
 from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.limits.budgets import (
@@ -22,6 +20,7 @@ from relet.store.limits.budgets import (
     apply_budgets_to_queue,
     exhausted_budgets,
     lock_budgets_shared,
+    only_budgets_stop,
 )
 from relet.store.limits.timed_pauses import delete_timed_pause, key_target, queue_target, save_timed_pause
 
@@ -46,9 +45,7 @@ class PauseMethods(BudgetMethods):
             rows = tx.all("queue_lock_stops", queue=queue)
             paused_by, closed_by = rows[0] if rows else (None, None)
             had_timed_pause = delete_timed_pause(tx, queue_target(queue))
-            # A queue fills up because it is paused, so a closure by `max_backlog` does not count as the operator's.
-            authors = [by for by in (paused_by, closed_by) if by is not None and by != BY_MAX_BACKLOG]
-            only_budgets = bool(authors) and all(map(is_by_budget, authors)) and not had_timed_pause
+            only_budgets = only_budgets_stop(paused_by, closed_by) and not had_timed_pause
             if only_budgets or (paused_by is None and closed_by is None):
                 return tx.run("queue_resume", queue=queue) > 0
             tx.run("queue_expire_pause", queue=queue, by=paused_by or "")

@@ -13,7 +13,7 @@ WHOLE = (
     *("spend", "budget", "budget_use"),
     *("figure", "event_count", "ran", "uncounted", "depth", "done_last"),
     *("health", "health_change", "watched", "outage", "muted", "cause", "saved_view", "deployment"),
-    *("token", "visit", "once", "common_secret", "origin", "alert_channel", "outbox", "webhook"),
+    *("token", "visit", "once", "common_secret", "origin", "alert_channel", "silence", "outbox", "webhook"),
 )
 """The tables that `relet move` copies completely, in this order, before the new database is put to use.
 

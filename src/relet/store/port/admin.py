@@ -12,6 +12,7 @@ from relet.job.job import TimeLimits
 from relet.job.state import State
 from relet.rules.limits.customer import CustomerHold
 from relet.rules.monitoring.cause import CauseHistory
+from relet.store.port.problems import ReadyJob
 from relet.store.port.rows import DeadRow, JobRow
 
 OPEN_BULK_STATES = ("selecting", "running", "undoing")
@@ -318,8 +319,8 @@ class AdminInsights(Protocol):
         """
         ...
 
-    def queue_head(self, queue: str, limit: int) -> list[tuple[bytes, str, str | None]]:
-        """Return (job id, task, worker requirements) of the first ready jobs of a queue.
+    def queue_head(self, queue: str, limit: int) -> list[ReadyJob]:
+        """Return the first ready jobs of a queue.
 
         This is used to find jobs that no worker is able to run, because such jobs pile up at the front of their queue.
         """

@@ -37,6 +37,16 @@ class AlertChannelRow(NamedTuple):
     is_due: bool
 
 
+class SilenceRow(NamedTuple):
+    """An operator's request to send no alerts about one problem for a time."""
+
+    problem: str
+    until_at: int
+    reason: str
+    created_by: str
+    created_at: int
+
+
 class AlertPort(Protocol):
     """Store methods for alert channels. A process leases a channel first, so only one sends to it at a time."""
 
@@ -75,4 +85,16 @@ class AlertPort(Protocol):
 
     def record_alert_attempt(self, name: str, error: str) -> None:
         """Record the result of sending a message to a channel. An empty `error` means that it was delivered."""
+        ...
+
+    def put_silence(self, problem: str, until_at: int, reason: str, by: str) -> None:
+        """Silence the problem with this key, or replace its silence."""
+        ...
+
+    def delete_silence(self, problem: str) -> bool:
+        """End a silence. Returns False if there is none."""
+        ...
+
+    def silences(self) -> list[SilenceRow]:
+        """Return the silences that have not ended, sorted by problem."""
         ...

@@ -102,6 +102,10 @@ class Insights(
         """Return the names of the exhausted budgets that decide until when this key of a limit is paused."""
         ...
 
+    def budget_lifted_by_resume(self, name: str, key: str | None = None) -> str | None:
+        """Return the used-up budget that a resume would override: of the queue `name`, or of `key` of the limit `name`."""
+        ...
+
     def budget_use(self, budget: str, key: str) -> BudgetUsage | None:
         """Return how much of a budget one key (for example one tenant) has used, in the latest time window with
         spending.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import StrEnum, auto
 from typing import NamedTuple, Protocol
 
@@ -10,6 +11,8 @@ from relet.store.port.rows import ScheduleRow
 
 MAX_STUCK_JOBS = 1_000
 """The maximum number of stuck jobs to load. It applies separately to each reason for being stuck."""
+MAX_FAILED_JOBS = 10_000
+"""The maximum number of dead letters to group by cause, and of jobs of each state to search for retries."""
 
 
 class StuckReason(StrEnum):
@@ -20,6 +23,7 @@ class StuckReason(StrEnum):
     DEAD_PARENT = auto()
     UNDECLARED_LIMIT = auto()
     PAUSED_LIMIT = auto()
+    PAUSED_CUSTOMER = auto()
     EVENT_WAIT = auto()
 
 
@@ -33,6 +37,64 @@ class StuckJobs(NamedTuple):
     since_at: int
 
 
+class ReadyJob(NamedTuple):
+    """A job near the front of its queue."""
+
+    id: bytes
+    task: str
+    needs: str | None
+    """What the job requires of a worker, as a JSON list."""
+    ready_at: int
+
+
+class RunningJob(NamedTuple):
+    """A job that a live worker is running."""
+
+    id: bytes
+    task: str
+    queue: str
+    worker: str
+    claimed_at: int
+    progress_at: int
+    """When the run last reported progress or finished a step. It is the claim's time if the run has done neither."""
+    timeout_us: int | None
+
+
+class FailedJob(NamedTuple):
+    """A dead letter, or a job whose last attempt failed and that is being retried."""
+
+    id: bytes
+    task: str
+    error: str
+    failed_at: int
+    first_failed_at: int
+    queue: str = ""
+    """The queue of a job that is being retried."""
+    claimed_at: int | None = None
+    """When the job's next attempt began, if it is running."""
+
+
+class TaskActivity(NamedTuple):
+    """When the runs of one task in one queue last ended and succeeded. A time of 0 means never."""
+
+    queue: str
+    task: str
+    ran_at: int
+    succeeded_at: int
+    failing_since: int | None
+    """The beginning of the current series of failed runs."""
+
+
+class BlockedKey(NamedTuple):
+    """An order key, or one key of a concurrency limit, that is fully occupied while other jobs wait for it."""
+
+    limit: str
+    """The name of the limit. It is empty for an order key."""
+    key: str
+    waiting_since: int
+    holders: list[bytes]
+
+
 class ProblemFacts(NamedTuple):
     """The data from which operational problems are detected, such as stuck jobs and failing queues.
 
@@ -40,7 +102,7 @@ class ProblemFacts(NamedTuple):
     """
 
     worker_seen_at: int | None
-    """The time of the last sign of life from any worker, or None if no worker has ever run."""
+    """When the last worker ended or its lease runs out, or None if no worker has ever run."""
     oldest_dead_at: int | None
     store_created_at: int
     nodes_healthy_at: int | None
@@ -48,6 +110,8 @@ class ProblemFacts(NamedTuple):
 
     If they have never been healthy, this is the time of their first check. None if they have never been checked.
     """
+    old_dead_until: int
+    """Dead letters up to this time were there before the store had alerts for their causes."""
     stuck: dict[StuckReason, list[StuckJobs]]
     failing: dict[str, HealthRow]
     """The queues and workers with too many failed runs, by `queue:NAME` or `worker:NAME`."""
@@ -55,6 +119,10 @@ class ProblemFacts(NamedTuple):
     """The schedules that have not been stopped by an operator. They are loaded without their unfinished jobs."""
     code_waits: list[StuckJobs]
     """The jobs that wait for a worker with newer code, by task."""
+    activity: list[TaskActivity]
+    dead: list[FailedJob]
+    """The newest unresolved dead letters since `old_dead_until`."""
+    retrying: list[FailedJob]
 
 
 class ProblemInsights(Protocol):
@@ -66,6 +134,18 @@ class ProblemInsights(Protocol):
         - `cap`: the maximum number of stuck jobs of each kind to examine.
         - `schedules`: the maximum number of schedules to return. Failing schedules come first, then those due soonest.
         """
+        ...
+
+    def running_jobs(self, limit: int) -> list[RunningJob]:
+        """Return the jobs that live workers are running, the earliest claimed first."""
+        ...
+
+    def keys_blocked_by(self, job_ids: Sequence[bytes]) -> list[BlockedKey]:
+        """Return the order keys and limit keys that have waiting jobs, and that these jobs alone fully occupy."""
+        ...
+
+    def unreleased_jobs(self, cap: int) -> dict[str, int]:
+        """Return, by queue, since when jobs have been due without a worker having made them ready."""
         ...
 
     def failing_queues(self) -> set[str]:

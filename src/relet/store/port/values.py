@@ -58,6 +58,8 @@ class SessionInfo(msgspec.Struct, frozen=True):
     """The names of the routines that the worker's code declares. None if that is unknown, as for a remote worker."""
     fingerprints: dict[str, str] = {}
     """The fingerprint of each task whose parameters contain classes. See `Options.fingerprint`."""
+    timeouts: dict[str, int] = {}
+    """The timeout of each task that has one, in microseconds. Alerts use it to tell a long job from a hung one."""
 
 
 class Lane(NamedTuple):

@@ -164,7 +164,8 @@ create table relet.running (
     queue text collate "C" not null,
     message text,
     counted integer,                    -- Set if the claim counts against its queue's limit.
-    ready_at bigint                     -- When the job became ready for this attempt.
+    ready_at bigint,                    -- When the job became ready for this attempt.
+    progress_at bigint                  -- When the run last reported progress.
 ) with (
     fillfactor = 85,
     autovacuum_vacuum_scale_factor = 0,
@@ -262,7 +263,8 @@ create table relet.session (
     dead bigint,                        -- How many of its jobs became dead letters. Null for older workers.
     routines text,                      -- A JSON array of the routines that its code declares, if known.
     fingerprints text,                  -- A JSON object by task name. See `task_fingerprint`.
-    loaded_at bigint                    -- The start of the process's first session.
+    loaded_at bigint,                   -- The start of the process's first session.
+    timeouts text                       -- A JSON object by task name. Null for older workers.
 ) with (fillfactor = 50, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 200);
 -- Finds the workers that `ring` can wake.
 create index session_asleep on relet.session (id) where asleep = 1 and ended_at is null;
@@ -953,6 +955,9 @@ create table relet.figure (
     excused bigint not null default 0,  -- Failures that the task declared itself, which do not count against health.
     wait_max_us bigint not null default 0, -- 0 means unknown, also in `run_max_us`.
     run_max_us bigint not null default 0,
+    ran_at bigint,                      -- When a run last ended.
+    succeeded_at bigint,                -- When a run last succeeded.
+    failing_since bigint,               -- The beginning of the current series of failed runs.
     primary key (step_us, at, queue, task)
 ) with (
     fillfactor = 50,
@@ -1050,7 +1055,18 @@ create table relet.alert_channel (
     delivered_at bigint,
     failing_since bigint,
     error text not null,
-    state text not null                 -- The alerts that are open or unsent.
+    state text not null,                -- The alerts that are open or unsent.
+    check_at bigint,                    -- Replaces `next_at`, which then only keeps release 0.2.0 away,
+    check_token uuid                    -- while this equals `token`.
+);
+
+-- A problem for which an operator has turned alerts off for a time.
+create table relet.silence (
+    problem text collate "C" not null primary key,
+    until_at bigint not null,
+    reason text not null,
+    created_by text not null,
+    created_at bigint not null
 );
 
 

@@ -14,6 +14,7 @@ from relet.store.db.contention import BatchWork, one_statement
 from relet.store.jobs.bulk import BulkMethods, BulkReading, prune_bulk_actions
 from relet.store.jobs.holds import HoldMethods, HoldReading
 from relet.store.jobs.undoing import UndoMethods
+from relet.store.port.problems import ReadyJob
 from relet.store.relational.causes import CauseMethods, CauseReading
 
 KEEP_CAUSES_US = 90 * DAY
@@ -50,5 +51,5 @@ class AdminReading(BulkReading, HoldReading, CauseReading):
     def releases(self, since_at: int) -> list[tuple[str, int]]:
         return self._read_rows("deployment_rows", since_at=since_at)
 
-    def queue_head(self, queue: str, limit: int) -> list[tuple[bytes, str, str | None]]:
-        return self._read_rows("queue_head", queue=queue, limit=limit)
+    def queue_head(self, queue: str, limit: int) -> list[ReadyJob]:
+        return [ReadyJob(*row) for row in self._read_rows("queue_head", queue=queue, limit=limit)]

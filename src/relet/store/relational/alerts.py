@@ -10,7 +10,7 @@ from relet.rules.monitoring.alert_destination import Destination
 from relet.rules.monitoring.alerts import AlertState
 from relet.rules.monitoring.severity import Severity
 from relet.store.db.contention import StoreMethods, retry_transient
-from relet.store.port.alerts import MAX_DELAY_US, AlertChannelRow
+from relet.store.port.alerts import MAX_DELAY_US, AlertChannelRow, SilenceRow
 
 
 class AlertMethods(StoreMethods):
@@ -63,3 +63,17 @@ class AlertMethods(StoreMethods):
     def record_alert_attempt(self, name: str, error: str) -> None:
         with self._db.write() as tx:
             tx.run("alert_attempt_record", channel=name, error=storable(error))
+
+    @retry_transient
+    def put_silence(self, problem: str, until_at: int, reason: str, by: str) -> None:
+        with self._db.write() as tx:
+            tx.run("silence_prune")
+            tx.run("silence_put", key=problem, until_at=until_at, reason=storable(reason), by=storable(by))
+
+    @retry_transient
+    def delete_silence(self, problem: str) -> bool:
+        with self._db.write() as tx:
+            return tx.run("silence_delete", key=problem) > 0
+
+    def silences(self) -> list[SilenceRow]:
+        return [SilenceRow(*row) for row in self._read_rows("silences")]

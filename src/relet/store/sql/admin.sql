@@ -241,4 +241,4 @@ select d.name, d.at from relet.deployment d where d.at >= :since_at order by d.a
 
 -- name: queue_head
 -- Return the first ready jobs of a queue (primary key).
-select r.job_id, r.task, r.needs from relet.ready r where r.queue = :queue order by r.rank, r.seq limit :limit;
+select r.job_id, r.task, r.needs, r.ready_at from relet.ready r where r.queue = :queue order by r.rank, r.seq limit :limit;

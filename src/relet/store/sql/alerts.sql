@@ -1,4 +1,11 @@
 -- Alert channels: their settings, what they have been told, and which process may send to them now.
+--
+-- Release 0.2.0 has other rules, and would resolve and raise alerts in turn with this code. It reads only `next_at`, so
+-- that column is kept five minutes ahead. An older process thus takes over only if no newer one sends alerts.
+
+-- name: alert_check_at
+-- The time of a channel's next check, whichever release claimed the channel last.
+(case when token = check_token then check_at else next_at end)
 
 -- name: alert_channel_put
 -- Add a channel, or replace its settings and forget the failures of the old ones.
@@ -14,7 +21,7 @@ delete from relet.alert_channel where name = :channel;
 
 -- name: alert_channels
 select c.name, c.kind, c.sends_to, c.severity, c.dashboard, c.changed_by, c.changed_at, c.delivered_at, c.failing_since,
-       c.error, c.next_at, c.next_at - relet.now_us() not between 1 and :max_delay_us
+       c.error, relet.alert_check_at(), relet.alert_check_at() - relet.now_us() not between 1 and :max_delay_us
 from relet.alert_channel c order by c.name;
 
 -- name: alert_destination
@@ -22,12 +29,16 @@ select c.destination from relet.alert_channel c where c.name = :channel;
 
 -- name: alert_channel_claim
 -- Hold a channel that is due. The holder may repeat the claim, in case its reply was lost.
-update relet.alert_channel set token = :token, next_at = relet.now_us() + :hold_us
-where name = :channel and (token = :token or next_at - relet.now_us() not between 1 and :max_delay_us)
+update relet.alert_channel
+set token = :token, check_token = :token, check_at = relet.now_us() + :hold_us, next_at = relet.now_us() + :hold_us
+where name = :channel and (token = :token or relet.alert_check_at() - relet.now_us() not between 1 and :max_delay_us)
 returning state;
 
 -- name: alert_state_save
-update relet.alert_channel set state = :state, next_at = relet.now_us() + :delay_us where name = :channel and token = :token;
+update relet.alert_channel
+set state = :state, check_at = relet.now_us() + :delay_us,
+    next_at = relet.now_us() + case when :delay_us > 300000000 then :delay_us else 300000000 end
+where name = :channel and token = :token;
 
 -- name: alert_attempt_record
 update relet.alert_channel
@@ -35,3 +46,19 @@ set error = :error,
     failing_since = case when :error <> '' then coalesce(failing_since, relet.now_us()) end,
     delivered_at = case when :error = '' then relet.now_us() else delivered_at end
 where name = :channel;
+
+-- name: silence_put
+insert into relet.silence (problem, until_at, reason, created_by, created_at)
+values (:key, :until_at, :reason, :by, relet.now_us())
+on conflict (problem) do update set
+    until_at = excluded.until_at, reason = excluded.reason, created_by = excluded.created_by, created_at = excluded.created_at;
+
+-- name: silence_delete
+delete from relet.silence where problem = :key;
+
+-- name: silence_prune
+delete from relet.silence where until_at <= relet.now_us();
+
+-- name: silences
+select s.problem, s.until_at, s.reason, s.created_by, s.created_at
+from relet.silence s where s.until_at > relet.now_us() order by s.problem;

@@ -3,17 +3,20 @@
 
 -- name: stats_add
 -- Add counts to all three buckets that they belong to: all time, this minute and this hour. Every writer uses this
--- order.
+-- order. A series of failed runs ends with a success, or after ten minutes without a run.
 insert into relet.figure (step_us, at, queue, task,
     succeeded, failed, dead, cancelled, snoozed, released, wait_us, run_us, wait_0, wait_1, wait_2, wait_3, wait_4,
     wait_5, wait_6, wait_7, wait_8, wait_9, wait_10, wait_11, wait_12, wait_13, wait_14, wait_15, wait_16, run_0,
     run_1, run_2, run_3, run_4, run_5, run_6, run_7, run_8, run_9, run_10, run_11, run_12, run_13, run_14, run_15,
-    run_16, excused, wait_max_us, run_max_us)
+    run_16, excused, wait_max_us, run_max_us, ran_at, succeeded_at, failing_since)
 select s.step_us, case when s.step_us = 0 then 0 else relet.now_us() / s.step_us * s.step_us end, :queue, :task,
        :succeeded, :failed, :dead, :cancelled, :snoozed, :released, :wait_us, :run_us, :wait_0, :wait_1, :wait_2,
        :wait_3, :wait_4, :wait_5, :wait_6, :wait_7, :wait_8, :wait_9, :wait_10, :wait_11, :wait_12, :wait_13,
        :wait_14, :wait_15, :wait_16, :run_0, :run_1, :run_2, :run_3, :run_4, :run_5, :run_6, :run_7, :run_8, :run_9,
-       :run_10, :run_11, :run_12, :run_13, :run_14, :run_15, :run_16, :excused, :wait_max_us, :run_max_us
+       :run_10, :run_11, :run_12, :run_13, :run_14, :run_15, :run_16, :excused, :wait_max_us, :run_max_us,
+       case when :succeeded + :failed + :dead + :snoozed + :released > 0 then relet.now_us() end,
+       case when :succeeded > 0 then relet.now_us() end,
+       case when :succeeded = 0 and :failed + :dead > 0 then relet.now_us() end
 from (select 0 as step_us union all select 60000000 union all select 3600000000) s
 where s.step_us >= 0
 order by s.step_us
@@ -40,6 +43,10 @@ on conflict (step_us, at, queue, task) do update set
     run_13 = relet.figure.run_13 + excluded.run_13, run_14 = relet.figure.run_14 + excluded.run_14,
     run_15 = relet.figure.run_15 + excluded.run_15, run_16 = relet.figure.run_16 + excluded.run_16,
     excused = relet.figure.excused + excluded.excused,
+    ran_at = coalesce(excluded.ran_at, relet.figure.ran_at),
+    succeeded_at = coalesce(excluded.succeeded_at, relet.figure.succeeded_at),
+    failing_since = case when excluded.succeeded > 0 or excluded.ran_at > relet.figure.ran_at + 600000000
+                         then excluded.failing_since else coalesce(relet.figure.failing_since, excluded.failing_since) end,
     wait_max_us = case when excluded.wait_max_us > relet.figure.wait_max_us then excluded.wait_max_us else relet.figure.wait_max_us end,
     run_max_us = case when excluded.run_max_us > relet.figure.run_max_us then excluded.run_max_us else relet.figure.run_max_us end;
 

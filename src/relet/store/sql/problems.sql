@@ -43,13 +43,26 @@ where not exists (select 1 from relet.limit_rule l where l.name = g.limit_name a
 limit :limit;
 
 -- name: stuck_paused_limit
--- Return the first waiting job of each key that stays paused for over ten minutes, alone or with its whole limit.
-select g.limit_name, w.job_id, w.since
-from (select limit_name, key, paused_until from relet.gate limit :cap) g cross join relet.limit_rule l cross join relet.waiting w
+-- Return the first waiting job of each key that stays paused for over ten minutes, alone or with its whole limit. An
+-- operator's pause counts only if it has neither a reason nor an end. The reason of an automatic pause is null.
+select g.limit_name, w.job_id, case when l.paused_until >= :until_at and l.changed_at > w.since then l.changed_at else w.since end
+from (select limit_name, key, paused_until, pause_reason from relet.gate limit :cap) g
+cross join relet.limit_rule l cross join relet.waiting w
 where l.name = g.limit_name and l.origin <> ''
-  and (g.paused_until > (select relet.now_us() + 600000000) or l.paused_until > (select relet.now_us() + 600000000))
+  and (g.paused_until > (select relet.now_us() + 600000000) and g.pause_reason is null
+       or g.paused_until >= :until_at and g.pause_reason = ''
+       or l.paused_until >= :until_at and coalesce(l.pause_reason, '') = '')
   and w.job_id = (select x.job_id from relet.waiting x where x.limit_name = g.limit_name and x.limit_key = g.key
                   order by x.line_place limit 1)
+limit :limit;
+
+-- name: stuck_paused_customer
+-- Return a postponed job of each customer who is paused with neither a reason nor an end (index scheduled_put_off).
+select h.name, a.job_id, case when a.ended_at > h.created_at then a.ended_at else h.created_at end
+from relet.hold h cross join relet.scheduled s cross join relet.attempt a
+where h.rate = '' and h.reason = '' and h.until_at is null
+  and s.job_id = (select x.job_id from relet.scheduled x where x.breaker = h.name order by x.run_at limit 1)
+  and a.job_id = s.job_id and a.epoch = s.epoch
 limit :limit;
 
 -- name: stuck_event_wait
@@ -61,12 +74,15 @@ where s.due_at is null and s.started_at < (select relet.now_us() - 604800000000)
 group by c.task, s.job_id limit :limit;
 
 -- name: problem_times
--- Return when a worker was last seen, when the oldest unresolved dead letter failed (index dead_failed), when the store
--- was created, and when its PostgreSQL hosts were last healthy.
-select coalesce((select max(s.renewed_at) from relet.session s), (select d.at from relet.done_last d where d.what = 'health')),
+-- Return when the last worker ended, when the oldest unresolved dead letter failed (index dead_failed), when the store
+-- was created, when its PostgreSQL hosts were last healthy, and when the last dead letter before schema step 36 failed.
+select coalesce((select max(case when s.ended_at < s.renewed_at + s.lease_us then s.ended_at else s.renewed_at + s.lease_us end)
+                 from relet.session s),
+                (select d.at from relet.done_last d where d.what = 'health')),
        (select min(d.failed_at) from relet.dead d where d.resolved = 0),
        (select v.applied_at from relet.schema_version v order by v.version limit 1),
-       (select d.at from relet.done_last d where d.what = 'nodes healthy');
+       (select d.at from relet.done_last d where d.what = 'nodes healthy'),
+       coalesce((select d.at from relet.done_last d where d.what = 'old dead letters'), 0);
 
 -- name: problem_schedules
 -- Return the schedules that no operator has stopped, with the columns of `schedule_rows`. Failing ones come first, and
@@ -90,3 +106,97 @@ from (select * from (select task, job_id, epoch, releases from relet.scheduled
 lookup join relet.job j on j.id = c.job_id
 where c.releases > 0 and j.options like '%"code_wait"%'
 limit :limit;
+
+-- name: problem_activity
+-- Return when the runs of each task last ended and succeeded (primary key). Release 0.2.0 does not record these times.
+-- While its workers are known, the end of each minute in which only they have counted runs stands in.
+select f.queue, f.task, coalesce(max(f.ran_at), 0), coalesce(max(f.succeeded_at), 0), max(f.failing_since) from (
+    select queue, task, ran_at, succeeded_at, failing_since from relet.figure where step_us = 0
+    union all
+    select queue, task, coalesce(ran_at, at + step_us), case when succeeded > 0 then coalesce(succeeded_at, at + step_us) end, null
+    from relet.figure
+    where step_us = (select 60000000 from relet.session s where s.timeouts is null limit 1)
+      and succeeded + failed + dead + snoozed + released > 0) f
+group by f.queue, f.task;
+
+-- name: problem_retrying_jobs
+-- Return the jobs whose last attempt failed, among the next `:cap` of each state. For a job that a breaker has
+-- postponed since, the attempt before that counts.
+select c.job_id, j.task, case when a.error like '{ "$encrypted"%' then a.error else substr(a.error, 1, 400) end, a.ended_at,
+       (select min(f.ended_at) from relet.attempt f
+        where f.job_id = c.job_id and f.epoch > a.epoch - c.attempt and f.outcome = a.outcome),
+       j.queue, c.claimed_at
+from (select job_id, attempt, cast(null as bigint) as claimed_at,
+             case when breaker is null or attempt = 0 then epoch else (
+                 select max(x.epoch) from relet.attempt x where x.job_id = s.job_id and x.outcome <> 'snooze') end as epoch
+      from (select job_id, attempt, epoch, breaker from relet.scheduled where run_at is not null order by run_at limit :cap) s
+      union all select job_id, attempt, null, epoch from (select job_id, attempt, epoch from relet.ready limit :cap) r
+      union all select job_id, attempt, null, epoch from (select job_id, attempt, epoch from relet.waiting limit :cap) w
+      union all select job_id, attempt, claimed_at, epoch - 1 from relet.running) c
+lookup join relet.attempt a on a.job_id = c.job_id and a.epoch = c.epoch
+lookup join relet.job j on j.id = c.job_id
+where c.attempt > 0 and a.outcome in ('failure', 'timeout', 'child_died', 'crash')
+limit :limit;
+
+-- name: problem_retrying_flows
+-- Return the same for the flows (flag 512) that wait for the next try of a failed step.
+select c.job_id, c.task, min(case when s.error like '{ "$encrypted"%' then s.error else substr(s.error, 1, 400) end),
+       a.ended_at, min(s.started_at), c.queue
+from (select job_id, task, queue, epoch, flags from relet.scheduled where run_at is not null order by run_at limit :cap) c
+lookup join relet.step s on s.job_id = c.job_id and s.state = 'open' and s.kind = 'step'
+lookup join relet.attempt a on a.job_id = c.job_id and a.epoch = c.epoch
+where c.flags & 512 <> 0 and s.tries > 0 and s.error <> '' and s.error_kind not like '%RetryLater'
+group by c.job_id, c.task, c.queue, a.ended_at
+limit :limit;
+
+-- name: problem_runs
+-- Return the running jobs, the earliest claimed first. Progress without a time was reported by release 0.2.0, and
+-- counts as recent. A flow makes progress with each step that ends.
+select u.job_id, j.task, u.queue, s.worker, u.claimed_at,
+       case when u.percent is not null then coalesce(u.progress_at, relet.now_us()) end,
+       (select max(t.ended_at) from relet.step t where t.job_id = u.job_id), j.options
+from (select * from (select * from relet.running order by job_id) r order by r.claimed_at limit :limit) u
+lookup join relet.job j on j.id = u.job_id
+lookup join relet.session s on s.id = u.session_id
+where s.ended_at is null and s.boot = relet.boot() and s.lease_until > relet.lease_clock()
+order by u.claimed_at, u.job_id;
+
+-- name: problem_timeouts
+select distinct s.timeouts from relet.session s where s.ended_at is null and s.timeouts is not null;
+
+-- name: problem_limit_waits
+-- Return the unpaused limit keys of which a job holds a slot, with the time since which their first waiter has waited.
+select s.limit_name, s.key, l.concurrency,
+       (select case when w.run_at > w.since then w.run_at else w.since end from relet.waiting w
+        where w.limit_name = s.limit_name and w.limit_key = s.key order by w.line_place limit 1), s.job_id
+from relet.slot s
+lookup join relet.limit_rule l on l.name = s.limit_name
+lookup join relet.gate g on g.limit_name = s.limit_name and g.key = s.key
+where s.job_id = :job_id and l.concurrency is not null
+  and coalesce(l.paused_until, 0) <= relet.now_us() and coalesce(g.paused_until, 0) <= relet.now_us();
+
+-- name: problem_order_waits
+-- Return the order key whose head is a job, with the time since which the next job has been due.
+select '', l.key, 1,
+       (select case when w.run_at > w.since then w.run_at else w.since end from relet.waiting w
+        where w.order_key = l.key order by w.order_place limit 1), l.job_id
+from relet.order_line l where l.job_id = :job_id;
+
+-- name: problem_unreleased_jobs
+-- Return, by queue, since when jobs have been due that only a worker's maintenance can make ready: delayed jobs, new
+-- jobs with a limit or an order key, and jobs whose rate has capacity again.
+select d.queue, min(d.due_at) from (
+    select * from (select queue, run_at as due_at from relet.scheduled
+                   where run_at <= (select relet.now_us()) order by run_at limit :cap) s
+    union all
+    select queue, case when run_at > since then run_at else since end
+    from (select queue, run_at, since from relet.waiting where told = 0 limit :cap) w
+    union all
+    select queue, case when run_at > since then run_at else since end
+    from (select queue, run_at, since, order_key from relet.waiting where order_key is not null limit :cap) o
+    where not exists (select 1 from relet.order_line l where l.key = o.order_key and l.job_id is not null)
+    union all
+    select (select w.queue from relet.waiting w where w.limit_name = g.limit_name and w.limit_key = g.key limit 1), g.next_at
+    from (select limit_name, key, next_at from relet.gate where next_at <= (select relet.now_us()) limit :cap) g) d
+where d.queue is not null and d.due_at <= (select relet.now_us())
+group by d.queue;

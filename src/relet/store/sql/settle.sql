@@ -77,7 +77,7 @@ from relet.job j where j.id = :job_id;
 
 -- name: run_progress_set
 -- Store a run's progress, but only while its claim is valid. A run that has ended has no progress.
-update relet.running set percent = :percent, message = :message
+update relet.running set percent = :percent, message = :message, progress_at = relet.now_us()
 where job_id = :job_id and session_id = :session_id and epoch = :epoch;
 
 -- name: run_log_add

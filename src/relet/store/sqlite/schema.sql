@@ -134,7 +134,8 @@ create table relet_running (
     percent real,                       -- With `message`, the progress that the task has reported.
     message text,
     counted integer,                    -- Set if the claim counts against its queue's limit.
-    ready_at integer                    -- When the job became ready for this attempt.
+    ready_at integer,                   -- When the job became ready for this attempt.
+    progress_at integer                 -- When the run last reported progress.
 ) without rowid, strict;
 create index relet_running_session on relet_running (session_id);
 -- Holds only the claims of limited queues, so it costs nothing without limits.
@@ -221,7 +222,8 @@ create table relet_session (
     dead integer,                       -- How many of its jobs became dead letters. Null for older workers.
     routines text,                      -- A JSON array of the routines that its code declares, if known.
     fingerprints text,                  -- A JSON object by task name. See `task_fingerprint`.
-    loaded_at integer                   -- The start of the process's first session.
+    loaded_at integer,                  -- The start of the process's first session.
+    timeouts text                       -- A JSON object by task name. Null for older workers.
 ) without rowid, strict;
 
 -- The state of a queue, which needs no row in order to have jobs. A paused queue starts no jobs, and a closed one
@@ -813,6 +815,9 @@ create table relet_figure (
     excused integer not null default 0, -- Failures that the task declared itself, which do not count against health.
     wait_max_us integer not null default 0, -- 0 means unknown, also in `run_max_us`.
     run_max_us integer not null default 0,
+    ran_at integer,                     -- When a run last ended.
+    succeeded_at integer,               -- When a run last succeeded.
+    failing_since integer,              -- The beginning of the current series of failed runs.
     primary key (step_us, at, queue, task)
 ) without rowid, strict;
 
@@ -905,7 +910,18 @@ create table relet_alert_channel (
     delivered_at integer,
     failing_since integer,
     error text not null,
-    state text not null                 -- The alerts that are open or unsent.
+    state text not null,                -- The alerts that are open or unsent.
+    check_at integer,                   -- Replaces `next_at`, which then only keeps release 0.2.0 away,
+    check_token blob                    -- while this equals `token`.
+) without rowid, strict;
+
+-- A problem for which an operator has turned alerts off for a time.
+create table relet_silence (
+    problem text not null primary key,
+    until_at integer not null,
+    reason text not null,
+    created_by text not null,
+    created_at integer not null
 ) without rowid, strict;
 
 

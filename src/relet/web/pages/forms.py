@@ -1,7 +1,7 @@
 """Handle the dashboard's forms. Each form calls the same code as the HTTP API, and works without JavaScript.
 
-An action that changes many jobs or removes something permanently must be confirmed first. The confirmation shows how
-many jobs are affected. If there are very many, the user must also type the action's name.
+An action that changes many jobs, removes something permanently or lifts a protection must be confirmed first. The
+confirmation shows how many jobs are affected. If there are very many, the user must also type the action's name.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from relet.operations.access import FOREVER
 from relet.operations.operation import AnyOperation, Input
 from relet.operations.partial_update import NONE
 from relet.operations.perform import check_permission, convert_input
+from relet.operations.protections import protection_lifted
 from relet.operations.registry import BY_NAME
 from relet.operations.typed_input import future_field, require_future, tidy_input
 from relet.operations.visitor import Visitor
@@ -117,6 +118,8 @@ class Form:
     reason: str
     time: str = ""
     """The time that the user typed, such as a new due time or the end of a pause, formatted for the confirmation."""
+    warning: str = ""
+    """What protection the action lifts, if any. The user must then confirm it."""
 
     @property
     def verb(self) -> str:
@@ -131,7 +134,9 @@ class Form:
     @property
     def needs_confirmation(self) -> bool:
         """Return whether the user still has to confirm the action."""
-        return not self.confirmed and (self.has_preview or self.operation.name in NEEDS_CONFIRMATION)
+        return not self.confirmed and (
+            self.has_preview or bool(self.warning) or self.operation.name in NEEDS_CONFIRMATION
+        )
 
     def to_input(self, **overrides: Any) -> Input:
         """Return the operation's validated input, with `overrides` applied.
@@ -169,6 +174,8 @@ class FormHandler:
         # Require a time in the future, unless the user clicked Undo, which may restore a time that has since passed.
         if "undoing" not in data:
             form = await self._with_time(visitor, form, zone)
+        if "name" in form.fields and not form.confirmed:
+            form = await self._layout.read(visitor, partial(_with_warning, form))
         if form.needs_confirmation:
             return await self._confirmation_page(request, visitor, form)
         if form.has_preview:
@@ -288,6 +295,14 @@ class FormHandler:
             return redirect_with_flash(request, f"{ROOT}/jobs/{quote(answer['id'])}", message)
         message = result_message(form.operation, form.verb, form.fields, answer, form.time)
         return redirect_with_flash(request, form.back, message, None if answer.get("why") else undo)
+
+
+def _with_warning(form: Form, request: PageRequest) -> Form:
+    form.to_input()  # Refuse an invalid name before it is looked up.
+    fields = form.fields
+    return replace(
+        form, warning=protection_lifted(request.call.store, form.operation.name, fields["name"], fields.get("key"))
+    )
 
 
 def _needs_typed_confirmation(preview: Mapping[str, Any]) -> bool:

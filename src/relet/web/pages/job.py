@@ -78,6 +78,7 @@ def load_page(request: PageRequest) -> PageData:
         "stacks": INLINE_STACKS,
         "letter": _dead_letter(request, job),
         "cause": cause_key(job.task, job.error or ""),
+        "undone": _undone_flow(request, job),
         "bar": _lease_bar(request, job),
         "editable": editable_text(args, row.args if row else ""),
         "snippets": enqueue_snippets(job, args),
@@ -85,6 +86,14 @@ def load_page(request: PageRequest) -> PageData:
         "trace": _trace(request, row and row.options),
         "waited_us": row and row.waited_us,
     }
+
+
+def _undone_flow(request: PageRequest, job: JobInfo) -> JobInfo | None:
+    """Return the flow whose steps this job undoes, if it is an undo job. Such a job has no arguments of its own."""
+    insights = request.call.store.insights
+    flow = insights.flow(job.id.bytes)
+    row = insights.job(flow.undoes) if flow and flow.undoes else None
+    return JobInfo.of(row) if row else None
 
 
 def _trace(request: PageRequest, options: str | None) -> tuple[str, str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from relet.records.output import to_output
 from relet.web.pages.page import Page, PageData, PageRequest
+from relet.web.pages.problems import problems_panel
 
 KEYS_PER_PAGE = 50
 
@@ -34,5 +35,14 @@ PAGES = (
         panels={"breakers": _load_breakers, "list": _load_limits},
         key="l",
     ),
-    Page("limit", "/limits/{name}", "Limit", "limits.show", load_detail_page, parent="limits", live=("rows",)),
+    Page(
+        "limit",
+        "/limits/{name}",
+        "Limit",
+        "limits.show",
+        load_detail_page,
+        panels={"trouble": problems_panel("limits")},
+        parent="limits",
+        live=("rows",),
+    ),
 )

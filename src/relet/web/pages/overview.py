@@ -21,7 +21,7 @@ from relet.web.pages.activity import recent_activity
 from relet.web.pages.charts import spark
 from relet.web.pages.leases import lease_bars, leased_jobs
 from relet.web.pages.page import Page, PageData, PageRequest
-from relet.web.pages.problems import delayed_queues, load_problems, load_queues
+from relet.web.pages.problems import delayed_queues, load_problems, load_queues, load_silence_page
 from relet.web.pages.queues import queue_table
 from relet.web.pages.ranges import range_of
 from relet.web.pages.stats import (
@@ -123,7 +123,8 @@ def kpis(store: Store, workload: Workload, minutes: Sequence[RunCounters], spent
     now = store.now()
     slots = sum(worker.slots for worker in _live_workers(workload))
     oldest = min((queue.oldest_ready_at for queue in workload.queues if queue.oldest_ready_at), default=None)
-    ready_note = f"oldest {ago(oldest, now)}" if oldest else "none waiting"
+    waiting = capped(counts["waiting"]) if counts["waiting"] else "none"
+    ready_note = f"oldest {ago(oldest, now)}" if oldest else f"{waiting} waiting"
     dead = counts["dead"]
     trends = queue_depth_sparklines(store, now)
     return [
@@ -180,4 +181,5 @@ PAGES = (
         key="o",
         group="",
     ),
+    Page("silence", "/silence", "Silence a problem", "status.show", load_silence_page, parent="overview"),
 )

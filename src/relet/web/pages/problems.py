@@ -1,12 +1,14 @@
-"""Prepare the list of problems for the overview and the health page."""
+"""Prepare the list of problems for the pages that show it."""
 
 from __future__ import annotations
+
+from collections.abc import Callable
 
 from msgspec.structs import replace
 
 from relet.errors import ReletError
-from relet.operations.problems.find import describe_problem, find_problems
-from relet.operations.problems.kinds import Problem
+from relet.operations.problems.find import SUMMARY, all_problems, describe_problem, limit_each_kind
+from relet.operations.problems.kinds import Problem, page_of
 from relet.operations.problems.snapshot import Snapshot, read_snapshot
 from relet.records.queues import QueueInfo
 from relet.web.filters import CAP
@@ -22,13 +24,34 @@ def load_snapshot(request: PageRequest) -> Snapshot:
     """Read the state of the queues, workers and store that the checks for problems need."""
     call = request.call
     queues = request.cached(load_queues)
-    snapshot = read_snapshot(call.store, call.app.settings.url, CAP, declared=call.loaded_tasks, queues=queues)
+    settings = call.app.settings
+    snapshot = read_snapshot(
+        call.store, settings.url, CAP, alert_after_us=settings.alert_after_us, declared=call.loaded_tasks, queues=queues
+    )
     return replace(snapshot, names_customers=request.may("customers.holds"))
 
 
 def load_problems(request: PageRequest) -> list[PageData]:
     """Return the problems, the most serious first, in the form that the template `problems.html` shows."""
-    return [_item(problem) for problem in request.cached(_find)]
+    return [_item(problem) for problem in limit_each_kind(request.cached(_find))]
+
+
+def problems_panel(section: str) -> Callable[[PageRequest], PageData]:
+    """Return the loader of a panel with the problems that link to the current page of a section, such as "queues"."""
+
+    def load(request: PageRequest) -> PageData:
+        name = request.path_params.get("name")
+        page = page_of(section, name) if name else f"/{section}"
+        problems = request.cached(_find) if request.may("status.show") else []
+        own = [problem for problem in problems if any(one.page == page for one in (problem, *problem.effects))]
+        return {"problems": [_item(problem, page) for problem in limit_each_kind(own)]}
+
+    return load
+
+
+def load_silence_page(request: PageRequest) -> PageData:
+    """Load the one problem that the user wants to silence."""
+    return {"problems": [_item(one) for one in request.cached(_find) if one.key == request.param("problem")]}
 
 
 def delayed_queues(request: PageRequest) -> set[str]:
@@ -43,10 +66,17 @@ def delayed_queues(request: PageRequest) -> set[str]:
 
 
 def _find(request: PageRequest) -> list[Problem]:
-    return find_problems(request.cached(load_snapshot))
+    return all_problems(request.cached(load_snapshot))
 
 
-def _item(problem: Problem) -> PageData:
+def _item(problem: Problem, page: str = "") -> PageData:
     info = describe_problem(problem)
     advice, program, arguments = info.next.partition("relet ")
-    return {"info": info, "fix": problem.fix, "advice": advice, "command": program + arguments}
+    return {
+        "info": info,
+        "fix": problem.fix,
+        "advice": advice,
+        "command": program + arguments,
+        "is_here": problem.page == page,
+        "is_summary": problem.subject == SUMMARY,
+    }

@@ -16,6 +16,7 @@ from relet.runtime.clock import HOUR
 from relet.store.port.rows import QueueRow
 from relet.web.filters import CAP
 from relet.web.pages.page import Page, PageData, PageRequest
+from relet.web.pages.problems import problems_panel
 from relet.web.pages.query_bar import PageQuery
 from relet.web.pages.ranges import range_of
 from relet.web.pages.stats import run_charts
@@ -114,7 +115,12 @@ PAGES = (
         "Queue",
         "queues.show",
         load_detail_page,
-        panels={"charts": _load_charts, "rows": _load_jobs, "tenants": _load_tenants},
+        panels={
+            "charts": _load_charts,
+            "rows": _load_jobs,
+            "tenants": _load_tenants,
+            "trouble": problems_panel("queues"),
+        },
         parent="queues",
         live=("facts",),
     ),

@@ -25,6 +25,7 @@ _PAST_TENSES = {
     "reset": "reset",
 }
 _FIXED_MESSAGES = {
+    "alerts.unsilence": "The silence has ended.",
     "dead.note": "Note saved.",
     "dead.retry-from": "The flow was retried from that step.",
     "flows.skip": "Skipped. The flow continues now.",
@@ -86,6 +87,8 @@ def _change(operation: AnyOperation, verb: str, fields: Mapping[str, Any], answe
         case "queues.share":
             ready = sum(share["ready"] for share in answer["shares"] if share["tenant"] == fields["tenant"])
             return f"Tenant {fields['tenant']} now has weight {fields['weight']}. It has {plural(ready, 'ready job')}"
+        case "alerts.silence":
+            return f"Silenced{until}"
         case "budgets.set":
             return f"Budget {name} saved: {answer['rule']}"
         case "jobs.snooze" | "jobs.prioritize":

@@ -10,6 +10,7 @@ from relet.records.workers import LeaseInfo, WorkerInfo
 from relet.rules.webhooks import webhook
 from relet.web.pages.leases import lease_bars, leased_jobs
 from relet.web.pages.page import Page, PageData, PageRequest
+from relet.web.pages.problems import problems_panel
 
 MAX_LEASES = 100
 ENDED_WITHIN = "1h"
@@ -72,7 +73,12 @@ def load_detail_page(request: PageRequest) -> PageData:
 
 PAGES = (
     Page(
-        "workers", "/workers", "Workers", "workers.list", panels={"hosts": _load_hosts, "leases": _load_leases}, key="w"
+        "workers",
+        "/workers",
+        "Workers",
+        "workers.list",
+        panels={"hosts": _load_hosts, "leases": _load_leases, "trouble": problems_panel("workers")},
+        key="w",
     ),
     Page(
         "worker",
@@ -80,6 +86,7 @@ PAGES = (
         "Worker",
         "workers.list",
         load_detail_page,
+        panels={"trouble": problems_panel("workers")},
         parent="workers",
         live=("facts", "leases"),
     ),

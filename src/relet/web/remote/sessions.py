@@ -28,6 +28,7 @@ from relet.store.port.values import SessionInfo
 from relet.web.remote.declarations import declare_as_server
 from relet.web.remote.protocol import ClosedSession, NewSession, OpenedSession
 from relet.web.remote.server import RemoteCall, RemoteServer
+from relet.work.registry import timeouts_of
 from relet.work.system.host import host_name
 
 
@@ -43,7 +44,16 @@ def open_session(call: RemoteCall, request: NewSession) -> OpenedSession:
     name = worker_name(request.worker)
     offered = tuple(sorted(offers(request.offers)))
     info = SessionInfo(
-        app.ids.session(), name, host_name(), NO_PID, queues, tasks, offered, request.slots, version=__version__
+        app.ids.session(),
+        name,
+        host_name(),
+        NO_PID,
+        queues,
+        tasks,
+        offered,
+        request.slots,
+        version=__version__,
+        timeouts=timeouts_of(app.tasks),
     )
     lease_us = app.settings.lease_us if request.lease is None else round(request.lease * SECOND)
     report_declaration_conflicts(declare_as_server(call.store, app), server.emit)

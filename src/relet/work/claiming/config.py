@@ -12,7 +12,7 @@ from relet.runtime.clock import SECOND
 from relet.runtime.version import __version__
 from relet.settings import Settings
 from relet.store.port.values import SessionInfo
-from relet.work.registry import Registry
+from relet.work.registry import Registry, fingerprints_of, timeouts_of
 from relet.work.system.host import host_name
 from relet.work.system.lease_process import LeaseProcessConfig
 
@@ -126,7 +126,7 @@ def session_info(
     routines: tuple[str, ...],
     boot: str,
     lock_place: str,
-    fingerprints: dict[str, str],
+    registry: Registry,
 ) -> SessionInfo:
     """Return the description of this worker process that is saved in the store when the worker registers."""
     return SessionInfo(
@@ -145,5 +145,6 @@ def session_info(
         settings.seat,
         settings.seat_rank,
         routines=routines,
-        fingerprints=fingerprints,
+        fingerprints=fingerprints_of(registry),
+        timeouts=timeouts_of(registry),
     )

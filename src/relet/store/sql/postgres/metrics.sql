@@ -6,8 +6,11 @@ insert into relet.figure as f (step_us, at, queue, task,
     succeeded, failed, dead, cancelled, snoozed, released, wait_us, run_us, wait_0, wait_1, wait_2, wait_3, wait_4, wait_5,
     wait_6, wait_7, wait_8, wait_9, wait_10, wait_11, wait_12, wait_13, wait_14, wait_15, wait_16, run_0, run_1, run_2, run_3,
     run_4, run_5, run_6, run_7, run_8, run_9, run_10, run_11, run_12, run_13, run_14, run_15, run_16, excused, wait_max_us,
-    run_max_us)
-select s.step_us, s.at, e.*
+    run_max_us, ran_at, succeeded_at, failing_since)
+select s.step_us, s.at, e.*,
+       case when e.succeeded + e.failed + e.dead + e.snoozed + e.released > 0 then (select relet.now_us()) end,
+       case when e.succeeded > 0 then (select relet.now_us()) end,
+       case when e.succeeded = 0 and e.failed + e.dead > 0 then (select relet.now_us()) end
 from unnest(:queue_texts, :task_texts,
     :succeeded_integers, :failed_integers, :dead_integers, :cancelled_integers, :snoozed_integers, :released_integers,
     :wait_us_integers, :run_us_integers, :wait_0_integers, :wait_1_integers, :wait_2_integers, :wait_3_integers,
@@ -16,7 +19,7 @@ from unnest(:queue_texts, :task_texts,
     :wait_16_integers, :run_0_integers, :run_1_integers, :run_2_integers, :run_3_integers, :run_4_integers, :run_5_integers,
     :run_6_integers, :run_7_integers, :run_8_integers, :run_9_integers, :run_10_integers, :run_11_integers, :run_12_integers,
     :run_13_integers, :run_14_integers, :run_15_integers, :run_16_integers, :excused_integers, :wait_max_us_integers,
-    :run_max_us_integers) e(queue)
+    :run_max_us_integers) e(queue, task, succeeded, failed, dead, cancelled, snoozed, released)
 -- The join is lateral, so that rows are locked in array order, each together with its three time buckets.
 cross join lateral (
     select s.step_us, coalesce((select relet.now_us()) / nullif(s.step_us, 0) * s.step_us, 0) as at, e.queue
@@ -37,6 +40,9 @@ on conflict (step_us, at, queue, task) do update set
     run_10 = f.run_10 + excluded.run_10, run_11 = f.run_11 + excluded.run_11, run_12 = f.run_12 + excluded.run_12,
     run_13 = f.run_13 + excluded.run_13, run_14 = f.run_14 + excluded.run_14, run_15 = f.run_15 + excluded.run_15,
     run_16 = f.run_16 + excluded.run_16, excused = f.excused + excluded.excused,
+    ran_at = coalesce(excluded.ran_at, f.ran_at), succeeded_at = coalesce(excluded.succeeded_at, f.succeeded_at),
+    failing_since = case when excluded.succeeded > 0 or excluded.ran_at > f.ran_at + 600000000
+                         then excluded.failing_since else coalesce(f.failing_since, excluded.failing_since) end,
     wait_max_us = greatest(f.wait_max_us, excluded.wait_max_us), run_max_us = greatest(f.run_max_us, excluded.run_max_us);
 
 -- name: depth_put

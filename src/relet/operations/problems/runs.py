@@ -1,0 +1,93 @@
+"""Detect running jobs that seem to hang, and the jobs that wait behind them for a limit or an order key."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from shlex import quote
+
+from msgspec.structs import replace
+
+from relet.formats.duration import format_us
+from relet.formats.ids import id_text
+from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
+from relet.operations.problems.snapshot import Snapshot
+from relet.records.formatting import plural
+from relet.rules.schedules.schedule import Mode
+from relet.runtime.clock import HOUR
+from relet.store.port.problems import BlockedKey, RunningJob
+
+LONG_RUN_US = HOUR
+
+
+def long_runs(snapshot: Snapshot) -> Problems:
+    """Report jobs that have run for over an hour and seem to hang, unless their task is meant to loop forever."""
+    continuous = {row.definition.task for row in snapshot.facts.schedules if row.definition.mode is Mode.CONTINUOUS}
+    claim_times: dict[str, list[int]] = {}
+    for run in _hung_runs(snapshot):
+        if snapshot.now - run.progress_at > LONG_RUN_US and run.task not in continuous:
+            claim_times.setdefault(run.task, []).append(run.claimed_at)
+    for task, times in claim_times.items():
+        what = f"task {task} has {plural(len(times), 'job')} running for more than {format_us(LONG_RUN_US)}"
+        advice = f"give the task a timeout, and see: relet jobs ls --stuck {format_us(LONG_RUN_US)}"
+        yield Problem(Kind.LONG_RUN, task, "warning", what, advice, min(times), "/workers")
+
+
+def _hung_runs(snapshot: Snapshot) -> list[RunningJob]:
+    oldest = snapshot.store.insights.leases(1) if any(worker.held for worker in snapshot.workers) else []
+    if not oldest or snapshot.is_recent(oldest[0].claimed_at):
+        return []
+    return [run for run in snapshot.runs if not snapshot.is_working(run)]
+
+
+def held_by_runs(snapshot: Snapshot, waiting: Problem, holders: Sequence[RunningJob]) -> Problems:
+    """Report waiting jobs as an effect of the hung runs that hold them, so that all who wait for these share an alert."""
+    first = min(holders, key=lambda run: run.claimed_at)
+    silent = format_us(snapshot.now - max(run.progress_at for run in holders))
+    what = f"jobs cannot start behind {plural(len(holders), 'running job')} of {tasks_of(holders)}, without progress for {silent}"
+    advice = f"give the task a timeout or let it report progress, and see: relet why {id_text(first.id)}"
+    causes = (Kind.WORKER_HUNG.key(first.worker),)
+    cause = Problem(
+        Kind.LONG_RUN, first.task, "critical", what, advice, first.claimed_at, "/workers", causes, quiet=True
+    )
+    yield cause
+    yield replace(waiting, causes=(*waiting.causes, cause.key))
+
+
+def tasks_of(runs: Sequence[RunningJob]) -> str:
+    """List the names of the tasks of these runs."""
+    return ", ".join(sorted({run.task for run in runs}))
+
+
+def blocked_keys(snapshot: Snapshot) -> Problems:
+    """Report due jobs that wait for a limit or an order key, which is held by jobs that hang or keep failing."""
+    hung = {run.id: run for run in _hung_runs(snapshot)}
+    paused = {queue.name for queue in snapshot.queues if queue.paused_at}
+    retrying = {
+        job.id: job
+        for job in snapshot.facts.retrying
+        if job.claimed_at is None and job.queue not in paused and not snapshot.is_recent(job.first_failed_at)
+    }
+    for blocked in snapshot.store.insights.keys_blocked_by([*hung, *retrying]):
+        if snapshot.is_recent(blocked.waiting_since):
+            continue
+        if all(job_id in hung for job_id in blocked.holders):
+            holders = [hung[job_id] for job_id in blocked.holders]
+            waiting = _waiting(snapshot, blocked, holders[0].task, max(run.claimed_at for run in holders))
+            yield from held_by_runs(snapshot, waiting, holders)
+        elif not blocked.limit:
+            head = retrying[blocked.holders[0]]
+            waiting = _waiting(snapshot, blocked, head.task, head.first_failed_at)
+            what = f"{waiting.what}, because a job of {head.task} keeps failing"
+            yield replace(waiting, severity="warning", what=what, alerted_with=snapshot.failures.key_of_job(head.id))
+
+
+def _waiting(snapshot: Snapshot, blocked: BlockedKey, task: str, held_at: int) -> Problem:
+    since_at = max(blocked.waiting_since, held_at)
+    # The key of a limit is left out, because it often names a customer.
+    noun, section, name = ("limit", "limits", blocked.limit) if blocked.limit else ("order key", "lines", blocked.key)
+    what = f"jobs wait for {noun} {name}, and none has started for {format_us(snapshot.now - since_at)}"
+    subject = f"{section}/{blocked.limit or task}"
+    advice = f"relet {section} show {quote(name)}"
+    return Problem(
+        Kind.JOBS_BLOCKED, subject, "critical", what, advice, since_at, page_of(section, name), (Kind.NO_WORKER,)
+    )

@@ -1,0 +1,200 @@
+"""Which situations raise an alert, and how an operator deals with one."""
+
+import html
+import re
+from collections.abc import Iterator
+from contextlib import closing
+from datetime import timedelta
+
+import pytest
+from starlette.testclient import TestClient
+
+from relet.clock import HOUR, MINUTE, SECOND
+from relet.errors import NotFound, UsageError
+from relet.maintain.store_alerts import StoreWatch
+from relet.operations.problems.failure_groups import MAX_CAUSES_PER_TASK
+from relet.runtime.events import silent
+from relet.store.open import open_store
+from relet.web.site import make_site
+from tests.problems import incidents, situations
+from tests.problems.services import ROUTING_KEY, bodies
+from tests.problems.situations import HARMFUL, HARMLESS, BusyShop
+from tests.store.beds import Bed
+from tests.support.proxy import PostgresProxy
+from tests.support.receiver import Receiver, status
+
+sqlite_only = pytest.mark.parametrize("engine", ["file"])
+
+
+@pytest.fixture
+def shop(bed: Bed) -> Iterator[BusyShop]:
+    with closing(BusyShop(bed)) as made:
+        yield made
+
+
+@pytest.fixture
+def pager(shop: BusyShop) -> Iterator[Receiver]:
+    with Receiver(status(202)) as receiver:
+        shop.app.alerts.add("pagerduty", ROUTING_KEY, events_url=receiver.url)
+        yield receiver
+
+
+def severities(pager: Receiver) -> list[str]:
+    return [event["payload"]["severity"] if "payload" in event else "resolved" for event in bodies(pager)]
+
+
+@pytest.mark.quick_sample(7)
+@pytest.mark.parametrize("name", HARMLESS | HARMFUL)
+def test_harmless_situation_pages_nobody_and_harmful_one_alerts_and_recovers_once(
+    shop: BusyShop, pager: Receiver, name: str
+):
+    play, alerts, says = (HARMLESS | HARMFUL)[name]
+    repair = play(shop)
+    if not alerts:
+        assert bodies(pager) == []
+        return
+    shop.check_alerts(4, step_us=2 * MINUTE)
+    assert severities(pager) == alerts.split(), bodies(pager)
+    assert says in str(bodies(pager)[-1])
+
+    assert repair
+    repair()
+    shop.check_alerts(3)
+
+    assert severities(pager) == [*alerts.split(), "resolved"], bodies(pager)
+    assert len({event["dedup_key"] for event in bodies(pager)}) == 1
+
+
+@sqlite_only
+def test_missing_worker_is_listed_at_once_and_alerts_after_the_setting(bed: Bed):
+    with closing(BusyShop(bed, alert_after="20m")) as shop:
+        shop.advance(MINUTE)
+        died = shop.app.status().now
+        situations.workers_are_gone(shop)
+        for wait_us, alert in ((0, None), (19 * MINUTE, None), (MINUTE, "critical")):
+            shop.advance(wait_us)
+            assert [(one.severity, one.alert, one.since) for one in shop.problems()] == [("critical", alert, died)]
+
+
+@sqlite_only
+def test_task_that_breaks_a_second_after_a_success_becomes_critical(shop: BusyShop):
+    shop.enqueue(1, "sync", 0)
+    shop.work()
+    shop.advance(SECOND)
+    situations.service_is_down(shop)
+    shop.play(3, shop.work)
+    assert shop.problems() == []
+    shop.play(1, shop.work)
+    (problem,) = shop.problems()
+    assert (problem.alert, problem.since) == ("critical", shop.app.status().now - timedelta(minutes=5))
+
+
+def test_success_that_an_older_worker_has_counted_keeps_failures_a_warning(shop: BusyShop):
+    situations.some_payments_fail(shop)
+    shop.bed.rows("update relet.figure set ran_at = null, succeeded_at = null, failing_since = null")
+    shop.bed.rows("update relet.session set timeouts = null")
+    shop.advance(HOUR)
+    assert shop.problems()[0].alert == "warning"
+
+
+def test_older_process_takes_a_channel_only_when_no_newer_one_serves_it(shop: BusyShop, pager: Receiver):
+    shop.check_alerts(1)
+    assert shop.bed.rows("select next_at from relet.alert_channel") == [(shop.store.now() + 5 * MINUTE,)]
+    shop.advance(MINUTE)
+    assert shop.store.alert_channels()[0].is_due
+    shop.bed.rows("update relet.alert_channel set token = null")
+    assert not shop.store.alert_channels()[0].is_due
+    assert bodies(pager) == []
+
+
+@sqlite_only
+def test_task_with_many_causes_raises_a_limited_number_of_alerts(shop: BusyShop, pager: Receiver):
+    for letter in "abcdefghij":
+        shop.enqueue(1, "charge", f"unknown customer {letter}")
+    shop.play(2, shop.work)
+    assert severities(pager) == ["warning"] * (MAX_CAUSES_PER_TASK + 1)
+
+
+def test_silence_holds_back_one_alert_until_it_ends_but_not_a_recovery(shop: BusyShop, pager: Receiver):
+    repair = incidents.queue_is_paused(shop)
+    shop.app.alerts.silence("queue_paused:mail", "Ann is on it", until="1h")
+    incidents.job_dies(shop)
+    shop.check_alerts(2, step_us=25 * MINUTE)
+    assert severities(pager) == ["warning"]
+    assert [shop.problems()[0].silence] == shop.app.alerts.silences()
+    shop.check_alerts(2, step_us=25 * MINUTE)
+    shop.app.alerts.silence("queue_paused:mail", "still", until="1h")
+    shop.check_alerts(3)
+    assert severities(pager) == ["warning", "critical"]
+    repair()
+    shop.check_alerts(2)
+    assert severities(pager) == ["warning", "critical", "resolved"]
+
+
+@sqlite_only
+def test_silence_needs_a_listed_problem_a_reason_and_a_future_end(shop: BusyShop):
+    incidents.queue_is_paused(shop)
+    with pytest.raises(NotFound, match="Did you mean 'queue_paused:mail'"):
+        shop.app.alerts.silence("queue_paused:mial", "known", until="1h")
+    for reason, until in ((" ", "1h"), ("known", "2001-01-01T00:00:00Z")):
+        with pytest.raises(UsageError):
+            shop.app.alerts.silence("queue_paused:mail", reason, until=until)
+    assert shop.app.alerts.silences() == []
+
+
+@sqlite_only
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["slots hang", "no worker for one queue", "a forgotten limit", "a failed undo"])
+def test_link_opens_a_page_that_shows_the_problem(shop: BusyShop, name: str):
+    HARMFUL[name].play(shop)
+    shop.advance(6 * MINUTE)
+    with TestClient(make_site(shop.app, open_to_all=True).asgi) as site:
+        assert HARMFUL[name].says in html.unescape(site.get(f"/admin/workers{shop.problems()[0].page}").text)
+
+
+@sqlite_only
+@pytest.mark.slow
+def test_dashboard_asks_before_it_lifts_a_protection(shop: BusyShop):
+    situations.budget_is_used_up(shop)
+    incidents.breaker_opens(shop)
+    before = shop.problems()
+    with TestClient(make_site(shop.app, open_to_all=True).asgi) as site:
+        csrf = re.findall(r'name="csrf" value="(.*?)"', site.get("/admin/workers").text)[0]
+        for action, name, warning in (
+            ("queues.resume", "ai", "switches budget llm off"),
+            ("budgets.lift", "llm", "switches budget llm off"),
+            ("breakers.close", "stripe", "even if the service is still failing"),
+        ):
+            assert warning in site.post(f"/admin/workers/do/{action}", data={"csrf": csrf, "name": name}).text
+    assert shop.problems() == before
+
+
+@sqlite_only
+def test_teams_gets_an_adaptive_card_with_plain_text_and_a_link(shop: BusyShop):
+    with Receiver(status(202)) as teams:
+        shop.app.alerts.add("teams", teams.url, dashboard="https://jobs.example")
+        situations.payments_fail(shop, 1)
+        shop.check_alerts(1)
+    (message,) = bodies(teams)
+    (attachment,) = message["attachments"]
+    assert (message["type"], attachment["contentType"]) == ("message", "application/vnd.microsoft.card.adaptive")
+    headline, *_, link = attachment["content"]["body"][0]["items"]
+    assert headline["inlines"][0]["text"] == "Warning: 1 job of charge failed permanently: ValueError: no API key"
+    assert link["actions"][0]["url"].startswith("https://jobs.example/admin/workers/dead?cause=")
+
+
+@sqlite_only
+@pytest.mark.slow
+def test_unreachable_store_alerts_the_channels_that_were_last_read(shop: BusyShop, pager: Receiver, pg_url: str):
+    with PostgresProxy(pg_url) as down:
+        down.refuse()
+        is_up = True
+        watch = StoreWatch(
+            lambda: shop.bed.open() if is_up else open_store(down.url), shop.app.settings, shop.clock, silent
+        )
+        for state, minutes, sent in ((True, 1, 0), (False, 4, 0), (True, 1, 0), (False, 9, 1), (True, 3, 2)):
+            is_up = state
+            for _ in range(minutes):
+                shop.advance(MINUTE)
+                watch.check()
+            assert severities(pager) == ["critical", "resolved"][:sent]
