@@ -9,6 +9,13 @@ MESSAGES_PER_ROUND = 50
 REMEMBERED_LINES = 20
 
 
+def post(session_id: str, text: str, message_id: str) -> None:
+    """Send a message, and start the session if needed. If the session is just closing, its rerun gets the message."""
+    with app.transaction():
+        session.options(rerun=True).enqueue(session_id, [])
+        app.emit(f"chat:{session_id}", text, idempotency_key=message_id)
+
+
 @app.task(name="chat.session", unique="chat:{session_id}")
 def session(flow: Flow, session_id: str, history: list[str]) -> list[str]:
     """Answer the events `chat:SESSION_ID`, and return the end of the conversation."""
@@ -18,7 +25,8 @@ def session(flow: Flow, session_id: str, history: list[str]) -> list[str]:
         history = [*history, text, answer][-REMEMBERED_LINES:]
         if count == MESSAGES_PER_ROUND:
             flow.again(session_id, history)  # The next round continues with the first unread message.
-    flow.step(send.call(session_id, "This chat is closed. Start a new one if you need more help."))
+    if history:  # A rerun may find that all messages have been answered.
+        flow.step(send.call(session_id, "This chat is closed. Write again if you need more help."))
     return history
 
 

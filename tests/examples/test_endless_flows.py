@@ -12,8 +12,9 @@ def test_chat_example_answers_each_message_once_even_when_its_flow_restarts(monk
     monkeypatch.setattr(chat, "MESSAGES_PER_ROUND", 2)
     with relet_test(chat.app) as t:
         job = chat.session.enqueue("7", [])
-        for text in "abcde":
-            chat.app.emit("chat:7", text)
+        for text in "abccde":
+            chat.post("7", text, message_id=text)
+            t.run_until_idle()
         t.play("2h")
         assert job.result(0)[1::2] == ["Welcome! You wrote: a", *(f"You wrote: {text}" for text in "bcde")]
 

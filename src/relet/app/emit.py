@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from relet.app.enqueue import EnqueueMixin
 from relet.codec import encode_event
-from relet.formats.textsafe import storable_text
+from relet.errors import UsageError
+from relet.formats.textsafe import shown, storable_text
 from relet.job.steps import checked_name
 from relet.store.external_tx.django import run_in_orm_thread
 from relet.store.flows.delivery import store_event
@@ -14,13 +15,23 @@ from relet.store.port.flows import NewEvent
 class EventMixin(EnqueueMixin):
     """The part of `App` that sends events to flows."""
 
-    def emit(self, event: str, value: object = True, *, tx: object | None = None, by: str = "") -> int:
+    def emit(
+        self,
+        event: str,
+        value: object = True,
+        *,
+        tx: object | None = None,
+        by: str = "",
+        idempotency_key: str | None = None,
+    ) -> int:
         """Send an event, such as an approval, to the flows (durable workflows) that wait for it in `flow.wait_for`.
 
         - `event`: the event's name. The event is stored, so a flow that is already enqueued gets it even if the flow
           calls `wait_for` later.
         - `value`: the value that `wait_for` returns, True by default.
         - `tx`: your database connection or session. The event then takes effect when your transaction commits.
+        - `idempotency_key`: a text that identifies this event, such as a message's id. Another call with the same name
+          and key sends nothing, whatever its value. The key is remembered for at least `keep_finished`.
 
         Returns the number of `flow.wait_for` calls that this event has woken up. The number is 0 if no workflow has
         reached its `wait_for` yet, or if an earlier event with the same name has already woken it.
@@ -29,30 +40,49 @@ class EventMixin(EnqueueMixin):
         has therefore woken none of them yet when it returns. Instead, it returns how many `flow.wait_for` calls are
         waiting for the event at that moment.
 
-        Raises PayloadError if the value is too large or cannot be stored as JSON, UsageError for an invalid name or
-        `tx`, and StoreError if the database fails.
+        Raises PayloadError if the value is too large or cannot be stored as JSON, UsageError for an invalid name, key
+        or `tx`, and StoreError if the database fails.
         """
-        new = self._build_event(event, value, by)
+        new = self._build_event(event, value, by, idempotency_key)
         tx = self._resolve_transaction(tx)
         return self._write_event(new) if tx is None else self._transaction_writer.write(tx, lambda: store_event(new))
 
-    async def aemit(self, event: str, value: object = True, *, tx: object | None = None, by: str = "") -> int:
+    async def aemit(
+        self,
+        event: str,
+        value: object = True,
+        *,
+        tx: object | None = None,
+        by: str = "",
+        idempotency_key: str | None = None,
+    ) -> int:
         """The async version of `emit`."""
         if await self._should_join_django_transaction(tx):
-            return await run_in_orm_thread(lambda: self.emit(event, value, by=by))
-        new = self._build_event(event, value, by)
+            return await run_in_orm_thread(lambda: self.emit(event, value, by=by, idempotency_key=idempotency_key))
+        new = self._build_event(event, value, by, idempotency_key)
         tx = self._resolve_transaction(tx)
         if tx is None:
             return await self._threads.run(lambda: self._write_event(new))
         return await self._transaction_writer.awrite(tx, lambda: store_event(new))
 
-    def _build_event(self, event: str, value: object, by: str) -> NewEvent:
+    def _build_event(self, event: str, value: object, by: str, key: str | None) -> NewEvent:
         name = checked_name(event, "The name of an event")
         text = encode_event(name, value, max_bytes=self.settings.max_payload_bytes)
-        return NewEvent(self.ids.job(), name, text, storable_text(self._audit_user(by), 300))
+        event_id = self.ids.job() if key is None else _id_for_key(name, key)
+        return NewEvent(event_id, name, text, storable_text(self._audit_user(by), 300))
 
     def _write_event(self, event: NewEvent) -> int:
         with self._shared_store.use() as store:
             waits_ended = store.emit(event)
         self._after_write([])
         return waits_ended
+
+
+def _id_for_key(name: str, key: object) -> bytes:
+    """Derive an event's id from its idempotency key, so that the store ignores a repetition."""
+    from hashlib import sha256
+
+    if not isinstance(key, str) or not key:
+        raise UsageError(f"idempotency_key must be a text that is not empty, not {shown(key)}. Nothing was emitted.")
+    # The first byte sets these ids apart from those that begin with a time, which retention skips while they are recent.
+    return b"\xff" + sha256(f"{name}\0{key}".encode(errors="surrogatepass")).digest()[:15]

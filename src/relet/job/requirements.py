@@ -21,6 +21,10 @@ CURRENT_FLOWS = "relet_flows=2"
 It is added to flows (durable workflows) and to jobs that receive the previous result in a chain. Every worker of this
 version meets the requirement automatically.
 """
+EVENT_CURSORS = "relet_flows=3"
+"""Like `CURRENT_FLOWS`, for a flow whose events the workers of Relet 0.2.0 would skip or repeat."""
+VERSION_NEEDS = (CURRENT_FLOWS, EVENT_CURSORS)
+"""The requirements that every worker of this version meets. They are not shown to users."""
 
 
 def tokens(needs: Mapping[str, Scalar]) -> tuple[str, ...]:

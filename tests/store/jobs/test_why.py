@@ -5,7 +5,7 @@ import pytest
 from relet.clock import SECOND
 from relet.job.job import Options
 from relet.job.outcome import Ended
-from relet.job.requirements import CURRENT_FLOWS
+from relet.job.requirements import VERSION_NEEDS
 from relet.job.state import State
 from relet.rules.limits.breaker import BreakerRule
 from relet.rules.monitoring.run_conditions import ClaimLease, Closed, LiveWorker, Pause
@@ -57,7 +57,7 @@ def test_explanation_of_a_ready_job_includes_the_queue_state_the_workers_and_the
                 "live",
                 frozenset({"default", "b"}),
                 frozenset({"t", "u"}),
-                frozenset({"gpu=a100", CURRENT_FLOWS}),
+                frozenset({"gpu=a100", *VERSION_NEEDS}),
                 10,
                 0,
                 0,

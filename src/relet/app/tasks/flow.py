@@ -317,6 +317,9 @@ class Flow(FlowContext):
         For example, `flow.first({"approved": bool, "rejected": str})` waits until someone sends either of these two
         events with `app.emit`. The dictionary gives the expected type of each event's value. Relet saves which event
         came first, so the answer stays the same if the workflow's function runs again, as it does after a crash.
+
+        The call skips the events that an earlier `flow.first` of this flow has returned. The other events stay unread.
+        In a loop, give each call its own `key`.
         """
         return run_synchronously(self._methods.first(events, timeout, self._full_key(key)))
 
@@ -342,7 +345,8 @@ class Flow(FlowContext):
         iteration would fail. That is why the loop `for turn, value in flow.each(…)` gives you `turn`. Write
         `turn.step(…)`, and Relet saves a separate result for each iteration, under the iteration's number.
 
-        - `event`: the event's name. The loop gets every such event since the flow was enqueued, in order.
+        - `event`: the event's name. The loop gets every such event since the flow was enqueued, in order. A flow
+          that was enqueued with `rerun=True` continues where the loop of the run before it has stopped.
         - `type_`: the expected type of the value. An event that does not fit is skipped, and noted in the job's log.
         - `idle`: end the loop when no event arrives for this long. By default it waits forever.
         - `key`: tells two `flow.each` loops in one flow apart.
@@ -357,7 +361,7 @@ class Flow(FlowContext):
 
         A flow saves the result of every step that it runs, so in an endless loop its history would keep growing.
         Instead of looping, call `flow.again` to start over with an empty history. Each pass from the beginning is
-        called a round.
+        called a round. For each event name that this round has waited for, the next round gets the unread events.
 
         A workflow that starts over with `flow.again` is still the same job, with the same id and deadline. With the
         task option `unique`, it still blocks duplicates. With the option `order`, the jobs that are lined up behind it

@@ -18,7 +18,7 @@ from relet.formats.textsafe import one_line
 from relet.job.job import SOLO_SUSPICIONS, Fired
 from relet.job.newer_code import is_left_to_newer_code
 from relet.job.outcome import Ended
-from relet.job.requirements import CURRENT_FLOWS
+from relet.job.requirements import VERSION_NEEDS
 from relet.job.settlement import DeadReason
 from relet.job.state import State
 from relet.job.stored_texts import DEAD_DEPENDENCY_PATTERN
@@ -344,12 +344,12 @@ def _explain_unmet_requirements(job: JobSituation, with_task: Sequence[LiveWorke
             "has. "
             f"Set RELET_KEYS, and start one: {_start_command(job)}"
         )
-    if CURRENT_FLOWS in missing:
+    if any(need in missing for need in VERSION_NEEDS):
         return (
             f"This job uses features that the live workers that know its task ({_names(with_task)}) are too old for. "
             f"Upgrade Relet, and start one: {_start_command(job)}"
         )
-    own = [need for need in job.needs if not need.startswith(NEED) and need != CURRENT_FLOWS]
+    own = [need for need in job.needs if not need.startswith(NEED) and need not in VERSION_NEEDS]
     lack = f"none offers {_list(missing)}" if missing else "no single one offers all of that"
     return (
         f"It needs {_list(job.needs)}, and of the live workers that know its task ({_names(with_task)}) {lack}. "

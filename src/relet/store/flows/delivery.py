@@ -44,7 +44,8 @@ _ANSWERED = {"pending": 2}
 def store_event(event: NewEvent) -> SqlScript[int]:
     """Store an event, and return how many flow steps are waiting for it at the moment.
 
-    This only inserts a row and blocks no other transaction, because the caller's transaction may stay open for long.
+    This only inserts a row, because the caller's transaction may stay open for long. It blocks no other transaction,
+    except one that repeats the same event.
     """
     yield SqlStep("event_new", [event._asdict()])
     return len((yield SqlStep("event_waits", [{"id": event.id, "limit": 2**31}], fetch=True)))

@@ -12,8 +12,10 @@ from typing import Any
 from msgspec.structs import asdict, replace
 
 from relet.job.job import Flag
+from relet.job.requirements import EVENT_CURSORS
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.store.db.db_connection import Row, Tx
+from relet.store.flows.cursors import reserve_reruns
 from relet.store.flows.reading import step_of
 from relet.store.flows.requirement import require_current_workers
 from relet.store.flows.undo import enqueue_undo
@@ -57,7 +59,8 @@ def is_plain_success(record: StepRecord) -> bool:
 
 
 def _changes_job(record: StepRecord) -> bool:
-    return bool(record.first or record.resets or record.needs_current_workers or record.undo_id or record.progress)
+    changes_needs = record.needs_current_workers or record.needs_event_cursors or record.may_have_rerun
+    return bool(record.first or record.resets or changes_needs or record.undo_id or record.progress)
 
 
 def _write_jobs(tx: Tx, records: Sequence[StepRecord]) -> None:
@@ -67,7 +70,7 @@ def _write_jobs(tx: Tx, records: Sequence[StepRecord]) -> None:
     - Mark the job as a flow, at its first step.
     - Reset the job's retry counters.
     - Save the job's progress.
-    - Keep workers with an older version of Relet from running the job.
+    - Keep workers with an older version of Relet from running the job, or its rerun.
     - Create the job that undoes the flow's steps.
     """
     if first := _job_params(record for record in records if record.first):
@@ -82,6 +85,10 @@ def _write_jobs(tx: Tx, records: Sequence[StepRecord]) -> None:
             tx.run("flow_progress_set", job_id=record.row.job_id, percent=percent, message=message)
     for job_id in sorted({record.row.job_id for record in records if record.needs_current_workers}):
         require_current_workers(tx, job_id)
+    for job_id in sorted({record.row.job_id for record in records if record.needs_event_cursors}):
+        require_current_workers(tx, job_id, EVENT_CURSORS)
+    if looping := {record.row.job_id for record in records if record.may_have_rerun}:
+        reserve_reruns(tx, looping)
     if undo := {record.row.job_id: record for record in records if record.undo_id is not None}:
         enqueue_undo(tx, undo)
 

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from relet.errors import UsageError
 from relet.job.job import options_of
-from relet.job.steps import StepRow, event_of
 from relet.store.db.arguments import set_arguments
 from relet.store.db.db_connection import Tx
 from relet.store.db.options import with_changes
 from relet.store.db.script import run_script
+from relet.store.flows.cursors import save_cursors
 from relet.store.flows.reading import flows_among
-from relet.store.flows.waits import assign_missing_positions, wait_params
 from relet.store.port.flows import NextRound, StepRecord
 
 
@@ -31,7 +30,7 @@ def begin_next_round(tx: Tx, record: StepRecord, next_round: NextRound) -> None:
             "restarts the flow from the top, which would abandon that job. Wait for the job first, or enqueue it "
             "with flow.start, whose jobs are independent of the flow."
         )
-    _save_cursors(tx, row, next_round)
+    save_cursors(tx, row, next_round)
     # The statement `round_begin` must run last, because it overwrites columns that the other statements read.
     for name in ("round_advance_mark", "round_erase_steps", "round_erase_attempts", "round_begin"):
         tx.many(name, ending)
@@ -39,19 +38,6 @@ def begin_next_round(tx: Tx, record: StepRecord, next_round: NextRound) -> None:
     if flow.undo_id is not None and tx.all("round_lock_undo", job_id=flow.undo_id):
         for name in ("free_waiting", "erase_edges", "erase_control", "erase_flow", "erase_job"):
             tx.many(name, [{"job_id": flow.undo_id}])
-
-
-def _save_cursors(tx: Tx, row: StepRow, next_round: NextRound) -> None:
-    """Remember the last event of each name that a flow has received, so that it gets no event twice after a restart.
-
-    Call this before updating `event_mark`, the column that marks the oldest event that the flow can still receive.
-    """
-    assign_missing_positions(tx, [*next_round.mailboxes, *(name for name, _ in next_round.received)])
-    tx.run("cursor_erase_waits", job_id=row.job_id)
-    for name in next_round.mailboxes:
-        tx.many("cursor_open_mailbox", [{"job_id": row.job_id, "name": name, "event": event_of(name)}])
-    if next_round.received:
-        tx.many("cursor_advance", [wait_params((row.job_id, row.round, *key)) for key in next_round.received])
 
 
 def _store_arguments(tx: Tx, job_id: bytes, next_round: NextRound) -> None:

@@ -14,11 +14,7 @@ from relet.store.flows.reading import step_key_params, step_of
 from relet.store.port.flows import StepRecord
 
 CURSOR_ROUND = 0
-"""The special value of the column `step.round` that marks a row as a bookmark, and not a real step.
-
-For each event name, a bookmark remembers the last event that a flow has received. Without it, a flow that restarts
-itself would receive the same events again.
-"""
+"""The value of the column `step.round` that marks a row as a cursor, and not a real step. See `cursors.py`."""
 
 
 def assign_positions(tx: Tx) -> None:
@@ -93,12 +89,3 @@ def keep_earliest_event(tx: Tx, rows: Sequence[StepRow]) -> StepRow:
         if losers := [wait for wait in waits if wait is not earliest]:
             tx.many("wait_erase", losers)
     return step_of(tx.each("step_one", [earliest])[0])
-
-
-def share_events(tx: Tx, records: Sequence[StepRecord]) -> None:
-    """Let a flow's new child jobs receive the same events as the flow, if they were started with `share_events=True`."""
-    rows = [
-        {"job_id": record.row.job_id, "child_id": record.row.child_id} for record in records if record.shares_events
-    ]
-    for name in ("events_share_mark", "events_share_start", "events_share_cursors") if rows else ():
-        tx.many(name, rows)

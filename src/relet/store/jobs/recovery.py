@@ -14,7 +14,7 @@ from relet.formats.ids import id_text
 from relet.job.job import Claim, Counters
 from relet.job.outcome import Ended
 from relet.job.poison import TOO_MANY_SUSPICIONS, HeldJob, assign_blame
-from relet.job.requirements import CURRENT_FLOWS
+from relet.job.requirements import VERSION_NEEDS
 from relet.job.state import State
 from relet.rules.monitoring.run_stats import RunResult
 from relet.store.db.contention import StoreMethods, retry_transient
@@ -54,7 +54,7 @@ class SessionMethods(StoreMethods):
 
     def _add_session(self, info: SessionInfo, lease_us: int) -> int:
         with self._db.write() as tx:
-            offers = (*info.offers, CURRENT_FLOWS, *(tx.cipher.offers if tx.cipher else ()))
+            offers = (*info.offers, *VERSION_NEEDS, *(tx.cipher.offers if tx.cipher else ()))
             lists = {"queues": json.dumps(info.queues), "tasks": json.dumps(info.tasks), "offers": json.dumps(offers)}
             routines = None if info.routines is None else json.dumps(info.routines)
             code = {

@@ -83,7 +83,11 @@ class StepRecord(msgspec.Struct, frozen=True, gc=False):
     Those workers would misread the flow's saved steps.
     """
     previous_key: str | None = None
-    """Identifies the step that received the previous event, if the flow is looping over events with `flow.each`."""
+    """Identifies the step that received the previous event, for a wait of `flow.each` or `flow.first`."""
+    needs_event_cursors: bool = False
+    """Like `needs_current_workers`, but it also excludes the workers of 0.2.0."""
+    may_have_rerun: bool = False
+    """True if this is a wait of `flow.each` in a flow with a unique key, whose rerun would continue the loop."""
     reset_name: str | None = None
     """Set when a flow repeats a wait for an event, after an operator has retried the flow from an earlier step.
 
@@ -160,7 +164,7 @@ class NextRound(NamedTuple):
     args: str
     """The new arguments as JSON."""
     received: Sequence[StepKey]
-    """For each event name, the step in which the flow last received such an event.
+    """The waits that the flow has passed. Of a `flow.each` loop, only the last wait is needed.
 
     This keeps the flow from receiving the same events again after it restarts with `flow.again`.
     """
@@ -168,6 +172,8 @@ class NextRound(NamedTuple):
     """The step names of the loops over events (`flow.each`) that the flow ran before it restarted."""
     fingerprint: str | None = None
     """The fingerprint of the code that wrote `args`. See `Options.fingerprint`."""
+    awaited: Collection[str] = ()
+    """The event names that the flow has passed to `flow.wait_for` and `flow.first` in the ending round."""
 
 
 class EventHorizon(NamedTuple):
@@ -291,6 +297,16 @@ class FlowPort(Protocol):
         """
         ...
 
+    def earlier_mailboxes(self, job_id: bytes, task: str, key: str) -> list[tuple[bytes, str]]:
+        """Return the `flow.each` loops that a rerun with this unique key continues, as (flow's job id, step name)."""
+        ...
+
+    def inherit_cursors(
+        self, session_id: bytes, record: StepRecord, mailboxes: Sequence[tuple[bytes, str]]
+    ) -> Recorded:
+        """Make a rerun continue the loops from `earlier_mailboxes`, provided that the worker still owns its job."""
+        ...
+
     def has_old_events(self, older_us: int) -> bool:
         """Return whether any event is older than `older_us`."""
         ...
@@ -317,7 +333,7 @@ class FlowPort(Protocol):
     def prune_events(self, older_us: int, limit: int, horizon: EventHorizon | None = None) -> int:
         """Delete flow events that are older than `older_us`, and return how many were deleted.
 
-        An event is kept if a job could still receive it, or if a `flow.each` loop has not read it yet. The argument
+        An event is kept if a job could still receive it, or if a flow's cursor has not passed it yet. The argument
         `horizon` identifies the oldest event that a job could still receive. By default it is looked up with
         `event_horizon()`.
         """

@@ -1854,6 +1854,10 @@ create function relet.staying(low uuid, high uuid, since bigint) returns setof u
     union select n.job_id from (
         select e.parent_id, e.child_id from relet.edge e where e.place >= 0
         union all
+        select e.parent_id, e.child_id from relet.unique_key k join relet.edge e on e.child_id = k.job_id
+        where not exists (select 1 from relet.flow r where r.job_id = e.child_id)
+          and exists (select 1 from relet.step s where s.job_id = e.parent_id and s.name >= '$each:' and s.name < '$each;')
+        union all
         select m.job_id, e.child_id from relet.member m join relet.edge e on e.parent_id = m.batch_id
         union all
         select s.child_id, s.job_id from relet.step s where s.state = 'open' and s.child_id is not null

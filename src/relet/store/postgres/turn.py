@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from relet.errors import OutcomeUnknown, StoreError
 from relet.job.job import Claim, Counters, Flag
-from relet.job.requirements import CURRENT_FLOWS
+from relet.job.requirements import VERSION_NEEDS
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.rules.limits.customer import CustomerHold, apply_holds
@@ -205,7 +205,7 @@ def _claim_params(request: ClaimRequest) -> dict[str, object]:
         "rank_integers": integers(ranks),
         "after_integers": integers(afters),
         "task_texts": texts(request.tasks),
-        "offer_texts": texts((*request.offers, CURRENT_FLOWS)),
+        "offer_texts": texts((*request.offers, *VERSION_NEEDS)),
         "younger_than_us": request.younger_than_us,
         "limit": request.limit,
     }

@@ -18,6 +18,7 @@ from relet.job.steps import StepRow
 from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Params, Tx
 from relet.store.db.script import run_script
+from relet.store.flows.cursors import earlier_mailboxes, inherit_cursors, share_events
 from relet.store.flows.delivery import (
     answer_new_waits,
     deliver_event,
@@ -32,7 +33,7 @@ from relet.store.flows.recording import write_records
 from relet.store.flows.rounds import begin_next_round
 from relet.store.flows.skip import skip_step
 from relet.store.flows.undo import refuse_undo_if_key_is_held, release_undo, start_undo
-from relet.store.flows.waits import assign_positions, keep_earliest_event, share_events
+from relet.store.flows.waits import assign_positions, keep_earliest_event
 from relet.store.jobs.abandon import abandon_records
 from relet.store.jobs.enqueue import enqueue_in
 from relet.store.jobs.flow_start import start_job
@@ -95,6 +96,21 @@ class FlowMethods(EventRetentionMethods, ABC):
             (answer,) = write_records(tx, session_id, [record])
             if answer.row is not None:
                 begin_next_round(tx, record, next_round)
+            return answer
+
+    def earlier_mailboxes(self, job_id: bytes, task: str, key: str) -> list[tuple[bytes, str]]:
+        with self._db.read() as tx:
+            return earlier_mailboxes(tx, job_id, task, key)
+
+    @retry_transient
+    def inherit_cursors(
+        self, session_id: bytes, record: StepRecord, mailboxes: Sequence[tuple[bytes, str]]
+    ) -> Recorded:
+        with self._db.write() as tx:
+            tx.all("session_lock_shared", session_id=session_id)
+            (answer,) = write_records(tx, session_id, [record])
+            if answer.row is not None:
+                inherit_cursors(tx, record.row.job_id, mailboxes)
             return answer
 
     @retry_transient

@@ -4,12 +4,13 @@
 -- A shared block that selects the jobs which still need the job or batch `{id}`. A dead job counts, because it can be
 -- retried. A child needs its parents, and the members of a parent batch. A flow needs a child job until it has recorded
 -- that job's outcome. `can_give_up` means that deleting `{id}` from the dead letters is a valid end of the wait. An
--- earlier run with the same unique key (`place` -1) is not needed. That test is written so that it uses no index.
+-- earlier run with the same unique key (`place` -1) is needed only until its rerun has inherited its cursors. The test
+-- of `place` is written so that it uses no index.
 --
 -- On PostgreSQL, the function `staying` applies the same rule to a whole day. Change both together.
 select n.job_id, n.can_give_up from (
     select e.child_id as job_id, e.outcome is null and e.need <> 'end' as can_give_up
-    from relet.edge e where e.parent_id = {id} and e.place is distinct from -1
+    from relet.edge e where e.parent_id = {id} and (e.place is distinct from -1 or relet.must_inherit())
     union all
     select e.child_id, true from relet.edge e
     where e.parent_id = (select m.batch_id from relet.member m where m.job_id = {id} limit 1)

@@ -10,7 +10,8 @@ where e.said_at < relet.now_us() - :older_us limit 1;
 -- name: event_horizon
 -- Return for each task the lowest mark of its jobs that may still wait for events, and the earliest start among those
 -- without a mark. The task is null for jobs that are known to be flows, and in the row with the current number and
--- time. An undo job waits for no events, and an undone flow takes a new mark if it is retried.
+-- time. An undo job waits for no events, and an undone flow takes a new mark if it is retried. An ended flow
+-- counts until its rerun has started.
 select null, relet.event_mark(), relet.now_us()
 union all
 select m.task, min(m.mark), min(case when m.mark is null then m.since_at end)
@@ -24,10 +25,13 @@ from (select case when f.job_id is null then j.task end as task,
       join relet.job j on j.id = o.job_id
       left join relet.flow f on f.job_id = o.job_id
       where f.undoes is null and coalesce(f.released, 0) = 0) m
-group by m.task;
+group by m.task
+union all
+select null, relet.flow_mark(), case when relet.flow_mark() is null then f.since_at end
+from relet.flow f join relet.job j on j.id = f.job_id where f.job_id in relet.flows_before_reruns();
 
 -- name: event_unneeded
--- Return old events that are behind the horizon, except those that a mailbox has not read yet (index step_cursors).
+-- Return old events that are behind the horizon, except those that a cursor has not passed yet (index step_cursors).
 select e.id from (
     select id, name, said_at, number, position from relet.event where id < :before
     union all
@@ -36,7 +40,8 @@ where e.said_at < relet.now_us() - :older_us and e.said_at < :since_at and e.num
   and not exists (
       select 1 from relet.step c
       where c.round = 0 and c.name = '$each:' || e.name and (e.position is null or e.position > c.event_position)
-        and (select x.job_id from relet.finished x where x.job_id = c.job_id) is null)
+        and ((select x.job_id from relet.finished x where x.job_id = c.job_id) is null
+             or c.job_id in relet.flows_before_reruns()))
 limit :limit;
 
 -- name: erase_event

@@ -13,9 +13,12 @@ case when relet.flow_mark() is null then (e.said_at, e.id) > (f.since_at, f.job_
      else e.number > j.event_mark end;
 
 -- name: event_is_for_wait
--- Whether the wait `s` may receive the event `e`. A mailbox that has a cursor also receives events from before the mark.
-(relet.event_reaches()
- or s.name <> e.name and exists (select 1 from relet.step c where c.job_id = s.job_id and c.round = 0 and c.name = s.name));
+-- Whether the wait `s` may receive the event `e`. A mailbox that has a cursor also receives events from before the mark,
+-- and so does any other wait that has a backlog.
+(relet.event_reaches() or exists (
+    select 1 from relet.step c
+    where c.job_id = s.job_id and c.round = 0 and c.name = '$each:' || e.name
+      and c.key = case when s.name = e.name then 'backlog' else '' end));
 
 -- name: record_position
 -- The position of the last event that the wait `s` has taken. Older code that answers a wait stores only the event's id.
@@ -81,9 +84,9 @@ where job_id = :job_id and round = :round and name = :name and key = :key and st
 returning event_id;
 
 -- name: wait_start_after
--- Make a new wait continue after a cursor, or after the previous record of its mailbox. Older emitters read `said_at`.
+-- Make a new wait continue after a cursor, or after the record `:previous_key`. Older emitters read `said_at`.
 update relet.step set event_position = p.position, said_at = p.said_at, event_id = p.event_id
-from (select s.event_position as position, s.said_at, s.event_id from relet.step s
+from (select relet.record_position() as position, s.said_at, s.event_id from relet.step s
       where s.job_id = :job_id and s.round = :n and s.name = :name and s.key = :previous_key) p
 where job_id = :job_id and round = :round and name = :name and key = :key and state = 'open' and event_position is null;
 
@@ -114,9 +117,10 @@ on conflict do nothing;
 -- Copy the cursors of waits, so that the child does not receive the events that its parent's last round has used.
 insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, tries, doubt, pending, error_kind, error, stack,
                         event_position, said_at, event_id)
-select :child_id, 0, c.name, '', 0, 'wait', 'done', c.started_at, 0, 0, 0, '', '', '', c.event_position, c.said_at, c.event_id
-from relet.step c where c.job_id = :job_id and c.round = 0 and c.name not like '$each:%'
-on conflict do nothing;
+select :child_id, 0, c.name, c.key, 0, 'wait', 'done', c.started_at, 0, 0, 0, '', '', '', c.event_position, c.said_at, c.event_id
+from relet.step c where c.job_id = :job_id and relet.is_wait_cursor()
+on conflict do nothing
+returning job_id, key;
 
 -- name: step_answer_child
 -- Answer the step record of a child job with the job's outcome, if it has ended (index step_children). `doubt` is set

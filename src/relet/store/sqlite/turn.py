@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from relet.job.job import Claim, Counters, Flag
-from relet.job.requirements import CURRENT_FLOWS
+from relet.job.requirements import VERSION_NEEDS
 from relet.runtime.clock import FAR_FUTURE
 from relet.store.db.db_connection import Row
 from relet.store.port.values import ClaimRequest, Lane
@@ -73,7 +73,7 @@ def claim_filters(request: ClaimRequest, now: int) -> dict[str, Any]:
     """Return the statement parameters that restrict which jobs the worker may claim."""
     return {
         "tasks": json.dumps(request.tasks),
-        "offers": json.dumps((*request.offers, CURRENT_FLOWS)),
+        "offers": json.dumps((*request.offers, *VERSION_NEEDS)),
         "ready_before": now - request.younger_than_us if request.younger_than_us is not None else FAR_FUTURE,
         "until_seq": _END_OF_LANE,
         "flags": 0,

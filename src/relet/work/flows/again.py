@@ -28,9 +28,10 @@ async def start_again(flow: Recorder, events: EventWaits, args: tuple[Any, ...],
             )
         next_round = NextRound(
             flow.run.registered.codec.encode_args(args, kwargs),
-            tuple(events.last_keys.items()),
+            (*events.passed, *events.last_keys.items()),
             tuple(events.mailboxes),
             flow.run.registered.codec.fingerprint,
+            frozenset(events.awaited),
         )
         # Create a dummy step for this `flow.again` call, so that `relet flows check` and tests notice the call.
         # The step is never stored.

@@ -23,6 +23,7 @@ from relet.store.connections.current import RUNNING
 from relet.store.port.flows import WriteMode
 from relet.work.flows.between_steps import BetweenSteps
 from relet.work.flows.branches import LoopWaiter
+from relet.work.flows.events import inherit_cursors
 from relet.work.flows.journal import Journal
 from relet.work.flows.methods import FlowMethods
 from relet.work.flows.prepare import StepFactory
@@ -87,8 +88,10 @@ class FlowDriver:
         try:
             if flow.run.claim.epoch > 1 or self._is_undo:
                 await flow.waiter.blocking(flow.journal.load)
-            if flow.run.options.unique is not None and (outcome := await wait_for_earlier_undo(flow)):
-                return FlowSuspended(outcome)
+            if flow.run.options.unique is not None and flow.journal.flow is None:
+                if outcome := await wait_for_earlier_undo(flow):
+                    return FlowSuspended(outcome)
+                await inherit_cursors(flow)
         except OUTAGES as error:
             return FlowSuspended(outage_outcome(error))
         try:

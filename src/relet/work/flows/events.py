@@ -18,7 +18,7 @@ from relet.formats.envelope import require_decrypted
 from relet.formats.moment import end_of_wait
 from relet.formats.textsafe import shown, storable
 from relet.job.newer_code import unknown_in_result
-from relet.job.steps import FIRST_WINNER, MAILBOX_PREFIX, StepKind, StepRow, StepState, checked_name
+from relet.job.steps import FIRST_WINNER, MAILBOX_PREFIX, StepKey, StepKind, StepRow, StepState, checked_name
 from relet.store.port.flows import Recorded, StepRecord, WriteMode
 from relet.store.port.store import Store
 from relet.work.flows.concurrent_call import CURRENT_CALL
@@ -65,10 +65,18 @@ class EventWaits:
         """The names of the steps that belong to `flow.each` loops. Such a loop saves each event that it receives as a
         step.
         """
+        self.awaited: set[str] = set()
+        """The event names that the flow has passed to `wait_for` and `first`, whether or not an event came."""
+        self.passed: list[StepKey] = []
+        """The steps with which those two methods have returned."""
+        self._winners: dict[str, StepRow] = {}
+        """For each event name, the step of the latest `first` that has returned such an event."""
         self._times_received: Counter[tuple[str, str | None]] = Counter()
 
     async def wait_for(self, event: str, hint: Any, until: Timeout, key: str) -> Any:
-        received = await self._receive_one(_checked_event(event), self._type(hint), _due(until, "timeout"), key)
+        name = _checked_event(event)
+        self.awaited.add(name)
+        received = await self._receive_one(name, self._type(hint), _due(until, "timeout"), key)
         return None if received is None else received.value
 
     async def next_message(self, event: str, hint: Any, idle: Timeout, key: str) -> Received | None:
@@ -84,6 +92,7 @@ class EventWaits:
                 'Write flow.first({"paid:7": int, "cancelled:7": bool}).'
             )
         types = {_checked_event(event): self._type(hint) for event, hint in events.items()}
+        self.awaited.update(types)
         due = _due(until, "timeout")
         flow = self._flow
         with flow.waiter:
@@ -121,7 +130,8 @@ class EventWaits:
         await flow.before_work(rows)
         name = rows[0].name
         is_mailbox = name.startswith(MAILBOX_PREFIX)
-        previous_key = self.last_keys.get(name) if is_mailbox else None
+        winner_keys = {row.name: self._winners[row.name].key for row in rows if row.name in self._winners}
+        previous_keys = winner_keys if is_race else self.last_keys
         # When a user reruns a flow from an earlier step, a repeated wait ignores events sent before the rerun.
         # The waits of a `flow.each` loop do not, because such a loop must see every event.
         reset_names = (row.name for row in rows if not is_mailbox and (row.name, row.key) in flow.journal.generations)
@@ -129,9 +139,11 @@ class EventWaits:
         records = [
             replace(
                 flow.journal.record(replace(row, due_at=due.at), due.delay_us),
-                previous_key=previous_key,
+                previous_key=previous_keys.get(row.name),
                 reset_name=reset_name,
-                needs_current_workers=is_race or (is_mailbox and previous_key is None),
+                needs_current_workers=is_race or (is_mailbox and name not in previous_keys),
+                needs_event_cursors=is_race and row.name in previous_keys,
+                may_have_rerun=is_mailbox and flow.run.options.unique is not None,
             )
             for row in rows
         ]
@@ -239,17 +251,43 @@ class EventWaits:
         flow = self._flow
         await flow.deliver(rows)
         for row in rows:
-            self.last_keys[row.name] = row.key
-            if row.value is None or row.name in self.mailboxes:
+            if row.name in self.mailboxes:
+                self.last_keys[row.name] = row.key
                 continue
-            self._times_received[row.name, row.value] += 1
-            is_replay = not is_new and flow.journal.unreached
-            if self._times_received[row.name, row.value] == 2 and not is_replay:
-                flow.run.warn(
-                    f"One event {row.name!r} has answered a second wait of this flow, {row.label}, because the first "
-                    "event of a name answers every wait for it. To receive each event once, loop over "
-                    f"flow.each({row.name!r})."
-                )
+            self.passed.append((row.name, row.key))
+            previous = None
+            if row.task == FIRST_WINNER:
+                previous = self._winners.get(row.name)
+                self._winners[row.name] = previous if previous and previous.seq > row.seq else row
+            if row.value is not None and previous is None:
+                self._warn_if_repeated(row, is_new=is_new)
+
+    def _warn_if_repeated(self, row: StepRow, *, is_new: bool) -> None:
+        self._times_received[row.name, row.value] += 1
+        is_replay = not is_new and self._flow.journal.unreached
+        if self._times_received[row.name, row.value] == 2 and not is_replay:
+            self._flow.run.warn(
+                f"One event {row.name!r} has answered a second wait of this flow, {row.label}, because flow.wait_for "
+                "does not use an event up. To receive each event once, loop over "
+                f"flow.each({row.name!r}), or use only flow.first."
+            )
+
+
+async def inherit_cursors(flow: Recorder) -> None:
+    """If a new flow with a unique key is a rerun, make it continue the `flow.each` loops of the run before it."""
+    claim = flow.run.claim
+    row = StepRow(claim.job_id, flow.journal.round, "", "", 0, StepKind.NOW, _DONE)  # This row is never stored.
+    record = replace(
+        flow.journal.record(row, None, WriteMode.FENCE), needs_current_workers=True, needs_event_cursors=True
+    )
+
+    def inherit() -> None:
+        with flow.step_factory.app._shared_store.use() as store:
+            if mailboxes := store.earlier_mailboxes(claim.job_id, claim.task, flow.run.options.unique or ""):
+                # If the worker has lost the job, the flow's next write is refused too, and ends the run.
+                store.inherit_cursors(flow.run.session_id, record, mailboxes)
+
+    await flow.waiter.blocking(inherit)
 
 
 def _keep_earliest_event(rows: Sequence[StepRow], store: Store, session_id: bytes, record: StepRecord) -> Recorded:

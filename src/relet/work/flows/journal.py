@@ -149,7 +149,8 @@ class Journal:
         if (name, key) not in self.unreached and kind is row.kind is StepKind.WAIT:
             raise UsageError(
                 f"This flow waits for the event {row.label!r} a second time, and would get the same event again. To "
-                "receive each event once, loop over flow.each(…). To wait once more after a timeout, pass key=…."
+                "receive each event once, loop over flow.each(…). To call flow.first in a loop, or to wait once more "
+                "after a timeout, pass key=…."
             )
         if (name, key) not in self.unreached:
             raise UsageError(

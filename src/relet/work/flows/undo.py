@@ -52,8 +52,6 @@ async def wait_for_earlier_undo(flow: FlowMethods) -> Outcome | None:
 
     Return the outcome that suspends the new flow, or None if it may start.
     """
-    if flow.journal.flow is not None:
-        return None
 
     def read() -> bytes | None:
         with flow.step_factory.app._shared_store.use() as store:
