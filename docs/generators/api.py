@@ -169,12 +169,14 @@ def api() -> str:
         A hint can be `str`, a number, `bool`, `None`, a list, tuple, set or dictionary, a dataclass, `TypedDict`,
         `NamedTuple`, an enum, `datetime`, `date`, `time`, `timedelta`, `UUID`, `Decimal`, `Path` or `bytes`. Classes of
         msgspec, attrs and pydantic work too. A union works if its members look different in JSON, as in `int | str`.
+Unions of pydantic models, pydantic's own types such as `HttpUrl`, and SQLModel rows work as well. A numpy number or
+boolean arrives as Python's own, and an `int` may be passed for a `Decimal`.
 
         The values must follow these rules:
 
         - Integers must fit 64 bits, and floats must be finite.
         - Text must contain no NUL character and no lone surrogate.
-        - A `datetime` must have a time zone.
+        - A `datetime` must have a time zone, except in a result without a hint.
         - Values may be nested 100 levels deep. The arguments of a job, and its result, may each take 256 kB
           (`max_payload`).
         - Relet refuses a value that would arrive changed, with [a few exceptions](job-rules.md#arguments-and-results). The

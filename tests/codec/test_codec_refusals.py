@@ -122,7 +122,7 @@ def test_parameter_with_two_leading_underscores_is_refused_when_the_task_is_defi
         (UUID, "x", "value", "invalid UUID"),
         (datetime, datetime(2030, 1, 1), "value", "has no time zone"),  # noqa: DTZ001
         (date, datetime(2030, 1, 1, tzinfo=UTC), "value", "invalid RFC3339 encoded date"),
-        (Decimal, 7, "value", "an int would arrive as a Decimal"),
+        (Decimal, 0.5, "value", "a float would arrive as a Decimal"),
         (Literal["a", "b"], "c", "value", "invalid enum value"),
         (dict[str, int], {1: 2}, "value", "its key 1 would be changed or lost"),
         (dict[int, int], {1: 2, "1": 3}, "value", "its key"),
@@ -245,7 +245,7 @@ def test_pydantic_validation_error_does_not_reveal_the_rejected_value() -> None:
         (dict[str, Any], {"a": math.nan}, "at a: nan is not a valid JSON number"),
         (Any, Strange(), "JSON cannot represent a value of class Strange"),
         (Any, math.inf, "inf is not a valid JSON number"),
-        (Any, datetime(2030, 1, 1), "has no time zone"),  # noqa: DTZ001
+        (datetime, datetime(2030, 1, 1), "has no time zone"),  # noqa: DTZ001
         (list[Animal], [Animal("\0")], "at [0].name: the text contains a NUL"),
     ],
 )

@@ -43,14 +43,6 @@ class Doubling(pydantic.BaseModel):
         return 2 * cents
 
 
-class Renamed(pydantic.BaseModel):
-    size: int = pydantic.Field(validation_alias="in", serialization_alias="out")
-
-
-class RenamedWithDefault(pydantic.BaseModel):
-    size: int = pydantic.Field(5, validation_alias="in", serialization_alias="out")
-
-
 class EqualToAll(Doubling):  # noqa: PLW1641  it is compared, and nothing else
     def __eq__(self, other: object) -> bool:
         return True
@@ -137,7 +129,6 @@ LOST = [
     (Draft, Draft(title="a", note="b"), "note", "Draft leaves it out of its JSON"),
     (Doubling, Doubling(cents=1), "cents", "let Doubling read back what it writes"),
     (EqualToAll, EqualToAll(cents=1), "cents", "a different value would arrive"),
-    (RenamedWithDefault, RenamedWithDefault.model_validate({"in": 1}), "size", "a different value would arrive"),
     (Taxed, Taxed(1000), "cents", "Taxed leaves it out of its JSON, or changes it when it is decoded"),
     (list[Taxed], [Taxed(0), Taxed(1000)], "[1].cents", "a different value would arrive"),
     (TaxedStruct, TaxedStruct(1), "cents", "a different value would arrive"),
@@ -188,11 +179,6 @@ def test_enqueue_by_task_name_refuses_a_pydantic_secret() -> None:
             with pytest.raises(PayloadError, match=r"password: a SecretStr hides its value"):
                 encode(given)
     assert encode_by_name({"value": Cat("Tom"), "n": 1}, task="t") == '{"value":{"name":"Tom","lives":9},"n":1}'
-
-
-def test_pydantic_model_with_different_input_and_output_aliases_is_refused() -> None:
-    with pytest.raises(PayloadError, match=r"Renamed writes and reads its fields under different names. Use one alias"):
-        taking(Renamed).encode_args((Renamed.model_validate({"in": 1}),), {})
 
 
 class Strict(pydantic.BaseModel):

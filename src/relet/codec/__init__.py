@@ -16,8 +16,10 @@ from relet.codec.payload import (
     json_hook,
     parse_argument_text,
     parse_json,
+    plain_scalar,
     refuse,
 )
+from relet.codec.pydantic_types import AdaptedHint
 from relet.codec.shapes import Shape, shape_of
 from relet.codec.task_codec import STORED_UNCHANGED, Codec
 from relet.codec.trailer import stored_arguments, stored_value
@@ -37,6 +39,7 @@ __all__ = [
     "MAX_INT",
     "NOTHING_WRITTEN",
     "STORED_UNCHANGED",
+    "AdaptedHint",
     "Codec",
     "HintError",
     "InputShape",
@@ -62,6 +65,7 @@ __all__ = [
     "parse_finite_number",
     "parse_json",
     "parse_number",
+    "plain_scalar",
     "refuse",
     "schema_of",
     "shape_of",

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from decimal import Decimal
 from typing import Any, NamedTuple
 
+from relet.codec.pydantic_types import is_model
 from relet.codec.roundtrip import Difference
 from relet.codec.shapes import Shape, alternatives_of, matching, members_of, path_text
-from relet.codec.type_hints import is_model
 from relet.introspection.pydantic import has_validators_or_serializers
 
 ANY_VALUE: Any = object()

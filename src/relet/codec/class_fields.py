@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, cast, get_args, get_origin
 
 import msgspec
 
-from relet.codec.type_hints import is_model
+from relet.codec.pydantic_types import is_model
 from relet.introspection.pydantic import FIELDS_ATTRIBUTE, dataclass_config, is_fully_defined
 
 _WRAPPERS = ("Annotated", "Final", "Required", "NotRequired", "ReadOnly")

@@ -9,7 +9,8 @@ from typing import Annotated, Any, Union, get_args, get_origin
 import msgspec
 from msgspec import UNSET, Struct, UnsetType
 
-from relet.codec.type_hints import UNTYPED, HintError, required_checks, with_int64_bounds
+from relet.codec.pydantic_types import AdaptedHint
+from relet.codec.type_hints import UNTYPED, HintError, adapted_if_needed, required_checks, with_int64_bounds
 from relet.errors import DefinitionError
 
 _POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
@@ -145,18 +146,24 @@ def arguments_struct(task: str, signature: inspect.Signature) -> type[Struct]:
 
 def _struct_field(parameter: inspect.Parameter) -> tuple[str, Any] | tuple[str, Any, Any]:
     hint = decoder_type(parameter.annotation)
-    if parameter.kind is parameter.VAR_POSITIONAL:
-        return parameter.name, Union[list[hint], UnsetType], UNSET  # noqa: UP007  the union is built at run time
-    if parameter.kind is parameter.VAR_KEYWORD:
-        return parameter.name, Union[dict[str, hint], UnsetType], UNSET  # noqa: UP007  the union is built at run time
+    if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+        item: Any = hint.hint if isinstance(hint, AdaptedHint) else hint
+        items: Any = list[item] if parameter.kind is parameter.VAR_POSITIONAL else dict[str, item]
+        return parameter.name, Union[decoder_type(items), UnsetType], UNSET  # noqa: UP007  the union is built at run time
     if parameter.default is parameter.empty:
         return parameter.name, hint
     return parameter.name, Union[hint, UnsetType], UNSET  # noqa: UP007  the union is built at run time
 
 
+def adapted_fields(record: type[Struct]) -> dict[str, AdaptedHint]:
+    """Return the parameters that pydantic converts, given the result of `arguments_struct`."""
+    hints = {field.name: (get_args(field.type) or [field.type])[0] for field in msgspec.structs.fields(record)}
+    return {name: hint for name, hint in hints.items() if isinstance(hint, AdaptedHint)}
+
+
 def decoder_type(hint: Any) -> Any:
     """Return the type to pass to msgspec's decoder for values with this type hint."""
-    return Any if any(hint is bare for bare in UNTYPED) else with_int64_bounds(hint)
+    return Any if any(hint is bare for bare in UNTYPED) else adapted_if_needed(with_int64_bounds(hint))
 
 
 def binding_error(signature: inspect.Signature, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:

@@ -1,7 +1,8 @@
 """The rules for JSON payloads. They are the same on every database, and are checked before anything is stored.
 
 - Integers must fit into a signed 64-bit integer. Floats must be finite, and survive the round trip exactly.
-- Text must not contain NUL or lone surrogates. Datetimes need a time zone with an offset of whole minutes.
+- Text must not contain NUL or lone surrogates. Datetimes need a time zone with an offset of whole minutes,
+  except that a result without a type hint may hold naive ones.
 - Nesting is limited to 100 levels, and the whole payload is limited to `max_bytes` bytes of UTF-8.
 
 Dictionaries keep their order. Sets are sorted if a type hint declares them, and the JSON is not indented, so the same
@@ -56,14 +57,16 @@ DUMP_MODES: tuple[Mapping[str, bool], ...] = (
     {"by_alias": True},
     {"by_alias": True, "round_trip": True},
     {"by_alias": False, "round_trip": True},
+    {"by_alias": True, "round_trip": True, "exclude_none": True},
 )
 """The sets of `model_dump` options to try, in order, when a pydantic model is encoded.
 
-The first set whose JSON the model can parse again is used. The three sets give:
+The first set whose JSON the model can parse again is used. The sets give:
 
 - the usual output, with field aliases
 - the same without computed fields
 - the output without computed fields, and with field names instead of aliases
+- the output without fields that are None, for a field such as `text: str = None`
 """
 
 
@@ -80,9 +83,20 @@ def encode_hook(value: Any, dump_mode: int = 0) -> Any:
         return int(value)
     if isinstance(value, date | time | timedelta):
         return _standard_time_value(value)
-    if not hasattr(value, "model_dump"):
-        raise TypeError(f"JSON cannot represent a value of class {type(value).__name__}")
-    return value.model_dump(mode="json", **DUMP_MODES[dump_mode])
+    if hasattr(value, "model_dump"):
+        return value.model_dump(mode="json", **DUMP_MODES[dump_mode])
+    if (plain := plain_scalar(value)) is not value:
+        return plain
+    raise TypeError(f"JSON cannot represent a value of class {type(value).__name__}")
+
+
+def plain_scalar(value: Any) -> Any:
+    """Convert a numpy number or boolean, or a pydantic URL, to Python's own type. Return any other value unchanged."""
+    module = type(value).__module__
+    if module == "pydantic.networks":
+        return str(value)
+    is_scalar = module == "numpy" and getattr(value, "ndim", None) == 0 and hasattr(value, "item")
+    return value.item() if is_scalar and value.dtype.kind in "biuf" and value.itemsize <= 8 else value
 
 
 def json_hook(value: Any, dump_mode: int = 0) -> Any:
@@ -129,7 +143,14 @@ _ENCODERS = tuple(msgspec.json.Encoder(enc_hook=partial(json_hook, dump_mode=way
 
 
 def encode(
-    value: object, subject: str, *, max_bytes: int, scalars: bool = False, sets: bool = False, dump_mode: int = 0
+    value: object,
+    subject: str,
+    *,
+    max_bytes: int,
+    scalars: bool = False,
+    sets: bool = False,
+    dump_mode: int = 0,
+    naive: bool = False,
 ) -> str:
     """Validate `value` and encode it as JSON. Raises `PayloadError`.
 
@@ -137,18 +158,19 @@ def encode(
     - `scalars`: skip some checks. The value must contain no nested container, datetime or integer of more than 64 bits.
     - `sets`: sort any sets in the value.
     - `dump_mode`: which options to use for pydantic models, as an index into `DUMP_MODES`.
+    - `naive`: allow datetimes without a time zone.
     """
     try:
         raw = _ENCODERS[dump_mode].encode(_sorted_sets(value, dump_mode) if sets else value)
     except (TypeError, ValueError, RecursionError, OverflowError) as error:
-        validate_payload(value, subject)
+        validate_payload(value, subject, naive=naive)
         refuse(subject, "", _error_text(error))
     if len(raw) > max_bytes:
         advice = "store the data elsewhere and pass a reference to it"
         refuse(subject, "", f"it is {len(raw):,} bytes of JSON, and {max_bytes:,} is the limit; {advice}")
     text = raw.decode()
     if _may_violate_rules(text, scalars):
-        validate_payload(value, subject)
+        validate_payload(value, subject, naive=naive)
     return text
 
 
@@ -234,7 +256,7 @@ def _fits(value: object, hint: Any) -> bool:
     return True
 
 
-def validate_payload(value: object, subject: str) -> None:
+def validate_payload(value: object, subject: str, *, naive: bool = False) -> None:
     """Raise `PayloadError` if any part of a value cannot be stored as JSON, for example NaN or a NUL character."""
     try:
         plain = msgspec.to_builtins(value, builtin_types=_DATETIMES, str_keys=True, enc_hook=encode_hook)
@@ -242,12 +264,12 @@ def validate_payload(value: object, subject: str) -> None:
         refuse(subject, "", f"it is nested deeper than {MAX_DEPTH} levels, or contains itself")
     except (TypeError, ValueError, OverflowError) as error:
         refuse(subject, _unencodable_member(value), _error_text(error))
-    problem = find_violation(plain)
+    problem = find_violation(plain, naive=naive)
     if problem:
         refuse(subject, *problem)
 
 
-def find_violation(value: object, path: str = "", depth: int = 0) -> tuple[str, str] | None:
+def find_violation(value: object, path: str = "", depth: int = 0, naive: bool = False) -> tuple[str, str] | None:
     """Find the first part of a value that Relet cannot store as JSON, such as NaN or a NUL character.
 
     `value` must consist of built-in types. Returns that part's path and a description of the problem, or None.
@@ -255,8 +277,8 @@ def find_violation(value: object, path: str = "", depth: int = 0) -> tuple[str, 
     if isinstance(value, dict | list | tuple):
         if depth >= MAX_DEPTH:
             return path, f"it is nested deeper than {MAX_DEPTH} levels"
-        return _container_violation(cast("dict[object, object] | list[object]", value), path, depth + 1)
-    problem = _scalar_violation(value)
+        return _container_violation(cast("dict[object, object] | list[object]", value), path, depth + 1, naive)
+    problem = _scalar_violation(value, naive)
     return (path, problem) if problem else None
 
 
@@ -352,21 +374,28 @@ def _error_text(error: BaseException) -> str:
     return one_line(str(error)[:300]).rstrip(".") or type(error).__name__
 
 
-def _container_violation(value: dict[object, object] | list[object], path: str, depth: int) -> tuple[str, str] | None:
+def _container_violation(
+    value: dict[object, object] | list[object], path: str, depth: int, naive: bool
+) -> tuple[str, str] | None:
     if not isinstance(value, dict):
         return next(
-            (problem for n, item in enumerate(value) if (problem := find_violation(item, f"{path}[{n}]", depth))), None
+            (
+                problem
+                for n, item in enumerate(value)
+                if (problem := find_violation(item, f"{path}[{n}]", depth, naive))
+            ),
+            None,
         )
     for key, item in value.items():
         item_path = f"{path}.{key}" if path else f"{key}"
-        key_problem = _scalar_violation(key)
-        problem = (one_line(item_path), key_problem) if key_problem else find_violation(item, item_path, depth)
+        key_problem = _scalar_violation(key, naive)
+        problem = (one_line(item_path), key_problem) if key_problem else find_violation(item, item_path, depth, naive)
         if problem:
             return problem
     return None
 
 
-def _scalar_violation(value: object) -> str | None:
+def _scalar_violation(value: object, naive: bool) -> str | None:
     match value:
         case str():
             return _text_violation(value)
@@ -378,7 +407,7 @@ def _scalar_violation(value: object) -> str | None:
         case float():
             return None if math.isfinite(value) else f"{value} is not a valid JSON number"
         case datetime():
-            return _datetime_violation(value)
+            return None if naive and value.tzinfo is None else _datetime_violation(value)
         case _:
             return None
 

@@ -18,7 +18,8 @@ from uuid import UUID
 
 import msgspec
 
-from relet.codec.payload import NANOSECONDS_LOST, has_nanoseconds
+from relet.codec.payload import NANOSECONDS_LOST, has_nanoseconds, plain_scalar
+from relet.codec.pydantic_types import is_table_row
 from relet.codec.type_hints import CheckLevel
 from relet.formats.textsafe import shown
 from relet.introspection.pydantic import without_type_arguments
@@ -51,6 +52,7 @@ def find_difference(
         return path, _ALTERED
     if kind is type(received) and kind in _SIMPLE:
         return None if sent is received or _equal_or_incomparable(sent, received) else (path, _ALTERED)
+    sent = sent if kind is type(received) else plain_scalar(sent)
     if level is CheckLevel.JSON and not isinstance(sent, _JSON):
         return (
             path,
@@ -167,6 +169,8 @@ def _arrives_as(sent: Any, received: Any) -> bool:
         return True
     if kind is float:
         return isinstance(sent, int | float) and not isinstance(sent, bool)
+    if kind is Decimal and type(sent) is int:
+        return True
     if kind in _BINARY:
         return isinstance(sent, _BINARY)
     if isinstance(received, PurePath):
@@ -249,6 +253,9 @@ def _record_difference(sent: Any, received: Any, path: str, level: CheckLevel) -
         if extra.keys() != arrived.keys():
             return path, f"its extra fields would not arrive unchanged{_advice(cls)}"
         names += extra
+        if is_table_row(cls):
+            # A row that was built from JSON holds, for example, text in a `date` field. It may arrive converted.
+            names = [name for name in names if not _was_converted(getattr(sent, name), getattr(received, name))]
     pairs = ((name, getattr(sent, name, _MISSING), getattr(received, name, _MISSING)) for name in names)
     # Pydantic coerces field values to their declared types, so ignore a change of type if the values are equal.
     to_compare = (
@@ -258,6 +265,11 @@ def _record_difference(sent: Any, received: Any, path: str, level: CheckLevel) -
     )
     difference = _first_difference(path, to_compare, level)
     return (difference[0], _ALTERED + _advice(cls)) if difference and difference[1] is _ALTERED else difference
+
+
+def _was_converted(sent: object, received: object) -> bool:
+    kind = type(sent)
+    return kind in (str, int, float, dict) and received is not None and type(received) is not kind
 
 
 def _advice(cls: Any) -> str:

@@ -24,6 +24,7 @@ from relet.codec.class_fields import (
     model_settings,
     resolve_forward_references,
 )
+from relet.codec.pydantic_types import AdaptedHint
 from relet.codec.type_hints import is_union
 from relet.codec.written_number import WrittenNumber
 from relet.introspection.pydantic import is_root_model
@@ -180,8 +181,8 @@ class _Builder:
         arguments = get_args(hint)
         if isinstance(hint, typing.TypeVar):
             return variables.get(hint) or self.shape(hint.__bound__, {})
-        if is_wrapper(hint):
-            return self.shape(arguments[0], variables)
+        if is_wrapper(hint) or isinstance(hint, AdaptedHint):
+            return self.shape(arguments[0] if arguments else hint.hint, variables)
         if isinstance(hint, typing.NewType):
             return self.shape(hint.__supertype__, variables)
         if origin is typing.Literal:

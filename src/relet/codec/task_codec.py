@@ -20,7 +20,7 @@ from contextlib import suppress
 from copy import copy
 from decimal import Decimal
 from functools import partial
-from typing import Any, NoReturn, Union, get_args, get_origin
+from typing import Any, NoReturn, Union, cast, get_args, get_origin
 
 import msgspec
 from msgspec import UNSET, Struct
@@ -31,6 +31,7 @@ from relet.codec.bytes_mismatch import ANY_VALUE, find_bytes_mismatch
 from relet.codec.numbers import find_rounded_integer, with_quoted_decimals
 from relet.codec.parameters import (
     CallPlan,
+    adapted_fields,
     arguments_struct,
     binding_error,
     decoder_type,
@@ -49,6 +50,7 @@ from relet.codec.payload import (
     refuse,
     validate_payload,
 )
+from relet.codec.pydantic_types import AdaptedHint
 from relet.codec.roundtrip import Difference, equal, find_difference
 from relet.codec.shapes import Shape, has_kind, shape_of, with_whole_numbers
 from relet.codec.type_hints import (
@@ -111,6 +113,7 @@ class Codec:
         self._dump_modes = _dump_mode_count(needs.values())
         self._record = arguments_struct(task, signature)
         self._decoder = msgspec.json.Decoder(self._record, dec_hook=decode_hook)
+        self._adapted = adapted_fields(self._record) if self._has_models else {}
         self._plan = CallPlan.of(signature)
         self._result = _required_checks(task, "its result", result)
         self._result_checks_left = UNHINTED_RESULT_CHECKS if self._result.level is CheckLevel.JSON else 0
@@ -297,16 +300,18 @@ class Codec:
         needs = self._result
         if needs.level is CheckLevel.JSON:
             try:
-                return encode(value, self._result_label, max_bytes=self.max_bytes)
+                return encode(value, self._result_label, max_bytes=self.max_bytes, naive=True)
             # Convert the value as `json.dumps` would, which also accepts None and booleans as dictionary keys.
             except PayloadError:
-                return encode(json_form(value), self._result_label, max_bytes=self.max_bytes)
-        text = encode(value, self._result_label, max_bytes=self.max_bytes, sets=needs.sets, dump_mode=dump_mode)
+                return encode(json_form(value), self._result_label, max_bytes=self.max_bytes, naive=True)
+        hint = cast("Any", self._result_decoder.type)
+        written = hint.dump(value, dump_mode) if type(hint) is AdaptedHint else value
+        text = encode(written, self._result_label, max_bytes=self.max_bytes, sets=needs.sets, dump_mode=dump_mode)
         details = trailer.collect(value) if needs.details else {}
-        received = self._decode(self._result_decoder, text, self._result_label, value, details)
+        received = self._decode(self._result_decoder, text, self._result_label, written, details)
         if needs.equality is CheckLevel.PLAIN or not equal(value, received):
             difference = find_difference(value, received, level=CheckLevel.VALUE) or _find_bytes_for_str(
-                value, self._result_decoder.type, dump_mode
+                written, hint, dump_mode
             )
             if difference:
                 refuse(self._result_label, *difference, stored=text)
@@ -360,16 +365,27 @@ class Codec:
 
     def _encode_checked_args(self, sent: Struct, dump_mode: int = 0) -> str:
         scalars = self._scalars
+        written = self._dump_adapted(sent, dump_mode) if self._adapted else sent
         text = encode(
-            sent, self._arguments_label, max_bytes=self.max_bytes, scalars=scalars, sets=self._sets, dump_mode=dump_mode
+            written,
+            self._arguments_label,
+            max_bytes=self.max_bytes,
+            scalars=scalars,
+            sets=self._sets,
+            dump_mode=dump_mode,
         )
         details = trailer.collect(sent) if self._has_details else None
-        received = self._decode(self._decoder, text, self._arguments_label, sent, details)
+        received = self._decode(self._decoder, text, self._arguments_label, written, details)
         if not (
             _same_classes(sent, received) if scalars else self._equality is CheckLevel.CLASS and equal(sent, received)
         ):
             self._raise_if_changed(sent, received)
         return trailer.attach(text, details) if details else text
+
+    def _dump_adapted(self, sent: Struct, dump_mode: int) -> Struct:
+        given = passed_arguments(sent)
+        dumped = {name: hint.dump(given[name], dump_mode) for name, hint in self._adapted.items() if name in given}
+        return msgspec.structs.replace(sent, **dumped)
 
     def _raise_if_changed(self, sent: Struct, received: Struct) -> None:
         for name, level in self._check_levels.items():
@@ -439,7 +455,7 @@ class Codec:
             # Look for a clearer error than the decoder's, such as that the original value contained a NaN.
             validate_payload(sent, subject)
             path, flaw = _path_and_problem(error)
-            refuse(subject, path, flaw + _alias_advice(sent, path), consequence=consequence)
+            refuse(subject, path, flaw, consequence=consequence)
         if trailer.has_bytes(details) and (difference := _find_bytes_for_str(value, decoder.type, 0)):
             refuse(subject, *difference, consequence=consequence)
         return value
@@ -462,17 +478,6 @@ def _find_bytes_for_str(value: Any, hint: Any, dump_mode: int) -> Difference | N
         if "got `bytes`" in str(error):
             return _path_and_problem(error)[0], trailer.BYTES_AS_TEXT
     return None
-
-
-def _alias_advice(sent: Any, path: str) -> str:
-    """Return advice about field aliases to append to a decoding error, if the value at `path` is a pydantic model.
-
-    A model fails to parse its own JSON if it writes and reads its fields under different names.
-    """
-    value = getattr(sent, path, None) if isinstance(sent, Struct) and path else sent
-    if not hasattr(value, "model_dump"):
-        return ""
-    return f". {type(value).__name__} writes and reads its fields under different names. Use one alias for both"
 
 
 def _same_classes(sent: Struct, received: Struct) -> bool:

@@ -16,6 +16,7 @@ import inspect
 import sys
 import types
 import typing
+import zlib
 from collections.abc import Callable
 from datetime import date
 from pathlib import PurePath
@@ -25,6 +26,7 @@ import msgspec
 from msgspec import inspect as tree
 
 from relet.codec.payload import MAX_INT, MIN_INT
+from relet.codec.pydantic_types import AdaptedHint, adapt, is_model, json_reader
 
 UNTYPED: tuple[object, ...] = (inspect.Parameter.empty, Any, object)
 """Annotations that are treated like a missing type hint.
@@ -122,6 +124,24 @@ def required_checks(hint: Any) -> RequiredChecks:
     if isinstance(hint, Unresolved):
         raise hint.error()
     try:
+        return _msgspec_checks(hint)
+    except HintError:
+        if adapt(hint) is None:
+            raise
+    return RequiredChecks(CheckLevel.CLASS, models=True, details=True, records=True, floats=True)
+
+
+def adapted_if_needed(hint: Any) -> Any:
+    """Return the hint itself, or its `AdaptedHint` if only pydantic supports it."""
+    try:
+        _msgspec_checks(hint)
+    except HintError:
+        return adapt(hint) or hint
+    return hint
+
+
+def _msgspec_checks(hint: Any) -> RequiredChecks:
+    try:
         msgspec.json.Decoder(hint)
         root = tree.type_info(hint)
     except (TypeError, NameError, AttributeError, RuntimeError) as error:
@@ -217,7 +237,7 @@ def _resolve_each(signature: inspect.Signature, function: Any) -> dict[str, Any]
 
 
 def decode_hook(cls: Any, value: Any) -> Any:
-    """Decode a path, a subclass of `date` or a pydantic model. This is the inverse of `payload.encode_hook`."""
+    """Decode a path, a subclass of `date` or a pydantic type. This is the inverse of `payload.encode_hook`."""
     if cls is object:
         return value
     if issubclass(cls, PurePath | date):
@@ -225,7 +245,7 @@ def decode_hook(cls: Any, value: Any) -> Any:
             raise ValueError(f"Expected `{cls.__name__}`, got `{type(value).__name__}`")
         return cls.fromisoformat(value) if issubclass(cls, date) else cls(value)
     try:
-        return cls.model_validate_json(msgspec.json.encode(value))
+        return json_reader(cls)(msgspec.json.encode(value))
     except ValueError as error:
         raise ValueError(_model_error_text(cls, error)) from None
 
@@ -343,11 +363,6 @@ def _is_date(node: tree.Type) -> bool:
     return isinstance(node, tree.CustomType) and isinstance(node.cls, type) and issubclass(node.cls, date)  # pyright: ignore[reportUnnecessaryIsInstance]  msgspec also reports other hints as custom
 
 
-def is_model(cls: Any) -> bool:
-    """Return whether a class is a pydantic model."""
-    return hasattr(cls, "model_validate_json") and hasattr(cls, "model_dump")
-
-
 def _is_path(cls: Any) -> bool:
     return isinstance(cls, type) and issubclass(cls, PurePath)
 
@@ -368,6 +383,9 @@ def schema_of(hint: Any) -> dict[str, Any]:
 
 
 def _custom_class_schema(kind: Any) -> dict[str, Any]:
+    if isinstance(kind, AdaptedHint):
+        schema = kind.adapter.json_schema()
+        return {"$id": f"urn:python:{zlib.crc32(msgspec.json.encode(schema)):x}", **schema}
     if not hasattr(kind, "model_json_schema"):
         return {"title": kind.__name__}
     # The model's JSON schema will be nested in a larger schema.

@@ -23,6 +23,7 @@ from uuid import UUID
 
 import msgspec
 
+from relet.codec import plain_scalar
 from relet.errors import DefinitionError, UsageError
 from relet.formats.names import KEY_BYTES, character_problem, unique_key
 from relet.formats.textsafe import shown
@@ -261,6 +262,7 @@ def _canonical(value: Any) -> str:
     """
     if type(value) is str and value:
         return value
+    value = plain_scalar(value)
     if isinstance(value, Enum):
         return _canonical(value.value)
     if isinstance(value, bool):

@@ -11,6 +11,8 @@ import pytest
 
 from relet import App
 from relet.cli.admin import enqueue_file
+from relet.cli.admin.argument_file import read_rows
+from relet.codec import Codec
 from tests.cli.conftest import Cli, CommandResult
 
 TASKS = """
@@ -179,3 +181,14 @@ def test_flag_that_would_have_no_effect_is_rejected(project: Project) -> None:
     for flag in ("--ignore", "--start-line"):
         assert project.cli("enqueue", "--by-name", "other", flag, "2", "--url", project.app.url).status == 2
     assert project.arguments() == []
+
+
+def test_csv_reads_postgresql_booleans_and_warns_of_a_column_that_changes_type():
+    def task(paid: bool, postcode, price, code: int | str) -> None: ...
+
+    notes: list[str] = []
+    text = "paid,postcode,price,code\nt,12345,1,1\nF,01234,1.5,a\nf,01235,null,b\n"
+    rows = read_rows(text, Codec.for_function(task).signature, (), notes.append)
+    assert [row.arguments["paid"] for row in rows] == [True, False, False]
+    (note,) = notes
+    assert "postcode is read as a number on line 2 and text on line 3" in note

@@ -20,7 +20,8 @@ DELIMITERS = (",", ";", "\t", "|")
 MAX_TITLE_LINES = 20
 """How many lines at the start of a CSV file are searched for its header row."""
 
-_BOOLEANS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
+_BOOLEANS = {"true": True, "t": True, "yes": True, "1": True, "false": False, "f": False, "no": False, "0": False}
+_KINDS = {bool: "a boolean", int: "a number", float: "a number", str: "text", list: "a list", dict: "an object"}
 _INTEGER = re.compile(r"[+-]?[0-9]{1,19}")
 _NUMBER = re.compile(r"[+-]?([0-9]+|[0-9]*[.,][0-9]+)([eE][+-]?[0-9]+)?")
 _MAY_BE_THOUSANDS = re.compile(r"[+-]?[1-9][0-9]{0,2}[.,][0-9]{3}")
@@ -41,7 +42,7 @@ def read_rows(
 
     - `signature`: the task's signature, or None if its code is not loaded.
     - `ignored`: the columns to leave out.
-    - `note`: a function that is called with a message about skipped lines.
+    - `note`: a function that is called with a message about skipped lines, or a column of mixed types.
 
     Raises UsageError if the text as a whole cannot be read.
     """
@@ -78,6 +79,8 @@ class _CsvFile:
         self._types = {name: _types_of(parameter.annotation) for name, parameter in self._parameters.items()}
         self._by_folded_name = {_normalize_title(name): name for name in self._parameters}
         self._ignored = {_normalize_title(name) for name in ignored}
+        self._kinds: dict[str, dict[str, int]] = {}
+        """For each column without a type hint, the first line on which each kind of value occurs."""
         self._title_lines, self._delimiter = self._find_header()
 
     def rows(self, note: Callable[[str], object]) -> Iterator[Row]:
@@ -91,9 +94,26 @@ class _CsvFile:
                 note(f"skipped line {line}, which repeats the header")
                 continue
             try:
-                yield Row(line, self._arguments(header, names, cells))
+                row = Row(line, self._arguments(header, names, cells))
             except UsageError as error:
-                yield Row(line, {}, str(error))
+                row = Row(line, {}, str(error))
+            self._record_kinds(row)
+            yield row
+        for name, kinds in self._kinds.items():
+            if len(kinds) > 1:
+                found = " and ".join(f"{kind} on line {line}" for kind, line in kinds.items())
+                advice = (
+                    "Give the parameter a type hint, such as str"
+                    if self._signature
+                    else "Load the task's type hints with -A"
+                )
+                note(f"warning: the column {name} is read as {found}. {advice}.")
+
+    def _record_kinds(self, row: Row) -> None:
+        for name, value in row.arguments.items():
+            if value is not None and self._types.get(name, {Any}) & {Any, object, Parameter.empty}:
+                kind = next(kind for cls, kind in _KINDS.items() if isinstance(value, cls))
+                self._kinds.setdefault(name, {}).setdefault(kind, row.line)
 
     def _find_header(self) -> tuple[int, str]:
         """Find the header row of the CSV file, and return its line index and its delimiter.

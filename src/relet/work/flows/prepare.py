@@ -18,7 +18,7 @@ from relet.app.tasks.hooks import wrap_in_hooks
 from relet.app.tasks.options import CallSpec, TaskSpec, parse_task_options
 from relet.app.tasks.snapshot import snapshot
 from relet.app.tasks.task import AnyTask, Call, Task
-from relet.codec import Codec, HintError, hints_of
+from relet.codec import AdaptedHint, Codec, HintError, decoder_type, hints_of
 from relet.errors import UsageError
 from relet.formats.textsafe import shown
 from relet.job.retry import Retry
@@ -275,6 +275,9 @@ def _result_hint(fn: Callable[..., Any], name: str, annotation: Any) -> Any:
 
 
 def _schema(hint: Any) -> dict[str, Any]:
+    if isinstance(adapted := decoder_type(hint), AdaptedHint):
+        return adapted.adapter.json_schema()
+
     def custom_type_schema(cls: Any) -> dict[str, Any]:
         return cls.model_json_schema() if hasattr(cls, "model_json_schema") else {"title": cls.__name__}
 
