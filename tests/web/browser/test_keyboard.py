@@ -138,7 +138,7 @@ def test_search_bar_completes_a_field_and_its_value_by_keyboard(new_page: NewPag
     page = new_page()
     page.goto(f"{served}/queues")
     page.keyboard.press("/")
-    for typed, offered in (("ann -que", "queue:"), ("ema", "email")):
+    for typed, offered in (("ann -queu", "queue:"), ("ema", "email")):
         page.keyboard.type(typed)
         page.wait_for_selector(f"#completions li:only-child:text-is('{offered}')")
         page.keyboard.press("ArrowDown")

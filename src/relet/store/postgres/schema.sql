@@ -177,6 +177,7 @@ create index running_session on relet.running (session_id, job_id) where session
 create index running_counted on relet.running (queue, session_id) where counted is not null;
 
 -- The jobs that have succeeded or were cancelled, with their results.
+-- For a job that a failed dependency has cancelled, `ready_at` keeps its due time.
 create table relet.finished (
     job_id uuid not null primary key,
     outcome text not null,

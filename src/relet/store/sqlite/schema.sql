@@ -142,6 +142,7 @@ create index relet_running_session on relet_running (session_id);
 create index relet_running_counted on relet_running (queue, session_id) where counted is not null;
 
 -- The jobs that have succeeded or were cancelled, with their results.
+-- For a job that a failed dependency has cancelled, `ready_at` keeps its due time.
 create table relet_finished (
     job_id blob not null primary key,
     outcome text not null,
