@@ -118,7 +118,12 @@ class CommandHost(ExitStack):
     def _app_of_settings(self) -> App | None:
         """Return the App from which the command takes its settings, or None if they do not come from an App."""
         args = self._args
-        return None if store_is_configured(args, Settings.load({"url": args.url, "app": args.app})) else self.app
+        if store_is_configured(args, Settings.load({"url": args.url, "app": args.app})):
+            return None
+        try:
+            return self.app
+        except CommandError:  # `resolve_settings` reports an App that cannot be loaded.
+            return None
 
     @property
     def _declared_schedules(self) -> Mapping[str, object]:

@@ -44,7 +44,14 @@ def resolve_settings(args: Namespace, out: Output) -> Settings:
         return settings
     from relet.cli.lookup import find_app
 
-    found = find_app(settings, required=args.app is not None)
+    try:
+        found = find_app(settings, required=args.app is not None)
+    except CommandError:
+        if args.url is None:
+            raise
+        # A URL is enough for these commands, and an operator needs them most while the code is broken.
+        out.info(f"the App {args.app} could not be loaded, so its settings and tasks are not used")
+        return settings
     if found is None:
         return settings
     settings = found.app.settings.override({"url": args.url, "app": args.app})

@@ -286,5 +286,10 @@ def test_retry_restores_dependents_or_counts_them(cli: Cli, shop: SampleStore, c
     assert ("1 dependent job stays cancelled" in ran.err) is not bool(flags)
 
 
-def test_named_app_is_loaded_even_with_a_url(cli: Cli, shop: SampleStore) -> None:
-    assert "no_such_module" in cli("jobs", "ls", "-A", "no_such_module", "--url", shop.url).err
+def test_named_app_is_tried_even_with_a_url_but_need_not_load(cli: Cli, shop: SampleStore) -> None:
+    shop.add(task="shop.charge")
+
+    ran = cli("jobs", "ls", "--task", "charge", "-A", "no_such_module", "--url", shop.url)
+
+    assert "the App no_such_module could not be loaded" in ran.err
+    assert "shop.charge" in ran.out
