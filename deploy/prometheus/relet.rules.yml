@@ -9,14 +9,14 @@ groups:
       - alert: ReletNotHealthy
         expr: min(relet_healthy) == 0
         for: 5m
-        labels: {severity: warning}
+        labels: {severity: info}
         annotations:
           summary: Queues or workers are not healthy.
           description: "Run relet health to see which ones and why."
 
       - alert: ReletNoWorker
         expr: max(relet_workers{state="live"}) == 0
-        for: 1m
+        for: 5m
         labels: {severity: critical}
         annotations:
           summary: No worker is running, so jobs are not being processed.
@@ -43,7 +43,7 @@ groups:
           sum by (queue) (max by (queue, task, outcome) (rate(relet_jobs_total{outcome=~"failed|dead"}[10m])))
             / sum by (queue) (max by (queue, task, outcome) (rate(relet_jobs_total{outcome=~"succeeded|failed|dead"}[10m]))) > 0.05
         for: 10m
-        labels: {severity: warning}
+        labels: {severity: info}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the runs in queue {{ $labels.queue }} fail."
           description: "Run relet dead stats and relet jobs ls --queue {{ $labels.queue }}."
@@ -51,7 +51,7 @@ groups:
       - alert: ReletDeadLetters
         expr: max by (queue) (relet_dead_jobs) > 0
         for: 15m
-        labels: {severity: info}
+        labels: {severity: warning}
         annotations:
           summary: "Queue {{ $labels.queue }} has {{ $value }} unresolved dead letters."
           description: "Run relet dead ls --queue {{ $labels.queue }}."
@@ -96,7 +96,7 @@ groups:
 
       - alert: ReletScheduleOverdue
         expr: max by (schedule) (relet_schedule_overdue_seconds) > 60
-        for: 2m
+        for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.schedule }} was due {{ $value | humanizeDuration }} ago."
@@ -128,7 +128,7 @@ groups:
 
       - alert: ReletCriticalProblem
         expr: max by (kind, subject) (relet_problem{severity="critical", kind!~"no_worker|undo_failed|schedule_overdue"})
-        for: 2m
+        for: 5m
         labels: {severity: critical}
         annotations:
           summary: "Work has stopped: {{ $labels.kind }} {{ $labels.subject }}"

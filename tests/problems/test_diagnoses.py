@@ -128,6 +128,24 @@ def test_continuous_routine_is_not_reported_as_a_long_run(shop: Shop):
     assert shop.problems() == []
 
 
+@pytest.mark.parametrize(("hung", "says"), [(1, "1 running job of post,"), (0, "only continuous routines: work")])
+def test_stall_beside_a_continuous_routine_names_what_holds_the_jobs(shop: Shop, hung: int, says: str):
+    shop.store.put_schedule(Schedule(name="work", kind=ScheduleKind.ROUTINE, mode=Mode.CONTINUOUS, task="work"), "ann")
+    fire_schedules(shop)
+    assert shop.worker.claim(["work"])
+    for _ in range(hung):
+        shop.add("post")
+        assert shop.worker.claim(["post"])
+    shop.add("post")
+    shop.advance(HOUR // 2)
+    fire_schedules(shop)
+
+    (problem,) = shop.problems()
+
+    assert problem.alert == "critical"
+    assert says in problem.what
+
+
 def test_schedule_blocked_by_another_schedule_is_reported_as_overdue_after_a_day(shop: Shop):
     hourly = Schedule(
         name="fetch", kind=ScheduleKind.SCHEDULE, mode=Mode.SCHEDULED, task="work", rule=Recurrence.of(every="1h")

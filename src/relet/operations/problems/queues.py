@@ -158,6 +158,9 @@ def _explain_stall(snapshot: Snapshot, queue: QueueInfo, stall: Problem) -> Prob
     limits = (queue.concurrency, queue.per_worker and queue.per_worker * len(workers))
     if any(limit and queue.running >= limit for limit in limits):
         holders = [run for run in snapshot.runs if run.queue == queue.name]
+    # A continuous routine neither hangs nor will free its slot, so only the other runs decide.
+    endless = [run for run in holders if run.task in snapshot.endless_tasks]
+    holders = [run for run in holders if run.task not in snapshot.endless_tasks]
     working = [run for run in holders if snapshot.is_working(run)]
     if any(run.queue == queue.name or not snapshot.is_recent(run.claimed_at) for run in working):
         return
@@ -167,6 +170,8 @@ def _explain_stall(snapshot: Snapshot, queue: QueueInfo, stall: Problem) -> Prob
         )
     elif holders:
         yield from held_by_runs(snapshot, stall, holders)
+    elif endless:
+        yield replace(stall, what=f"{stall.what}, while its workers run only continuous routines: {tasks_of(endless)}")
     else:
         yield replace(stall, what=f"{stall.what}, although its workers are idle")
 

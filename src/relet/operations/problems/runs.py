@@ -12,7 +12,6 @@ from relet.formats.ids import id_text
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
-from relet.rules.schedules.schedule import Mode
 from relet.runtime.clock import HOUR
 from relet.store.port.problems import BlockedKey, RunningJob
 
@@ -21,10 +20,9 @@ LONG_RUN_US = HOUR
 
 def long_runs(snapshot: Snapshot) -> Problems:
     """Report jobs that have run for over an hour and seem to hang, unless their task is meant to loop forever."""
-    continuous = {row.definition.task for row in snapshot.facts.schedules if row.definition.mode is Mode.CONTINUOUS}
     claim_times: dict[str, list[int]] = {}
     for run in _hung_runs(snapshot):
-        if snapshot.now - run.progress_at > LONG_RUN_US and run.task not in continuous:
+        if snapshot.now - run.progress_at > LONG_RUN_US and run.task not in snapshot.endless_tasks:
             claim_times.setdefault(run.task, []).append(run.claimed_at)
     for task, times in claim_times.items():
         what = f"task {task} has {plural(len(times), 'job')} running for more than {format_us(LONG_RUN_US)}"

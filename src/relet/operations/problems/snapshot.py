@@ -16,6 +16,7 @@ from relet.records.remote import RemoteTasks
 from relet.records.workers import WorkerInfo
 from relet.rules.monitoring.alerts import DEFAULT_ALERT_AFTER_US
 from relet.rules.monitoring.run_conditions import LiveWorker
+from relet.rules.schedules.schedule import Mode
 from relet.runtime.clock import MINUTE
 from relet.runtime.forksafe import cached_property
 from relet.store.port.problems import ProblemFacts, RunningJob
@@ -73,6 +74,11 @@ class Snapshot(msgspec.Struct, dict=True):
         has_failures = self.facts.dead or self.facts.retrying
         muted = {row.cause for row in self.store.insights.muted()} if has_failures else set[str]()
         return FailureGroups(self.facts, muted, by_task=self.store.encryption is not None)
+
+    @cached_property
+    def endless_tasks(self) -> set[str]:
+        """The tasks of continuous routines, whose jobs are meant to run forever."""
+        return {row.definition.task for row in self.facts.schedules if row.definition.mode is Mode.CONTINUOUS}
 
     def is_recent(self, at: int) -> bool:
         """Return whether less than the setting `alert_after` has passed since a time."""
