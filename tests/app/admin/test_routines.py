@@ -38,7 +38,7 @@ def test_scheduled_task_runs_at_its_interval_with_its_configured_queue_and_prior
     with worker(app, tmp_path):
         until(lambda: len(runs) >= 3)
     with pytest.raises(NotFound, match="Did you mean 'fetch-data'"):
-        app.routines["fetch_data"].status()
+        app.routines["fetch-dat"].status()
     status = app.routines["fetch-data"].status()
     assert (status.mode, status.rule, status.enabled, status.consecutive_failures) == (
         "scheduled",

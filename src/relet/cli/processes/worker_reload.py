@@ -11,7 +11,6 @@ from threading import Event, Thread
 
 from relet.cli.exits import Exit
 from relet.cli.output import Output
-from relet.cli.processes.up_dev import watch_changes
 from relet.errors import UsageError
 from relet.runtime.clock import MS, SystemClock, pause
 from relet.runtime.platform.processes import refusal
@@ -68,6 +67,8 @@ class _Reloader:
         self._unsent_signals.append(number)
 
     def _watch(self) -> None:
+        from relet.cli.processes.up_dev import watch_changes  # This cannot be imported on Windows.
+
         for name in watch_changes(Path.cwd(), Event(), SystemClock()):
             self._out.info(f"{name} has changed; restarting the worker")
             self._changed.set()
