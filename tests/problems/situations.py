@@ -5,7 +5,7 @@ from contextlib import closing
 from functools import partial
 from typing import Any, NamedTuple
 
-from relet import Context, Flow, Retry
+from relet import Context, Flow, Retry, Snooze
 from relet.clock import HOUR, MINUTE, SECOND
 from relet.job.job import Claim, Options
 from relet.rules.schedules.recurrence import Recurrence
@@ -44,6 +44,12 @@ class BusyShop(Shop):
         @self.app.task(name="book")
         def book(flow: Flow) -> None:
             flow.step(reserve.call())
+
+        @self.app.task(name="quote")
+        def quote(ctx: Context) -> None:
+            if "sync" in self.broken:
+                ctx.pause_queue(until="90s", reason="rate limited")
+                raise Snooze("1s")
 
         @self.app.task(name="export", timeout="3h")
         def export() -> None: ...
@@ -238,6 +244,12 @@ def service_is_down(shop: BusyShop, count: int = 5, breaker: str = "", **fields:
     return lambda: (close(), shop.broken.discard("sync"), shop.work(), shop.work())
 
 
+def breaker_outlasts_the_failures(shop: BusyShop) -> Repair:
+    repair = service_is_down(shop)
+    close = incidents.breaker_opens(shop, "task:sync")
+    return lambda: (shop.app.jobs.cancel(task="sync"), shop.check_alerts(3), close(), repair())
+
+
 def steps_are_retried_and_then_fail(shop: BusyShop) -> Repair:
     shop.enqueue(5, "book")
     shop.play(6, shop.work)
@@ -340,6 +352,7 @@ HARMFUL = {
     "a dead letter dies again": Situation(retried_dead_letter_dies_again, "warning", "1 job of sync"),
     "all jobs are being retried": Situation(service_is_down, "critical", "5 jobs of sync failed and will be retried"),
     "failures open a breaker": Situation(partial(service_is_down, breaker="task:sync"), "critical", "of sync"),
+    "a breaker outlasts the failures": Situation(breaker_outlasts_the_failures, "critical", "of sync"),
     "a step of every flow fails": Situation(steps_are_retried_and_then_fail, "critical", "no stock"),
     "a breaker stays open": Situation(incidents.breaker_opens, "warning", "breaker stripe"),
     "slots hang": Situation(job_hangs, "critical", "1 job waits in queue mail, and none has started"),

@@ -9,12 +9,14 @@ from datetime import timedelta
 import pytest
 from starlette.testclient import TestClient
 
+from relet import App
 from relet.clock import HOUR, MINUTE, SECOND
 from relet.errors import NotFound, UsageError
 from relet.maintain.store_alerts import StoreWatch
 from relet.operations.problems.failure_groups import MAX_CAUSES_PER_TASK
 from relet.runtime.events import silent
 from relet.store.open import open_store
+from relet.testing import relet_test
 from relet.web.site import make_site
 from tests.problems import incidents, situations
 from tests.problems.services import ROUTING_KEY, bodies
@@ -113,6 +115,35 @@ def test_task_with_many_causes_raises_a_limited_number_of_alerts(shop: BusyShop,
         shop.enqueue(1, "charge", f"unknown customer {letter}")
     shop.play(2, shop.work)
     assert severities(pager) == ["warning"] * (MAX_CAUSES_PER_TASK + 1)
+    shop.check_alerts(6)
+    assert severities(pager)[MAX_CAUSES_PER_TASK + 1 :] == ["critical"]
+
+
+@pytest.mark.parametrize("some_succeed", [False, True])
+def test_jobs_that_keep_pausing_their_queue_alert_only_if_none_succeeds(shop: BusyShop, pager: Receiver, some_succeed):
+    shop.enqueue(3, "quote")
+    for _ in range(6):
+        if some_succeed:
+            shop.add(priority=10)
+        shop.app.queues["default"].resume()
+        shop.play(1, shop.work)
+        shop.advance(20 * SECOND)
+    assert severities(pager) == ([] if some_succeed else ["warning"])
+
+
+def test_status_in_the_harness_knows_that_a_task_still_succeeds():
+    app = App("sqlite:///:memory:")
+
+    @app.task(name="pay", retry=1)
+    def pay(is_covered: bool) -> None:
+        assert is_covered
+
+    with relet_test(app) as t:
+        for is_covered in (False, True) * 5:
+            pay.enqueue(is_covered)
+            t.play("2m")
+
+        assert [one.severity for one in app.status().problems if one.kind == "jobs_failing"] == ["warning"]
 
 
 def test_silence_holds_back_one_alert_until_it_ends_but_not_a_recovery(shop: BusyShop, pager: Receiver):

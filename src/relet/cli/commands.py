@@ -58,7 +58,7 @@ COMMANDS: tuple[CommandEntry, ...] = (
     CommandEntry("limits", "admin.limits", "list, set and pause the rate and concurrency limits that tasks share"),
     CommandEntry("breakers", "admin.breakers", "list circuit breakers, and open, close and reset them"),
     CommandEntry("webhooks", "admin.webhooks", "add, test, rotate and disable webhooks, and redeliver their messages"),
-    CommandEntry("alerts", "admin.alerts", "send problems to Slack, e-mail or PagerDuty"),
+    CommandEntry("alerts", "admin.alerts", "send problems to Slack, Teams, e-mail or PagerDuty"),
     CommandEntry("costs", "admin.costs", "show what jobs have consumed, by task, model, tenant and day"),
     CommandEntry("budgets", "admin.budgets", "list, set, lift and remove spending limits"),
     CommandEntry("workers", "admin.workers", "list, drain and stop workers"),

@@ -204,6 +204,7 @@ def urls_to_hosts(text: str) -> str:
 
     def shorten(url: re.Match[str]) -> str:
         start, host, rest = url.groups("")
+        rest = rest.replace(HIDDEN, "…")  # Its closing bracket is not part of the sentence.
         punctuation = rest[len(rest.rstrip("')]},.;:")) :]
         return f"{start}{host}/…{punctuation}" if rest else f"{start}{host}"
 

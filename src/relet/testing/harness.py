@@ -235,6 +235,8 @@ class Harness:
         for runs in range(max_runs):
             claim = self._claim_startable([name for name in self.app.tasks if most.get(name, 1) > 0])
             if claim is None:
+                if runs:  # `app.status()` reads from the statistics whether a task still succeeds.
+                    self._store.count_ends(MAX_RUNS)
                 return runs
             if claim.task in most:
                 most[claim.task] -= 1

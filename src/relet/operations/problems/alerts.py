@@ -55,6 +55,16 @@ def _alert_of(problems: Sequence[Problem], now: int) -> Alert:
     first, *others = problems
     info = describe_problem(replace(first, effects=(*others, *(effect for one in problems for effect in one.effects))))
     what, advice, *effects = (clip(text, MAX_TEXT_CHARS) for text in (info.what, redact(info.next), *info.effects))
+    # A breaker stays open for a while after the failures that opened it have ended.
+    breakers = tuple(one.key for one in problems if one.kind is Kind.BREAKER_OPEN and one.alerted_with)
     return Alert(
-        first.alert_key, first.severity, what, advice, info.page, first.since_at, tuple(effects), noticed_at=now
+        first.alert_key,
+        first.severity,
+        what,
+        advice,
+        info.page,
+        first.since_at,
+        tuple(effects),
+        noticed_at=now,
+        covers=breakers,
     )

@@ -25,14 +25,21 @@ OLD_DEAD_US = 7 * DAY
 
 
 def failing_jobs(snapshot: Snapshot) -> Problems:
-    """Report each cause of dead letters as a warning, and each cause of a task that no longer succeeds as critical."""
+    """Report each cause of dead letters as a warning, or as critical if its task no longer succeeds.
+
+    Only the commonest cause of a task and its frequent ones become critical, so that varying errors page once.
+    """
     groups = snapshot.failures.groups.values()
     failed = {group.subject: _failed_since_success(snapshot, group) for group in groups}
     by_task: dict[str, list[FailedJob]] = {}
     for group in groups:
         by_task.setdefault(group.task, []).extend(failed[group.subject])
+    commonest: dict[str, FailureGroup] = {}
+    for group in sorted(groups, key=lambda group: -len(failed[group.subject])):
+        commonest.setdefault(group.task, group)
     for group in groups:
-        since_at = _outage_start(snapshot, group.task, by_task[group.task]) if failed[group.subject] else None
+        is_main_cause = group is commonest[group.task] or len(failed[group.subject]) >= CRITICAL_JOBS
+        since_at = _outage_start(snapshot, group.task, by_task[group.task]) if is_main_cause else None
         if since_at is not None and not snapshot.is_recent(since_at):
             outage = f", and none has succeeded for {format_us(snapshot.now - since_at)}"
             yield _problem(snapshot, group, "critical", outage)
@@ -64,7 +71,8 @@ def _outage_start(snapshot: Snapshot, task: str, failed: list[FailedJob]) -> int
 
 
 def _problem(snapshot: Snapshot, group: FailureGroup, severity: Severity, outage: str) -> Problem:
-    what = f"{_counts(snapshot, group)}{outage}: {display_line(group.latest.error)}"
+    mixed = "; the latest error" if group.subject == group.task else ""
+    what = f"{_counts(snapshot, group)}{outage}{mixed}: {display_line(group.latest.error)}"
     since_at = min(job.first_failed_at for job in (*group.dead[:1], *group.retrying[:1]))
     advice, page = _where_to_look(group)
     causes = tuple(_failed_undos_of(snapshot, group))

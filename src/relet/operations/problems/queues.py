@@ -74,6 +74,14 @@ def _paused(snapshot: Snapshot, queue: QueueInfo, paused_at: int) -> Problem:
             Kind.QUEUE_PAUSED, name, "warning", f"{what}: the budget is used up", _BUDGETS, paused_at, page
         )
         return replace(problem, alerted_with=Kind.QUEUE_PAUSED.key(first.name))
+    if (since_at := _pausing_itself_since(snapshot, queue, paused_at)) is not None:
+        what = (
+            f"queue {name} is paused again and again by {queue.paused_by}, and no job has succeeded for "
+            f"{format_us(snapshot.now - since_at)} ({snapshot.jobs_wait(queue.ready)})"
+        )
+        what += f": {queue.pause_reason}" if queue.pause_reason else ""
+        advice = f"check the quota of the service that its jobs call, and see: relet why {quote(name)}"
+        return Problem(Kind.QUEUE_PAUSED, name, "warning", what, advice, since_at, page)
     advice = f"relet queues resume {quote(name)}"
     if queue.pause_reason:
         what += f": {queue.pause_reason}"
@@ -85,6 +93,24 @@ def _paused(snapshot: Snapshot, queue: QueueInfo, paused_at: int) -> Problem:
         return problem
     stalled_at = max(paused_at, to_epoch_us(queue.oldest_ready_at))
     return replace(problem, severity="critical", quiet=snapshot.is_recent(stalled_at))
+
+
+def _pausing_itself_since(snapshot: Snapshot, queue: QueueInfo, paused_at: int) -> int | None:
+    """Return since when the jobs of a queue only pause it instead of succeeding, or None if they do not.
+
+    That is so if a run has ended during a timed pause, and no job had succeeded for `alert_after` before that pause.
+    """
+    if not queue.paused_until or snapshot.last_run_at(queue.name) < paused_at:
+        return None
+    insights = snapshot.store.insights
+    oldest = min(insights.queue_head(queue.name, HEAD_JOBS), key=lambda job: job.id, default=None)
+    if oldest is None:
+        return None
+    # A job that was tried joins the queue anew. The earlier runs of a flow, however, were not in vain.
+    tries = [] if insights.flow(oldest.id) else insights.attempts(oldest.id)
+    ready_at = (tries[0].ready_at or tries[0].started_at) if tries else oldest.ready_at
+    since_at = max([ready_at, *(row.succeeded_at for row in snapshot.facts.activity if row.queue == queue.name)])
+    return since_at if paused_at - since_at >= snapshot.alert_after_us else None
 
 
 def _is_automatic(actor: str | None) -> bool:

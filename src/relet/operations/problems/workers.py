@@ -75,7 +75,7 @@ def _by_host(workers: Iterable[WorkerInfo]) -> list[list[WorkerInfo]]:
 def _lapsed(workers: Sequence[WorkerInfo], snapshot: Snapshot) -> Problem:
     first = workers[0]
     lost_at = min(_lost_at(first), snapshot.now)
-    overdue = snapshot.now - lost_at > RECOVERY_LEASES * first.lease_seconds * SECOND
+    overdue = snapshot.now - _lapses_at(first) > RECOVERY_LEASES * first.lease_seconds * SECOND
     what = f"the lease of worker {first.name} has lapsed"
     if len(workers) > 1:
         what = f"the leases of {len(workers)} workers on {first.host} have lapsed"
@@ -88,10 +88,15 @@ def _lapsed(workers: Sequence[WorkerInfo], snapshot: Snapshot) -> Problem:
     )
 
 
+def _lapses_at(worker: WorkerInfo) -> int:
+    return to_epoch_us(worker.renewed_at) + round(worker.lease_seconds * SECOND)
+
+
 def _lost_at(worker: WorkerInfo) -> int:
-    """Return when a worker's death was recorded or its lease ran out, whichever came first."""
-    lapsed_at = to_epoch_us(worker.renewed_at) + round(worker.lease_seconds * SECOND)
-    return min(lapsed_at, to_epoch_us(worker.ended_at)) if worker.ended_at else lapsed_at
+    """Return when a worker was seen to die. If its lease ran out instead, its last heartbeat is the closest time."""
+    if worker.ended_at and to_epoch_us(worker.ended_at) < _lapses_at(worker):
+        return to_epoch_us(worker.ended_at)
+    return to_epoch_us(worker.renewed_at)
 
 
 def _died(workers: Sequence[WorkerInfo]) -> Problem:

@@ -48,6 +48,8 @@ class Alert(msgspec.Struct, frozen=True):
 
     Such a problem is reported as resolved.
     """
+    covers: tuple[str, ...] = ()
+    """The keys of other problems that keep this alert open if they outlast it, instead of raising their own."""
 
 
 class AlertState(msgspec.Struct):
@@ -81,7 +83,9 @@ class AlertState(msgspec.Struct):
         self.recent = [(at, severity) for at, severity in self.recent if 0 <= now - at < HOUR]
         self.recovered = {key: at for key, at in self.recovered.items() if now - at < HOUR or key in self.announced}
         wanted = [problem for problem in problems if RANKS[problem.severity] <= RANKS[threshold]]
-        present = {*ongoing, *(problem.key for problem in wanted)}
+        covering = self._covering_alerts(wanted)
+        present = {*ongoing, *(key for one in wanted for key in (one.key, covering.get(one.key, one.key)))}
+        wanted = [problem for problem in wanted if problem.key not in covering]
         if held_back := self._announce_new(wanted, now):
             present.add(FLOOD_KEY)
             what = f"more than {MAX_ALERTS_PER_HOUR} problems began within an hour, so further alerts are delayed"
@@ -89,6 +93,13 @@ class AlertState(msgspec.Struct):
             if self._needs_alert(flood):
                 self._announce(flood)
         self._recover_absent(present, {problem.key: problem.severity for problem in problems}, now)
+
+    def _covering_alerts(self, problems: Sequence[Alert]) -> dict[str, str]:
+        """Update what the open alerts cover, and return the alert's key for each covered problem."""
+        for problem in problems:
+            if earlier := self.announced.get(problem.key):
+                self.announced[problem.key] = replace(earlier, covers=problem.covers)
+        return {key: alert.key for alert in self.announced.values() for key in alert.covers}
 
     def _announce_new(self, problems: Sequence[Alert], now: int) -> list[Alert]:
         """Queue alerts for new problems, once they have lasted for `CONFIRM_US`.

@@ -102,7 +102,7 @@ class ProblemFacts(NamedTuple):
     """
 
     worker_seen_at: int | None
-    """When the last worker ended or its lease runs out, or None if no worker has ever run."""
+    """When the last worker ended, or else sent its last heartbeat, or None if no worker has ever run."""
     oldest_dead_at: int | None
     store_created_at: int
     nodes_healthy_at: int | None

@@ -76,7 +76,7 @@ group by c.task, s.job_id limit :limit;
 -- name: problem_times
 -- Return when the last worker ended, when the oldest unresolved dead letter failed (index dead_failed), when the store
 -- was created, when its PostgreSQL hosts were last healthy, and when the last dead letter before schema step 36 failed.
-select coalesce((select max(case when s.ended_at < s.renewed_at + s.lease_us then s.ended_at else s.renewed_at + s.lease_us end)
+select coalesce((select max(case when s.ended_at < s.renewed_at + s.lease_us then s.ended_at else s.renewed_at end)
                  from relet.session s),
                 (select d.at from relet.done_last d where d.what = 'health')),
        (select min(d.failed_at) from relet.dead d where d.resolved = 0),
