@@ -8,7 +8,21 @@ from relet.work.executors.child_protocol import Done, from_child
 
 def test_job_outcome_sent_by_a_child_process_keeps_all_its_fields_when_decoded() -> None:
     sent = Outcome(
-        Ended.FAILURE, "1", "error", "stack", 5, False, ("task:a",), "call:b", True, True, False, True, True, {"a": 1}
+        Ended.FAILURE,
+        "1",
+        "error",
+        "stack",
+        5,
+        False,
+        ("task:a",),
+        "call:b",
+        True,
+        True,
+        False,
+        True,
+        True,
+        {"a": 1},
+        7,
     )
     assert all(getattr(sent, name) != getattr(Outcome(Ended.SUCCESS), name) for name in Outcome.__struct_fields__)
     done = from_child.decode(msgspec.json.encode(Done(sent, None, (), clean=True)))
