@@ -32,16 +32,19 @@ from relet.flow f join relet.job j on j.id = f.job_id where f.job_id in relet.fl
 
 -- name: event_unneeded
 -- Return old events that are behind the horizon, except those that a cursor has not passed yet (index step_cursors).
-select e.id from (
+-- A finished flow keeps them for its rerun (index edge_parent). `+ 0` keeps the planner from using edge_place.
+select v.id from (
     select id, name, said_at, number, position from relet.event where id < :before
     union all
-    select id, name, said_at, number, position from relet.event where id > :past) e
-where e.said_at < relet.now_us() - :older_us and e.said_at < :since_at and e.number <= :event_mark
+    select id, name, said_at, number, position from relet.event where id > :past) v
+where v.said_at < relet.now_us() - :older_us and v.said_at < :since_at and v.number <= :event_mark
   and not exists (
       select 1 from relet.step c
-      where c.round = 0 and c.name = '$each:' || e.name and (e.position is null or e.position > c.event_position)
+      where c.round = 0 and c.name = '$each:' || v.name and (v.position is null or v.position > c.event_position)
         and ((select x.job_id from relet.finished x where x.job_id = c.job_id) is null
-             or c.job_id in relet.flows_before_reruns()))
+             or exists (select 1 from relet.edge e
+                        lookup join relet.unique_key k on k.job_id = e.child_id
+                        where e.parent_id = c.job_id and e.place + 0 < 0 and relet.must_inherit())))
 limit :limit;
 
 -- name: erase_event
