@@ -84,7 +84,8 @@ class AlertState(msgspec.Struct):
         self.recovered = {key: at for key, at in self.recovered.items() if now - at < HOUR or key in self.announced}
         wanted = [problem for problem in problems if RANKS[problem.severity] <= RANKS[threshold]]
         covering = self._covering_alerts(wanted)
-        present = {*ongoing, *(key for one in wanted for key in (one.key, covering.get(one.key, one.key)))}
+        present = {*ongoing, *(problem.key for problem in wanted)}
+        present |= {covering[problem.key] for problem in wanted if problem.key in covering}
         wanted = [problem for problem in wanted if problem.key not in covering]
         if held_back := self._announce_new(wanted, now):
             present.add(FLOOD_KEY)
