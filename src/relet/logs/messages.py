@@ -46,6 +46,13 @@ MESSAGES: dict[str, tuple[int, str]] = {
         logging.INFO,
         "each job with a cpu limit imports {task_module} again, which is slower, because that import {reason}",
     ),
+    "worker.not_forked": (
+        logging.WARNING,
+        (
+            "despite fork_children, each child process imports the application itself, because that import {reason}. "
+            "Jobs run as usual. Setup that processes cannot share belongs in an around_worker hook"
+        ),
+    ),
     "queue.full": (
         logging.ERROR,
         "queue {queue} is closed because {most} jobs are waiting; new jobs are refused until the backlog shrinks",

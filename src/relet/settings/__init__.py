@@ -44,6 +44,8 @@ class Settings(msgspec.Struct, frozen=True):
     queue_limits: Mapping[str, QueueRule]
     """The limits of each queue. A limit that an operator sets at run time overrides them."""
     slots: int
+    jobs_per_child: int | None
+    fork_children: bool
     turn_size: int
     claims: str
     lease_us: int

@@ -138,6 +138,19 @@ def _parse_count(value: object, name: str) -> int:
     return value
 
 
+def _parse_optional_count(value: object, name: str) -> int | None:
+    return _parse_count(value, name) or None
+
+
+def _parse_switch(value: object, name: str) -> bool:
+    word = str(value).strip().lower()
+    if word in ("true", "1", "yes", "on"):
+        return True
+    if word in ("false", "0", "no", "off"):
+        return False
+    raise UsageError(f"{name}: {shown(value)} is neither true nor false.")
+
+
 def _parse_duration(value: object, name: str) -> int:
     return to_us(cast("str | float", value), name=name)
 
@@ -258,6 +271,8 @@ TEXT = Kind("text", _parse_text)
 ADDRESS = Kind("address", _parse_address)
 WORKER = Kind("name", _parse_worker_name)
 COUNT = Kind("number", _parse_count, quoted=False)
+OPTIONAL_COUNT = Kind("number", _parse_optional_count, lambda count: str(count or 0), quoted=False)
+SWITCH = Kind("true or false", _parse_switch, lambda is_on: str(is_on).lower(), quoted=False)
 DURATION = Kind("duration", _parse_duration, format_us, "_us", exact=exact_us)
 SIZE = Kind("size", _parse_size, _format_size, "_bytes")
 QUEUES = Kind("queue=share, …", _parse_queues, _format_pairs)

@@ -96,6 +96,23 @@ TABLE: tuple[Setting, ...] = (
         also_env=("WORKER_MAX_JOBS", "MAX_CONCURRENT_JOBS"),
     ),
     Setting(
+        "jobs_per_child",
+        kinds.OPTIONAL_COUNT,
+        None,
+        "How many jobs a child process runs before it is replaced, which frees the memory that they have leaked.",
+        lambda count: "must not be negative, because it is a number of jobs" if count and count < 0 else None,
+        example=1000,
+        default_description="0: no limit",
+    ),
+    Setting(
+        "fork_children",
+        kinds.SWITCH,
+        False,
+        "On Linux, fork child processes from one process that has imported the application, so that they start at once "
+        "and share its memory.",
+        example=True,
+    ),
+    Setting(
         "turn_size",
         kinds.COUNT,
         500,

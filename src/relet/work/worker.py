@@ -201,7 +201,7 @@ class Worker(WorkerContextManager):
         )
         self._loop = LoopExecutor(runner)
         self._threads = ThreadPool(runner, settings.slots)
-        self._process_pool = ProcessPool(runner, settings.url, clock, emit, settings.keys)
+        self._process_pool = ProcessPool(runner, settings, app.tasks, clock, emit, keeps_warm=self._burst is None)
         self._lifespans = Lifespans(app._hooks.workers, self._loop)
         runner.stats = self._stats
         runner.executors = Executors(self._loop, self._threads, self._process_pool)
@@ -336,6 +336,7 @@ class Worker(WorkerContextManager):
     # ── Shutdown ──
     def _shut_down(self) -> None:
         self._emit("worker.draining", busy=len(self._runner.runs))
+        self._process_pool.drain()
         self._webhook_sender.drain(self._grace_left_s())
         self._heartbeat_thread.announce_shutdown("stop" if self._stop_requested.is_set() else "drain")
         self._consumer_thread.post(self._end_claims)

@@ -26,7 +26,7 @@ from relet.rules.schedules.schedule import Mode
 from relet.runtime.clock import SECOND, SystemClock, pause
 from relet.runtime.events import tee
 from relet.runtime.version import __version__
-from relet.settings import Settings, table
+from relet.settings import Settings, kinds, table
 from relet.work.signals import WorkerLifecycle, enable_stack_dumps, refuse_late_monkey_patching
 
 if TYPE_CHECKING:
@@ -76,6 +76,8 @@ def configure(parser: Parser) -> None:
     ):
         group = common if row.name in COMMON_SETTINGS else others
         options: dict[str, Any] = {"action": "append"} if row.name == "queues" else {}
+        if row.unit == kinds.SWITCH.unit:
+            options = {"nargs": "?", "const": "true"}
         help_text = f"{row.description.replace('`', '').replace('%', '%%')} ({row.default.replace('%', '%%')})"
         flags = (*short.get(row.name, []), row.flag, *aliases.get(row.name, []))
         group.add_argument(*flags, metavar=_metavar(row.unit), help=help_text, **options)

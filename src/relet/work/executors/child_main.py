@@ -44,6 +44,8 @@ from relet.work.executors.child_protocol import (
     Halt,
     Leave,
     Pass,
+    Preload,
+    Preloaded,
     Progressed,
     Receipt,
     Waits,
@@ -104,7 +106,9 @@ class ChildJobServer:
         self._main = main
         self._clock = SystemClock()
         self._rng = jitter()
-        self._inbox: SimpleQueue[Begin | None] = SimpleQueue()
+        self._inbox: SimpleQueue[Begin | Preload | None] = SimpleQueue()
+        self._is_preloading = False
+        self._preload_error: BaseException | None = None
         self._loop = PersistentLoop()
         self._process_state = ProcessState(self._loop.activate)
         self._clean = False
@@ -138,8 +142,11 @@ class ChildJobServer:
         self._sigterm = ParentOnlySignal(signal.SIGTERM, self._on_signal)
         at_fork(in_child=self._after_fork)
         Thread(target=self._listen, name="relet-line", daemon=True).start()
-        while (begin := self._loop.next_from(self._inbox)) is not None:
-            self._serve_one(begin)
+        while (request := self._loop.next_from(self._inbox)) is not None:
+            if isinstance(request, Preload):
+                self._preload(request)
+            else:
+                self._serve_one(request)
         if self._lifespans is not None:
             self._lifespans.end()
         self._loop.close()
@@ -156,7 +163,12 @@ class ChildJobServer:
         with suppress(OSError, ValueError):
             for body in read(self._socket, FrameDecoder()):
                 match to_child.decode(body):
+                    case Preload() as preload:
+                        self._is_preloading = True
+                        self._inbox.put(preload)
+                        self._loop.notify()
                     case Begin() as begin:
+                        self._graceful_stop_reason = None
                         self._inbox.put(begin)
                         self._loop.notify()
                     case Halt(ended, reason, lost):
@@ -172,6 +184,8 @@ class ChildJobServer:
         if self._run is not None:
             # The worker has died in the middle of a job. Exit at once, because the job's result can no longer be saved.
             os._exit(1)
+        if self._is_preloading:
+            os._exit(0)  # No hook has started, so a shutdown need not wait for the import.
         self._inbox.put(None)
         self._loop.notify()
 
@@ -217,6 +231,17 @@ class ChildJobServer:
             raise Halted
 
     # ── one job ───────────────────────────────────────────────────────────────────────────────────────────────────
+    def _preload(self, preload: Preload) -> None:
+        """Import tasks and start the `around_worker` hooks, so that the first job does not wait for them."""
+        self._relay.attach(preload.log_level)
+        try:
+            tasks = [find_task(self._main, *address) for address in preload.tasks]
+            self._is_preloading = False
+            self._prepare_process(tasks[0], preload.url)
+        except BaseException as error:  # noqa: BLE001  an import of the user's module may raise anything
+            self._preload_error = error
+        self._send(Preloaded(failed=self._preload_error is not None))
+
     def _serve_one(self, begin: Begin) -> None:
         self._lease_until = self._clock.steady() + begin.lease_left_us
         self.worker = begin.worker
@@ -226,10 +251,10 @@ class ChildJobServer:
         self._keys = begin.keys
         self._relay.attach(begin.log_level)
         try:
+            if self._preload_error is not None:
+                raise self._preload_error  # This job arrived during the import. A second import could hide the cause.
             task = find_task(self._main, begin.module, begin.qualname, begin.claim.task)
-            apply_resource_limits(task)
-            task._switch_store(begin.url)
-            self._prepare_process(task)
+            self._prepare_process(task, begin.url)
             run = self._run = Run(
                 begin.claim, RegisteredTask(task, self._libraries), begin.session_id, self, NullExecutor()
             )
@@ -259,11 +284,13 @@ class ChildJobServer:
         flush_output()
         self._send(Done(outcome, answer, committed, self._clean))
 
-    def _prepare_process(self, task: AnyTask) -> None:
-        """Prepare this child process for a job, by detecting whether Django or SQLAlchemy will need cleanup after it.
+    def _prepare_process(self, task: AnyTask, url: str) -> None:
+        """Apply the task's limits and the worker's store, and detect whether Django or SQLAlchemy will need cleanup.
 
         Before the first job, this also starts the `app.around_worker` hooks. Their errors propagate.
         """
+        apply_resource_limits(task)
+        task._switch_store(url)
         if self._lifespans is None:
             lifespans = Lifespans(task._hooks.workers, self._loop)
             lifespans.begin()

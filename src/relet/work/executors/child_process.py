@@ -16,12 +16,16 @@ from pathlib import Path
 from socket import SHUT_WR, socket, socketpair
 from typing import NamedTuple
 
+from relet.runtime.clock import SECOND
 from relet.work.executors.child_protocol import ToChild
 from relet.work.runs.run import Run
 from relet.work.system.framing import FrameDecoder, frame
 from relet.work.system.task_lookup import current_main_module
 
 GUARD = Path(__file__).with_name("guard.py")
+
+IMPORT_TIMEOUT_US = 60 * SECOND
+"""How long a child or a fork server may take to import its tasks."""
 
 
 class ChildBounds(NamedTuple):
@@ -60,6 +64,7 @@ class ChildProcess:
         self.guard_socket = guard_socket
         self.bounds = bounds
         self.run: Run | None = None
+        self.jobs_done = 0
         self.idle_since: int | None = None
         self.deadline: int | None = None
         """The time at which the worker kills this child for taking too long to start its job, or to exit when asked."""
@@ -77,6 +82,11 @@ class ChildProcess:
         self._shutdown_pending = False
         for sock in (child_socket, guard_socket):
             sock.setblocking(False)
+
+    @property
+    def is_idle(self) -> bool:
+        """True if the child can take a job now."""
+        return self.idle_since is not None and not self.killed and not self.socket_closed
 
     def events(self, fd: int) -> int:
         """Return the `poll` events to wait for on this file descriptor."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import msgspec
 
 from relet.job.job import Claim, ClaimKey
@@ -56,7 +58,25 @@ class Receipt(msgspec.Struct, tag="receipt"):
     answer: Recorded | None
 
 
-ToChild = Begin | Halt | LeaseRenewed | Leave | Receipt
+class TaskAddress(NamedTuple):
+    """The module and qualified name by which a process imports a task, and the task's name."""
+
+    module: str
+    qualname: str
+    name: str
+
+
+class Preload(msgspec.Struct, tag="preload"):
+    """Worker to child or fork server: import these tasks before their jobs arrive."""
+
+    tasks: tuple[TaskAddress, ...]
+    url: str
+    log_level: int
+    is_application: bool = False
+    """True for the fork server of `fork_children`, which closes connections to make its process safe to fork."""
+
+
+ToChild = Begin | Halt | LeaseRenewed | Leave | Preload | Receipt
 
 
 class Begun(msgspec.Struct, tag="begun"):
@@ -141,27 +161,18 @@ class Concluding(msgspec.Struct, tag="concluding"):
     """Child to worker: the function has ended, and its `ctx.transaction()` is about to be committed or rolled back."""
 
 
-FromChild = Begun | Concluding | Progressed | Pass | UpdateMessage | Waits | Logged | Done
+class Preloaded(msgspec.Struct, tag="preloaded"):
+    """Child or fork server to worker: the import that `Preload` requested has ended."""
+
+    hazard: str = ""
+    """Why a fork server cannot safely fork after the import, or "" if it can."""
+    failed: bool = False
+
+
+FromChild = Preloaded | Begun | Concluding | Progressed | Pass | UpdateMessage | Waits | Logged | Done
 
 to_child: msgspec.json.Decoder[ToChild] = msgspec.json.Decoder(ToChild)
 from_child: msgspec.json.Decoder[FromChild] = msgspec.json.Decoder(FromChild)
-
-
-class Preload(msgspec.Struct):
-    """A worker's request that the fork server import a task. If `module` is empty, the server imports only Relet."""
-
-    module: str
-    qualname: str
-    task: str
-    url: str
-    log_level: int
-
-
-class Preloaded(msgspec.Struct):
-    """Fork server to worker: the import has finished."""
-
-    hazard: str
-    """Why the process cannot safely fork after importing the task's module, or "" if it can."""
 
 
 def update_message(note: JobUpdate) -> UpdateMessage:

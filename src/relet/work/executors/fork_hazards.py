@@ -7,8 +7,11 @@ import gc
 import os
 import random  # noqa: TID251  only its classes are used
 import signal
+import socket
+import stat
 import sys
 import tempfile
+import threading
 from io import FileIO
 from logging import FileHandler
 from pathlib import Path
@@ -46,6 +49,34 @@ def process_resources() -> dict[str, object]:
         "sets a timer or handles SIGTERM": (*map(signal.getitimer, TIMERS), signal.getsignal(signal.SIGTERM)),
         "changes the working directory": Path.cwd(),
     }
+
+
+def unshareable_resources() -> dict[str, object]:
+    """Return a snapshot like `process_resources`, with only the resources that rule out `fork_children`.
+
+    That setting asks for forks, so it accepts what nearly every large application has, such as random number generators
+    and the native threads of numpy, which restarts them after a fork.
+    """
+    gc.collect()
+    folders: list[tempfile.TemporaryDirectory[str]] = live_instances(tempfile.TemporaryDirectory)
+    return {
+        **{f"starts the thread {thread.name!r}": True for thread in threading.enumerate()},
+        **{f"leaves {name} open": True for fd in _unshareable_descriptors() if (name := _stateful_file(fd))},
+        # The first child to exit would delete the directory.
+        "creates a temporary directory": any(Path(folder.name).exists() for folder in folders),
+        "changes the working directory": Path.cwd(),
+    }
+
+
+def _stateful_file(fd: int) -> str | None:
+    """Describe an open file, or return None if processes can share it, like `/dev/urandom` or a StatsD socket."""
+    mode = os.fstat(fd).st_mode
+    if stat.S_ISSOCK(mode):
+        is_datagram = any(
+            sock.fileno() == fd and sock.type == socket.SOCK_DGRAM for sock in live_instances(socket.socket)
+        )
+        return None if is_datagram else f"a connection (descriptor {fd})"
+    return None if stat.S_ISCHR(mode) else str(Path(f"/proc/self/fd/{fd}").readlink())
 
 
 def _unshareable_descriptors() -> set[int]:

@@ -1,4 +1,4 @@
-"""The main loop of a fork server: a process that imports a task's module once, and then forks a child for each job.
+"""The main loop of a fork server: a process that imports tasks once, and then forks child processes.
 
 The server runs no job and has no threads. To request a child, the worker sends it two sockets. The server forks a small
 supervising process (`guard.py`), which in turn forks the child. From there on, everything works as it does in a newly
@@ -10,6 +10,7 @@ from __future__ import annotations
 import gc
 import os
 import signal
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from socket import recv_fds, socket
@@ -24,7 +25,8 @@ from relet.logs.output import print_at_once
 from relet.work.executors import guard
 from relet.work.executors.child_main import ChildJobServer
 from relet.work.executors.child_protocol import Preload, Preloaded
-from relet.work.executors.fork_hazards import process_resources
+from relet.work.executors.fork_hazards import process_resources, unshareable_resources
+from relet.work.executors.fork_preparation import Seeder, close_pooled_connections, random_seeders
 from relet.work.executors.log_relay import RelayHandler
 from relet.work.system.fork_safety import flush_output
 from relet.work.system.framing import frame
@@ -32,7 +34,7 @@ from relet.work.system.task_lookup import MainModule, find_task
 
 
 def serve_forks(fd: int, main_module: str, main_file: str) -> None:
-    """Run a fork server: import a task's module once, and then fork a child process whenever the worker asks.
+    """Run a fork server: import the tasks' modules once, and then fork a child process whenever the worker asks.
 
     Returns when the worker closes the socket `fd`. If the import has made forking unsafe, this tells the worker why and
     returns at once.
@@ -43,26 +45,38 @@ def serve_forks(fd: int, main_module: str, main_file: str) -> None:
     # Set up logging as in any child process. Import-time logs are dropped, since the worker already logged them.
     relay = RelayHandler()
     relay.attach(preload.log_level)
-    hazard = _import_task(main, preload) if preload.module else ""
+    report = _import_tasks(main, preload) if preload.tasks else Preloaded()
+    seeders = random_seeders() if preload.is_application else []
     flush_output()
-    with socket(fileno=fd) as worker_socket:
-        worker_socket.sendall(frame(Preloaded(hazard)))
-        if not hazard:
-            _fork_on_request(worker_socket, main, relay)
+    with _blocking_socket(fd) as worker_socket:
+        worker_socket.sendall(frame(report))
+        if not report.hazard:
+            _fork_on_request(worker_socket, partial(_run_child, main, relay, seeders))
 
 
-def _import_task(main: MainModule, preload: Preload) -> str:
-    """Import the task's module. Return the reason why this process must not be forked now, or "" if it may be."""
+def _blocking_socket(fd: int) -> socket:
+    """Wrap a socket to the worker, ignoring a timeout that the application has set with `socket.setdefaulttimeout`."""
+    worker_socket = socket(fileno=fd)
+    worker_socket.setblocking(True)
+    return worker_socket
+
+
+def _import_tasks(main: MainModule, preload: Preload) -> Preloaded:
+    """Import the tasks' modules, and report whether this process may be forked now."""
+    snapshot = unshareable_resources if preload.is_application else process_resources
     try:
-        before = process_resources()
-        find_task(main, preload.module, preload.qualname, preload.task)._switch_store(preload.url)
-        after = process_resources()
+        before = snapshot()
+        for address in preload.tasks:
+            find_task(main, *address)._switch_store(preload.url)
+        if preload.is_application:
+            close_pooled_connections()
+        after = snapshot()
     except BaseException as error:  # noqa: BLE001  an import of the user's module may raise anything
-        return f"fails with {describe(error)}"
-    return next((hazard for hazard in before if before[hazard] != after[hazard]), "")
+        return Preloaded(f"fails with {describe(error)}", failed=True)
+    return Preloaded(next((hazard for hazard in after if before.get(hazard) != after[hazard]), ""))
 
 
-def _fork_on_request(worker_socket: socket, main: MainModule, relay: RelayHandler) -> None:
+def _fork_on_request(worker_socket: socket, run_child: Callable[[int], None]) -> None:
     # Ignore signals sent to the whole service, because the fork server's exit would kill all its children.
     handlers = {
         number: signal.signal(number, signal.SIG_IGN) for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
@@ -77,7 +91,7 @@ def _fork_on_request(worker_socket: socket, main: MainModule, relay: RelayHandle
                 os.setsid()
                 for number, handler in handlers.items():
                     signal.signal(number, handler)
-                guard.main(child_fd, guard_fd, partial(_run_child, main, relay))
+                guard.main(child_fd, guard_fd, run_child)
             finally:
                 os._exit(1)
         os.close(child_fd)
@@ -96,8 +110,10 @@ def _try_fork() -> int | None:
         return None
 
 
-def _run_child(main: MainModule, relay: RelayHandler, fd: int) -> NoReturn:
-    with socket(fileno=fd) as worker_socket:
+def _run_child(main: MainModule, relay: RelayHandler, seeders: list[Seeder], fd: int) -> NoReturn:
+    for seed in seeders:
+        seed()
+    with _blocking_socket(fd) as worker_socket:
         ChildJobServer(worker_socket, main, relay).serve()
     _exit_without_teardown()
 

@@ -3,8 +3,11 @@
 A child process with a CPU time limit runs only one job. Starting a new interpreter each time would cost far more than a
 short job does. Such children are therefore forked from a server process that has already imported the task's module.
 
-No job waits for a server: until one is ready, children start as new interpreters. If a module is not safe to fork, its
-children come from a server that has imported only Relet.
+Such a job does not wait for its server: until that is ready, children start as new interpreters. If a module is not
+safe to fork, its children come from a server that has imported only Relet.
+
+With the setting `fork_children`, one server imports the whole application and forks every child. Jobs do wait for this
+server, because a child that started without it would never share its memory.
 """
 
 from __future__ import annotations
@@ -14,23 +17,27 @@ import socket
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
+from logging import root as root_logger
 from pathlib import Path
 
 import msgspec
-from msgspec.structs import replace
 
-from relet.runtime.clock import SECOND, Clock
+from relet.runtime.clock import FAR_FUTURE, FAR_PAST, SECOND, Clock
 from relet.runtime.events import Emitter
-from relet.work.executors.child_process import ChildBounds, ChildProcess, connect, spawn
-from relet.work.executors.child_protocol import Preload, Preloaded
+from relet.work.executors.child_process import IMPORT_TIMEOUT_US, ChildBounds, ChildProcess, connect, spawn
+from relet.work.executors.child_protocol import Preload, Preloaded, TaskAddress
 from relet.work.system.framing import frame
 
 ENTRY_POINT = "relet.work.executors.fork_server_main:serve_forks"
 IDLE_US = 300 * SECOND
-"""How long to keep an idle fork server, the process that imports a task's module and forks children to run its jobs.
+"""How long to keep an idle fork server. The one that was used last is kept until the worker stops."""
 
-A server whose import hangs is also stopped after this time.
-"""
+RETRY_US = 300 * SECOND
+"""How long to do without a server whose import has failed, for example because a database was down."""
+
+APPLICATION = "*"
+RELET_ONLY = ""
+"""The keys of the two servers that are not named after a module."""
 
 
 class ForkServer:
@@ -42,47 +49,43 @@ class ForkServer:
     def __init__(self, preload: Preload, folder: Path | None, now: int) -> None:
         self.process = spawn(ChildBounds(None, None, solo=False), folder, ENTRY_POINT)
         self.process.send_raw(frame(preload))
-        self.hazard = ""
-        """The reason why this server cannot safely fork after importing the task's module, or "" if it has reported
-        none.
-        """
-        self._ready = False
-        self._inherited = _inherited_state()
+        self.report: Preloaded | None = None
+        """The result of the server's import, or None while that is running."""
+        self.used_at = now
+        self._inherited = None if preload.is_application else _inherited_state()
         self._children: list[ChildProcess] = []
-        self._used_at = now
 
-    def poll(self) -> None:
-        """Check, without blocking, whether the fork server has finished importing its module and is safe to fork."""
+    def poll(self, now: int) -> None:
+        """Check, without blocking, whether the server has finished its import, and whether it still has children."""
         try:
             for body in self.process.receive():
-                self.hazard = msgspec.json.decode(body, type=Preloaded).hazard
-                self._ready = not self.hazard
+                self.report = msgspec.json.decode(body, type=Preloaded)
         except ValueError:
-            self.hazard = "writes to the worker's socket"
-        if self.process.socket_closed and not self._ready:
-            self.hazard = self.hazard or "ends the process"
+            self.report = Preloaded("writes to the worker's socket")
+        if self.report is None and self.process.socket_closed:
+            self.report = Preloaded("ends the process", failed=True)
+        elif self.report is None and now - self.used_at > IMPORT_TIMEOUT_US:
+            self.report = Preloaded(f"takes more than {IMPORT_TIMEOUT_US // SECOND} s", failed=True)
+        if self._children:
+            self.used_at = now
+            self._children = [child for child in self._children if not child.closed]
+
+    def is_outdated(self) -> bool:
+        """Return whether the worker's environment or `sys.path` has changed since the server of a module started."""
+        return self._inherited is not None and self._inherited != _inherited_state()
 
     def fork(self, bounds: ChildBounds) -> ChildProcess | None:
         """Ask the fork server for a new child process.
 
-        Return None if the server is not ready, or the worker's environment or `sys.path` has changed since it started.
-        Raises OSError if the server has exited.
+        Return None if the server is not ready, or is outdated. Raises OSError if the server has exited.
         """
-        if not self._ready or self._inherited != _inherited_state():
+        if self.report is None or self.is_outdated():
             return None
         self._children.append(connect(bounds, self._send_sockets))
         return self._children[-1]
 
     def _send_sockets(self, fds: tuple[int, int]) -> None:
         socket.send_fds(self.process.child_socket, [b"F"], fds)
-
-    def is_obsolete(self, now: int) -> bool:
-        """Return whether this fork server can be stopped: it has no children, and has died or been idle for too long."""
-        if self._children:
-            self._used_at = now
-            self._children = [child for child in self._children if not child.closed]
-        has_died = self._ready and self.process.socket_closed
-        return not self._children and (has_died or now - self._used_at > IDLE_US)
 
 
 def _inherited_state() -> object:
@@ -93,39 +96,80 @@ def _inherited_state() -> object:
 class ForkServers:
     """The fork servers of one process pool, by the module that each has imported. Only the pool's thread uses them."""
 
-    def __init__(self, folder: Path | None, clock: Clock, emit: Emitter) -> None:
+    def __init__(
+        self, application: tuple[TaskAddress, ...], url: str, folder: Path | None, clock: Clock, emit: Emitter
+    ) -> None:
+        """`application` lists the tasks to import for `fork_children`. It is empty without that setting."""
+        self._application = application
+        self._url = url
         self._folder = folder
         self._clock = clock
         self._emit = emit
         self._servers: dict[str, ForkServer] = {}
-        self._unsafe_modules: set[str] = set()
+        self._unusable_until: dict[str, int] = {}
 
     def __len__(self) -> int:
         return len(self._servers)
 
-    def fork(self, preload: Preload, bounds: ChildBounds) -> ChildProcess | None:
-        """Fork a child process for a task from a process that has already imported the task's module (a fork server).
-
-        Start that server if needed. Return None if no server can provide a child now.
-        """
-        self.maintain()
-        if preload.module in self._unsafe_modules or sys.platform != "linux":
-            preload = replace(preload, module="")
+    def load_application(self) -> bool:
+        """Start the server for `fork_children` if it is needed. Return True while it is importing the application."""
+        if not self._application or not self._is_usable(APPLICATION):
+            return False
         with suppress(OSError):
-            if preload.module not in self._servers:
-                self._servers[preload.module] = ForkServer(preload, self._folder, self._clock.steady())
-            return self._servers[preload.module].fork(bounds)
+            return self._server(APPLICATION, self._application).report is None
+        return False
+
+    def fork(self, task: TaskAddress, bounds: ChildBounds) -> ChildProcess | None:
+        """Fork a child process for a task, and start its server if needed.
+
+        Return None if the child must start as a new interpreter.
+        """
+        with suppress(OSError):
+            if APPLICATION in self._servers:
+                return self._servers[APPLICATION].fork(bounds)
+            if bounds.cpu_us is None:
+                return None
+            if self._is_usable(task.module):
+                return self._server(task.module, (task,)).fork(bounds)
+            if self._is_usable(RELET_ONLY):
+                return self._server(RELET_ONLY, ()).fork(bounds)
         return None
 
+    def _is_usable(self, key: str) -> bool:
+        # Only Linux lets us check an import. On macOS, system libraries also crash in a forked process.
+        is_supported = sys.platform == "linux" or key == RELET_ONLY
+        return is_supported and self._clock.steady() >= self._unusable_until.get(key, FAR_PAST)
+
+    def _server(self, key: str, tasks: tuple[TaskAddress, ...]) -> ForkServer:
+        if key not in self._servers:
+            preload = Preload(tasks, self._url, root_logger.getEffectiveLevel(), is_application=key == APPLICATION)
+            self._servers[key] = ForkServer(preload, self._folder, self._clock.steady())
+        return self._servers[key]
+
     def maintain(self) -> None:
-        """Check which fork servers have become ready, and stop the ones that are no longer needed."""
-        for module, server in list(self._servers.items()):
-            server.poll()
-            if module and server.hazard and module not in self._unsafe_modules:
-                self._unsafe_modules.add(module)
-                self._emit("worker.not_preloaded", task_module=module, reason=server.hazard)
-            if server.is_obsolete(self._clock.steady()):
-                self._servers.pop(module).process.close()
+        """Check which fork servers have become ready, and stop the ones that are unusable or no longer needed."""
+        now = self._clock.steady()
+        for key, server in list(self._servers.items()):
+            server.poll(now)
+            if server.report is not None and server.report.hazard:
+                self._log_hazard(key, server.report.hazard)
+                self._unusable_until[key] = now + RETRY_US if server.report.failed else FAR_FUTURE
+                self._servers.pop(key).process.close()
+            elif server.process.socket_closed or (now - server.used_at > IDLE_US and not self._is_kept(server)):
+                self._servers.pop(key).process.close()
+
+    def _is_kept(self, server: ForkServer) -> bool:
+        return server is max(self._servers.values(), key=lambda other: other.used_at) and not server.is_outdated()
+
+    def _log_hazard(self, key: str, hazard: str) -> None:
+        if key == APPLICATION:
+            self._emit("worker.not_forked", reason=hazard)
+        elif key != RELET_ONLY:
+            self._emit("worker.not_preloaded", task_module=key, reason=hazard)
+
+    def awaited_descriptors(self) -> list[int]:
+        """Return the descriptors that become readable when a server finishes its import or dies."""
+        return [server.process.child_socket.fileno() for server in self._servers.values()]
 
     def descriptors(self) -> Iterator[int]:
         """Yield the file descriptors of the worker's sockets to the fork servers and their supervising processes."""

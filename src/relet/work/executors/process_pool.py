@@ -9,19 +9,21 @@ from __future__ import annotations
 import select
 import signal
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from logging import root as root_logger
 from threading import Thread
 from typing import TYPE_CHECKING
 
+from relet.app.tasks.task import AnyTask
 from relet.formats.textsafe import describe, stack_of
 from relet.job.job import SOLO_SUSPICIONS
 from relet.job.outcome import Ended, Outcome
 from relet.runtime.clock import SECOND, Clock
 from relet.runtime.events import Emitter
+from relet.settings import Settings
 from relet.store.open import working_folder
-from relet.work.executors.child_process import ChildBounds, ChildProcess, spawn
+from relet.work.executors.child_process import IMPORT_TIMEOUT_US, ChildBounds, ChildProcess, spawn
 from relet.work.executors.child_protocol import (
     Begin,
     Begun,
@@ -33,14 +35,17 @@ from relet.work.executors.child_protocol import (
     Logged,
     Pass,
     Preload,
+    Preloaded,
     Progressed,
     Receipt,
+    TaskAddress,
     UpdateMessage,
     Waits,
     from_child,
 )
 from relet.work.executors.fork_servers import ForkServers
 from relet.work.executors.log_relay import relay
+from relet.work.executors.warm_child import WarmChild, child_to_keep
 from relet.work.runs.run import Run
 from relet.work.system.fork_safety import at_fork, redirect_to_null
 from relet.work.system.task_lookup import import_location
@@ -49,11 +54,8 @@ from relet.work.system.wakeup import Wake
 if TYPE_CHECKING:
     from relet.work.runs.runner import Runner
 
-IMPORT_TIMEOUT_US = 60 * SECOND
-"""How long a child may take to import the module of its task."""
-
 IDLE_US = 60 * SECOND
-"""How long an idle child process is kept for reuse.
+"""How long an idle child process is kept for reuse. The last one is kept until the worker stops.
 
 It is also how long an exiting child may wait for threads that a job left running.
 """
@@ -65,13 +67,27 @@ SPAWN_RETRY_US = SECOND
 class ProcessPool:
     """Runs each job in a child process, and reuses a child if its job left no state behind.
 
-    The pool's thread starts with the first run.
+    The pool's thread starts with the first run. From then on, a pool with `keeps_warm` has a child ready when it is idle.
     """
 
-    def __init__(self, runner: Runner, url: str, clock: Clock, emit: Emitter, keys: str = "") -> None:
+    def __init__(
+        self,
+        runner: Runner,
+        settings: Settings,
+        tasks: Mapping[str, AnyTask],
+        clock: Clock,
+        emit: Emitter,
+        *,
+        keeps_warm: bool,
+    ) -> None:
         self._runner = runner
-        self._url = url
-        self._keys = keys
+        self._url = settings.url
+        self._keys = settings.keys
+        self._jobs_per_child = settings.jobs_per_child
+        self._keeps_warm = keeps_warm
+        self._warm_child = WarmChild()
+        self._waiting: list[Run] = []
+        """The runs that wait for the fork server to import the application."""
         self._clock = clock
         self._emit = emit
         self._processes: dict[int, ChildProcess] = {}
@@ -86,7 +102,8 @@ class ProcessPool:
         self._closing = False
         self._folder = working_folder()
         """The directory in which the program was started. A task may have changed the working directory since."""
-        self._fork_servers = ForkServers(self._folder, clock, emit)
+        application = _process_tasks(tasks) if settings.fork_children else ()
+        self._fork_servers = ForkServers(application, self._url, self._folder, clock, emit)
         at_fork(in_child=self._after_fork)
 
     def _after_fork(self) -> None:
@@ -126,6 +143,10 @@ class ProcessPool:
         """Notify the busy children that the lease was renewed and is valid for `left_us` microseconds."""
         if self._processes:
             self._for_each(lambda child: child.run is not None and child.send(LeaseRenewed(left_us)))
+
+    def drain(self) -> None:
+        """Stop starting children ahead of jobs, because the worker is shutting down."""
+        self._keeps_warm = False
 
     def retire(self, timeout_s: float) -> None:
         """Request that all children exit, and wait up to `timeout_s` seconds so that they can close their resources."""
@@ -167,6 +188,8 @@ class ProcessPool:
         poll.register(wake.fileno(), select.POLLIN)
         for fd, child in self._processes.items():
             poll.register(fd, child.events(fd))
+        for fd in self._fork_servers.awaited_descriptors():
+            poll.register(fd, select.POLLIN)
         ready = [] if self._posted else poll.poll(1000 if self._processes or self._fork_servers else None)
         wake.clear()
         while self._posted:
@@ -176,6 +199,11 @@ class ProcessPool:
                 self._read_from(child, fd)
         self._check_deadlines(self._clock.steady())
         self._fork_servers.maintain()
+        if not self._closing:
+            waiting, self._waiting = self._waiting, []
+            for run in waiting:
+                self._start(run)
+            self._keep_warm()
 
     def _read_from(self, child: ChildProcess, fd: int) -> None:
         if fd == child.guard_socket.fileno():
@@ -193,10 +221,10 @@ class ProcessPool:
     def _handle_message(self, child: ChildProcess, body: bytes) -> None:
         run = child.run
         match from_child.decode(body):
-            case Begun():
-                child.deadline = None
-                if run is not None and self._runner.begin(run) is not None:
-                    self._interrupt(run)
+            case Preloaded() as preloaded if child.is_idle:
+                self._handle_preloaded(child, preloaded)
+            case Begun() if run is not None:
+                self._handle_begun(child, run)
             case Pass(begins) if run is not None:
                 (self._runner.begin_pass if begins else self._runner.end_pass)(run)
             case Concluding() if run is not None:
@@ -216,6 +244,9 @@ class ProcessPool:
 
     # ── one run ───────────────────────────────────────────────────────────────────────────────────────────────────
     def _start(self, run: Run) -> None:
+        if run.stop is None and self._fork_servers.load_application():
+            self._waiting.append(run)
+            return
         location = import_location(run.task)
         outcome = run.admit() if location is not None else _not_importable(run)
         if run.stop is not None:
@@ -251,16 +282,22 @@ class ProcessPool:
         solo = run.claim.counters.suspicions >= SOLO_SUSPICIONS
         bounds = ChildBounds(spec.memory_bytes, spec.cpu_us, solo)
         for child in self._processes.values():
-            if child.idle_since is not None and child.bounds == bounds and bounds.reusable:
+            if child.is_idle and child.bounds == bounds:
                 child.idle_since = None
                 return child
-        forked = None
-        if bounds.cpu_us is not None:
-            preload = Preload(*location, run.claim.task, self._url, root_logger.getEffectiveLevel())
-            forked = self._fork_servers.fork(preload, bounds)
-        child = forked or spawn(bounds, self._folder)
+        return self._new_child(bounds, TaskAddress(*location, run.claim.task))
+
+    def _new_child(self, bounds: ChildBounds, task: TaskAddress) -> ChildProcess:
+        child = self._fork_servers.fork(task, bounds) or spawn(bounds, self._folder)
         self._processes[child.child_socket.fileno()] = self._processes[child.guard_socket.fileno()] = child
         return child
+
+    def _handle_begun(self, child: ChildProcess, run: Run) -> None:
+        child.deadline = None
+        if location := import_location(run.task):
+            self._warm_child.record_job(child.bounds, TaskAddress(*location, run.claim.task))
+        if self._runner.begin(run) is not None:
+            self._interrupt(run)
 
     def _send_graceful_stop(self, run: Run) -> None:
         child = run.handle
@@ -287,7 +324,9 @@ class ProcessPool:
             else:
                 stop = run.stop
                 self._runner.end(run, done.outcome if stop is None else Outcome(stop.ended, error=stop.reason))
-        if done.clean and child.bounds.reusable and run is not None and run.stop is None and not self._closing:
+        child.jobs_done += 1
+        is_reusable = done.clean and child.bounds.reusable and child.jobs_done != self._jobs_per_child
+        if is_reusable and run is not None and run.stop is None and not self._closing:
             child.idle_since = self._clock.steady()
         else:
             self._retire(child)
@@ -323,16 +362,47 @@ class ProcessPool:
             ended = Ended.CRASH if child.bounds.solo else Ended.CHILD_DIED
             self._runner.end(run, Outcome(ended, error=child.kill_reason or cause_of_death(status)))
 
+    # ── between runs ──────────────────────────────────────────────────────────────────────────────────────────────────
+    def _keep_warm(self) -> None:
+        """Start a child for the next job, if the last one is gone."""
+        is_needed = self._keeps_warm and self._warm_child.is_missing(self._processes.values())
+        if not is_needed or self._fork_servers.load_application():
+            return
+        bounds, tasks = self._warm_child.take_replacement()
+        with suppress(OSError):  # The next job tries again, and reports the error.
+            child = self._new_child(bounds, tasks[0])
+            child.idle_since = self._clock.steady()
+            child.deadline = child.idle_since + IMPORT_TIMEOUT_US
+            child.send(Preload(tasks, self._url, root_logger.getEffectiveLevel()))
+
+    def _handle_preloaded(self, child: ChildProcess, preloaded: Preloaded) -> None:
+        child.deadline = None
+        if preloaded.failed:
+            self._retire(child)
+
     def _check_deadlines(self, now: int) -> None:
         for child in set(self._processes.values()):
-            if child.idle_since is not None and now - child.idle_since > IDLE_US:
-                self._retire(child)
-            elif child.deadline is not None and now > child.deadline:
+            if child.deadline is not None and now > child.deadline:
                 child.deadline = None
                 if child.run is not None:
                     child.timed_out = True
                     child.kill_reason = f"its module was not imported within {IMPORT_TIMEOUT_US // SECOND} s"
                 child.kill()
+            elif child.idle_since is not None and now - child.idle_since > IDLE_US:
+                if child is child_to_keep(self._processes.values()):
+                    self._warm_child.allow_replacement(child.bounds)
+                else:
+                    self._retire(child)
+
+
+def _process_tasks(tasks: Mapping[str, AnyTask]) -> tuple[TaskAddress, ...]:
+    """Return one process task of each module that has any."""
+    by_module = {
+        location[0]: TaskAddress(*location, name)
+        for name, task in tasks.items()
+        if task._spec.executor == "process" and (location := import_location(task))
+    }
+    return tuple(by_module.values())
 
 
 def cause_of_death(status: int | None) -> str:
