@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import closing, suppress
+from functools import lru_cache
 from pathlib import Path
 
 from relet.introspection.socket import SOCK_DGRAM, socket, unix_family
@@ -82,16 +83,18 @@ def notify_workers(name: str) -> None:
     """
     if not (_SUPPORTED and name):
         return
-    with closing(datagram_socket()) as sender:
-        for index in range(MAX_LISTENERS):
-            with suppress(OSError):
-                sender.sendto(b"!", _address(name, index))
+    with suppress(OSError), closing(datagram_socket()) as sender:
+        for address in _addresses(name):
+            # Most addresses have no listener. `connect_ex` finds that out without the cost of an exception.
+            if sender.connect_ex(address) == 0:
+                with suppress(OSError):
+                    sender.send(b"!")
 
 
 def _bind_free_address(sock: socket, name: str) -> bool:
-    for index in range(MAX_LISTENERS):
+    for address in _addresses(name):
         with suppress(OSError):
-            sock.bind(_address(name, index))
+            sock.bind(address)
             return True
     return False
 
@@ -103,5 +106,6 @@ def datagram_socket() -> socket:
     return sock
 
 
-def _address(name: str, index: int) -> str:
-    return f"\0relet/{name}/{index}"
+@lru_cache
+def _addresses(name: str) -> tuple[bytes, ...]:
+    return tuple(os.fsencode(f"\0relet/{name}/{index}") for index in range(MAX_LISTENERS))
