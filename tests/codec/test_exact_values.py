@@ -361,3 +361,28 @@ def test_union_of_an_integer_and_a_fixed_tuple_is_supported() -> None:
         assert codec.decode_args(codec.encode_args((value,), {})) == ((value,), {})
     with pytest.raises(PayloadError):
         codec.encode_args((2**63,), {})
+
+
+class Pieces(pydantic.BaseModel):
+    amount: int
+
+
+class Kilos(pydantic.BaseModel):
+    amount: float
+
+
+class Load(pydantic.BaseModel):
+    size: Pieces | Kilos
+    note: str = ""
+
+
+def test_whole_float_keeps_its_model_in_a_union() -> None:
+    load = Load(size=Kilos(amount=3.0))
+    assert set(map(repr, arrivals(Load, load))) == {repr(load)}
+
+
+def test_key_that_resembles_metadata_is_an_ordinary_key() -> None:
+    loads = {key: Load(size=Pieces(amount=1)) for key in ("bytes", "zone", "unset", '"bytes":true')}
+    for arrived in arrivals(dict[str, Load], loads):
+        assert arrived == loads
+        assert all(load.model_fields_set == {"size"} for load in arrived.values())

@@ -13,8 +13,9 @@ from typing import Any, cast
 import msgspec
 
 from relet.codec import payload, trailer
+from relet.codec.details import Carrier, collect
 from relet.codec.payload import MAX_BYTES, encode_hook, refuse
-from relet.codec.roundtrip import equal, field_names, find_difference, is_record
+from relet.codec.roundtrip import equal, fields_of, find_difference, is_record
 from relet.codec.shapes import Shape, class_name, parts_of
 from relet.codec.type_hints import CheckLevel, decode_hook
 
@@ -38,9 +39,9 @@ def encode_by_name(arguments: Mapping[str, Any], *, task: str, max_bytes: int = 
             problem = _find_altered_record(value, name)
             if problem:
                 refuse(f"the arguments of task {task!r}", *problem)
-    elif not any(isinstance(value, trailer.Carrier) for value in arguments.values()):
+    elif not any(isinstance(value, Carrier) for value in arguments.values()):
         return text
-    return trailer.attach(text, trailer.collect(dict(arguments), with_bytes=True))
+    return trailer.attach(text, collect(dict(arguments), with_bytes=True))
 
 
 def encode_event(event: str, value: object, *, max_bytes: int) -> str:
@@ -48,11 +49,11 @@ def encode_event(event: str, value: object, *, max_bytes: int) -> str:
     subject = f"the value of event {event!r}"
     text = payload.encode(value, subject, max_bytes=max_bytes)
     classes = sorted({class_name(type(each)) for each in _instances(value, is_checked=False)})
-    if not classes and equal(msgspec.json.decode(text), value) and not isinstance(value, trailer.Carrier):
+    if not classes and equal(msgspec.json.decode(text), value) and not isinstance(value, Carrier):
         return text
     if problem := _find_altered_record(value, ""):
         refuse(subject, *problem)
-    return trailer.attach(text, trailer.collect(value, with_bytes=True) | ({_CLASSES: classes} if classes else {}))
+    return trailer.attach(text, collect(value, with_bytes=True) | ({_CLASSES: classes} if classes else {}))
 
 
 def is_typed_event(text: str, expected: Shape) -> bool:
@@ -77,7 +78,7 @@ def _instances(value: Any, *, is_checked: bool, parents: tuple[int, ...] = ()) -
     members: Iterable[Any] = ()
     if isinstance(value, Enum):
         yield value
-    elif names := field_names(type(value)) or getattr(cast("type[object]", type(value)), "_fields", ()):
+    elif names := fields_of(value) or getattr(cast("type[object]", type(value)), "_fields", ()):
         if is_checked or _fits_own_class(value):
             yield value
             is_checked = True

@@ -15,6 +15,7 @@ import msgspec
 from msgspec import Raw
 
 from relet.codec import trailer
+from relet.codec.details import Details
 
 InputShape = int | list[Any]
 """Describes how a job in a chain builds its first argument from the results of its parent jobs.
@@ -53,12 +54,12 @@ def with_input(args: str, first: inspect.Parameter, shape: InputShape, results: 
     )
 
 
-def _build(shape: InputShape, results: Sequence[str]) -> tuple[Raw, trailer.Details]:
+def _build(shape: InputShape, results: Sequence[str]) -> tuple[Raw, Details]:
     if isinstance(shape, int):
         return Raw(results[shape].rstrip()), trailer.read(results[shape])
     return _as_list([_build(member, results) for member in shape])
 
 
-def _as_list(items: Sequence[tuple[Raw, trailer.Details]]) -> tuple[Raw, trailer.Details]:
+def _as_list(items: Sequence[tuple[Raw, Details]]) -> tuple[Raw, Details]:
     text = msgspec.json.encode([value for value, _ in items])
     return Raw(text), {f".{n}": details for n, (_, details) in enumerate(items) if details}

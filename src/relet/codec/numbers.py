@@ -60,7 +60,7 @@ def with_quoted_decimals(shape: Shape, text: str) -> str:
 
     Invalid JSON is returned unchanged.
     """
-    if not _FRACTION.search(f",{text}"):
+    if _survives_parsing(text) or not _FRACTION.search(f",{text}"):
         return text
 
     def quote(number: Any, kinds: set[type | None], _path: _Path) -> Any:
@@ -70,6 +70,14 @@ def with_quoted_decimals(shape: Shape, text: str) -> str:
     with suppress(*_INVALID_JSON):
         return msgspec.json.encode(_replace_numbers(shape, decode_exactly(text), quote), enc_hook=json_hook).decode()
     return text
+
+
+def _survives_parsing(text: str) -> bool:
+    """Return whether an ordinary parser keeps every digit of a JSON text, as it does if Python values were encoded."""
+    try:
+        return msgspec.json.encode(msgspec.json.decode(text)) == text.rstrip().encode()
+    except _INVALID_JSON:
+        return False
 
 
 def with_plain_floats(shape: Shape, value: Any) -> Any:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import date, datetime, time, timedelta
 from functools import partial
 from inspect import Signature
@@ -33,10 +33,12 @@ MAX_DEPTH = 100
 MIN_INT = -(2**63)
 MAX_INT = 2**63 - 1
 
-_LONG_NUMBER = re.compile("[0-9]{19}", re.ASCII)
-_TIME_OF_DAY = re.compile("T[0-9]{2}:[0-9]{2}:", re.ASCII)
+_DIGITS_AS_ZEROS = bytes.maketrans(b"123456789", b"000000000")
+_LONG_NUMBER = b"0" * 19
+_TIME_OF_DAY = b"T00:00:"
 _CONTROL = re.compile("[\x00\ud800-\udfff]")
 _DATETIMES = (datetime,)
+_NUMBERS = (int, float, bool)
 _PATH_CHARS = 120
 
 
@@ -274,10 +276,10 @@ def find_violation(value: object, path: str = "", depth: int = 0, naive: bool = 
 
     `value` must consist of built-in types. Returns that part's path and a description of the problem, or None.
     """
-    if isinstance(value, dict | list | tuple):
+    if isinstance(value, (dict, list, tuple)):
         if depth >= MAX_DEPTH:
             return path, f"it is nested deeper than {MAX_DEPTH} levels"
-        return _container_violation(cast("dict[object, object] | list[object]", value), path, depth + 1, naive)
+        return _container_violation(value, path, depth + 1, naive)
     problem = _scalar_violation(value, naive)
     return (path, problem) if problem else None
 
@@ -353,7 +355,8 @@ def _may_violate_rules(text: str, scalars: bool) -> bool:
     if scalars:
         return False
     deep = text.count("[") + text.count("{") > MAX_DEPTH
-    return deep or _LONG_NUMBER.search(text) is not None or _TIME_OF_DAY.search(text) is not None
+    zeroed = text.encode().translate(_DIGITS_AS_ZEROS)  # Searching this is much faster than a regular expression.
+    return deep or _LONG_NUMBER in zeroed or _TIME_OF_DAY in zeroed
 
 
 def _unencodable_member(value: object) -> str:
@@ -374,25 +377,23 @@ def _error_text(error: BaseException) -> str:
     return one_line(str(error)[:300]).rstrip(".") or type(error).__name__
 
 
-def _container_violation(
-    value: dict[object, object] | list[object], path: str, depth: int, naive: bool
-) -> tuple[str, str] | None:
-    if not isinstance(value, dict):
-        return next(
-            (
-                problem
-                for n, item in enumerate(value)
-                if (problem := find_violation(item, f"{path}[{n}]", depth, naive))
-            ),
-            None,
-        )
-    for key, item in value.items():
-        item_path = f"{path}.{key}" if path else f"{key}"
-        key_problem = _scalar_violation(key, naive)
-        problem = (one_line(item_path), key_problem) if key_problem else find_violation(item, item_path, depth, naive)
-        if problem:
-            return problem
+def _container_violation(value: Any, path: str, depth: int, naive: bool) -> tuple[str, str] | None:
+    is_dict = isinstance(value, dict)
+    for key, item in cast("Iterable[tuple[Any, Any]]", value.items() if is_dict else enumerate(value)):
+        if is_dict and not (type(key) is str and key.isprintable()) and (problem := _scalar_violation(key, naive)):
+            return one_line(_member_path(path, key)), problem
+        # Skip the usual valid items here, which saves building a path for each.
+        if type(item) in _NUMBERS and MIN_INT <= item <= MAX_INT:
+            continue
+        if item is None or (type(item) is str and item.isprintable()):
+            continue
+        if violation := find_violation(item, _member_path(path, key) if is_dict else f"{path}[{key}]", depth, naive):
+            return violation
     return None
+
+
+def _member_path(path: str, key: object) -> str:
+    return f"{path}.{key}" if path else f"{key}"
 
 
 def _scalar_violation(value: object, naive: bool) -> str | None:

@@ -12,6 +12,7 @@ from collections.abc import Set as AbstractSet
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import lru_cache
 from pathlib import PurePath
 from typing import Any, cast
 from uuid import UUID
@@ -67,7 +68,7 @@ def find_difference(
     if level is not CheckLevel.VALUE and not _arrives_as(sent, received):
         hint = f"; name {kind.__name__} in the type hint" if field_names(kind) else ""
         return path, f"{_a_type(sent)} would arrive as {_a_type(received)}{hint}"
-    if field_names(type(received)):
+    if fields_of(received):
         return _record_difference(sent, received, path, level)
     if kind is type(received) and not _equal_or_incomparable(sent, received):
         return path, _secret_value_message(sent) if hasattr(kind, "get_secret_value") else _ALTERED
@@ -81,7 +82,7 @@ def _describe_data_loss(sent: Any, received: Any) -> str:
     """
     if type(received) is float and isinstance(sent, int) and sent != received:
         return rounding_message(sent)
-    if isinstance(received, date | timedelta) and has_nanoseconds(sent) and not has_nanoseconds(received):
+    if isinstance(received, (date, timedelta)) and has_nanoseconds(sent) and not has_nanoseconds(received):
         return NANOSECONDS_LOST
     if isinstance(sent, time) and isinstance(received, time) and sent.tzinfo and not received.tzinfo:
         return "a time would arrive without its zone, which needs a date; pass the zone's name separately"
@@ -136,7 +137,7 @@ def equal(one: Any, other: Any) -> bool:
 
 def is_record(value: Any) -> bool:
     """Return whether the value is a msgspec struct, a dataclass, an attrs instance or a pydantic model."""
-    return bool(field_names(type(value)))
+    return bool(fields_of(value))
 
 
 def _a_type(value: Any) -> str:
@@ -252,17 +253,17 @@ def _record_difference(sent: Any, received: Any, path: str, level: CheckLevel) -
         arrived: dict[str, Any] = received.model_extra or {}
         if extra.keys() != arrived.keys():
             return path, f"its extra fields would not arrive unchanged{_advice(cls)}"
-        names += extra
+        names += tuple(extra)
         if is_table_row(cls):
             # A row that was built from JSON holds, for example, text in a `date` field. It may arrive converted.
             names = [name for name in names if not _was_converted(getattr(sent, name), getattr(received, name))]
-    pairs = ((name, getattr(sent, name, _MISSING), getattr(received, name, _MISSING)) for name in names)
-    # Pydantic coerces field values to their declared types, so ignore a change of type if the values are equal.
-    to_compare = (
-        (name, sent_value, received_value)
-        for name, sent_value, received_value in pairs
-        if sent_value is not _MISSING and not (is_model and equal(sent_value, received_value))
-    )
+    to_compare: list[tuple[str, Any, Any]] = []
+    for name in names:
+        sent_value = getattr(sent, name, _MISSING)
+        received_value = getattr(received, name, _MISSING)
+        # Pydantic coerces field values to their declared types, so ignore a change of type if the values are equal.
+        if sent_value is not _MISSING and not (is_model and equal(sent_value, received_value)):
+            to_compare.append((name, sent_value, received_value))
     difference = _first_difference(path, to_compare, level)
     return (difference[0], _ALTERED + _advice(cls)) if difference and difference[1] is _ALTERED else difference
 
@@ -285,14 +286,21 @@ def _members(sent: Any, cls: Any) -> Iterable[str]:
     # Do not check a dict's keys against a msgspec struct or pydantic model, whose fields may have JSON aliases.
     if isinstance(sent, Mapping):
         return () if hasattr(cls, "model_dump") or issubclass(cls, msgspec.Struct) else cast("Mapping[str, Any]", sent)
-    return field_names(type(sent))
+    return fields_of(sent)
 
 
 def _first_difference(path: str, members: Iterable[tuple[Any, Any, Any]], level: CheckLevel) -> Difference | None:
     """Return the first difference among `members`, which are tuples of (name or index, sent value, received value)."""
     for name, sent_value, received_value in members:
-        if type(sent_value) is type(received_value) and type(sent_value) in _PLAIN and sent_value == received_value:
-            continue  # Fast path for the common case of equal scalars.
+        # Most members are constants, such as None or an enum member, or equal scalars.
+        if sent_value is received_value:
+            continue
+        if (
+            type(sent_value) is type(received_value)
+            and type(sent_value) in _SIMPLE
+            and equal(sent_value, received_value)
+        ):
+            continue
         member_path = f"{path}[{name}]" if type(name) is int else f"{path}.{name}" if path else str(name)
         difference = find_difference(sent_value, received_value, member_path, level=level)
         if difference:
@@ -300,12 +308,18 @@ def _first_difference(path: str, members: Iterable[tuple[Any, Any, Any]], level:
     return None
 
 
-def field_names(cls: Any) -> list[str]:
-    """Return the field names of a msgspec struct, dataclass, attrs class or pydantic model, or else an empty list."""
+def fields_of(value: object) -> tuple[str, ...]:
+    """Return the field names of the value's class."""
+    return field_names(type(value))
+
+
+@lru_cache(maxsize=1024)
+def field_names(cls: Any) -> tuple[str, ...]:
+    """Return the field names of a msgspec struct, dataclass, attrs class or pydantic model. Other classes have none."""
     if issubclass(cls, msgspec.Struct):
-        return list(cls.__struct_fields__)
+        return cls.__struct_fields__
     if hasattr(cls, "__dataclass_fields__"):
-        return [field.name for field in cls.__dataclass_fields__.values() if field.init or field.compare]
+        return tuple(field.name for field in cls.__dataclass_fields__.values() if field.init or field.compare)
     if hasattr(cls, "__attrs_attrs__"):
-        return [field.name for field in cls.__attrs_attrs__ if field.init or field.eq]
-    return list(getattr(cls, "model_fields", ())) if hasattr(cls, "model_dump") else []
+        return tuple(field.name for field in cls.__attrs_attrs__ if field.init or field.eq)
+    return tuple(getattr(cls, "model_fields", ())) if hasattr(cls, "model_dump") else ()

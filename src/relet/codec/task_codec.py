@@ -28,6 +28,7 @@ from msgspec import UNSET, Struct
 from relet.codec import trailer
 from relet.codec.by_name import encode_by_name
 from relet.codec.bytes_mismatch import ANY_VALUE, find_bytes_mismatch
+from relet.codec.details import BYTES_AS_TEXT, Details, changes_values, collect, has_bytes, restore
 from relet.codec.numbers import find_rounded_integer, with_quoted_decimals
 from relet.codec.parameters import (
     CallPlan,
@@ -207,7 +208,7 @@ class Codec:
         result = require_decrypted(result, "The result")
         text = self.as_first_argument(result)
         exact = self._exact_arguments(text)
-        record = self._decode(self._decoder, exact, self._arguments_label, None, trailer.read(text), STORED_UNCHANGED)
+        record = _decode(self._decoder, exact, self._arguments_label, trailer.read(text), STORED_UNCHANGED)
         self._refuse_rounded_argument(text, STORED_UNCHANGED)
         if source is not None:
             self.check_input(source.result_shape, msgspec.json.decode(result), STORED_UNCHANGED)
@@ -290,7 +291,7 @@ class Codec:
         """
         if self._result.level is CheckLevel.PLAIN and not isinstance(value, bytes | bytearray | memoryview):
             text = encode(value, self._result_label, max_bytes=self.max_bytes, scalars=True)
-            received = self._decode(self._result_decoder, text, self._result_label, value)
+            received = _read_back(self._result_decoder, text, self._result_label, value)
             if received != value and (difference := find_difference(value, received, level=CheckLevel.VALUE)):
                 refuse(self._result_label, *difference, stored=text)
             return text
@@ -307,8 +308,8 @@ class Codec:
         hint = cast("Any", self._result_decoder.type)
         written = hint.dump(value, dump_mode) if type(hint) is AdaptedHint else value
         text = encode(written, self._result_label, max_bytes=self.max_bytes, sets=needs.sets, dump_mode=dump_mode)
-        details = trailer.collect(value) if needs.details else {}
-        received = self._decode(self._result_decoder, text, self._result_label, written, details)
+        details = collect(value) if needs.details else {}
+        received = _read_back(self._result_decoder, text, self._result_label, written, details)
         if needs.equality is CheckLevel.PLAIN or not equal(value, received):
             difference = find_difference(value, received, level=CheckLevel.VALUE) or _find_bytes_for_str(
                 written, hint, dump_mode
@@ -353,7 +354,7 @@ class Codec:
     def _decode_result(self, text: str, consequence: str, *, is_new: bool) -> Any:
         needs = self._result
         exact = with_quoted_decimals(self.result_shape, text) if needs.models and self._returns_decimals else text
-        value = self._decode(self._result_decoder, exact, self._result_label, None, trailer.read(text), consequence)
+        value = _decode(self._result_decoder, exact, self._result_label, trailer.read(text), consequence)
         if is_new and needs.floats and (difference := find_rounded_integer(self.result_shape, text)):
             refuse(self._result_label, *difference, consequence=consequence)
         return value
@@ -374,8 +375,8 @@ class Codec:
             sets=self._sets,
             dump_mode=dump_mode,
         )
-        details = trailer.collect(sent) if self._has_details else None
-        received = self._decode(self._decoder, text, self._arguments_label, written, details)
+        details = collect(sent) if self._has_details else None
+        received = _read_back(self._decoder, text, self._arguments_label, written, details)
         if not (
             _same_classes(sent, received) if scalars else self._equality is CheckLevel.CLASS and equal(sent, received)
         ):
@@ -420,16 +421,18 @@ class Codec:
         if self._has_floats:
             self._refuse_rounded_argument(text, consequence)
         exact = self._exact_arguments(text) if self._has_models else text
-        if not text.endswith(trailer.END):
-            try:
-                return self._decoder.decode(exact)
-            except _DECODE_ERRORS:
-                # Fall back to slower decoding, which accepts `3.0` as an integer and names any invalid argument.
-                pass
+        details = trailer.read(text)
+        try:
+            record = self._decoder.decode(exact)
+        except _DECODE_ERRORS:
+            pass
+        else:
+            return _restore(record, details, self._record, self._arguments_label, consequence) if details else record
+        # Fall back to slower decoding, which accepts `3.0` as an integer and names any invalid argument.
         with suppress(*_DECODE_ERRORS):
             whole = with_whole_numbers(self.arguments_shape, decode_exactly(exact))
             exact = msgspec.json.encode(whole, enc_hook=json_hook).decode()
-        return self._decode(self._decoder, exact, self._arguments_label, None, trailer.read(text), consequence)
+        return _decode(self._decoder, exact, self._arguments_label, details, consequence)
 
     def _exact_arguments(self, text: str) -> str:
         return with_quoted_decimals(self.arguments_shape, text) if self._has_models and self._takes_decimals else text
@@ -438,27 +441,39 @@ class Codec:
         if difference := find_rounded_integer(self.arguments_shape, text):
             refuse(self._arguments_label, *difference, consequence=consequence)
 
-    def _decode(
-        self,
-        decoder: Any,
-        text: str,
-        subject: str,
-        sent: Any,
-        details: trailer.Details | None = None,
-        consequence: str = NOTHING_WRITTEN,
-    ) -> Any:
-        try:
-            if not details:
-                return decoder.decode(text)
-            value = trailer.restore(decoder.decode(text), details)
-        except _DECODE_ERRORS as error:
-            # Look for a clearer error than the decoder's, such as that the original value contained a NaN.
-            validate_payload(sent, subject)
-            path, flaw = _path_and_problem(error)
-            refuse(subject, path, flaw, consequence=consequence)
-        if trailer.has_bytes(details) and (difference := _find_bytes_for_str(value, decoder.type, 0)):
-            refuse(subject, *difference, consequence=consequence)
-        return value
+
+def _read_back(decoder: Any, text: str, subject: str, sent: Any, details: Details | None = None) -> Any:
+    """Decode the JSON that was just made from `sent`, so that the two can be compared. Raises `PayloadError`."""
+    try:
+        value = decoder.decode(text)
+    except _DECODE_ERRORS as error:
+        # Look for a clearer error than the decoder's, such as that the original value contained a NaN.
+        validate_payload(sent, subject)
+        refuse(subject, *_path_and_problem(error))
+    if details and changes_values(details):
+        return _restore(value, details, decoder.type, subject, NOTHING_WRITTEN)
+    return value
+
+
+def _decode(decoder: Any, text: str, subject: str, details: Details, consequence: str) -> Any:
+    """Decode stored JSON, and apply its metadata. Raises `PayloadError`."""
+    try:
+        value = decoder.decode(text)
+    except _DECODE_ERRORS as error:
+        refuse(subject, *_path_and_problem(error), consequence=consequence)
+    return _restore(value, details, decoder.type, subject, consequence) if details else value
+
+
+def _restore(value: Any, details: Details, hint: Any, subject: str, consequence: str) -> Any:
+    """Apply metadata, such as time zone names, to a decoded value. Raises `PayloadError`."""
+    with_bytes = has_bytes(details)
+    try:
+        value = restore(value, details, with_bytes)
+    except _DECODE_ERRORS as error:
+        refuse(subject, *_path_and_problem(error), consequence=consequence)
+    if with_bytes and (difference := _find_bytes_for_str(value, hint, 0)):
+        refuse(subject, *difference, consequence=consequence)
+    return value
 
 
 def _find_bytes_for_str(value: Any, hint: Any, dump_mode: int) -> Difference | None:
@@ -476,7 +491,7 @@ def _find_bytes_for_str(value: Any, hint: Any, dump_mode: int) -> Difference | N
     # A TypeError is raised if the value contains a `msgspec.Raw`, which can only be encoded as JSON.
     except (msgspec.ValidationError, TypeError) as error:
         if "got `bytes`" in str(error):
-            return _path_and_problem(error)[0], trailer.BYTES_AS_TEXT
+            return _path_and_problem(error)[0], BYTES_AS_TEXT
     return None
 
 
