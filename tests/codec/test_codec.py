@@ -6,6 +6,7 @@ import enum
 import functools
 import inspect
 import json
+import re
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta
@@ -150,7 +151,7 @@ def exact(value: Any) -> str:
     """
     if isinstance(value, dict):
         return repr(sorted((repr(key), exact(member)) for key, member in cast("dict[Any, Any]", value).items()))
-    return repr(value).replace("TzInfo(0)", "datetime.timezone.utc")  # Pydantic has its own repr for UTC.
+    return re.sub(r"TzInfo\((0|UTC)\)", "datetime.timezone.utc", repr(value))  # Pydantic has its own repr for UTC.
 
 
 def taking(hint: Any) -> Callable[[Any], Any]:

@@ -26,6 +26,7 @@ from relet.errors import PayloadError
 T = TypeVar("T")
 BERLIN = ZoneInfo("Europe/Berlin")
 MORNING = datetime(2030, 3, 30, 9, tzinfo=BERLIN)
+NEEDS_NEWER_MSGSPEC = pytest.mark.skipif(msgspec.__version__.startswith("0.19."), reason="msgspec 0.19 lacks this")
 
 
 def taking(hint: Any) -> Codec:
@@ -83,7 +84,7 @@ class Booking(pydantic.BaseModel, frozen=True):
         (datetime, datetime(2030, 3, 31, 2, 30, tzinfo=BERLIN)),
         (Span, Span(MORNING, MORNING.astimezone(ZoneInfo("Europe/Paris")))),
         (list[datetime], [MORNING.astimezone(timezone(timedelta(hours=1))), MORNING]),
-        (dict[datetime, tuple[Meeting, ...]], {MORNING: (Meeting(MORNING),)}),
+        pytest.param(dict[datetime, tuple[Meeting, ...]], {MORNING: (Meeting(MORNING),)}, marks=NEEDS_NEWER_MSGSPEC),
         (frozenset[Meeting], frozenset({Meeting(MORNING)})),
         (dict[int, Slot], {7: Slot(MORNING)}),
         (Alarm, Alarm(MORNING)),

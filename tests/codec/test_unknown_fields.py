@@ -16,9 +16,12 @@ import pytest
 from relet.codec.task_codec import Codec
 from relet.errors import PayloadError
 from relet.job.newer_code import unknown_in_arguments, unknown_in_result
-from tests.codec.test_exact_values import taking
+from tests.codec.test_exact_values import NEEDS_NEWER_MSGSPEC, taking
 
 T = TypeVar("T")
+NEEDS_INHERITED_CONFIG = pytest.mark.skipif(
+    pydantic.VERSION.startswith("2.10."), reason="this dataclass does not get its model's settings in pydantic 2.10"
+)
 
 
 def ignored(codec: Codec, text: str) -> str:
@@ -133,7 +136,7 @@ class ClosedOuter(pydantic.BaseModel, extra="forbid"):
         (list[ClosedStruct], [{"new": 1}], "[0].new"),
         (Pair, [1, 2], "[1]"),
         (tuple[int], [1, 2], "[1]"),
-        (ClosedOuter, {"data": {"a": 1, "new": 1}}, ".data.new"),
+        pytest.param(ClosedOuter, {"data": {"a": 1, "new": 1}}, ".data.new", marks=NEEDS_INHERITED_CONFIG),
         (ClosedOuter, {"either": {"new": 1}}, ".either.new"),
         (ClosedOuter, {"heading": ""}, ".heading"),
     ],
@@ -248,7 +251,10 @@ class AliasedBox(pydantic.BaseModel):
     data: list[Data] = pydantic.Field(validation_alias=pydantic.AliasChoices("data", "item"))
 
 
-@pytest.mark.parametrize("hint", [ListBox[Data], DataBox[int], TypedDataBox, UnannotatedBox, AliasedBox])
+@pytest.mark.parametrize(
+    "hint",
+    [ListBox[Data], DataBox[int], TypedDataBox, pytest.param(UnannotatedBox, marks=NEEDS_NEWER_MSGSPEC), AliasedBox],
+)
 def test_unknown_field_is_found_inside_an_inherited_unannotated_or_aliased_field(hint: Any) -> None:
     codec = taking(hint)
     assert codec.decode_args('{"value": {"item": [{"a": 1}]}}')
@@ -304,6 +310,7 @@ class Shouting(pydantic.BaseModel, alias_generator=str.upper):
     inner: Renamed
 
 
+@NEEDS_INHERITED_CONFIG
 @pytest.mark.parametrize("key", ["first", "GENERATED", "last"])
 def test_aliases_of_a_plain_dataclass_inside_a_model_are_known_fields(key: str) -> None:
     codec = taking(Shouting)
