@@ -182,3 +182,14 @@ def test_killed_fork_server_is_replaced_and_a_killed_worker_leaves_no_process(tm
 
     pids = (tmp_path / "imports").read_text().split() + (tmp_path / "hooks").read_text().split()
     until(lambda: not any(Path("/proc", pid).exists() for pid in pids))
+
+
+def test_hook_of_a_module_that_a_child_imports_later_wraps_its_next_jobs(tmp_path: Path) -> None:
+    (tmp_path / "late.py").write_text("from shop import *\n@app.around_run\ndef late(): record('late'); yield")
+    code = """
+        with app.worker():
+            call()
+            call("__import__('late').__name__")
+            assert [call()] == pids("late")
+    """
+    run(tmp_path, code)

@@ -20,7 +20,7 @@ from asyncio import AbstractEventLoop
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
+from io import FileIO
 from typing import Any, NamedTuple
 
 from relet.introspection.stdlib import executor_threads, multiprocessing_helpers, raw_environment, signal_handlers
@@ -181,6 +181,7 @@ def _children(pid: int) -> set[int]:
     """Return the pids of a process's children."""
     pids: set[int] = set()
     with suppress(OSError):
-        for thread in Path(f"/proc/{pid}/task").iterdir():
-            pids.update(map(int, (thread / "children").read_text().split()))
+        for thread in os.listdir(f"/proc/{pid}/task"):  # noqa: PTH208  pathlib is too slow to use after every job
+            with FileIO(f"/proc/{pid}/task/{thread}/children") as file:
+                pids.update(map(int, file.readall().split()))
     return pids

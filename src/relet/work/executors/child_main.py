@@ -131,6 +131,8 @@ class ChildJobServer:
         folder = working_folder()
         self._effect_connections = EffectConnections(lambda: open_store(self._url, folder=folder, keys=self._keys))
         self._libraries = RunLibraries()
+        self._prepared: dict[str, RegisteredTask] = {}
+        self._module_count = 0
         self._lifespans: Lifespans | None = None
         self._relay = relay
         relay.send = self._send
@@ -238,6 +240,7 @@ class ChildJobServer:
             tasks = [find_task(self._main, *address) for address in preload.tasks]
             self._is_preloading = False
             self._prepare_process(tasks[0], preload.url)
+            self._prepare_task(tasks[0])
         except BaseException as error:  # noqa: BLE001  an import of the user's module may raise anything
             self._preload_error = error
         self._send(Preloaded(failed=self._preload_error is not None))
@@ -255,9 +258,7 @@ class ChildJobServer:
                 raise self._preload_error  # This job arrived during the import. A second import could hide the cause.
             task = find_task(self._main, begin.module, begin.qualname, begin.claim.task)
             self._prepare_process(task, begin.url)
-            run = self._run = Run(
-                begin.claim, RegisteredTask(task, self._libraries), begin.session_id, self, NullExecutor()
-            )
+            run = self._run = Run(begin.claim, self._prepare_task(task), begin.session_id, self, NullExecutor())
             if self._graceful_stop_reason is not None:
                 run.stop_gracefully(self._graceful_stop_reason)
             run.on_progress = lambda: self._send(Progressed())
@@ -285,7 +286,7 @@ class ChildJobServer:
         self._send(Done(outcome, answer, committed, self._clean))
 
     def _prepare_process(self, task: AnyTask, url: str) -> None:
-        """Apply the task's limits and the worker's store, and detect whether Django or SQLAlchemy will need cleanup.
+        """Apply the task's resource limits, and switch its app to the worker's store.
 
         Before the first job, this also starts the `app.around_worker` hooks. Their errors propagate.
         """
@@ -295,7 +296,15 @@ class ChildJobServer:
             lifespans = Lifespans(task._hooks.workers, self._loop)
             lifespans.begin()
             self._lifespans = lifespans
-        self._libraries.detect()
+
+    def _prepare_task(self, task: AnyTask) -> RegisteredTask:
+        """Return the task wrapped in its hooks. This is repeated only after an import, which may have added hooks."""
+        if self._libraries.detect() or self._module_count != len(sys.modules):
+            self._module_count = len(sys.modules)
+            self._prepared.clear()
+        if task.name not in self._prepared:
+            self._prepared[task.name] = RegisteredTask(task, self._libraries)
+        return self._prepared[task.name]
 
     def _execute(self, run: Run) -> Outcome:
         self._loop.activate()
