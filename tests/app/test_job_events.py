@@ -45,6 +45,16 @@ def test_job_event_stream_includes_every_line_of_a_long_log(t: Harness) -> None:
     assert [event.message for event in read_events(job) if event.kind == "log"] == lines
 
 
+def test_log_event_has_the_fields_of_its_line(t: Harness) -> None:
+    @t.app.task
+    def answer(ctx: Context) -> None:
+        ctx.log("output", text=" two\nwords", n=1)
+
+    job = answer.enqueue()
+    t.run_until_idle()
+    assert [event.fields for event in read_events(job)] == [{"text": " two\nwords", "n": 1}, {}]
+
+
 def test_resumed_job_event_stream_does_not_repeat_a_progress_report(t: Harness) -> None:
     @t.app.task
     def order(flow: Flow) -> None:

@@ -17,7 +17,19 @@ CUSTOMERS = ("ann", "bob")
 QUEUES = ("default", "other")
 ORDER_KEYS = ("line1", "line2")
 UNIQUE_KEYS = ("key1", "key2")
-TASKS = ("plain", "plain", "plain", "plain", "limited", "limited", "rated", "flow", "limited_flow")
+TASKS = (
+    "plain",
+    "plain",
+    "plain",
+    "plain",
+    "limited",
+    "limited",
+    "rated",
+    "flow",
+    "limited_flow",
+    "chunked",
+    "chunked",
+)
 FLOWS = ("flow", "limited_flow")
 BEHAVIOURS = ("fail", "reject", "reject", "fail once", "snooze", "overrun")
 FLOW_BEHAVIOURS = ("fail", "reject", "sleep", "wait")
@@ -119,6 +131,9 @@ class CallSource:
             if rng.random() < self._chances[option]:
                 spec |= draw(rng, parents)
         self._drop_contradictions(spec)
+        if task == "chunked":  # An item has no order key, and its name is its only argument.
+            tenant = {"fair_by": spec["customer"]} if "fair_by" in spec else {}
+            return {key: spec[key] for key in spec if key not in ("customer", "order", "order_on_dead")} | tenant
         if task in FLOWS and rng.random() < 0.6:
             spec["children"] = [self.draw(parents, depth + 1) for _ in range(rng.choice((1, 1, 2)))]
         if task in FLOWS and rng.random() < 0.2:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Hashable, Iterator
 from uuid import UUID
 
 from relet import App, State
+from relet.job.outcome import Outcome
 from tests.combinations.calls import FLOWS, unique_key_of
 from tests.combinations.model import KnownJob, Model, Violation
 
@@ -99,3 +100,11 @@ def _flaws_of(text: str, job: KnownJob, model: Model) -> Iterator[str]:
         other = model.jobs.get(UUID(named))
         if other is not None and (other.info.state != state or not (other.is_unfinished or other.is_dead)):
             yield f"is wrong about {other}"
+
+
+def check_item(model: Model, name: str, outcome: Outcome) -> None:
+    """Check that an item of a chunk got its own result, and has not failed because of another item."""
+    if outcome.ended == "success" and outcome.result != f'"{name}"':
+        raise Violation(f"{name} got the result {outcome.result}")
+    if outcome.ended in ("failure", "reject") and model.behaviour_of(name) not in ("fail", "reject"):
+        raise Violation(f"{name} has failed for another item: {outcome.error}")

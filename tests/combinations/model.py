@@ -193,7 +193,7 @@ class Model:
             yield "its deadline has passed"
         if self.is_paused("queue", job.info.queue):
             yield "its queue is paused"
-        if job.spec and self.is_paused("customer", job.info.args["customer"]):
+        if job.spec and self.is_paused("customer", job.info.args.get("customer", "")):
             yield "its customer is paused"
         yield from self._unmet_parents(job)
         for other in self.unfinished():

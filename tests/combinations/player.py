@@ -163,28 +163,35 @@ class Player:
     def start(self) -> None:
         """Start the next job, and leave it running."""
         self.harness.maintain()
-        run = self._start_next()
-        if run is not None and run.outcome.started:
-            self.open_runs.append(run)
-        elif run is not None:  # A claim that is lost counts as a start, because the store cannot know better.
-            run.settle()
+        for run in self._start_next():
+            if run.outcome.started:
+                self.open_runs.append(run)
+            else:  # A claim that is lost counts as a start, because the store cannot know better.
+                run.settle()
 
-    def _start_next(self) -> OpenRun | None:
-        claim = self.harness.claim()
-        if claim is None:
-            return None
+    def _start_next(self) -> list[OpenRun]:
+        claims = self.harness.claim()
+        if not claims:
+            return []
         if not self.model.is_sequential:
-            return self.harness.run(claim)
+            return self.harness.run(claims)
         self.observe()
-        checks.check_queue_limit(self.model, claim.queue)
-        job = self.model.jobs[UUID(bytes=claim.job_id)]
-        reasons = self.model.reasons_not_to_start(job)
-        run = self.harness.run(claim)
-        if run.outcome.started:
-            if reasons:
-                raise Violation(f"{job.name} has started, although {reasons[0]}")
-            job.has_started = True
-        return run
+        for claim in claims:
+            checks.check_queue_limit(self.model, claim.queue)
+        jobs = [self.model.jobs[UUID(bytes=claim.job_id)] for claim in claims]
+        reasons = {job.info.id: self.model.reasons_not_to_start(job) for job in jobs}
+        runs = self.harness.run(claims)
+        if sorted(run.job_id for run in runs) != sorted(reasons):
+            raise Violation("the claimed jobs did not get one outcome each")
+        for run in runs:
+            job = self.model.jobs[run.job_id]
+            if run.outcome.started:
+                if reasons[run.job_id]:
+                    raise Violation(f"{job.name} has started, although {reasons[run.job_id][0]}")
+                job.has_started = True
+            if job.info.task == "chunked":
+                checks.check_item(self.model, job.info.args["name"], run.outcome)
+        return runs
 
     @step
     def finish(self, position: int = 0) -> None:
@@ -197,22 +204,23 @@ class Player:
         """Run jobs until none can start, and then check the reasons of those that are left."""
         for _ in range(most):
             # During the recovery, maintenance waits until no job is ready, as it may in a busy worker.
-            if not self.model.is_recovering or (run := self._start_next()) is None:
+            if not self.model.is_recovering or not (runs := self._start_next()):
                 self.harness.maintain()
-                run = self._start_next()
-            if run is None and self.harness.cancel_deadlocked_children():
+                runs = self._start_next()
+            if not runs and self.harness.cancel_deadlocked_children():
                 if self.model.is_sequential:
                     raise Violation("a flow and its child job were deadlocked, although no enqueues were concurrent")
                 continue
-            if run is None:
+            if not runs:
                 self.harness.check_nothing_to_repair()
                 if self.model.is_sequential and not self.model.is_recovering:
                     self.observe()
                     checks.check_explanations(self.app, self.model)
                 return
-            run.settle()
-            if self.model.is_sequential and run.outcome.ended != "success":
-                self.observe()
+            for run in runs:
+                run.settle()
+                if self.model.is_sequential and run.outcome.ended != "success":
+                    self.observe()
         if most == MAX_RUNS:
             raise Violation(f"there is still work after {MAX_RUNS} runs")
 

@@ -46,6 +46,11 @@ class Tasks:
         ):
             app.task(name=name, retry=RETRY, limits=limits, max_crashes=2)(function)
 
+        def chunk(name: list[str]) -> list[str | Exception]:
+            return self._run_chunk(name)
+
+        app.chunk_task(name="chunked", size=3, retry=RETRY, max_crashes=2)(chunk)
+
     def call_of(self, spec: Spec, siblings: dict[str, Call[Any]] | None = None) -> Call[Any]:
         """Build the call that `spec` describes. Its parents are `siblings`, or jobs and batches that exist."""
         siblings = siblings or {}
@@ -56,7 +61,8 @@ class Tasks:
         if "at" in options:
             options["at"] = datetime.fromtimestamp(self.app.clock.now() / SECOND, UTC) + timedelta(seconds=spec["at"])
         task = self.app.tasks[spec.get("task", "plain")]
-        built = task.options(**options).call(spec["name"], spec.get("customer", "ann"))
+        arguments = [spec["name"], spec.get("customer", "ann")]
+        built = task.options(**options).call(*arguments[: 1 if task.name == "chunked" else 2])
         return built.after(*(siblings[name] for name in parents if name in siblings))
 
     def _run_job(self, ctx: Context, name: str) -> str:
@@ -69,6 +75,17 @@ class Tasks:
             raise Snooze(5)
         _fail_if_described(does, ctx)
         return name
+
+    def _run_chunk(self, names: list[str]) -> list[str | Exception]:
+        self.model.effects["shared chunk"] += len(names) > 1
+        behaviours = [self.model.behaviour_of(name) for name in names]
+        if "overrun" in behaviours:
+            self.model.clock.advance(2 * SECOND)
+        if "fail" in behaviours:
+            raise RuntimeError("failed on purpose")
+        return [
+            Reject("on purpose") if does == "reject" else name for name, does in zip(names, behaviours, strict=True)
+        ]
 
     def _enqueue_next_page(self, ctx: Context, spec: Spec) -> None:
         self.model.note_calls_of_flow(spec)

@@ -152,7 +152,7 @@ def test_retry_stops_a_cancellation_that_is_still_spreading(shop: Shop):
     jobs = chain(call("bad"), call("b"), group(call("c") for _ in range(MAX_CHILDREN_NOTIFIED + 5))).enqueue()
     claim = shop.harness.claim()
     assert claim is not None
-    shop.harness.run(claim).settle()
+    shop.harness.run(claim)[0].settle()
     assert jobs[-1].state is State.WAITING
     jobs[0].retry(dependents=True)
     shop.harness.maintain()

@@ -38,7 +38,7 @@ def test_random_operation_sequences_break_no_invariant_on_sqlite(sqlite_stage: S
     for seed in range(20):
         sqlite_stage.run(seed)
 
-    assert {*OPTIONS, "tx"} - (+sqlite_stage.effects).keys() == set()
+    assert {*OPTIONS, "tx", "shared chunk"} - (+sqlite_stage.effects).keys() == set()
     assert {f"{task} succeeded" for task in TASKS} - sqlite_stage.effects.keys() == set()
 
 

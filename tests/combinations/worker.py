@@ -68,11 +68,13 @@ class SteppedHarness(Harness):
     def maintain(self) -> None:
         self._run_maintenance()
 
-    def claim(self) -> Claim | None:
-        return self._worker.claim(list(self.app.tasks))
+    def claim(self) -> Sequence[Claim]:
+        """Claim the next job, together with the jobs that may share its chunk."""
+        first = self._worker.claim(list(self.app.tasks))
+        return () if first is None else self._worker.fill_chunks(first, 3)
 
-    def run(self, claim: Claim) -> OpenRun:
-        return OpenRun(self._worker, *self._worker.run(claim))
+    def run(self, claims: Sequence[Claim]) -> list[OpenRun]:
+        return [OpenRun(self._worker, *ended) for ended in self._worker.run_all(claims)]
 
     def next_due(self) -> int | None:
         return self._next_due()

@@ -201,8 +201,8 @@ LOCKS = (
 WORKERS = (
     _worker(
         "claiming.consumer",
-        "return self.config.slots - len(self.held) - self._unconfirmed.count",
-        "return self.config.slots - len(self.held)",
+        "free = self.config.slots - len(self.held) - self._unconfirmed.count",
+        "free = self.config.slots - len(self.held)",
     ),
     _worker("claiming.consumer", "self._ended.extendleft(reversed(turn.settles))", "pass"),
     _worker(

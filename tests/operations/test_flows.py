@@ -12,7 +12,7 @@ from typing import Literal
 import pytest
 from starlette.testclient import TestClient
 
-from relet import App, Flow, Reject, Retry
+from relet import App, Context, Flow, Reject, Retry
 from relet.cli import main
 from relet.errors import NotFound, Refused
 from relet.web.site import make_site
@@ -269,6 +269,18 @@ def test_job_event_stream_can_resume_after_any_event(app, site):
     assert site.get(f"/api/v1/jobs/{'0' * 32}/events").status_code == 404
     with TestClient(make_site(app).asgi) as closed:
         assert closed.get(path).status_code == 401
+
+
+def test_job_event_stream_has_the_fields_of_log_lines_without_secrets(app, site):
+    @app.task
+    def answer(ctx: Context) -> None:
+        ctx.log("output", text="Forty", password="hunter2")
+
+    job = answer.enqueue()
+    finished(app, job)
+    stream = site.get(f"/api/v1/jobs/{job.id}/events").text
+    assert '"fields":{"text":"Forty","password":' in stream
+    assert "hunter2" not in stream
 
 
 def test_the_flows_check_command_fails_when_new_code_renames_a_step_of_an_unfinished_flow(app, cli, monkeypatch):

@@ -72,3 +72,13 @@ async def async_flow(flow: AsyncFlow, n: int) -> int:
 
 async_flow.enqueue(1)
 async_flow.enqueue("x")  # wrong
+
+
+@app.chunk_task(size=10)
+def lengths(texts: list[str]) -> list[int]:
+    return [len(text) for text in texts]
+
+
+lengths.enqueue(["a"])  # wrong
+lengths("a")  # wrong
+shout(lengths.enqueue("a").result())  # wrong

@@ -141,3 +141,24 @@ with relet_test(app) as harness:
 with app.inline():
     assert_type(add.run_now(1, 2).result, int)
     assert_type(charge.run_now(1).result, str)
+
+
+@app.chunk_task(size=10, wait="1s", queue="index")
+def lengths(texts: list[str]) -> list[int | Exception]:
+    return [len(text) or ValueError("empty") for text in texts]
+
+
+@app.chunk_task
+async def names(leads: list[Lead]) -> list[str]:
+    return [str(lead.id) for lead in leads]
+
+
+@app.chunk_task(size=10)
+def index(leads: list[Lead]) -> None: ...
+
+
+async def chunks(lead: Lead) -> None:
+    assert_type(lengths.enqueue("a"), Job[int])
+    assert_type(names.options(delay=1).call(lead), Call[str])
+    assert_type(await index.aenqueue(lead), Job[None])
+    await names([lead])

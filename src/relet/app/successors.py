@@ -32,11 +32,18 @@ def after_running_job(jobs: Sequence[NewJob], tasks: Mapping[str, AnyTask]) -> S
             f"This flow enqueues {jobs[0].task} outside a step, so it enqueues another job each time it resumes. To "
             "enqueue the job once, write flow.start(task.call(…))."
         )
-    if run is None or (claim := run.running_claim) is None or (key := options_of(claim.options).unique) is None:
+    if run is None or all(job.options.unique is None for job in jobs):
         return jobs
+    running_args = {
+        (claim.task, key): claim.args
+        for claim in run.running_claims
+        if (key := options_of(claim.options).unique) is not None
+    }
     return [
         replace(job, rerun=True)
-        if (job.task, job.options.unique) == (claim.task, key) and _differ(tasks.get(job.task), job.args, claim.args)
+        if job.options.unique is not None
+        and (args := running_args.get((job.task, job.options.unique))) is not None
+        and _differ(tasks.get(job.task), job.args, args)
         else job
         for job in jobs
     ]

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
 from relet.errors import UsageError
@@ -45,6 +45,8 @@ class JobEvent:
     cursor: str
     step: StepInfo | None = None
     """The flow step that has changed, for an event of kind "step". `message` is then the step's label."""
+    fields: Mapping[str, Any] = field(default_factory=dict[str, Any], hash=False)
+    """The keyword arguments that were passed to `ctx.log`. Empty for other kinds of events."""
 
 
 class JobWatcher:
@@ -114,7 +116,7 @@ class JobWatcher:
 
     def _log_event(self, row: JobRow, line: LogEntry) -> JobEvent:
         self._log_position = (line.claim, line.n)
-        return JobEvent("log", row.state, row.percent, line.message, line.level, self.cursor)
+        return JobEvent("log", row.state, row.percent, line.message, line.level, self.cursor, fields=line.fields)
 
     def _step_events(self, row: JobRow, steps: Sequence[StepInfo]) -> Iterator[JobEvent]:
         fingerprints = [

@@ -242,6 +242,8 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     """
     code_wait: CodeWait | None = None
     """The job's latest wait for a worker with newer code, which may have ended."""
+    alone: bool = False
+    """True if the job shares no call with other jobs any more, because it was in a chunk that timed out."""
 
     def current_wait(self, claims: int) -> CodeWait | None:
         """Return the job's wait for newer code, if it still lasts after this many claims."""

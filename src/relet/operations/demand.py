@@ -87,6 +87,9 @@ class DemandSnapshot(msgspec.Struct, frozen=True):
         runs = (run for run in self.runs if run_conditions.serves(queues, run.queue))
         ready = sum(count for _, count in startable)
         running = sum(row.running for row in rows)
+        if any(worker.held > worker.slots for worker in self.workers):  # The jobs of a chunk share one slot.
+            serving = [worker for worker in self.workers if _queues_overlap(queues, worker.queues)]
+            running = min(running, sum(min(worker.held, worker.slots) for worker in serving))
         return Load(ready, running, _mean_us(runs), max(0, self.now - oldest))
 
     def hint(self, queue: str = "", within_us: int = WITHIN_US, slots: int = 0) -> ScaleHint:

@@ -227,21 +227,26 @@ class Harness:
         return self._run_due_jobs({task.name: count for task, count in most.items()})
 
     def _run_due_jobs(self, most: dict[str, int], max_runs: int = MAX_RUNS) -> int:
-        """Run due jobs one at a time, including the jobs that they enqueue, and return the number of runs.
+        """Run due jobs one call at a time, including the jobs that they enqueue, and return the number of runs.
 
         `most` limits the number of runs by task name. `max_runs` is what the test's call has left of `MAX_RUNS`.
         Raises AssertionError if that is not enough.
         """
-        for runs in range(max_runs):
+        runs = 0
+        while runs < max_runs:
             claim = self._claim_startable([name for name in self.app.tasks if most.get(name, 1) > 0])
             if claim is None:
                 if runs:  # `app.status()` reads from the statistics whether a task still succeeds.
                     self._store.count_ends(MAX_RUNS)
                 return runs
+            claims = self._worker.fill_chunks(claim, most.get(claim.task, max_runs - runs))
+            runs += len(claims)
             if claim.task in most:
-                most[claim.task] -= 1
-            self._worker.settle(*self._worker.run(claim))
-            self._call_dead_hooks(claim)
+                most[claim.task] -= len(claims)
+            worker = self._worker
+            for run, outcome in worker.run_all(claims):
+                worker.settle(run, outcome)
+                self._call_dead_hooks(run.claim)
         raise AssertionError(
             f"The test harness stopped after {MAX_RUNS:,} runs, and there is still work. If jobs enqueue themselves, "
             f"use t.run_at_most({{task: 3}}). {describe_jobs(self._store)}"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Hashable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from threading import Lock
@@ -17,6 +17,7 @@ from typing import Any
 from relet.app.tasks.awaitables import set_result_awaiter, with_awaited_result_async
 from relet.context.context import enter
 from relet.errors import UsageError
+from relet.job.chunk import chunk_key
 from relet.job.job import Claim, ClaimKey
 from relet.job.outcome import Outcome
 from relet.job.settlement import SettleAnswer
@@ -31,9 +32,13 @@ from relet.testing.crashes import RecordHook
 from relet.work.claiming.update_buffer import group_updates, key_of
 from relet.work.cleanup.libraries import RunLibraries
 from relet.work.registry import RegisteredTask, Registry, fingerprints_of, timeouts_of
+from relet.work.runs.chunk_call import ChunkCall, ChunkItem
 from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.flow_acks import acknowledge
 from relet.work.runs.run import NullExecutor, Run, RunStop
+
+CHUNKS_AT_ONCE = 10
+"""A worker with the default number of slots claims items for this many chunks."""
 
 
 class Killed(BaseException):
@@ -111,13 +116,47 @@ class ManualWorker:
     # ── claim, run, settle ────────────────────────────────────────────────────────────────────────────────────────
     def claim(self, tasks: Sequence[str]) -> Claim | None:
         """Claim the next ready job of these tasks, or return None if there is none."""
+        return next(iter(self._claim(tasks, 1)), None)
+
+    def fill_chunks(self, first: Claim, most: int) -> Sequence[Claim]:
+        """Return `first` and, if its task runs in chunks, further jobs of that task, up to `most` jobs in all."""
+        chunk = self._registry[first.task]._spec.chunk
+        if chunk is None or most == 1:
+            return [first]
+        return [first, *self._claim([first.task], min(most, CHUNKS_AT_ONCE * chunk.size) - 1)]
+
+    def _claim(self, tasks: Sequence[str], limit: int) -> Sequence[Claim]:
         lanes = tuple(Lane(queue, rank) for queue, rank in sorted(self._store.ranks(()), key=lambda pair: pair[::-1]))
         queues = tuple(sorted({lane.queue for lane in lanes}))
-        request = ClaimRequest(1, lanes, tuple(tasks), self._offers, limited=queues)
+        request = ClaimRequest(limit, lanes, tuple(tasks), self._offers, limited=queues)
         turn = self._store.turn(self.session_id, (), JobUpdates(), request) if lanes and tasks else None
         next_starts = [limited.next_at for limited in (turn.limited if turn else ()) if limited.next_at is not None]
         self.opens_at = min(next_starts, default=None)
-        return turn.claims[0] if turn and turn.claims else None
+        return turn.claims if turn else ()
+
+    def run_all(self, claims: Sequence[Claim]) -> Iterator[tuple[Run, Outcome]]:
+        """Run the jobs that `fill_chunks` has returned, and yield their outcomes without storing them."""
+        task = self._registry[claims[0].task]
+        if task._spec.chunk is None:
+            yield from map(self.run, claims)
+            return
+        self._libraries.detect()
+        registered = RegisteredTask(task, self._libraries, lent=True)
+        groups: dict[Hashable, list[ChunkItem]] = {}
+        for claim in claims:
+            item = ChunkItem(claim, registered, self.session_id, self, NullExecutor())
+            groups.setdefault(chunk_key(claim) or claim.job_id, []).append(item)
+        size = task._spec.chunk.size
+        for items in groups.values():
+            for start in range(0, len(items), size):
+                yield from self._run_chunk(items[start : start + size])
+
+    def _run_chunk(self, items: Sequence[ChunkItem]) -> Iterator[tuple[Run, Outcome]]:
+        call = ChunkCall(items, NullExecutor(), lambda item: item.admit() or item.decode())
+        outcomes, halves = call.conclusion(call.decode() or self._execute(call, call.items))
+        yield from outcomes.items()
+        for half in halves:
+            yield from self._run_chunk(half)
 
     def run(self, claim: Claim) -> tuple[Run, Outcome]:
         """Run a claimed job and return its outcome, without storing that outcome.
@@ -131,7 +170,7 @@ class ManualWorker:
             self._flows[run.key] = run
             run.record_hook = self._survives_record
         try:
-            return run, run.admit() or run.decode() or self._execute(run)
+            return run, run.admit() or run.decode() or self._execute(run, [run])
         finally:
             if self._flows.pop(run.key, None) is not None:
                 # Wait for the flow's background writes to finish, by queuing a no-op behind them and waiting for it.
@@ -184,16 +223,17 @@ class ManualWorker:
         turn = self._store.turn(self.session_id, settles, updates, None)
         return turn.answers[0] if answer is None else answer
 
-    def _execute(self, run: Run) -> Outcome:
-        time_left = run.time_left()
+    def _execute(self, run: Run, jobs: Sequence[Run]) -> Outcome:
         started_at = self._clock.steady()
         try:
             returned = contextvars.Context().run(self._call, run)
         except Killed:
             raise
         except BaseException as error:  # noqa: BLE001  any exception of a task is its outcome
-            return self._timeout_outcome(run, started_at, time_left) or run.raised(error)
-        return self._timeout_outcome(run, started_at, time_left) or run.returned(returned)
+            self._stop_overdue(jobs, started_at)
+            return run.raised(error)
+        self._stop_overdue(jobs, started_at)
+        return run.returned(returned)
 
     def _call(self, run: Run) -> Any:
         enter(run)
@@ -207,14 +247,11 @@ class ManualWorker:
             else fn(*args, **kwargs)
         )
 
-    def _timeout_outcome(self, run: Run, started_at: int, time_left: tuple[int, Any] | None) -> Outcome | None:
-        """Return a timeout outcome if the task advanced the test's clock by more than the task's time limit. Otherwise
-        None.
-        """
-        if time_left is None or self._clock.steady() - started_at <= time_left[0]:
-            return None
-        run.stop = RunStop(time_left[1], "ran into its timeout")
-        return run.returned(None)
+    def _stop_overdue(self, runs: Sequence[Run], started_at: int) -> None:
+        """Stop the runs whose time limit the function has exceeded by advancing the test's clock."""
+        for run in runs:
+            if (left := run.time_left()) is not None and self._clock.steady() - started_at > left[0]:
+                run.stop = RunStop(left[1], "ran into its timeout")
 
     # ── lease ─────────────────────────────────────────────────────────────────────────────────────────────────────
     def renew(self) -> bool:

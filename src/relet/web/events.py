@@ -16,7 +16,7 @@ from relet.errors import ReletError
 from relet.formats.redact import redact
 from relet.operations import flows, jobs
 from relet.operations.selection import require_job
-from relet.records.output import to_output
+from relet.records.output import redact_data, to_output
 from relet.runtime.clock import SECOND
 from relet.store.port.store import Store
 from relet.web.api import ROOT
@@ -101,5 +101,6 @@ def _encode_event(event: JobEvent) -> bytes:
         "message": redact(event.message),
         "level": event.level,
         "step": to_output(event.step),
+        "fields": redact_data(event.fields),
     }
     return f"id: {event.cursor}\nevent: {event.kind}\ndata: ".encode() + msgspec.json.encode(data) + b"\n\n"

@@ -29,10 +29,12 @@ from relet.work.claiming.actions import (
     Failure,
     FetchClaims,
     FetchLanes,
+    FillChunks,
     ListClaims,
     Probe,
     ReportOutcomes,
     Sleep,
+    StartChunks,
     Turn,
 )
 from relet.work.claiming.bisection import Part
@@ -185,6 +187,9 @@ class ConsumerThread:
                 self._turn(turn)
             case Sleep() as sleep:
                 self._sleep(sleep)
+            case StartChunks(chunks):
+                for keys in chunks:
+                    self._runner.chunks.start_chunk(keys)
             case other:
                 self._auxiliary_call(other)
 
@@ -409,6 +414,8 @@ class ConsumerThread:
                     self.consumer.breakers.report_succeeded(store.report_outcomes(reports), self._clock.steady())
                 case ClaimAwaited(session_id, job_ids):
                     self._claim_awaited(store, session_id, job_ids)
+                case FillChunks() as fill:
+                    self._fill_chunks(store, fill)
                 case Probe() as probe:
                     probed = store.claim_probe(probe.session_id, probe.request, probe.breakers)
                     now = self._clock.steady()
@@ -433,6 +440,16 @@ class ConsumerThread:
         blocked_jobs, consumer.lending.blocked_jobs = consumer.lending.blocked_jobs, ()
         for job in blocked_jobs:
             self._emit("job.held_up", job=str(UUID(bytes=job.job_id)), task=job.task, queue=job.queue)
+
+    def _fill_chunks(self, store: Store, fill: FillChunks) -> None:
+        started = self._clock.steady()
+        answer = store.turn(fill.session_id, (), NO_UPDATES, fill.request)
+        now = self._clock.steady()
+        took_us = now - started if answer.walk_us is None else answer.walk_us
+        self.consumer.chunks.record_fill(fill, len(answer.claims), now, took_us)
+        self._runner.stats.count(CLAIMED, len(answer.claims))
+        claims = self.consumer.handle_extra_claims(fill.session_id, fill.request, answer, now)
+        self._start_claims(fill.session_id, claims)
 
     def _start_claims(self, session_id: bytes, claims: list[Claim]) -> None:
         if claims:

@@ -44,6 +44,7 @@ class RegisteredTask:
 
     __slots__ = (
         "allows_no_args",
+        "chunk_fn",
         "codec",
         "fn",
         "has_time_limit",
@@ -68,8 +69,14 @@ class RegisteredTask:
         """
         spec = task._spec
         self.task = task
-        self.fn = _wrap_task(task, libraries, lent=lent) if isinstance(libraries, RunLibraries) else libraries
+        self.fn: Callable[..., Any]
         """The function that a run calls, wrapped in the app's hooks if there are any."""
+        self.chunk_fn: Callable[..., Any]
+        """For a chunk task, the same for a list of items."""
+        if isinstance(libraries, RunLibraries):
+            self.wrap(libraries, lent=lent)
+        else:
+            self.fn = libraries
         self.spec = spec
         self.codec = task._codec
         self.is_async = task.is_async
@@ -91,22 +98,29 @@ class RegisteredTask:
         with suppress(Exception):
             self.none_outcome = Outcome(Ended.SUCCESS, result=self.codec.encode_result(None))
 
+    def wrap(self, libraries: RunLibraries, *, lent: bool) -> None:
+        """Wrap the task's function in the app's hooks, and in the cleanup that these libraries need."""
+        task = self.task
+        self.fn = _wrap_task(task, task.fn, libraries, lent=lent)
+        if task._spec.chunk is not None:
+            self.chunk_fn = _wrap_task(task, task._spec.chunk.fn, libraries, lent=lent)
 
-def _wrap_task(task: AnyTask, libraries: RunLibraries, *, lent: bool) -> Callable[..., Any]:
+
+def _wrap_task(task: AnyTask, fn: Callable[..., Any], libraries: RunLibraries, *, lent: bool) -> Callable[..., Any]:
     if task._spec.executor == "remote":
-        return task.fn
+        return fn
     hooks = [*libraries.hooks(is_async=task.is_async, lent=lent), *task._hooks.of(task)]
-    fn = wrap_in_hooks(_body(task, lent=lent), hooks, is_async=task.is_async)
+    fn = wrap_in_hooks(_body(task, fn, lent=lent), hooks, is_async=task.is_async)
     tracing = task._hooks.tracing
     return fn if tracing is None else tracing.around(fn, is_async=task.is_async)
 
 
-def _body(task: AnyTask, *, lent: bool) -> Callable[..., Any]:
+def _body(task: AnyTask, fn: Callable[..., Any], *, lent: bool) -> Callable[..., Any]:
     if task._spec.flow:
         from relet.work.flows.driver import FlowDriver
 
         return FlowDriver(task, alone=lent).fn
-    return task.fn if task.is_async else with_awaited_result(task.fn)
+    return fn if task.is_async else with_awaited_result(fn)
 
 
 class PreparedTasks:
@@ -127,7 +141,7 @@ class PreparedTasks:
         """
         if self._libraries.detect():
             for task in self._prepared.values():
-                task.fn = _wrap_task(task.task, self._libraries, lent=False)
+                task.wrap(self._libraries, lent=False)
             self.tracks_sessions = self._libraries.tracks_sessions
 
     def __getitem__(self, name: str) -> RegisteredTask:

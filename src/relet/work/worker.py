@@ -194,7 +194,7 @@ class Worker(WorkerContextManager):
         settings = self.settings
         rng = jitter()
         tasks = local_tasks(app.tasks, continuous=self._burst is None)
-        config = worker_config(settings, tasks, app._declared_breakers)
+        config = worker_config(settings, tasks, app._declared_breakers, is_burst=self._burst is not None)
         self._locks = LivenessLocks(settings.lock_dir, clock.boot())
         self._runner = runner = Runner(
             tasks, clock, rng, emit, worker=settings.worker, cancel_grace_us=settings.cancel_grace_us

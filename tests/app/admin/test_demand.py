@@ -10,7 +10,7 @@ from relet import App
 from relet.clock import MS, SECOND, ManualClock
 from relet.operations.demand import WITHIN_US, DemandSnapshot, Load
 from relet.store.port.store import Store
-from relet.store.port.values import SessionInfo
+from relet.store.port.values import ClaimRequest, JobUpdates, Lane, SessionInfo
 
 
 @pytest.fixture
@@ -101,3 +101,10 @@ def test_autoscaling_requests_capacity_for_all_jobs_when_no_waiting_time_is_allo
 
 def test_autoscaling_asks_for_no_workers_when_there_are_no_jobs() -> None:
     assert Load(0, 0, SECOND, 0).processes(10, current=1) == 0
+
+
+def test_jobs_that_share_slots_ask_for_no_further_workers(app: App, store: Store) -> None:
+    store.open_session(SessionInfo(b"s" * 16, "w", "here", 1, ("mail",), (), slots=2), 3600 * SECOND)
+    request = ClaimRequest(25, (Lane("mail", -1),), tuple(app.tasks))
+    assert len(store.turn(b"s" * 16, (), JobUpdates(), request).claims) == 25
+    assert DemandSnapshot.of(store).hint("mail").wanted == 1

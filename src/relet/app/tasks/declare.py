@@ -8,7 +8,10 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mappin
 from pathlib import Path
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
+from msgspec.structs import replace
+
 from relet.app.tasks.awaitables import is_async
+from relet.app.tasks.chunk_task import ChunkDecorator, ChunkTask, Item, Results, for_one_item, parse_chunk_options
 from relet.app.tasks.enqueue_hooks import set_tracing
 from relet.app.tasks.flow import AsyncFlow, Flow
 from relet.app.tasks.flow_tasks import declare_flow
@@ -20,7 +23,9 @@ from relet.context import Context
 from relet.context.prices import Prices
 from relet.context.tracing import Tracing
 from relet.errors import DefinitionError
+from relet.formats.duration import Duration
 from relet.formats.names import task_name
+from relet.job.chunk import ChunkSpec
 from relet.rules.costs.budget import BudgetRule as Budget
 from relet.rules.limits.breaker import Breaker, task_breaker
 from relet.rules.limits.limits import QueueRule
@@ -129,6 +134,64 @@ class TaskMixin(Producer):
         return declare if fn is None else declare(fn)
 
     @overload
+    def chunk_task(
+        self, fn: Callable[[list[Item]], Coroutine[Any, Any, None]], /
+    ) -> ChunkTask[Item, None, Coroutine[Any, Any, None]]: ...
+    @overload
+    def chunk_task(
+        self, fn: Callable[[list[Item]], Coroutine[Any, Any, Results[R]]], /
+    ) -> ChunkTask[Item, R, Coroutine[Any, Any, Results[R]]]: ...
+    @overload
+    def chunk_task(self, fn: Callable[[list[Item]], None], /) -> ChunkTask[Item, None, None]: ...
+    @overload
+    def chunk_task(self, fn: Callable[[list[Item]], Results[R]], /) -> ChunkTask[Item, R, Results[R]]: ...
+    @overload
+    def chunk_task(
+        self, /, *, size: int = 100, wait: Duration = "1s", name: str | None = None, **given: Unpack[TaskOptions]
+    ) -> ChunkDecorator: ...
+    def chunk_task(
+        self,
+        fn: Callable[..., Any] | None = None,
+        /,
+        *,
+        size: int = 100,
+        wait: Duration = "1s",
+        name: str | None = None,
+        **given: Unpack[TaskOptions],
+    ) -> Any:
+        """Declare a task whose function handles many jobs in one call. Those jobs are called a chunk.
+
+            @app.chunk_task(size=100, wait="1s")
+            def embed(texts: list[str]) -> list[Vector]: ...
+
+            embed.enqueue("one text")                   # Job[Vector]
+
+        A worker calls the function when it has `size` items, or `wait` after it has claimed the first. The function
+        returns None, or a list with one result for each item. An exception in that list fails only its item.
+
+        If the function raises, the worker calls it again with each half of the items, without using an attempt.
+        `RetryLater`, `Snooze` and errors that show an outage apply to all items instead. After a crash or a timeout,
+        the items run alone. Items share a chunk only if their queue, tenant, tags, headers and timeout are equal.
+
+        The other options are those of `app.task`. In a template such as `unique="{rows.id}"`, the parameter's name
+        stands for one item. Raises DefinitionError for a `Context` parameter, `order`, and the executors "process"
+        and "remote".
+        """
+        check_option_names("app.chunk_task()", TaskOptions, given)
+
+        def declare(fn: Callable[..., Any]) -> Task[..., Any]:
+            full_name = _checked_name(fn, name)
+            if _context_class_of(full_name, fn) is not None:
+                raise DefinitionError(
+                    f"task {full_name!r}: a chunk task cannot take a Context or be a flow, because its call belongs to "
+                    "many jobs. Remove that parameter, or use @app.task."
+                )
+            chunk = parse_chunk_options(full_name, fn, size, wait, given)
+            return self._declare(for_one_item(full_name, fn), full_name, given, chunk)
+
+        return declare if fn is None else declare(fn)
+
+    @overload
     def around_run(self, task: AnyTask | str, /, *more: AnyTask | str) -> Callable[[AroundRun], AroundRun]: ...
     @overload
     def around_run(self) -> Callable[[AroundRun], AroundRun]: ...
@@ -219,18 +282,18 @@ class TaskMixin(Producer):
         self._hooks.workers.append(Hook(hook, "worker"))
         return hook
 
-    def _declare(self, fn: Callable[..., Any], name: str | None, given: TaskOptions) -> Task[..., Any]:
-        if isinstance(fn, Task):
-            raise DefinitionError(
-                f"{cast('Task[..., Any]', fn)!r} is already a task. Apply the task decorator only once."
-            )
-        full_name = task_name(name if name is not None else import_path(fn))
-        _check_function(full_name, fn)
+    def _declare(
+        self, fn: Callable[..., Any], name: str | None, given: TaskOptions, chunk: ChunkSpec | None = None
+    ) -> Task[..., Any]:
+        full_name = _checked_name(fn, name)
         context = _context_class_of(full_name, fn)
         takes_context = context is not None
         codec = Codec.for_function(fn, skip_first=takes_context, task=full_name, max_bytes=self._max_payload_bytes)
         spec = parse_task_options(full_name, codec.signature, given)
         task_class = AsyncTask[..., Any] if is_async(fn) else Task[..., Any]
+        if chunk is not None:
+            spec = replace(spec, chunk=chunk)
+            task_class = ChunkTask[Any, Any, Any]
         task = task_class(self, fn, full_name, spec, codec, takes_context)
         limits = self._collect_limit_rules(task)
         for each in (task, *(declare_flow(task, context) if context else ())):
@@ -291,6 +354,15 @@ def _main_module() -> str:
         return str(spec.name)
     file = getattr(main, "__file__", None)
     return Path(file).stem if file else "__main__"
+
+
+def _checked_name(fn: Callable[..., Any], name: str | None) -> str:
+    """Return the name of the task for this function. Raises DefinitionError if the function cannot be a task."""
+    if isinstance(fn, Task):
+        raise DefinitionError(f"{cast('Task[..., Any]', fn)!r} is already a task. Apply the task decorator only once.")
+    full_name = task_name(name if name is not None else import_path(fn))
+    _check_function(full_name, fn)
+    return full_name
 
 
 def _check_function(name: str, fn: object) -> None:

@@ -22,6 +22,7 @@ from relet.formats.duration import Duration, to_bytes, to_us
 from relet.formats.moment import to_at
 from relet.formats.names import label_name, queue_name
 from relet.formats.suggest import nearest
+from relet.job.chunk import ChunkSpec
 from relet.job.error_matching import OUTAGE_ATTEMPTS
 from relet.job.job import MAX_CRASHES, OnConflict, Options
 from relet.job.keys import KeyTemplate
@@ -107,6 +108,7 @@ class TaskSpec(msgspec.Struct, frozen=True):
     order: KeyTemplate | None = None
     order_on_dead: OrderOnDead = "hold"
     searchable: tuple[str, ...] = ()
+    chunk: ChunkSpec | None = None
 
 
 class TaskOptions(TypedDict, total=False):

@@ -7,7 +7,7 @@ and usage that the function reports.
 from __future__ import annotations
 
 import contextvars
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any, Generic, NoReturn, TypeVar
@@ -109,9 +109,9 @@ class DetachedRun:
         return None if self._enclosing_run is None else self._enclosing_run.transaction
 
     @property
-    def running_claim(self) -> Claim | None:
-        """The job of the flow that called this task as a plain function, or None if the caller is not a flow."""
-        return None if self._enclosing_run is None else self._enclosing_run.running_claim
+    def running_claims(self) -> Sequence[Claim]:
+        """The jobs of the run that called this task as a plain function, if any."""
+        return () if self._enclosing_run is None else self._enclosing_run.running_claims
 
     @property
     def between_steps(self) -> ReplayedCode | None:

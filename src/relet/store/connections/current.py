@@ -7,7 +7,7 @@ they use the transaction's connection. Code can also choose a connection explici
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Protocol
@@ -50,8 +50,8 @@ class Running(Protocol):
         ...
 
     @property
-    def running_claim(self) -> Claim | None:
-        """The claimed job that is running, which for a step is its flow. None under `task.run_now` outside a job."""
+    def running_claims(self) -> Sequence[Claim]:
+        """The claimed job that is running, which for a step is its flow, or all the jobs of a chunk."""
         ...
 
     @property

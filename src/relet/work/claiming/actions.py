@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from relet.job.job import Claim
+from relet.job.job import Claim, ClaimKey
 from relet.job.settlement import Settle, SettleAnswer
 from relet.store.port.values import BreakerReport, ClaimRequest, JobUpdates, Lane
 from relet.work.claiming.bisection import Part
@@ -101,6 +101,20 @@ class ClaimAwaited(NamedTuple):
     job_ids: tuple[bytes, ...]
 
 
+class FillChunks(NamedTuple):
+    """A request to claim more jobs of one chunk task. `wanted` is how many are needed, which may take several requests."""
+
+    session_id: bytes
+    request: ClaimRequest
+    wanted: int
+
+
+class StartChunks(NamedTuple):
+    """Tells the worker to start these chunks of claimed jobs, each in one slot."""
+
+    chunks: list[tuple[ClaimKey, ...]]
+
+
 class ReportOutcomes(NamedTuple):
     """A request to add job successes and failures to the circuit breakers' counters in the store.
 
@@ -137,8 +151,8 @@ class Sleep(NamedTuple):
     ended: int
 
 
-AuxiliaryCall = FetchLanes | ListClaims | FetchClaims | ReportOutcomes | Probe | ClaimAwaited
-Action = Turn | AuxiliaryCall | Sleep
+AuxiliaryCall = FetchLanes | ListClaims | FetchClaims | ReportOutcomes | Probe | ClaimAwaited | FillChunks
+Action = Turn | AuxiliaryCall | StartChunks | Sleep
 
 
 class TurnSummary(NamedTuple):

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from relet.job.chunk import ChunkSpec
 from relet.rules.limits.breaker import Breaker, BreakerRule, rules_of
 from relet.runtime.clock import SECOND
 from relet.runtime.version import __version__
@@ -49,6 +50,9 @@ class WorkerConfig(msgspec.Struct, frozen=True):
     breakers: Mapping[str, BreakerRule] = msgspec.field(default_factory=dict[str, BreakerRule])
     """The circuit breakers that the app's code declares, by name."""
     durable_claims: bool = True
+    chunks: Mapping[str, ChunkSpec] = msgspec.field(default_factory=dict[str, ChunkSpec])
+    """The size and the wait of each task whose jobs run in chunks, by task name."""
+    is_burst: bool = False
 
     @property
     def max_claims_per_turn(self) -> int:
@@ -94,7 +98,9 @@ class WorkerConfig(msgspec.Struct, frozen=True):
         return self.tier * self.tier_wait_us if self.tier else None
 
 
-def worker_config(settings: Settings, tasks: Registry, breakers: Mapping[str, Breaker]) -> WorkerConfig:
+def worker_config(
+    settings: Settings, tasks: Registry, breakers: Mapping[str, Breaker], *, is_burst: bool = False
+) -> WorkerConfig:
     """Build the configuration that a worker uses to claim jobs and renew its lease."""
     return WorkerConfig(
         settings.slots,
@@ -111,6 +117,8 @@ def worker_config(settings: Settings, tasks: Registry, breakers: Mapping[str, Br
         settings.seat,
         rules_of(breakers),
         settings.claims == "durable",
+        {name: task._spec.chunk for name, task in tasks.items() if task._spec.chunk is not None},
+        is_burst,
     )
 
 

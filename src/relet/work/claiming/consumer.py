@@ -18,8 +18,9 @@ Failed turns are handled as follows:
 - A turn that the store rejects because of its content is split in halves until the bad result is isolated. Only that
   result fails.
 
-A worker can have more claimed jobs than slots in two cases:
+A worker can have more claimed jobs than slots in three cases:
 
+- The jobs of a chunk share one slot (see `chunks.py`).
 - A running job that waits for another job lends its slot to that job (see `slot_lending.py`).
 - A job from a lost reply may be discovered when no slot is free. That job is never started, and is returned to its
   queue.
@@ -42,6 +43,7 @@ from relet.work.claiming.actions import (
     ClaimAwaited,
     Failure,
     FetchLanes,
+    FillChunks,
     Probe,
     ReportOutcomes,
     Sleep,
@@ -50,6 +52,7 @@ from relet.work.claiming.actions import (
 )
 from relet.work.claiming.bisection import Bisection
 from relet.work.claiming.breakers import BLOCKED_BY_BREAKER, FAILED, WorkerBreakers
+from relet.work.claiming.chunks import Chunks
 from relet.work.claiming.config import WorkerConfig
 from relet.work.claiming.lanes import LanePlan, Lanes, Pair
 from relet.work.claiming.poll_timer import PollTimer
@@ -104,6 +107,7 @@ class Consumer:
         """The logs, progress and costs of running jobs that have not been sent to the store yet."""
         self._unconfirmed = UnconfirmedClaims(config.slots)
         self.lending = SlotLending(config)
+        self.chunks = Chunks(config, self.lanes, self.limits, self.breakers)
         self.poll_timer = PollTimer(config.poll_us, rng)
         self._settle_timer = SettleTimer(config)
         self._last_turn_at = FAR_PAST
@@ -215,6 +219,7 @@ class Consumer:
         - listing the queues that have ready jobs
         - updating circuit breakers
         - claiming a job that a running job is waiting for
+        - starting and filling chunks
         """
         if self._send_updates_alone and self.session_id is not None:
             return Turn(self.session_id, (), self.updates.take())
@@ -230,7 +235,14 @@ class Consumer:
             self._next_query(now)
             or self.breakers.next(self.session_id, self.config, self.lanes, self.limits, now, may_claim=may_claim)
             or self.lending.next(self.session_id, self._lendable_slots(), now)
+            or (self._next_for_chunks(self.session_id, now) if self.chunks.by_item else None)
         )
+
+    def _next_for_chunks(self, session_id: bytes, now: int) -> Action | None:
+        # A chunk may take the slot of a waiting run, which could be waiting for one of its items.
+        spare_slots = self.lending.lendable_slots(self.config.slots - self._free_slots())
+        start = self.chunks.next_start(spare_slots, now, exhausted=self.poll_timer.exhausted)
+        return start or self.chunks.next_fill(session_id, may_claim=self._is_claiming())
 
     def _next_query(self, now: int) -> Action | None:
         assert self.session_id is not None
@@ -251,7 +263,7 @@ class Consumer:
             return None
         settles = self._take_ended(now)
         self.limits.unblock_for_settles((one.job_id, one.epoch) for one in settles)
-        request, plan = self._claim_request(len(settles), now)
+        request, plan = self._claim_request(len(settles) - self.chunks.count_items(settles), now)
         updates = self.updates.take(now - MAX_UPDATE_DELAY_US)
         # There is nothing to save and no queue to claim jobs from, so skip the transaction.
         if request is None and not settles and not updates:
@@ -279,7 +291,8 @@ class Consumer:
         return self._settle_timer.due_at(self._ended, self._ended_since, running, may_linger=may_linger)
 
     def _free_slots(self) -> int:
-        return self.config.slots - len(self.held) - self._unconfirmed.count
+        free = self.config.slots - len(self.held) - self._unconfirmed.count
+        return free + self.chunks.saved_slots() if self.chunks.by_item else free
 
     def _is_claiming(self) -> bool:
         return not (self.stopping or self._session_in_doubt or self.standby or self.session_id is None)
@@ -293,11 +306,8 @@ class Consumer:
         If job A waits for the result of job B, the worker may run B in A's place, beyond its concurrency limit. It may
         not use that place for any other job. Return 0 if the worker is not full.
         """
-        return (
-            self.lending.lendable_slots(len(self.held) + self._unconfirmed.count)
-            if self._is_claiming() and self._free_slots() <= 0
-            else 0
-        )
+        free = self._free_slots()
+        return self.lending.lendable_slots(self.config.slots - free) if free <= 0 and self._is_claiming() else 0
 
     def _claim_due(self, now: int) -> bool:
         return now >= self._claim_at()
@@ -343,6 +353,7 @@ class Consumer:
         if self.session_id is not None:
             times += [] if self._unconfirmed.check_at is None else [self._unconfirmed.check_at]
             times += [self.lending.check_at()] if self._lendable_slots() > 0 else []
+            times += self.chunks.due_times() if self.chunks.by_item else []
             times += [self._settle_at()] if self._ended else []
             times += [self.updates.since + MAX_UPDATE_DELAY_US] if self.updates.since is not None else []
             times += [self._claim_at(), self._next_query_at()] if self._may_claim() else []
@@ -377,9 +388,8 @@ class Consumer:
             if found and self._settle_timer.expects_job:
                 self.poll_timer.postpone(now + LINGER_US)
         soonest = min((one.delay_us for one in unsuccessful if one.to is State.SCHEDULED), default=None)
-        return TurnSummary(
-            self._accept_claims(turn.session_id, answer.claims, now), refused, unsuccessful, soonest, answer.live
-        )
+        start = self._accept_claims(turn.session_id, answer.claims, now, may_fill=not self.poll_timer.exhausted)
+        return TurnSummary(start, refused, unsuccessful, soonest, answer.live)
 
     def _acknowledge(self, turn: Turn, answer: TurnResult) -> tuple[list[tuple[Settle, SettleAnswer]], list[Settle]]:
         settles = turn.settles
@@ -389,6 +399,7 @@ class Consumer:
         self.held.difference_update(keys)
         self.limits.ended(keys)
         self.breakers.ended(keys)
+        self.chunks.ended(keys)
         if answers.count(SettleAnswer.ACCEPTED) == len(settles):
             refused: list[tuple[Settle, SettleAnswer]] = []
             unsuccessful = [settle_ for settle_ in settles if settle_.to is not succeeded]
@@ -409,7 +420,9 @@ class Consumer:
         self.failed_count += sum(settle_.ended in _FAILED for settle_ in unsuccessful)
         return refused, unsuccessful
 
-    def _accept_claims(self, session_id: bytes, claims: Sequence[Claim], now: int) -> list[Claim]:
+    def _accept_claims(
+        self, session_id: bytes, claims: Sequence[Claim], now: int, *, may_fill: bool = False
+    ) -> list[Claim]:
         """Record newly claimed jobs and return the ones to start.
 
         A job is requeued instead if the worker is stopping or has lost its lease, or if the job's circuit breaker is
@@ -425,6 +438,8 @@ class Consumer:
             return []
         new, held = self.breakers.partition(new)
         self._release(session_id, held, now, BLOCKED_BY_BREAKER)
+        if self.config.chunks:
+            self.chunks.add(new, now, may_fill=may_fill)
         return new
 
     def _release(self, session_id: bytes, claims: Sequence[Claim], now: int, because: Outcome | None = None) -> None:
@@ -482,7 +497,7 @@ class Consumer:
         elif isinstance(action, Probe):
             self.breakers.probe_failed(action.breaker, now)
             self._unconfirmed.reserve(1, now)
-        elif isinstance(action, ClaimAwaited):
+        elif isinstance(action, (ClaimAwaited, FillChunks)):
             self._unconfirmed.reserve(1, now)
         else:
             self._unconfirmed.check_failed(now)
@@ -536,7 +551,7 @@ class Consumer:
             self.limits.notify()
             self.poll_timer.reset()
 
-    # ── Claims outside the regular transaction: breaker probes and lent slots ──
+    # ── Claims outside the regular transaction: breaker probes, lent slots and chunks ──
     def handle_probe_result(self, probe: Probe, answer: ProbeClaim, now: int, took_us: int) -> list[Claim]:
         """Handle the reply to a request for a trial job, which tests whether a circuit breaker can close.
 
@@ -549,10 +564,10 @@ class Consumer:
     def handle_extra_claims(
         self, session_id: bytes, request: ClaimRequest, answer: TurnResult, now: int
     ) -> list[Claim]:
-        """Handle the store's reply to a request for one particular job, and return the jobs to start.
+        """Handle the store's reply to a request for particular jobs, and return the jobs to start.
 
-        The worker makes such a request in two cases: to get a trial job for a half-open circuit breaker, and to get a
-        job that one of its running jobs is waiting for.
+        These are a trial job for a half-open circuit breaker, a job that a running job is waiting for, or more items
+        for a chunk.
         """
         self._session_in_doubt = self._session_in_doubt or (not answer.live and session_id == self.session_id)
         self.limits.handle_claim_result(request.lanes, answer.limited, answer.claims, now, answer.now)

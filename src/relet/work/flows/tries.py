@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from contextvars import copy_context
@@ -281,8 +281,8 @@ class StepTry(Run):
         self._flow.on_lost(callback)
 
     @property
-    def running_claim(self) -> Claim | None:
-        return self._flow.claim
+    def running_claims(self) -> Sequence[Claim]:
+        return (self._flow.claim,)
 
     def wait_for(self, job_id: bytes) -> None:
         self._flow.wait_for(job_id)

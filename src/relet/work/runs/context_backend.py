@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, Protocol
 
@@ -255,6 +255,11 @@ class RunContextBackend(ABC):
                 "commit only when the job finishes, and this job is meant to keep running. Enqueue a task for these "
                 "writes, or use your own connection."
             )
+        if self.registered.spec.chunk is not None:
+            raise UsageError(
+                "ctx.transaction() is not available in a chunk task, because it commits with the success of one job. "
+                "Use your own connection, and make the writes safe to repeat."
+            )
         self._entered_again = self.effects is not None
         if self.effects is None:
             self.context.lease.check()
@@ -328,8 +333,8 @@ class RunContextBackend(ABC):
         return effects
 
     @property
-    def running_claim(self) -> Claim | None:
-        return self.claim
+    def running_claims(self) -> Sequence[Claim]:
+        return (self.claim,)
 
     # ── waiting for other jobs ────────────────────────────────────────────────────────────────────────────────────
     def wait_for(self, job_id: bytes) -> None:

@@ -60,8 +60,8 @@ class Executor(Protocol):
     def give_up(self, run: Run) -> bool:
         """Kill a job that ignored a stop request, or stop waiting for it.
 
-        Return True if the job's process was just killed. In that case, the executor will soon report that the job has
-        ended.
+        Return True if the executor will still report the job's end, for example because it has just killed the job's
+        process.
         """
         ...
 

@@ -26,6 +26,8 @@ from relet.store.port.values import JobUpdate, JobUsage, Passes
 from relet.work.claiming.breakers import BLOCKED_BY_BREAKER, FAILED, GuardedOutcome, WorkerBreakers
 from relet.work.claiming.update_buffer import Line, LineKey
 from relet.work.registry import PreparedTasks, RegisteredTask, Registry
+from relet.work.runs.chunk_call import ChunkCall, ChunkItem
+from relet.work.runs.chunk_executor import ChunkExecutor
 from relet.work.runs.events import report_failed_step
 from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.forked import ForkHandlers
@@ -97,6 +99,7 @@ class Runner:
         self.abandoned = 0
         """The number of runs that ignored a stop request and were abandoned. Their functions may still be running."""
         self.executors: Executors
+        self.chunks = ChunkExecutor(self, clock)
         self.on_ended: Callable[[], None] = ignore
         self.on_note: Callable[[], None] = ignore
         self.on_record: Callable[[], None] = ignore
@@ -151,9 +154,11 @@ class Runner:
         runs_by_executor: dict[Executor, list[Run]] = {}
         for (task, counters), group in groupby(claims, _TASK_AND_COUNTERS):
             known = self.prepared_tasks[task]
-            executor = self._executor_for(known, counters)
+            is_chunked = known.spec.chunk is not None
+            executor = self.chunks if is_chunked else self.executor_for(known, counters)
+            run_class = ChunkItem if is_chunked else Run
             runs_by_executor.setdefault(executor, []).extend(
-                [Run(claim, known, session_id, self, executor) for claim in group]
+                [run_class(claim, known, session_id, self, executor) for claim in group]
             )
         for runs in runs_by_executor.values():
             self.runs.update(zip(map(_KEY, runs), runs, strict=True))
@@ -163,7 +168,7 @@ class Runner:
                     run.stop_gracefully(reason)
             executor.start(runs)
 
-    def _executor_for(self, known: RegisteredTask, counters: Counters) -> Executor:
+    def executor_for(self, known: RegisteredTask, counters: Counters) -> Executor:
         """Choose whether a job runs on the event loop, in a thread or in a child process.
 
         A child process is used if the task requires one. It is also used for a job that is suspected of crashing
@@ -381,6 +386,8 @@ class Runner:
     def end(self, run: Run, outcome: Outcome) -> bool:
         """Queue a job's outcome to be saved by another thread. If the run had already ended, ignore it and return False."""
         if self.runs.pop(run.key, None) is None:
+            if isinstance(run, ChunkCall):
+                run.on_end(run, outcome)
             return False
         if self.timers:
             self.timers.pop(run.key, None)

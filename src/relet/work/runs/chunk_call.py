@@ -1,0 +1,160 @@
+"""One call of a chunk task's function, and the outcomes that it gives to its items."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from copy import copy
+from typing import Any
+from uuid import UUID, uuid5
+
+from msgspec.structs import replace
+
+from relet.context import Context
+from relet.context.run_info import ParentResult, RunInfo
+from relet.errors import UsageError
+from relet.job.chunk import concerns_all_items, results_of_items, without_trace_headers
+from relet.job.job import Claim
+from relet.job.outcome import Ended, Outcome
+from relet.job.settlement import RunTiming, Settle
+from relet.runtime.clock import Rng
+from relet.runtime.events import ignore
+from relet.store.port.values import JobUpdate
+from relet.work.runs.run import Executor, Run
+
+_RUN_ALONE = Outcome(
+    Ended.RELEASE, error="its chunk ran into its timeout, so it now runs alone", option_changes={"alone": True}
+)
+_DECIDED_BY_ITEM = Outcome(Ended.RELEASE)
+"""Stands for the outcome of a call whose items have their own outcomes, or are passed again. It is never stored."""
+
+
+class ChunkItem(Run):
+    """The run of one job of a chunk task."""
+
+    call_size = 1
+    """The number of items in the latest call that this item was passed to."""
+
+    def settle(self, outcome: Outcome, rng: Rng) -> Settle:
+        """Decide the job's next state. A shared timeout uses no attempt, because another item may have caused it."""
+        return super().settle(_RUN_ALONE if outcome.ended is Ended.TIMEOUT and self.call_size > 1 else outcome, rng)
+
+    @property
+    def ran(self) -> RunTiming:
+        """The run's statistics, with its share of the call as its run time, which estimates of capacity rely on."""
+        queue, task, waited, took = super().ran
+        return queue, task, waited, took // self.call_size
+
+
+class ChunkCall(Run):
+    """One call with a list of items. An executor treats it as a run, but it has no job, timer or settle of its own.
+
+    Whatever the function or a hook reports, such as a cost, is stored with the first item.
+    """
+
+    def __init__(
+        self, items: Sequence[ChunkItem], executor: Executor, prepare: Callable[[Run], Outcome | None]
+    ) -> None:
+        """`prepare` gets one item ready, and returns its outcome if it must be left out of the call."""
+        first = items[0]
+        registered = copy(first.registered)
+        registered.fn = registered.chunk_fn
+        super().__init__(
+            replace(first.claim, args="{}", options="{}"), registered, first.session_id, first.host, executor
+        )
+        self.key = (b"", 0)
+        self.items = items
+        """The items that are passed to the function."""
+        self.on_end: Callable[[ChunkCall, Outcome], None] = ignore
+        self._prepare = prepare
+        self._outcomes: dict[ChunkItem, Outcome] = {}
+
+    def conclusion(self, outcome: Outcome) -> tuple[dict[ChunkItem, Outcome], list[Sequence[ChunkItem]]]:
+        """Return the items that have ended, and the halves to call next, given the outcome that the executor reports."""
+        left = [item for item in self.items if item not in self._outcomes]
+        if outcome is not _DECIDED_BY_ITEM:
+            return self._outcomes | {item: item.outcome_if_stopped() or outcome for item in left}, []
+        middle = len(left) // 2
+        return self._outcomes, [half for half in (left[:middle], left[middle:]) if half]
+
+    # ── the steps of a run ──
+    def admit(self) -> None:
+        """Do nothing, because each item is admitted by itself."""
+
+    def time_left(self) -> None:
+        """Return None, because each item has its own timer."""
+
+    @property
+    def may_read_store(self) -> bool:
+        return any(item.may_read_store for item in self.items)
+
+    def load_input(self) -> None:
+        self._leave_out(Run.load_input)
+
+    def decode(self) -> Outcome | None:
+        """Decode the items. A half gets fresh copies, because the failed call may have changed them."""
+        self._leave_out(self._prepare)
+        for item in self.items:
+            item.call_size = len(self.items)
+        self.args = ([item.args[0] for item in self.items],)
+        return None if self.items else _DECIDED_BY_ITEM
+
+    def _leave_out(self, check: Callable[[Run], Outcome | None]) -> None:
+        self._outcomes |= {item: outcome for item in self.items if (outcome := check(item)) is not None}
+        self.items = [item for item in self.items if item not in self._outcomes]
+
+    def returned(self, value: Any) -> Outcome:
+        if isinstance(value, BaseException):
+            return self.raised(value)
+        for item, result in zip(self.items, results_of_items(value, len(self.items)), strict=True):
+            self._outcomes[item] = item.raised(result) if isinstance(result, BaseException) else item.returned(result)
+        return _DECIDED_BY_ITEM
+
+    def raised(self, error: BaseException) -> Outcome:
+        splits = self._splits(error)
+        self._outcomes |= {item: item.raised(error) for item in self.items if not splits or item.stop is not None}
+        return _DECIDED_BY_ITEM
+
+    def _splits(self, error: BaseException) -> bool:
+        return len(self.items) > 1 and not concerns_all_items(error)
+
+    # ── the context that hooks receive ──
+    def _new_context(self) -> Context:
+        return self.items[0].context if len(self.items) == 1 else _ChunkContext(self)
+
+    def _build_info(self) -> RunInfo:
+        info = self.items[0].info
+        gates = [gate for gate in info.gates if all(gate in item.options.gates for item in self.items)]
+        return replace(info, gates=gates, fired=None, trace=None, headers=without_trace_headers(info.headers))
+
+    def is_final(self, error: BaseException) -> bool:
+        return not self._splits(error) and all(item.is_final(error) for item in self.items)
+
+    def note(self, note: JobUpdate) -> None:
+        self.items[0].note(note)
+
+    def stopping(self) -> str | None:
+        return self.stop_reason() or self.items[0].graceful_stop_reason
+
+    def parents(self) -> list[ParentResult]:
+        raise UsageError("ctx.parents is not available in a chunk, because each of its jobs has its own parents.")
+
+    @property
+    def running_claims(self) -> Sequence[Claim]:
+        return [item.claim for item in self.items]
+
+    def wait_for(self, job_id: bytes) -> None:
+        self.items[0].wait_for(job_id)
+
+    def stop_waiting_for(self, job_id: bytes) -> None:
+        self.items[0].stop_waiting_for(job_id)
+
+
+class _ChunkContext(Context):
+    def __init__(self, call: ChunkCall) -> None:
+        super().__init__(call.info, call)
+        self._job_ids = [item.claim.job_id for item in call.items]
+
+    @property
+    def idempotency_key(self) -> str:
+        """A key for exactly these items. With the first item's key, a service would take a half for a repetition."""
+        return str(uuid5(UUID(int=0), b"".join(self._job_ids).hex()))
