@@ -109,7 +109,8 @@ def summary_sentence(workload: Workload) -> str:
         return "No worker is running."
     if not any(counts[state] for state in ("ready", "running", "scheduled", "waiting")):
         return f"No job is waiting. {plural(len(live), 'worker')} with {plural(slots, 'slot')}, all idle."
-    return f"{plural(len(live), 'worker')}: {counts['running']:,} of {plural(slots, 'slot')} in use."
+    used = sum(min(worker.held, worker.slots) for worker in live)  # The jobs of a chunk share one slot.
+    return f"{plural(len(live), 'worker')}: {used:,} of {plural(slots, 'slot')} in use."
 
 
 def _live_workers(workload: Workload) -> list[WorkerInfo]:
