@@ -103,7 +103,7 @@ def translate(error: psycopg.Error, shown: str, *, committing: bool) -> StoreErr
     kind = _ERRORS_BY_SQLSTATE.get(state) or _error_class_by_prefix(state)
     if kind is SchemaMismatch and (missing := missing_table_error("postgres", shown, error)):
         return missing
-    if is_notify_queue_full(error):
+    if is_notify_queue_full(error) or _has_missed_new_partition(error):
         kind = Contended
     elif is_connection_lost(error):
         kind = OutcomeUnknown if committing and error.sqlstate not in TRANSACTION_TIMED_OUT else StoreUnavailable
@@ -118,6 +118,11 @@ def is_notify_queue_full(error: psycopg.Error) -> bool:
     raised the error, which does not depend on the server's language.
     """
     return error.sqlstate == "54000" and error.diag.source_function == "PreCommit_Notify"
+
+
+def _has_missed_new_partition(error: psycopg.Error) -> bool:
+    """Return whether a row was sent to the default partition while the partition for its day was being attached."""
+    return error.sqlstate == "23514" and error.diag.source_function == "ExecPartitionCheckEmitError"
 
 
 def _error_class_by_prefix(state: str) -> type[StoreError]:
