@@ -19,7 +19,7 @@ def test_enqueue_is_repeated_if_its_partition_is_attached_meanwhile(pg_url):
             maintenance.execute(f"drop table relet.{day}")
         maintenance.commit()
         assert maintenance.execute("select relet.ensure_partitions()").fetchone()[0] > 0
-        enqueued = pool.submit(app.enqueue_by_name, "mail")
+        enqueued = pool.submit(app.enqueue_by_name, "mail", {})
         waiting = "select from pg_locks where not granted and relation = 'relet.job_other'::regclass"
         until(lambda: maintenance.execute(waiting).fetchall() or enqueued.done())
         maintenance.commit()
