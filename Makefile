@@ -15,7 +15,7 @@
 #   make docs     the documentation site, in build/site      make docs-serve shows it at http://127.0.0.1:8000
 #   make bench    benchmarks of this machine       ARGS is passed on
 #   make bench-peers   the same work by other job queues, side by side (15 min)   ARGS is passed on
-#   make bench-everyday   only its table for default settings (3 min; needs redis-server)   ARGS is passed on
+#   make bench-everyday   only its tables of everyday and real work (7 min; needs redis-server)   ARGS="--only real-work"
 #   make bench-flow-peers   the same flows by DBOS and Absurd (5 min)   ARGS is passed on
 #   make soak     real processes under faults, then random combinations of features   with ARGS, only the former
 
