@@ -5,6 +5,7 @@
 #   make orchestrator   three routines, their operator, and a proof (about 10 s)   ARGS="--url postgresql://…"
 #   make charts   charts drawn over HTTP, a worker killed in the middle, and a proof (about 15 s)   ARGS as above
 #   make agency   leads get a site, a mail and a delivery, a worker is killed, and a proof (about 20 s)   ARGS="--stay" to look around
+#   make celery   a Celery chord, a worker killed in the middle, and a proof (about 10 s)   ARGS="--url postgresql://…"
 #   make cluster  an order workflow on three nodes, two kills, and a proof (needs etcd; about a minute)   ARGS="--stay"
 #   make flow-order, flow-approval, flow-documents, flow-agent   four durable flows (seconds each)   ARGS="--url postgresql://…"
 #   make test     the quick tests: every feature on SQLite, the store also on PostgreSQL   ARGS="-k lease" to choose, TEST_JOBS=0 for one process
@@ -33,7 +34,7 @@ RUNTIME  := $(VENV)/.installed-runtime
 COMPLETE := $(VENV)/.installed-complete
 UV       := $(shell command -v uv 2>/dev/null)
 
-.PHONY: demo orders orchestrator charts agency cluster test test-full test-system check bench bench-peers bench-everyday soak help
+.PHONY: demo orders orchestrator charts agency celery cluster test test-full test-system check bench bench-peers bench-everyday soak help
 .DEFAULT_GOAL := help
 
 help:
@@ -54,6 +55,9 @@ charts: $(COMPLETE)
 
 agency: $(COMPLETE)
 	$(BIN)/python -m examples.agency $(ARGS)
+
+celery: $(COMPLETE)
+	$(BIN)/python -m examples.celery_chord $(ARGS)
 
 cluster: $(COMPLETE)
 	$(BIN)/python -m examples.cluster $(ARGS)

@@ -17,4 +17,5 @@ def test_every_requirement_is_pinned_within_its_bounds():
     for required in map(Requirement, chain(project["dependencies"], *project["optional-dependencies"].values())):
         versions = [version for name, version in pins if name == required.name]
         assert versions or required.name == "relet", required
-        assert all(version in required.specifier for version in versions), required
+        fitting = [version in required.specifier for version in versions]
+        assert any(fitting) if required.marker else all(fitting), required  # A marker selects one of the pins.

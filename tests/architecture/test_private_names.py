@@ -21,7 +21,16 @@ FRAGILE = re.compile(
 )
 DOCUMENTED = {"_asdict", "_exit", "_field_defaults", "_fields", "_make", "_replace"}
 """Public names of the standard library that begin with an underscore."""
-INTERNAL = {*APP_ALIASES.values(), *TASK_ALIASES.values(), "_methods", "_pin_store"}
+INTERNAL = {
+    *APP_ALIASES.values(),
+    *TASK_ALIASES.values(),
+    "_adapter",
+    "_binding",
+    "_methods",
+    "_pin_store",
+    "_resolve_transaction",
+    "_write_jobs",
+}
 """Members of `App`, `Task` and `Flow` that are hidden from users, but shared by Relet's modules."""
 
 

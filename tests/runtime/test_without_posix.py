@@ -59,7 +59,7 @@ def test_every_module_that_windows_needs_can_be_imported(tmp_path: Path):
     source = Path(relet.__file__).parent
     names = [".".join(("relet", *file.relative_to(source).with_suffix("").parts)) for file in source.rglob("*.py")]
     # Integrations are left out, because the libraries that they import check the platform in other ways.
-    left_out = (*NEED_POSIX, "relet.contrib.", "relet.cli.processes.mcp_tools")
+    left_out = (*NEED_POSIX, "relet.contrib.", "relet.introspection.celery", "relet.cli.processes.mcp_tools")
     modules = [name for name in names if not name.startswith(left_out) and not name.endswith("__")]
     assert len(modules) > 400
 

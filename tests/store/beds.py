@@ -199,6 +199,8 @@ class PostgresBed(Bed):
             "alert_channel",
             "silence",
             "task_fingerprint",
+            "end_notice",
+            "adapter_value",
             "bulk_action",
             "bulk_item",
             "deployment",

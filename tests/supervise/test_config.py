@@ -11,11 +11,14 @@ import pytest
 
 from relet.clock import MINUTE, SECOND
 from relet.errors import SettingsError
+from relet.runtime.clock import jitter
 from relet.settings import Settings
 from relet.settings.table import BY_NAME
 from relet.supervise.config import KEYS, programs
+from relet.supervise.lifecycle import ProcessState
 from relet.supervise.pm2_import import Imported, toml
 from relet.supervise.program import Program, ProgramKind
+from relet.work.supervised.protocol import Phase, Report
 
 RELET = (sys.executable, "-m", "relet")
 
@@ -205,3 +208,12 @@ def test_port_and_grace_flags_may_be_written_with_an_equals_sign(tmp_path: Path)
     found = read(tmp_path, '[up.web]\nargs = "--port=9001"\n[up.mail]\nargs = "--grace=9m"\nkill_timeout = "1m"\n')
     assert found["web"].listens == ("127.0.0.1", 9001)
     assert found["mail"].kill_timeout_us == 10 * MINUTE
+
+
+def test_worker_is_not_killed_during_a_grace_that_only_its_code_sets(tmp_path: Path) -> None:
+    process = ProcessState.begin(1, read(tmp_path, "[up.mailer]\nslots = 3\n")["mailer"], 0, jitter())
+    process.record_report(Report(Phase.READY, grace_us=60 * MINUTE), 0)
+
+    process.stop("deploy", 0)
+
+    assert process.due_at > 60 * MINUTE

@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, cast, overload
 from uuid import UUID
 
+from relet.app.adapter import Adapter, load_adapter
 from relet.app.admin.attributes import AdminMixin
 from relet.app.admin.budgets import Budget
 from relet.app.aliases import APP_ALIASES, WithAliases
@@ -96,6 +97,8 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         super().__init__(url, settings, clock, ids)
         self._inbound_webhooks: dict[str, InboundHook] = {}
         """The incoming webhooks that were declared with `app.inbound`, by name."""
+        self._adapter: Adapter | None = None
+        """The adapter that has declared the tasks of another library in this app."""
         self._mocks: list[str] = []
         """The names of the functions that were decorated with `app.mock`."""
 
@@ -482,6 +485,8 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
 
         enable_own_loggers()
         emit = tee(given.pop("emit", None) or EventLogger(self._real_clock), self._dead_hooks)
+        if (adapter := load_adapter(self)) is not None:
+            return Worker(self, adapter.prepare_worker(self.settings), emit=tee(emit, adapter.on_event), **given)
         return Worker(self, self.settings, emit=emit, **given)
 
     def run(self, **given: Any) -> None:

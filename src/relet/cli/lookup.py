@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterable
 from importlib.util import find_spec
 from pathlib import Path
 from types import ModuleType
@@ -17,6 +18,7 @@ import msgspec
 
 import relet
 from relet.cli.exits import CommandError, Exit
+from relet.errors import ReletError
 from relet.formats.suggest import nearest
 from relet.formats.textsafe import describe, one_line
 from relet.introspection.frames import traceback_lines
@@ -58,13 +60,34 @@ def find_app(settings: Settings, *, required: bool = True) -> FoundApp | None:
     if cwd not in sys.path:
         sys.path.insert(0, cwd)
     if settings.app:
-        return _require_same_store(FoundApp(*_load_named_app(settings.app), settings.source("app")), settings)
+        return _require_same_store(
+            _with_adapted_tasks(*_load_named_app(settings.app), settings.source("app")), settings
+        )
     candidates = _detect_apps()
     if len(candidates) == 1:
-        return _require_same_store(FoundApp(*candidates[0], "the only App here"), settings)
+        return _require_same_store(_with_adapted_tasks(*candidates[0], "the only App here"), settings)
     if required:
         raise _ambiguous_app_error(candidates) if candidates else _no_app_error()
     return None
+
+
+def _with_adapted_tasks(app: App, import_path: str, rule: str) -> FoundApp:
+    """Declare the tasks of another library in the App, if it has an adapter."""
+    from relet.app.adapter import AppLocation, load_adapter
+
+    location = AppLocation(*import_path.split(":"))
+    try:
+        load_adapter(getattr(sys.modules[location.module], location.attribute), location)
+    except ReletError:
+        raise
+    except Exception as error:
+        raise CommandError(
+            Exit.USAGE,
+            f"the tasks of {import_path} cannot be imported: {describe(error, 500)}",
+            f"Raised at {_error_location(error)}.",
+            "Next: correct that error, and repeat the command.",
+        ) from error
+    return FoundApp(app, import_path, rule)
 
 
 def _require_same_store(found: FoundApp, settings: Settings) -> FoundApp:
@@ -100,7 +123,13 @@ def _store_identity(url: str) -> str | Path:
 def _load_named_app(name: str) -> tuple[App, str]:
     module_name, _, attribute = name.partition(":")
     module_name = module_name.removesuffix(".py").replace("/", ".").strip(".")
-    module = _import_user_module(module_name, name)
+    try:
+        module = _import_user_module(module_name, name)
+    except CommandError as error:
+        parent, _, last = module_name.rpartition(".")  # As in `shop.celery.app`, the last part may be an attribute.
+        if attribute or error.status != Exit.NOT_FOUND or not hasattr(sys.modules.get(parent), last):
+            raise
+        return _load_named_app(f"{parent}:{last}")
     apps = _apps_in(module)
     if attribute:
         return _get_app_attribute(module, attribute, apps), f"{module_name}:{attribute}"
@@ -108,6 +137,9 @@ def _load_named_app(name: str) -> tuple[App, str]:
         return next(iter(apps.values())), f"{module_name}:{next(iter(apps))}"
     if apps:
         raise _ambiguous_app_error([(app, f"{module_name}:{app_name}") for app_name, app in apps.items()])
+    if hasattr(module, "__path__") and find_spec(f"{module_name}.celery"):  # `celery -A` looks there too.
+        return _load_named_app(f"{module_name}.celery")
+    _refuse_plain_celery(vars(module).values())
     raise CommandError(
         Exit.NOT_FOUND,
         f"module {module_name} contains no App",
@@ -116,12 +148,30 @@ def _load_named_app(name: str) -> tuple[App, str]:
     )
 
 
-def _get_app_attribute(module: ModuleType, attribute: str, apps: dict[str, App]) -> App:
+def _app_of(value: object) -> App | None:
+    """Return the value if it is an App, or its App if it is another library's application with an adapter."""
     from relet.app import App
+    from relet.app.adapter import adapter_of
 
+    if adapter := adapter_of(value):
+        return adapter.get_app()
+    return value if isinstance(value, App) else None
+
+
+def _refuse_plain_celery(values: Iterable[object]) -> None:
+    if any(cls.__module__ == "celery.app.base" for value in values for cls in type(value).__mro__):
+        raise CommandError(
+            Exit.NOT_FOUND,
+            "this Celery app sends its tasks to a broker, not to Relet",
+            "Next: change its import to `from relet.contrib.celery import Celery`.",
+        )
+
+
+def _get_app_attribute(module: ModuleType, attribute: str, apps: dict[str, App]) -> App:
     value = getattr(module, attribute, None)
-    if isinstance(value, App):
-        return value
+    if (app := _app_of(value)) is not None:
+        return app
+    _refuse_plain_celery([value])
     kind = f"is a {type(value).__name__}, not an App" if hasattr(module, attribute) else "does not exist"
     hint = nearest(attribute, apps)
     advice = f"Did you mean {module.__name__}:{hint}?" if hint else f"Apps in it: {', '.join(apps) or 'none'}."
@@ -154,9 +204,7 @@ def _mentions_relet(file: Path) -> bool:
 
 
 def _apps_in(module: ModuleType) -> dict[str, App]:
-    from relet.app import App
-
-    named = [(name, value) for name, value in vars(module).items() if isinstance(value, App)]
+    named = [(name, app) for name, value in [*vars(module).items()] if (app := _app_of(value)) is not None]
     unique = {id(app): (name, app) for name, app in reversed(named)}
     return dict(unique.values())
 

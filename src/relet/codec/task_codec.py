@@ -68,6 +68,7 @@ from relet.codec.unknown_fields import find_ignored_fields, fingerprint_of
 from relet.codec.written_number import decode_exactly
 from relet.errors import DefinitionError, PayloadError
 from relet.formats.envelope import PREFIX, require_decrypted
+from relet.formats.hidden_argument import native_arguments
 from relet.runtime.forksafe import cached_property
 
 UNHINTED_RESULT_CHECKS = 10
@@ -429,6 +430,7 @@ class Codec:
         else:
             return _restore(record, details, self._record, self._arguments_label, consequence) if details else record
         # Fall back to slower decoding, which accepts `3.0` as an integer and names any invalid argument.
+        exact = native_arguments(exact)
         with suppress(*_DECODE_ERRORS):
             whole = with_whole_numbers(self.arguments_shape, decode_exactly(exact))
             exact = msgspec.json.encode(whole, enc_hook=json_hook).decode()

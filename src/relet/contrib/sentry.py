@@ -32,6 +32,7 @@ from relet.app.tasks.enqueue_hooks import Enqueue
 from relet.context import Context
 from relet.contrib import sentry_spans
 from relet.errors import LeaseLost, StepFailed, UsageError, Verdict
+from relet.formats.hidden_argument import visible_arguments
 from relet.formats.redact import redact_value
 from relet.job.error_matching import causes, leaf_errors
 from relet.job.steps import StepRow
@@ -89,7 +90,7 @@ class _SentryHooks:
             scope.add_event_processor(_redact_event)
             _tag_scope(scope, ctx.task, queue=ctx.queue, job=ctx.job_id, attempt=ctx.attempt, claim=ctx.epoch)
             if _sends_arguments(self._app) and (claim := getattr(RUNNING.get(), "claim", None)):
-                scope.set_context("relet", {"arguments": redact_data(decode_object(claim.args))})
+                scope.set_context("relet", {"arguments": redact_data(decode_object(visible_arguments(claim.args)))})
             try:
                 with sentry_spans.run_span(ctx):
                     try:
@@ -116,7 +117,7 @@ class _SentryHooks:
                 raise
 
     def _report_run_error(self, ctx: Context, error: BaseException, step_errors: Mapping[str, BaseException]) -> None:
-        if ctx.cancelled or not _is_error(error):
+        if ctx.cancelled or not _is_error(error) or _is_reported_by_celery(self._app, ctx.task):
             return
         is_final = ctx.is_final(error)
         if not is_final and not self._report_retries:
@@ -188,6 +189,12 @@ def _sends_arguments(app: App) -> bool:
     return not app.settings.keys and bool(collection.get("queues", options.get("send_default_pii")))
 
 
+def _is_reported_by_celery(app: App, task: str) -> bool:
+    """Return whether this is a Celery task whose failures Sentry's own integration reports."""
+    is_adapted = task in app.tasks and app.tasks[task]._spec.is_adapted
+    return is_adapted and sentry_sdk.get_client().get_integration("celery") is not None
+
+
 def _is_error(error: BaseException) -> bool:
     return not any(isinstance(leaf, (Verdict, LeaseLost)) for leaf in leaf_errors(error))
 
@@ -221,7 +228,7 @@ def _capture(
 
 
 def _report_dead(app: App, letter: DeadJob) -> None:
-    if SENTRY_NOTE in letter.stack:
+    if SENTRY_NOTE in letter.stack or _is_reported_by_celery(app, letter.task):
         return
     redacted = to_output(letter)
     with sentry_sdk.isolation_scope() as scope:

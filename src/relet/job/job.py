@@ -74,6 +74,8 @@ class Flag(IntFlag):
 
     When this job finishes, the next job with its key may start.
     """
+    REPORTS_END = 8192
+    """The job has the option `reports_end`."""
 
 
 class ParentEnd(StrEnum):
@@ -244,6 +246,10 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     """The job's latest wait for a worker with newer code, which may have ended."""
     alone: bool = False
     """True if the job shares no call with other jobs any more, because it was in a chunk that timed out."""
+    external_id: str | None = None
+    """The id that another task library has given the job. It is indexed, and several jobs may share it."""
+    reports_end: bool = False
+    """Whether the store leaves a notice for the app's adapter when the job is cancelled or dies."""
 
     def current_wait(self, claims: int) -> CodeWait | None:
         """Return the job's wait for newer code, if it still lasts after this many claims."""
@@ -345,6 +351,8 @@ class NewJob(msgspec.Struct, frozen=True, gc=False):
             flags |= Flag.ORDERED
         if options.notify is not None:
             flags |= Flag.NOTIFY
+        if options.reports_end:
+            flags |= Flag.REPORTS_END
         return flags if options.fire is None else flags | Flag.FIRED
 
     @property

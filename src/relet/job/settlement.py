@@ -39,6 +39,8 @@ class Policy(msgspec.Struct, frozen=True):
     retry: Retry = msgspec.field(default_factory=Retry)
     max_attempts: int | None = None
     max_crashes: int = MAX_CRASHES
+    counts_own_retries: bool = False
+    """Whether the task's own code limits its retries. `RetryLater` is then always granted, and a timeout is final."""
 
     @property
     def attempts(self) -> int:
@@ -229,7 +231,9 @@ def _next_state(counters: Counters, outcome: Outcome, policy: Policy) -> tuple[S
 
 
 def _after_failure(counters: Counters, outcome: Outcome, policy: Policy) -> tuple[State, DeadReason | None]:
-    if not outcome.retryable:
+    if policy.counts_own_retries and outcome.ended is Ended.RETRY_LATER:
+        return State.SCHEDULED, None
+    if not outcome.retryable or (policy.counts_own_retries and outcome.ended is Ended.TIMEOUT):
         return State.DEAD, DeadReason.PERMANENT
     if counters.attempt >= policy.attempts_for(outcome):
         return State.DEAD, DeadReason.ATTEMPTS

@@ -10,7 +10,9 @@ import msgspec
 from relet.codec import Codec, encode_by_name, parse_argument_text, stored_arguments
 from relet.errors import PayloadError, Refused, UsageError
 from relet.formats.envelope import require_decrypted
+from relet.formats.hidden_argument import HIDDEN_ARGUMENT
 from relet.operations.operation import Invocation, Name
+from relet.records.record import decode_object
 from relet.store.db.options import options_of
 
 _KEY_OPTIONS = ("unique", "order", "gates", "fair")
@@ -83,6 +85,12 @@ def apply_argument_changes(call: Invocation, task: str, stored: str, changes: Ne
     return encode_arguments(
         call, task, {name: current[name] for name in current if name not in changes.unset} | typed | changes.patch
     )
+
+
+def replace_arguments(call: Invocation, task: str, stored: str, arguments: Mapping[str, Any]) -> str:
+    """Encode a whole new set of arguments for a job. The job keeps the hidden argument of its adapter."""
+    hidden = decode_object(stored).get(HIDDEN_ARGUMENT)
+    return encode_arguments(call, task, arguments if hidden is None else {**arguments, HIDDEN_ARGUMENT: hidden})
 
 
 def retry_with(call: Invocation, job_id: bytes, args: str | None, *, dependents: bool) -> bool:

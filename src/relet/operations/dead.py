@@ -14,7 +14,12 @@ from msgspec.structs import replace
 from relet.errors import NotFound, PayloadError, Refused, ReletError, UsageError
 from relet.formats.ids import as_uuid, id_or_none, id_text
 from relet.operations import bulk
-from relet.operations.arguments import apply_argument_changes, changes_arguments, encode_arguments, retry_with
+from relet.operations.arguments import (
+    apply_argument_changes,
+    changes_arguments,
+    replace_arguments,
+    retry_with,
+)
 from relet.operations.bulk import Changes
 from relet.operations.matching import SearchText, matching_search
 from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, act, query
@@ -396,4 +401,4 @@ def _new_arguments(call: Invocation, params: RetryDead) -> str:
             "`patch`, `words` or `unset`, which change single arguments. Nothing was done. Use either `args` or those "
             "fields."
         )
-    return encode_arguments(call, row.task, params.args)
+    return replace_arguments(call, row.task, row.args, params.args)

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from relet.errors import UsageError
 from relet.formats.duration import to_us
 from relet.formats.envelope import key_of
+from relet.formats.hidden_argument import visible_arguments
 from relet.formats.redact import redact, redact_json, redact_value
 from relet.job.job import options_of
 from relet.job.outcome import Ended
@@ -390,13 +391,15 @@ def _has_argument(store: Callable[[], Store], path: list[str], value: str, row: 
     if key_of(row.args):
         keys = store().encryption
         return keys is not None and keys.has_term(row.args, f"{'.'.join(path)}={value}")
-    args = decode_object(row.args)
+    args = decode_object(visible_arguments(row.args))
     # Redaction is slow, so check the raw arguments first, and redact them only if they match.
     return has_value(args) and has_value(redact_value(args))
 
 
 def _contains_text(store: Callable[[], Store], part: str, row: JobRow) -> bool:
-    if part in row.task.lower() or (part in row.args.lower() and part in redact_json(row.args).lower()):
+    if part in row.task.lower() or (
+        part in row.args.lower() and part in redact_json(visible_arguments(row.args)).lower()
+    ):
         return True
     attempts = (
         store().insights.attempts(row.id) if row.epoch > 1 or (row.attempt and row.state is not State.DEAD) else []

@@ -22,12 +22,16 @@ def resolve_job_id(store: Store, text: str) -> str:
 
     Raises UsageError if the text is malformed, and NotFound if no job or more than one job matches.
     """
+    if external := find_by_external_id(store.insights, text):
+        return id_text(external[0])
     return look_up(store, lambda: _only("job", text, find_jobs(store.insights, _parse(text))))
 
 
 def resolve_dead_letter_id(store: Store, text: str) -> str:
     """Return the whole id of a dead letter, resolved or not. Raises the same errors as `resolve_job_id`."""
     insights = store.insights
+    if external := find_by_external_id(insights, text):
+        return id_text(external[0])
     short = _parse(text)
 
     def newest(before: bytes | None) -> list[bytes]:
@@ -55,6 +59,11 @@ def resolve_batch_id(store: Store, text: str) -> str:
     if len(short.digits) == ID_DIGITS and store.insights.batch(whole := bytes.fromhex(short.digits)):
         return id_text(whole)
     return look_up(store, lambda: _only("batch", text, _find(short, newest, ending())))
+
+
+def find_by_external_id(insights: Insights, text: str) -> list[bytes]:
+    """Return the newest job to which another task library has given this id, or an empty list."""
+    return insights.jobs_by_external_id(text, 1) if text and text.isprintable() else []
 
 
 def find_jobs(insights: Insights, short: ShortId, has_time: Callable[[], bool] = lambda: True) -> list[bytes]:

@@ -7,6 +7,7 @@ from uuid import UUID
 
 from msgspec import field
 
+from relet.formats.hidden_argument import visible_arguments
 from relet.formats.moment import from_at, from_at_or_none
 from relet.records.output import Data, RedactedText
 from relet.records.record import Record, decode_object
@@ -45,7 +46,11 @@ class DeadJob(Record, frozen=True):
     def of(cls, row: DeadRow) -> DeadJob:
         """Build the record from a store row."""
         return cls._from(
-            row, id=UUID(bytes=row.job_id), args=decode_object(row.args), claims=row.epoch, attempts=row.attempt
+            row,
+            id=UUID(bytes=row.job_id),
+            args=decode_object(visible_arguments(row.args)),
+            claims=row.epoch,
+            attempts=row.attempt,
         )
 
 

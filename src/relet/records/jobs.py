@@ -12,6 +12,7 @@ from uuid import UUID
 from msgspec import field
 
 from relet.formats.envelope import NEED
+from relet.formats.hidden_argument import visible_arguments
 from relet.formats.moment import from_at, from_at_or_none
 from relet.job.requirements import VERSION_NEEDS
 from relet.job.state import State
@@ -77,6 +78,8 @@ class JobInfo(Record, frozen=True):
     """The key from the job's `order` option, if any. Jobs with the same key run one at a time, in order."""
     encrypted_with: str | None = None
     """The fingerprint (a short id) of the encryption key that the job's arguments are encrypted with."""
+    external_id: RedactedText | None = None
+    """The id that another task library has given the job, such as a Celery task id."""
 
     @classmethod
     def of(cls, row: JobRow) -> JobInfo:
@@ -85,7 +88,7 @@ class JobInfo(Record, frozen=True):
         needs = decode_string_list(row.needs)
         return cls._from(
             row,
-            args=decode_object(row.args),
+            args=decode_object(visible_arguments(row.args)),
             tags=options.get("tags", {}),
             run_at=None if _waits_without_timeout(row) else from_at_or_none(row.run_at),
             claims=row.epoch,
@@ -95,6 +98,7 @@ class JobInfo(Record, frozen=True):
             encrypted_with=next((need.removeprefix(NEED) for need in needs if need.startswith(NEED)), None),
             result=decode_value(row.result),
             order=options.get("order"),
+            external_id=options.get("external_id"),
         )
 
 

@@ -10,6 +10,7 @@ from uuid import UUID
 
 from msgspec import field
 
+from relet.formats.hidden_argument import visible_arguments
 from relet.formats.moment import from_at, from_at_or_none
 from relet.records.output import Data, RedactedText
 from relet.records.record import Record, decode_object
@@ -132,7 +133,7 @@ class ScheduleStatus(RoutineStatus, frozen=True, kw_only=True):
     @classmethod
     def of(cls, row: ScheduleRow, **more: Any) -> Self:
         """Build the record from a store row."""
-        return super().of(row, **more, args=decode_object(row.definition.args))
+        return super().of(row, **more, args=decode_object(visible_arguments(row.definition.args)))
 
 
 class FiringInfo(Record, frozen=True):

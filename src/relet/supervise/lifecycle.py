@@ -153,7 +153,10 @@ class ProcessState(msgspec.Struct):
         """Send the next signal of the shutdown: the stop signal, then SIGQUIT for a stack dump, then SIGKILL."""
         number = _STOP_SIGNALS[min(self.stop_stage, 2)] if self.stop_stage else self.program.stop_signal
         self.stop_stage += 1
-        wait_us = (self.program.kill_timeout_us, min(DUMP_TIMEOUT_US, self.program.kill_timeout_us), SECOND)
+        drain_us = self.program.kill_timeout_us
+        if self.report.grace_us > drain_us:
+            drain_us += self.report.grace_us
+        wait_us = (drain_us, min(DUMP_TIMEOUT_US, self.program.kill_timeout_us), SECOND)
         self.due_at = now + wait_us[min(self.stop_stage, 3) - 1]
         to_all = number == signal.SIGKILL or (self.stop_stage == 1 and self.program.kind is ProgramKind.OTHER)
         return [Signal(self.number, number, to_all)]

@@ -82,7 +82,7 @@ class RegisteredTask:
         self.is_async = task.is_async
         self.takes_context = task._takes_context
         self.runs_in_process = spec.executor == "process"
-        self.policy = Policy(spec.retry, max_crashes=spec.max_crashes)
+        self.policy = Policy(spec.retry, max_crashes=spec.max_crashes, counts_own_retries=spec.is_adapted)
         self.has_time_limit = not (spec.timeout_us is None and spec.expires_us is None and spec.deadline_us is None)
         """True if the task has a timeout, an expiry or a deadline."""
         self.allows_no_args = False

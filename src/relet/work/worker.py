@@ -163,12 +163,17 @@ class Worker(WorkerContextManager):
         self._check_store()
         self._build()
         try:
+            # Claim nothing during the import, because a kill would fail another library's jobs that never began.
+            if self.settings.fork_children and any(task._spec.is_adapted for task in self._app.tasks.values()):
+                self._process_pool.await_application(lambda: self.is_draining)
             self._lifespans.begin()
         except BaseException:
+            self._process_pool.close()
             self._loop.close()
             raise
         if self._drain_deadline is not None:  # The worker was drained or stopped before it started.
             self._lifespans.end()
+            self._process_pool.close()
             self._loop.close()
             return
         self._started = True

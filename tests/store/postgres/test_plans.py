@@ -183,6 +183,11 @@ JOB_TABLES = re.compile(r"(?:job|finished)_\w+|waiting|scheduled|ready|dead|edge
 JOB_PARAMETERS = {"job_id", "job_ids", "parent_id", "parent_ids", "child_id", "child_ids"}
 
 
+def first_column(key: str) -> str:
+    """Return the column in an index's key, which may be an expression."""
+    return re.findall(r'[\w"]+', key)[0]
+
+
 @pytest.mark.slow
 def test_lookups_avoid_full_index_scans_even_when_planned_on_empty_tables(store: PostgresStore, raw: Raw):
     """A connection keeps these plans through a burst of jobs, until the tables are analyzed again."""
@@ -195,7 +200,7 @@ def test_lookups_avoid_full_index_scans_even_when_planned_on_empty_tables(store:
     for name, statement in statements.items():
         for index, table, condition in SCAN.findall(plan_of(store, statement)):
             first = firsts.get(f"relet.{index}")
-            if first and condition and not re.search(rf"\({first}\b", condition):
+            if first and condition and not re.search(rf"\({first_column(first)}\b", condition):
                 by_later_column.add((name, index))
             if not condition and JOB_TABLES.fullmatch(table) and JOB_PARAMETERS.intersection(statement.names):
                 unbounded.add((name, table))

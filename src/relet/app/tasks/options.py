@@ -109,6 +109,8 @@ class TaskSpec(msgspec.Struct, frozen=True):
     order_on_dead: OrderOnDead = "hold"
     searchable: tuple[str, ...] = ()
     chunk: ChunkSpec | None = None
+    is_adapted: bool = False
+    """Whether this is a task of another library, which the app's adapter has declared."""
 
 
 class TaskOptions(TypedDict, total=False):

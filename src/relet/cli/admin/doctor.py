@@ -114,7 +114,8 @@ def _check_app(settings: Settings) -> tuple[list[Finding], dict[str, AnyTask]]:
     tasks = found.app.tasks
     return [
         ok("app", f"{found.import_path} ({found.rule}): {plural(len(tasks), 'task')}"),
-        *check_timeouts(tasks),
+        *check_timeouts({name: task for name, task in tasks.items() if not task._spec.is_adapted}),
+        *(found.app._adapter.findings() if found.app._adapter else ()),
     ], tasks
 
 

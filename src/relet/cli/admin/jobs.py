@@ -176,6 +176,7 @@ def _detail_fields(job: JobInfo, now: int) -> list[tuple[str, object]]:
         ("args", compact(data["args"])),
         ("tags", ", ".join(f"{name}={value}" for name, value in data["tags"].items())),
         ("line", job.order or ""),
+        ("external id", job.external_id or ""),
         ("needs", ", ".join(job.needs)),
         ("enqueued", f"{clock(job.created_at)} ({ago(job.created_at, now)} ago)"),
         ("due", job.run_at and f"{clock(job.run_at)} ({ago(job.run_at, now)})"),

@@ -68,7 +68,7 @@ def configure(parser: Parser) -> None:
     parser.usage = "relet worker [-A MODULE[:ATTR]] [-q QUEUE=SHARE] [--slots NUMBER] [--burst] [option …]"
     common = parser.add_argument_group("common settings, also read from the environment (RELET_SLOTS=20) or relet.toml")
     others = parser.add_rare_group("all other settings")
-    short = {"app": ["-A"], "queues": ["-q"]}
+    short = {"app": ["-A"], "queues": ["-q", "-Q"], "slots": ["-c"]}
     aliases = {"slots": ["--concurrency"]}
     for row in sorted(
         table(),
@@ -133,6 +133,8 @@ def run(args: Namespace, out: Output) -> int:
     refuse_late_monkey_patching()
     found.app.settings = found.app.settings.override(flags)
     _await_store(found.app, patience_us, out)
+    if found.app._adapter is not None:
+        found.app.settings = found.app._adapter.prepare_worker(found.app.settings)
     burst = Burst(patience_us) if args.burst else None
     status = _run_worker(found.app, f"{found.import_path} ({found.rule})", supervision, burst, out)
     if supervision.supervisor_client is not None:
@@ -251,6 +253,7 @@ def routines_without_timeout(app: App) -> list[str]:
         for name, schedule in app._declared_schedules.items()
         if schedule.options.timeout_us is None
         and schedule.task in app.tasks
+        and not app.tasks[schedule.task]._spec.is_adapted
         and app.tasks[schedule.task]._spec.timeout_us is None
     ]
 

@@ -109,7 +109,7 @@ def entries(celery: Any) -> Iterator[BeatEntry]:
 
 
 def _convert_entry(celery: Any, name: str, entry: Mapping[str, Any]) -> BeatEntry:
-    when = _convert_schedule(celery, entry["schedule"], relative=entry.get("relative", False))
+    when = convert_schedule(celery, entry["schedule"], relative=entry.get("relative", False))
     Recurrence.of(**when)
     options = _options(celery, entry)
     parts = [*map(repr, (task_name(name), task_name(entry["task"]), _arguments(celery, entry)))]
@@ -119,7 +119,7 @@ def _convert_entry(celery: Any, name: str, entry: Mapping[str, Any]) -> BeatEntr
     return BeatEntry(name, f"app.schedules.upsert_by_name({', '.join(parts)})", note)
 
 
-def _convert_schedule(celery: Any, beat_schedule: Any, *, relative: bool) -> dict[str, Any]:
+def convert_schedule(celery: Any, beat_schedule: Any, *, relative: bool) -> dict[str, Any]:
     schedules = import_module("celery.schedules")
     schedule: Any = schedules.maybe_schedule(beat_schedule, relative, celery)
     if schedule.__class__ is schedules.crontab:

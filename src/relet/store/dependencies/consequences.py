@@ -74,7 +74,9 @@ _SCHEDULE_STATEMENTS = {
     State.CANCELLED: "schedule_cancelled",
 }
 
-CONSEQUENCE_FLAGS = int(Flag.PARENT | Flag.BATCH | Flag.FIRED | Flag.GATED | Flag.NOTIFY | Flag.ORDERED | Flag.UNDO)
+CONSEQUENCE_FLAGS = int(
+    Flag.PARENT | Flag.BATCH | Flag.FIRED | Flag.GATED | Flag.NOTIFY | Flag.ORDERED | Flag.UNDO | Flag.REPORTS_END
+)
 """The bit flags that mark a job whose end requires further updates, such as unblocking dependent jobs.
 
 A job with none of them affects nothing else.
@@ -147,6 +149,7 @@ def consequences(
         ended = [moved for moved in pending if moved.flags & _FLAGS_EXCEPT_ORDERED and moved.to.ended]
         fired += [moved for moved in ended if moved.flags & Flag.FIRED]
         to_notify += [moved for moved in ended if moved.flags & Flag.NOTIFY]
+        yield from _record_end_notices(ended)
         if undos := sorted(moved.job_id for moved in ended if moved.flags & Flag.UNDO and moved.to is State.CANCELLED):
             yield SqlStep("undo_abandoned", [{"job_id": job_id} for job_id in undos])
         closed, failing = yield from _count_in_batches([moved for moved in ended if moved.flags & Flag.BATCH])
@@ -164,6 +167,11 @@ def consequences(
     if ordered and not later:
         unblocked += yield from _advance_order_keys(ordered, successors)
     return (yield from _admit(unblocked, left, due, pauses, later=later))
+
+
+def _record_end_notices(ended: Sequence[Moved]) -> SqlScript[None]:
+    if failed := sorted(job for job, flags, to in ended if flags & Flag.REPORTS_END and to is not State.SUCCEEDED):
+        yield SqlStep("end_notice_add", [{"job_id": job_id} for job_id in failed])
 
 
 def _is_failed_flow_with_keys(moved: Moved) -> bool:

@@ -361,6 +361,7 @@ def _reopen_related(tx: Tx, letters: Sequence[_LockedLetter]) -> dict[bytes, int
             Flag.GATED: bool(options.gates),
             Flag.ORDERED: options.order is not None,
             Flag.NOTIFY: options.notify is not None,
+            Flag.REPORTS_END: options.reports_end,
             Flag.FIRED: options.fire is not None,
             Flag.BATCH: options.batch is not None,
         }

@@ -28,6 +28,9 @@ class JobReading(StoreMethods):
         with self._db.read() as tx:
             return read_job(tx, job_id)
 
+    def jobs_by_external_id(self, external_id: str, limit: int = 1000) -> list[bytes]:
+        return [job_id for (job_id,) in self._read_rows("jobs_by_external_id", external=external_id, limit=limit)]
+
     def ended_among(self, ids: Sequence[bytes]) -> set[bytes]:
         with self._db.single_read() as tx:
             return {job_id for (job_id,) in tx.each("awaited_ended", [{"job_id": job_id} for job_id in ids])}

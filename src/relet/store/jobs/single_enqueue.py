@@ -21,7 +21,7 @@ from relet.store.jobs.insert_params import job_params
 from relet.store.jobs.unique import NeedsResolving
 from relet.store.port.values import Enqueued
 
-_SUPPORTED_FLAGS = int(Flag.UNIQUE | Flag.GATED | Flag.NOTIFY)
+_SUPPORTED_FLAGS = int(Flag.UNIQUE | Flag.GATED | Flag.NOTIFY | Flag.REPORTS_END)
 
 
 class SingleResult(NamedTuple):

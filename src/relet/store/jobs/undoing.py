@@ -29,7 +29,7 @@ MAX_PARENTS = 100
 MAX_PARENT_BYTES = 250_000
 """The most bytes that those parents may add to the backup of one dead job."""
 
-_NOTIFICATION_FLAGS = int(Flag.NOTIFY | Flag.FIRED)
+_NOTIFICATION_FLAGS = int(Flag.NOTIFY | Flag.FIRED | Flag.REPORTS_END)
 _PARENTS = "parents"
 
 _Tables = dict[str, list[Any]]

@@ -63,6 +63,10 @@ class Insights(
         """Return one job in any state, or None if it does not exist."""
         ...
 
+    def jobs_by_external_id(self, external_id: str, limit: int = 1000) -> list[bytes]:
+        """Return the ids of the jobs to which another task library has given this id, the newest first."""
+        ...
+
     def ended_among(self, ids: Sequence[bytes]) -> set[bytes]:
         """Return the ids of the jobs and batches in `ids` that have ended or do not exist."""
         ...

@@ -23,6 +23,7 @@ from relet.job.job import Claim, ClaimKey, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.store.port.access import AccessPort
+from relet.store.port.adapters import AdapterPort
 from relet.store.port.admin import AdminPort
 from relet.store.port.alerts import AlertPort
 from relet.store.port.encryption import EncryptionPort
@@ -165,6 +166,7 @@ class Store(
     WebhookPort,
     InboxPort,
     FingerprintPort,
+    AdapterPort,
     AlertPort,
     AccessPort,
     AdminPort,

@@ -383,6 +383,29 @@ create table relet.inbox (
 ) with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000);
 create index inbox_groups on relet.inbox (closed_queue, task, id) where closed_queue is not null;
 
+-- Finds a job by the id that another task library has given it.
+create index job_external on relet.job ((options::json ->> 'external_id'))
+    where strpos(options, '"external_id"') > 0;
+
+-- The jobs with the option `reports_end` that were cancelled or have died, until an adapter has told its library.
+create table relet.end_notice (
+    job_id uuid not null primary key,
+    task text collate "C" not null,
+    due_at bigint not null              -- No worker may take the notice before this time.
+);
+create index end_notice_due on relet.end_notice (task, due_at);
+
+-- The values and locks of adapters, such as the results of another library's tasks.
+create table relet.adapter_value (
+    key text collate "C" not null,
+    field text collate "C" not null,
+    value text not null,                -- It may be encrypted.
+    owner text,                         -- Set if the row is a lock.
+    expires_at bigint not null,
+    primary key (key, field)
+);
+create index adapter_value_expiry on relet.adapter_value (expires_at);
+
 
 -- ---------------------------------------------------------------------------------------------------------------------
 -- 4. Dependencies and batches

@@ -58,7 +58,7 @@ _SEQ = attrgetter("seq")
 _SUCCEEDED = State.SUCCEEDED
 _UNIQUE = int(Flag.UNIQUE)
 _COUNTED = int(Flag.COUNTED)
-_SLOW_PATH_FLAGS = ~(_UNIQUE | _COUNTED | int(Flag.FAIR | Flag.FLOW | Flag.RESUMES))
+_SLOW_PATH_FLAGS = ~(_UNIQUE | _COUNTED | int(Flag.FAIR | Flag.FLOW | Flag.RESUMES | Flag.REPORTS_END))
 """A bit mask of the job features that need extra work when the job ends, such as having dependent jobs.
 
 The outcome of such a job cannot be saved with one fast SQL statement. The mask is a plain integer, because enum

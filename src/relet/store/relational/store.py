@@ -20,6 +20,7 @@ from relet.store.dependencies.consequences import consequences
 from relet.store.dependencies.order_key_methods import OrderKeyMethods
 from relet.store.dependencies.resolve import DependencyMethods
 from relet.store.flows.recording import write_records
+from relet.store.jobs.adapters import AdapterMethods
 from relet.store.jobs.deadlocks import DeadlockMethods
 from relet.store.jobs.effects import RelationalEffects
 from relet.store.jobs.enqueue import enqueue_script
@@ -75,6 +76,7 @@ class RelationalStore(
     WebhookMethods,
     InboxMethods,
     FingerprintMethods,
+    AdapterMethods,
     AlertMethods,
     RunStatsMethods,
     HealthMethods,

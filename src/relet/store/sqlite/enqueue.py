@@ -27,6 +27,7 @@ _PARENT = int(Flag.PARENT)
 _BATCH = int(Flag.BATCH)
 _FAIR = int(Flag.FAIR)
 _NOTIFY = int(Flag.NOTIFY)
+_REPORTS_END = int(Flag.REPORTS_END)
 _ORDERED = int(Flag.ORDERED)
 
 _READY_COLUMNS = ("queue", "rank", "seq", "job_id", "task", "needs", "ready_at", "flags", "tenant")
@@ -118,6 +119,7 @@ def build_rows(jobs: Sequence[NewJob], first: int, now: int) -> tuple[Rows, Rows
             flags |= 0 if shared_options.fair is None else _FAIR
             flags |= 0 if shared_options.order is None else _ORDERED
             flags |= 0 if shared_options.notify is None else _NOTIFY
+            flags |= _REPORTS_END if shared_options.reports_end else 0
         needs = msgspec.json.encode(job.needs).decode() if job.needs else None
         rows.append((job.id, job.task, job.queue, job.priority, job.args, options, needs, now, job.trace))
         ready.append((job.queue, -job.priority, seq, job.id, job.task, needs, now, _flags(job, flags)))

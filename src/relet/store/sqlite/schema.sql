@@ -352,6 +352,29 @@ begin
     update relet_counter set n = abs(new.seq) where name = 'ready' and n < abs(new.seq);
 end;
 
+-- Finds a job by the id that another task library has given it.
+create index relet_job_external on relet_job (json_extract(options, '$.external_id'))
+    where instr(options, '"external_id"') > 0;
+
+-- The jobs with the option `reports_end` that were cancelled or have died, until an adapter has told its library.
+create table relet_end_notice (
+    job_id blob not null primary key,
+    task text not null,
+    due_at integer not null              -- No worker may take the notice before this time.
+) without rowid, strict;
+create index relet_end_notice_due on relet_end_notice (task, due_at);
+
+-- The values and locks of adapters, such as the results of another library's tasks.
+create table relet_adapter_value (
+    key text not null,
+    field text not null,
+    value text not null,                -- It may be encrypted.
+    owner text,                         -- Set if the row is a lock.
+    expires_at integer not null,
+    primary key (key, field)
+) strict;
+create index relet_adapter_value_expiry on relet_adapter_value (expires_at);
+
 
 -- ---------------------------------------------------------------------------------------------------------------------
 -- 4. Dependencies and batches

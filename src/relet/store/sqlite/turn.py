@@ -21,7 +21,7 @@ from relet.store.port.values import ClaimRequest, Lane
 from relet.store.sqlite.tx import SqliteTx
 
 _ZERO_COUNTERS = Counters()
-FAST_PATH_FLAGS = int(Flag.UNIQUE | Flag.FAIR | Flag.FLOW | Flag.RESUMES)
+FAST_PATH_FLAGS = int(Flag.UNIQUE | Flag.FAIR | Flag.FLOW | Flag.RESUMES | Flag.REPORTS_END)
 """A successful job can be saved by the fast bulk statements if it has no flags other than these.
 
 Such a job needs no extra work when it ends, except that its unique key is released.

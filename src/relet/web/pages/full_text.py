@@ -8,6 +8,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from relet.errors import NotFound
+from relet.formats.hidden_argument import visible_arguments
 from relet.formats.redact import redact, redact_json
 from relet.operations.perform import check_permission
 from relet.operations.registry import BY_NAME
@@ -30,7 +31,7 @@ async def serve_text(layout: Layout, source: tuple[str, TextLoader], request: Re
 
 def arguments(request: PageRequest) -> str:
     """Return the complete arguments of a job."""
-    return redact_json(require_job(request.call.store, request.path_params["id"]).args)
+    return redact_json(visible_arguments(require_job(request.call.store, request.path_params["id"]).args))
 
 
 def result(request: PageRequest) -> str:

@@ -6,7 +6,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from relet.formats.ids import ID_DIGITS, ShortId, id_text
-from relet.operations.short_ids import find_jobs
+from relet.operations.short_ids import find_by_external_id, find_jobs
 from relet.operations.visitor import Visitor
 from relet.rules.monitoring.search import parse_search
 from relet.runtime.clock import SECOND
@@ -19,16 +19,26 @@ TIME_LIMIT_US = 3 * SECOND
 async def redirect_to_job(layout: Layout, page: Page, request: Request, visitor: Visitor) -> Response | None:
     """Return a redirect to the job that the request names, or None unless it names exactly one."""
     short = _named_id(page, request)
-    if short is None or not (may(visitor, "jobs.list") and may(visitor, "jobs.show")):
+    text = _typed_text(page, request)
+    if not text or not (may(visitor, "jobs.list") and may(visitor, "jobs.show")):
         return None
 
     def find(page_request: PageRequest) -> list[bytes]:
         clock = page_request.call.app.clock
         deadline = clock.steady() + TIME_LIMIT_US
-        return find_jobs(page_request.call.store.insights, short, lambda: clock.steady() < deadline)
+        insights = page_request.call.store.insights
+        if external := find_by_external_id(insights, text):
+            return [job_id for job_id in external if id_text(job_id) != text]
+        return find_jobs(insights, short, lambda: clock.steady() < deadline) if short else []
 
     found = await layout.read(visitor, find)
     return redirect_with_flash(request, f"{ROOT}/jobs/{id_text(found[0])}") if len(found) == 1 else None
+
+
+def _typed_text(page: Page, request: Request) -> str:
+    if page.name == "job":
+        return request.path_params["id"]
+    return request.query_params.get("q", "").strip() if page.name == "jobs" else ""
 
 
 def _named_id(page: Page, request: Request) -> ShortId | None:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context
 from errno import ENOMEM
-from functools import partial
+from functools import cache, partial
 from math import ceil
 from queue import SimpleQueue
 from socket import socket
@@ -65,7 +65,7 @@ from relet.work.runs.pace import Pace
 from relet.work.runs.run import NullExecutor, Run, RunStop
 from relet.work.system.fork_safety import ParentOnlySignal, at_fork, flush_output, redirect_to_null
 from relet.work.system.framing import FrameDecoder, frame, read
-from relet.work.system.task_lookup import MainModule, find_task
+from relet.work.system.task_lookup import MainModule, find_task, prepare_adapter
 
 PROGRESS_INTERVAL_US = 50 * MS
 """The minimum interval between progress messages to the worker. A job's last progress update is always sent."""
@@ -103,7 +103,7 @@ class ChildJobServer:
         self.worker = ""
         self.field_check = FieldCheck()
         self._socket = worker_socket
-        self._main = main
+        self._find_task = cache(partial(find_task, main))
         self._clock = SystemClock()
         self._rng = jitter()
         self._inbox: SimpleQueue[Begin | Preload | None] = SimpleQueue()
@@ -237,7 +237,7 @@ class ChildJobServer:
         """Import tasks and start the `around_worker` hooks, so that the first job does not wait for them."""
         self._relay.attach(preload.log_level)
         try:
-            tasks = [find_task(self._main, *address) for address in preload.tasks]
+            tasks = [self._find_task(*address) for address in preload.tasks]
             self._is_preloading = False
             self._prepare_process(tasks[0], preload.url)
             self._prepare_task(tasks[0])
@@ -256,7 +256,7 @@ class ChildJobServer:
         try:
             if self._preload_error is not None:
                 raise self._preload_error  # This job arrived during the import. A second import could hide the cause.
-            task = find_task(self._main, begin.module, begin.qualname, begin.claim.task)
+            task = self._find_task(begin.module, begin.qualname, begin.claim.task)
             self._prepare_process(task, begin.url)
             run = self._run = Run(begin.claim, self._prepare_task(task), begin.session_id, self, NullExecutor())
             if self._graceful_stop_reason is not None:
@@ -292,6 +292,7 @@ class ChildJobServer:
         """
         apply_resource_limits(task)
         task._switch_store(url)
+        prepare_adapter(task)
         if self._lifespans is None:
             lifespans = Lifespans(task._hooks.workers, self._loop)
             lifespans.begin()

@@ -34,7 +34,7 @@ class RelayHandler(logging.Handler):
         root = logging.root
         if not root.handlers:
             root.addHandler(self)
-        if self in root.handlers:
+        if self in root.handlers and root.level != level:  # Setting the level visits every logger.
             root.setLevel(level)
 
     def use_stderr(self) -> None:

@@ -19,7 +19,7 @@ from relet.app.tasks.task import AnyTask
 from relet.formats.textsafe import describe, stack_of
 from relet.job.job import SOLO_SUSPICIONS
 from relet.job.outcome import Ended, Outcome
-from relet.runtime.clock import SECOND, Clock
+from relet.runtime.clock import SECOND, Clock, pause
 from relet.runtime.events import Emitter
 from relet.settings import Settings
 from relet.store.open import working_folder
@@ -48,7 +48,7 @@ from relet.work.executors.log_relay import relay
 from relet.work.executors.warm_child import WarmChild, child_to_keep
 from relet.work.runs.run import Run
 from relet.work.system.fork_safety import at_fork, redirect_to_null
-from relet.work.system.task_lookup import import_location
+from relet.work.system.task_lookup import adapter_of_task, import_location
 from relet.work.system.wakeup import Wake
 
 if TYPE_CHECKING:
@@ -115,6 +115,13 @@ class ProcessPool:
         redirect_to_null([*self._processes, *self._fork_servers.descriptors()])
 
     # ── from any thread ───────────────────────────────────────────────────────────────────────────────────────────
+    def await_application(self, should_stop: Callable[[], bool]) -> None:
+        """Let the server for `fork_children` import the application. Call this before the first run."""
+        while self._fork_servers.load_application() and not should_stop():
+            pause(SECOND // 50)
+            self._fork_servers.maintain()
+        self.start(())
+
     def start(self, runs: Sequence[Run]) -> None:
         """Start each run in a child process of its own."""
         if self._thread is None:
@@ -259,6 +266,8 @@ class ProcessPool:
         except OSError as error:
             self._runner.end(run, _not_started(describe(error)))
             return
+        if run.registered.spec.is_adapted:
+            adapter_of_task(run.task).on_dispatch(run.claim)
         child.run = run
         run.handle = child
         child.deadline = self._clock.steady() + IMPORT_TIMEOUT_US

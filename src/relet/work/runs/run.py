@@ -408,7 +408,7 @@ class Run(RunContextBackend):
         spec = self.registered.spec
         options = self.options
         crashes = options.max_crashes if options.max_crashes is not None else spec.max_crashes
-        return Policy(spec.retry, options.max_attempts, crashes)
+        return Policy(spec.retry, options.max_attempts, crashes, spec.is_adapted)
 
     def is_final(self, error: BaseException) -> bool:
         return is_dead(self.claim, self.raised(error), self._policy())

@@ -57,6 +57,8 @@ class Report(msgspec.Struct, tag="report", frozen=True):
 
     Only workers set this field and `lag_seconds`. See `WorkerStatus`.
     """
+    grace_us: int = 0
+    """How long the worker waits for its jobs at shutdown. Its code may set more than the supervisor can see."""
 
 
 class Drain(msgspec.Struct, tag="drain", frozen=True):

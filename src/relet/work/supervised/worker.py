@@ -90,6 +90,7 @@ class SupervisedWorker:
             *self._estimate,
             status.lag_seconds,
             status.lease_age_seconds,
+            self._worker.settings.grace_us,
         )
 
     def obey(self, order: Order) -> None:

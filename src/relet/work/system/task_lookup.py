@@ -10,6 +10,8 @@ from importlib.util import find_spec
 from types import ModuleType
 from typing import Any, NamedTuple, cast
 
+from relet.app import App
+from relet.app.adapter import Adapter, AppLocation, adapter_of, load_adapter
 from relet.app.tasks.task import AnyTask, Task
 from relet.errors import DefinitionError, UsageError
 from relet.runtime.platform.processes import HAS_POSIX_PROCESSES, refusal
@@ -54,6 +56,8 @@ def import_location(task: AnyTask) -> tuple[str, str] | None:
     """Return the module and qualified name by which a child process can import a task, or None if it cannot."""
     if not HAS_POSIX_PROCESSES:
         return None
+    if task._spec.is_adapted:
+        return adapter_of_task(task).location
     module = getattr(task.fn, "__module__", None)
     qualname = getattr(task.fn, "__qualname__", None)
     if not module or not qualname or "<locals>" in qualname or "<lambda>" in qualname:
@@ -91,6 +95,11 @@ def find_task(main: MainModule, module: str, qualname: str, name: str) -> AnyTas
     target: Any = task_module
     for part in qualname.split("."):
         target = getattr(target, part, None)
+    if (adapter_of(target) or isinstance(target, App)) and (
+        adapter := load_adapter(target, AppLocation(module, qualname))
+    ):
+        adapter.prepare_fork()
+        target = adapter.get_app()
     for value in (target, *vars(task_module).values()):
         task = _task_in(value, name)
         if task is not None:
@@ -99,6 +108,17 @@ def find_task(main: MainModule, module: str, qualname: str, name: str) -> AnyTas
         f"task {name!r} was not found in module {module!r}, which a child process has imported to run it. Declare the task at "
         "the top level of its module, so that it exists in every process that imports the module."
     )
+
+
+def prepare_adapter(task: AnyTask) -> None:
+    """Let the adapter set up this child process, if the task belongs to another library."""
+    if task._spec.is_adapted:
+        adapter_of_task(task).prepare_child()
+
+
+def adapter_of_task(task: AnyTask) -> Adapter:
+    """Return the adapter that has declared a task of another library."""
+    return cast("Any", task.app)._adapter
 
 
 def _task_in(value: Any, name: str) -> AnyTask | None:

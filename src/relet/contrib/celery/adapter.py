@@ -1,0 +1,161 @@
+"""Load a Celery application into a Relet worker, and send Celery's signals as its processes start and stop."""
+
+from __future__ import annotations
+
+import atexit
+import logging
+import os
+import socket
+from collections.abc import Iterator
+from contextlib import suppress
+from contextvars import ContextVar, copy_context
+from dataclasses import dataclass
+from typing import Any
+
+from msgspec.structs import replace
+
+from relet.app import App
+from relet.app.adapter import Adapter
+from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.messages import unpack
+from relet.contrib.celery.reporting import avoid_duplicates_in_sentry, set_up_logging
+from relet.contrib.celery.schedules import declare_schedules
+from relet.contrib.celery.services import running_services
+from relet.contrib.celery.tasks import declare_tasks
+from relet.contrib.celery.unsupported import find_unsupported
+from relet.formats.ids import id_text
+from relet.introspection.celery import new_request, set_up_child, set_up_tracing, signals
+from relet.job.job import Claim
+from relet.logs import get_logger
+from relet.operations.doctor.findings import Findings
+from relet.runtime.platform.processes import HAS_POSIX_PROCESSES
+from relet.settings import Settings
+from relet.settings.setting import Given
+
+SHUTDOWN_GRACE = "7d"
+"""Celery's warm shutdown waits for running tasks without a limit."""
+
+
+@dataclass(eq=False)
+class WorkerStandIn:
+    """The sender of worker signals, with the attributes of Celery's worker that receivers commonly read."""
+
+    app: Any
+    hostname: str
+    pool_cls: str
+    concurrency: int | None
+
+    @property
+    def controller(self) -> WorkerStandIn:
+        return self
+
+
+class CeleryAdapter(Adapter):
+    """Takes the place of Celery's worker and Beat."""
+
+    def __init__(self, celery: Any, store: App | str | None) -> None:
+        super().__init__()
+        self.bridge = Bridge(celery, store)
+        self._celery = celery
+        self._hostname = f"celery@{socket.gethostname()}"
+        self._worker: WorkerStandIn | None = None
+        self._is_main_process = False
+        self._is_child_prepared = False
+        self._other_entries: dict[str, Any] = {}
+        self._variables: dict[ContextVar[Any], Any] = {}
+
+    def get_app(self) -> App:
+        return self.bridge.app
+
+    def belongs_to(self, app: object) -> bool:
+        return self.bridge.uses(app)
+
+    def findings(self) -> Findings:
+        return find_unsupported(self.bridge)
+
+    def declare_tasks(self) -> None:
+        self._celery.loader.init_worker()
+        self._celery.finalize()
+        self._declare()
+        self.bridge.app.around_worker(self._around_worker)
+
+    def _declare(self) -> None:
+        declare_tasks(self.bridge, self._variables, in_processes=self._uses_processes)
+        self._other_entries = declare_schedules(self.bridge)
+
+    @property
+    def _uses_processes(self) -> bool:
+        return self.bridge.pool == "prefork" and self.location is not None and HAS_POSIX_PROCESSES
+
+    def prepare_worker(self, settings: Settings) -> Settings:
+        self._is_main_process = True
+        if self._worker is None:
+            self._init_worker(settings.log_level.upper(), list(settings.queues))
+            if self.bridge.pool == "solo":
+                self._init_process()
+        conf = self._celery.conf
+        defaults = {
+            "slots": 1 if self.bridge.pool == "solo" else conf.worker_concurrency or os.cpu_count(),
+            "jobs_per_child": conf.worker_max_tasks_per_child,
+            "fork_children": self._uses_processes,
+            "grace": SHUTDOWN_GRACE,
+            "routine_grace": SHUTDOWN_GRACE,
+        }
+        given = {name: Given(value, "Celery's settings") for name, value in defaults.items() if value}
+        return replace(settings, given={**given, **settings.given}).override({})
+
+    def prepare_fork(self) -> None:
+        if self._worker is None:
+            self._init_worker(logging.root.getEffectiveLevel(), [])
+
+    def _init_worker(self, log_level: int | str, queues: list[str]) -> None:
+        celery = self._celery
+        hostname = self._hostname
+        pool = "prefork" if self._uses_processes else "threads"
+        worker = self._worker = WorkerStandIn(celery, hostname, pool, celery.conf.worker_concurrency or os.cpu_count())
+        set_up_tracing(celery, hostname)
+        options = {"hostname": hostname, "queues": queues, "loglevel": log_level, "concurrency": worker.concurrency}
+        signals.celeryd_init.send(sender=hostname, instance=worker, conf=celery.conf, options=options)
+        signals.worker_init.send(sender=worker)
+        set_up_logging(celery, log_level)
+        signals.celeryd_after_setup.send(sender=hostname, instance=worker, conf=celery.conf)
+        avoid_duplicates_in_sentry(celery)
+        self._declare()  # The receivers may have added tasks or changed settings.
+
+    def prepare_child(self) -> None:
+        if self._is_child_prepared:
+            return
+        self._is_child_prepared = True
+        set_up_child(self._celery)
+        self._celery.loader.init_worker_process()
+        self._init_process()
+        atexit.register(signals.worker_process_shutdown.send, sender=None, pid=os.getpid(), exitcode=0)
+
+    def _init_process(self) -> None:
+        signals.worker_process_init.send(sender=None)
+        self._variables.update(copy_context())
+
+    def _around_worker(self) -> Iterator[None]:
+        if not self._is_main_process:
+            yield
+            return
+        for finding in self.findings():
+            level = logging.WARNING if finding.level == "warning" else logging.INFO
+            get_logger("relet.celery").log(level, "%s. Instead, %s", finding.found, finding.next)
+        with running_services(self.bridge, self._hostname, self._other_entries):
+            signals.worker_ready.send(sender=self._worker)
+            yield
+        signals.worker_shutdown.send(sender=self._worker)
+
+    def on_dispatch(self, claim: Claim) -> None:
+        if not signals.task_received.receivers:
+            return
+        with suppress(Exception):  # The job's run reports an unreadable message.
+            message = unpack(claim.args, claim.queue).addressed(claim.task, id_text(claim.job_id))
+            message.headers["retries"] += claim.counters.attempt
+            request = new_request(self._celery.tasks[claim.task], message.delivered(self._celery), self._hostname)
+            signals.task_received.send(sender=self._worker, request=request)
+
+    def on_event(self, event: str, /, **_fields: object) -> None:
+        if event == "worker.draining":
+            signals.worker_shutting_down.send(sender=self._hostname, sig="SIGTERM", how="Warm", exitcode=0)

@@ -1,0 +1,61 @@
+"""Celery's application class, with Relet in the place of its broker."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+import celery  # pyright: ignore[reportMissingTypeStubs]  Celery has no type hints
+
+from relet.app import App
+from relet.contrib.celery.adapter import CeleryAdapter
+from relet.contrib.celery.messages import SENDING, Sending
+from relet.contrib.celery.transport import Transport
+from relet.introspection.celery import kombu, signals
+
+_BACKEND = "relet.contrib.celery.backend:Backend"
+
+
+class Celery(celery.Celery):
+    """A Celery application whose tasks are Relet jobs. It takes Celery's own arguments, and `relet`.
+
+    `relet` is the store's URL, or a Relet `App`. The default is the project's app if Django has
+    `relet.contrib.django` installed, and otherwise `App()`, which reads `RELET_URL`.
+    """
+
+    control_cls = "relet.contrib.celery.control:Control"
+
+    def __init__(self, *args: Any, relet: App | str | None = None, **kwargs: Any) -> None:
+        self._relet_adapter = CeleryAdapter(self, relet)
+        cast("Any", super()).__init__(*args, **kwargs)
+        # The backend `rpc` sends results through the broker, so it is replaced with the broker.
+        loader = cast("Any", self).loader
+        loader.override_backends = {"relet": _BACKEND, "rpc": _BACKEND, **loader.override_backends}
+
+    @property
+    def relet(self) -> App:
+        """The Relet app that keeps the jobs. Declare native tasks with `@app.relet.task`."""
+        return self._relet_adapter.get_app()
+
+    @property
+    def relet_adapter(self) -> CeleryAdapter:
+        """The object through which Relet's commands and workers load this application."""
+        return self._relet_adapter
+
+    def send_task(self, name: str, args: Any = None, kwargs: Any = None, *more: Any, **options: Any) -> Any:
+        """Send a task by its name, as Celery does."""
+        if not (more or options.get("producer") or options.get("connection") or signals.before_task_publish.receivers):
+            options.setdefault("declare", [])  # Declaring a queue is slow, and only a receiver could notice it.
+        token = SENDING.set(Sending((args or (), kwargs or {}), has_new_id=not (more or options.get("task_id"))))
+        try:
+            return cast("Any", super()).send_task(name, args, kwargs, *more, **options)
+        finally:
+            SENDING.reset(token)
+
+    def connection_for_write(self, url: str | None = None, **kwargs: Any) -> Any:
+        """Return a connection that turns messages into jobs, unless `url` names another broker than the app's.
+
+        Connections for reading still lead to `broker_url`, so that `celery worker` can drain the old broker.
+        """
+        if url and url != cast("Any", self).conf.broker_write_url:
+            return cast("Any", super()).connection_for_write(url, **kwargs)
+        return kombu.Connection(transport=Transport, transport_options={"bridge": self._relet_adapter.bridge})

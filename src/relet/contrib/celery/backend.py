@@ -1,0 +1,147 @@
+"""A Celery result backend in Relet's store: `result_backend = "relet"`."""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, cast
+
+from relet.contrib.celery.bridge import KEEP_US, Bridge
+from relet.formats.envelope import require_decrypted
+from relet.introspection.celery import backends, exceptions, results, states
+from relet.job.steps import FOREVER_US
+from relet.runtime.clock import SECOND
+from relet.store.jobs.adapters import count_fields, take_lock
+
+POLL_SECONDS = 0.05
+LAST_POSITION = 2**31
+
+
+class Backend(backends.KeyValueStoreBackend):
+    """Keeps results until `result_expires`. A chord counts distinct members, so one that runs twice counts once."""
+
+    app: Any
+    expires: float | None
+    supports_autoexpire = True
+    is_failing_chord = False
+    """True while Celery revokes the body of a failed chord. Each thread has its own backend."""
+
+    @property
+    def _bridge(self) -> Bridge:
+        return self.app.relet_adapter.bridge
+
+    def as_uri(self, include_password: bool = False) -> str:  # noqa: ARG002  Celery's signature
+        return "relet://"
+
+    def get(self, key: bytes) -> bytes | None:
+        return self.mget([key])[0]
+
+    def mget(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        names = [key.decode() for key in keys]
+        found = dict(self._bridge.read(lambda store: store.read_values(names)))
+        return [_from_text(found[name]) if name in found else None for name in names]
+
+    def set(self, key: bytes, value: str | bytes) -> None:
+        self._bridge.put(key.decode(), _to_text(value), round(self.expires * SECOND) if self.expires else FOREVER_US)
+
+    def delete(self, key: bytes) -> None:
+        self._bridge.delete(key.decode())
+
+    def wait_for_pending(self, result: Any, on_message: Callable[[Any], object] | None = None, **options: Any) -> Any:
+        """Wait for a result. As with Redis, `on_message` gets its states, and a failed parent raises its own error."""
+        on_interval = options.pop("on_interval", None)
+        seen: Any = None
+
+        def poll() -> None:
+            nonlocal seen
+            if on_message and (meta := cast("Any", self).get_task_meta(result.id)) != seen and "task_id" in meta:
+                seen = meta
+                on_message(meta)
+            if on_interval:
+                on_interval()
+
+        options["interval"] = min(options.get("interval") or POLL_SECONDS, POLL_SECONDS)
+        try:
+            return backends.KeyValueStoreBackend.wait_for_pending(self, result, on_interval=poll, **options)
+        finally:
+            poll()
+
+    def chord_error_from_stack(self, callback: Any, exc: Exception | None = None) -> Any:
+        self.is_failing_chord = True
+        try:
+            return backends.KeyValueStoreBackend.chord_error_from_stack(self, callback, exc)
+        finally:
+            self.is_failing_chord = False
+
+    def set_chord_size(self, group_id: str, chord_size: int) -> None:
+        self._bridge.put(_chord_key(group_id, "size"), str(chord_size))
+
+    def add_to_chord(self, group_id: str, result: Any) -> None:
+        self._bridge.put(_chord_key(group_id, "added"), "", field=result.id)
+
+    def apply_chord(self, header_result_args: Any, _body: object, **_options: object) -> None:
+        """Save the shape of a header with nested groups. A lazy header is not evaluated."""
+        members = header_result_args[1]
+        if type(members) in (list, tuple) and any(isinstance(member, results.GroupResult) for member in members):
+            self.app.GroupResult(*header_result_args).save(backend=self)
+
+    def on_chord_part_return(self, request: Any, state: str, result: object, **_options: object) -> None:
+        """Record the end of a chord's member, and continue the chord if it was the last one."""
+        group = request.group
+        if not group or not request.id:
+            return
+        base = cast("Any", self)
+        position = LAST_POSITION if request.group_index is None else request.group_index
+        member = base.encode([position, request.id, state, base.encode_result(result, state)])
+        self._bridge.put(_chord_key(group, "ended"), _to_text(member), field=str(request.id))
+        if (members := self._members_if_complete(group)) is None:
+            return
+        # The lock chooses one of the members that end together. A failed chord can still succeed after a retry.
+        has_failed = any(state in states.PROPAGATE_STATES for _, _, state, _ in members)
+        lock = _chord_key(group, "failed" if has_failed else "succeeded")
+        if self._bridge.write(partial(take_lock, lock, str(request.id), KEEP_US)):
+            self._continue_chord(group, self.app.signature(request.chord), members)
+
+    def _members_if_complete(self, group: str) -> list[Any] | None:
+        bridge = self._bridge
+        if (size := bridge.get(_chord_key(group, "size"))) is None:
+            return None
+        ended, added = bridge.write(partial(count_fields, [_chord_key(group, "ended"), _chord_key(group, "added")]))
+        if ended < int(size) + added:
+            return None
+        rows = bridge.read(lambda store: store.read_values([_chord_key(group, "ended")]))
+        members = [cast("Any", self).decode(_from_text(text)) for _, text in rows]
+        return sorted(members, key=lambda member: member[0]) or None
+
+    def _continue_chord(self, group: str, body: Any, members: Sequence[Any]) -> None:
+        try:
+            body.delay(self._chord_results(group, members))
+        except Exception as error:  # noqa: BLE001  any error fails the chord, as in Celery's own backends
+            failure = error if isinstance(error, exceptions.ChordError) else exceptions.ChordError(repr(error))
+            self.chord_error_from_stack(body, failure)
+        else:
+            self._bridge.delete(*(_chord_key(group, part) for part in ("size", "ended", "added")))
+
+    def _chord_results(self, group: str, members: Sequence[Any]) -> list[Any]:
+        base = cast("Any", self)
+        for _, task_id, state, value in members:
+            if state in states.PROPAGATE_STATES:
+                cause = base.exception_to_python(value)
+                raise exceptions.ChordError(f"Dependency {task_id} raised {cause!r}") from cause
+        if nested := base.restore_group(group):
+            with results.allow_join_result():
+                return nested.join(timeout=self.app.conf.result_chord_join_timeout)
+        return [value for *_, value in members]
+
+
+def _chord_key(group: str, part: str) -> str:
+    return f"celery-chord-{part}-{group}"
+
+
+def _to_text(value: str | bytes) -> str:
+    return b64encode(value.encode() if isinstance(value, str) else value).decode()
+
+
+def _from_text(text: str) -> bytes:
+    return b64decode(require_decrypted(text, "The result"))

@@ -1,0 +1,154 @@
+"""The Relet app of a Celery application, and the adapter's reads and writes in its store."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+from uuid import UUID
+
+from relet.app import App
+from relet.errors import Contended, OutcomeUnknown, StoreUnavailable
+from relet.job.job import NewJob
+from relet.runtime.clock import DAY, SECOND, pause
+from relet.runtime.forksafe import cached_property
+from relet.store.connections.current import RUNNING
+from relet.store.db.script import SqlScript
+from relet.store.external_tx.django import find_django_transaction
+from relet.store.jobs.adapters import delete_values, put_value
+from relet.store.port.rows import JobRow
+from relet.store.port.store import Store
+
+T = TypeVar("T")
+
+KEEP_US = 30 * DAY
+"""How long to keep what an unfinished task may need, such as the results of its chord."""
+MAX_MESSAGE_BYTES = 64 * 1024 * 1024
+
+
+class Bridge:
+    """Joins one Celery application to one Relet app."""
+
+    def __init__(self, celery: Any, store: App | str | None) -> None:
+        self.celery = celery
+        self._store = store
+
+    @cached_property
+    def app(self) -> App:
+        """The Relet app. It is chosen at its first use, when Django's settings can be read."""
+        if isinstance(self._store, App):
+            return self._store
+        if self._store is None and _is_installed_in_django():
+            from relet.contrib.django import app
+
+            return app
+        return App(self._store)
+
+    def uses(self, app: object) -> bool:
+        """Return whether this is the Relet app, without choosing one too early."""
+        project = getattr(sys.modules.get("relet.contrib.django.project"), "app", None)
+        return ("app" in vars(self) or app is self._store or app is project) and self.app is app
+
+    @property
+    def pool(self) -> str:
+        """The kind of pool that the setting `worker_pool` names."""
+        named = str(self.celery.conf.worker_pool)
+        return next((kind for kind in ("thread", "solo", "gevent", "eventlet") if kind in named), "prefork")
+
+    @property
+    def max_bytes(self) -> int:
+        """The size limit of a message. Celery has none, so Relet's small default does not apply."""
+        settings = self.app.settings
+        return settings.max_payload_bytes if "max_payload" in settings.given else MAX_MESSAGE_BYTES
+
+    def enqueue(self, job: NewJob) -> None:
+        """Write a job, in the caller's transaction unless the setting `relet_join_transaction` is off."""
+        if self.celery.conf.get("relet_join_transaction", True):
+            _despite_outage(partial(self.app._enqueue_built_jobs, [job]))
+        else:
+            _despite_outage(partial(self.app._write_jobs, [job], self.blocking_transaction()))
+
+    def commits_at_once(self) -> bool:
+        """Return True if no transaction of the caller can delay a new job."""
+        app = self.app
+        return app._binding.get() is None and find_django_transaction(lambda: app._transaction_writer.location) is None
+
+    def blocking_transaction(self) -> Any:
+        """Return Django's connection if its open transaction blocks all other writers, as it does on SQLite."""
+        app = self.app
+        if not app.url.startswith("sqlite"):
+            return None
+        connection = find_django_transaction(lambda: app._transaction_writer.location)
+        return connection and app._resolve_transaction(connection)
+
+    def read(self, query: Callable[[Store], T]) -> T:
+        """Run a query on the app's connection."""
+
+        def run() -> T:
+            with self.app._shared_store.use("read") as store:
+                return query(store)
+
+        return _despite_outage(run)
+
+    def change(self, action: Callable[[Store], T]) -> T:
+        """Run an action on the app's connection. It must be safe to repeat."""
+
+        def run() -> T:
+            with self.app._shared_store.use() as store:
+                return action(store)
+
+        return _despite_outage(run)
+
+    def write(self, script: Callable[[], SqlScript[T]]) -> T:
+        """Run a script that changes the adapter's values."""
+        if (connection := self.blocking_transaction()) is not None:
+            return self.app._transaction_writer.write(connection, script)
+        return self.change(lambda store: store.write_values(script))
+
+    def get(self, key: str) -> str | None:
+        """Return a stored value, or None."""
+        return dict(self.read(lambda store: store.read_values([key]))).get(key)
+
+    def put(self, key: str, value: str, keep_us: int = KEEP_US, field: str = "") -> None:
+        """Store a value until `keep_us` has passed."""
+        self.write(partial(put_value, key, field, value, keep_us))
+
+    def delete(self, *keys: str) -> None:
+        """Delete stored values."""
+        self.write(partial(delete_values, keys))
+
+    def jobs_of(self, task_id: str) -> list[JobRow]:
+        """Return the jobs with this Celery id, the newest first. A schedule's job uses its own id as its Celery id."""
+
+        def find(store: Store) -> list[JobRow]:
+            job_ids = store.insights.jobs_by_external_id(task_id)
+            with suppress(ValueError):
+                job_ids.append(UUID(task_id).bytes)
+            return [row for row in map(store.insights.job, job_ids) if row is not None]
+
+        return self.read(find)
+
+
+def _despite_outage(call: Callable[[], T]) -> T:
+    """Call the store. Inside a job, wait for it to return, because a retry or the rest of a canvas would be lost."""
+    while True:
+        try:
+            return call()
+        except (StoreUnavailable, Contended, OutcomeUnknown):
+            run = RUNNING.get(None)
+            if run is None or run.context.cancelled or run.transaction is not None:
+                raise
+            pause(SECOND)
+
+
+def _is_installed_in_django() -> bool:
+    has_module = bool(os.environ.get("DJANGO_SETTINGS_MODULE"))
+    if "django" not in sys.modules:
+        return False
+    from django.conf import settings
+
+    names: list[str] = settings.INSTALLED_APPS if has_module or settings.configured else []
+    return any(name.startswith("relet.contrib.django") for name in names)

@@ -1,0 +1,205 @@
+"""Answer Celery's `revoke`, `purge` and `inspect` from the store, without asking the workers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from typing import Any, cast
+
+from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.endings import celery_id
+from relet.contrib.celery.history import has_backend, revoked_key
+from relet.contrib.celery.messages import unpack
+from relet.contrib.celery.run import CURRENT_RUN
+from relet.errors import ReletError, UsageError
+from relet.formats.envelope import require_decrypted
+from relet.formats.moment import from_at
+from relet.introspection.celery import control, kombu_errors
+from relet.job.state import State
+from relet.records.workers import WorkerInfo
+from relet.rules.monitoring.run_conditions import serves
+from relet.runtime.clock import SECOND
+from relet.store.port.insights import JobFilter
+from relet.store.port.rows import JobRow
+
+MAX_LISTED = 1000
+_QUESTIONS = (
+    "ping",
+    "registered",
+    "active",
+    "scheduled",
+    "reserved",
+    "revoked",
+    "stats",
+    "active_queues",
+    "query_task",
+)
+_INSTEAD = {
+    "revoke_by_stamped_headers": "Keep the ids of the tasks, and pass them to revoke().",
+    "rate_limit": "Use `relet limits set`.",
+    "add_consumer": "Use `relet queues resume`, or start a worker for the queue.",
+    "cancel_consumer": "Use `relet queues pause`.",
+    "shutdown": "Use `relet workers drain`.",
+}
+
+
+class Control(control.Control):
+    """The application's `control`."""
+
+    app: Any
+
+    def purge(self, connection: object = None) -> int:  # noqa: ARG002  Celery's signature
+        """Cancel the waiting jobs in the application's queues, and return their number."""
+        return sum(self.app.relet.queues[name].purge() for name in self.app.amqp.queues)
+
+    discard_all = purge
+
+    def broadcast(self, command: str, arguments: Any = None, destination: Any = None, **options: Any) -> Any:
+        """Carry out a command, and return one reply for each worker. Raises UsageError for other commands."""
+        bridge: Bridge = self.app.relet_adapter.bridge
+        arguments = options | dict[str, Any](arguments or ())
+        if command in ("revoke", "terminate"):
+            for task_id in _as_list(arguments["task_id"]):
+                _revoke(bridge, task_id, terminate=arguments.get("terminate", command == "terminate"))
+            if not options.get("reply"):
+                return None
+            command = "ping"
+        if command == "hello":  # A Celery worker that drains the old broker greets its peers.
+            return []
+        if command not in _QUESTIONS:
+            instead = _INSTEAD.get(command, "Use Relet's commands or its dashboard.")
+            raise UsageError(f"Relet does not support Celery's command {command}. Nothing was done. {instead}")
+        inspection = Inspection(bridge, arguments)
+        replies = [{name: getattr(inspection, command)(worker)} for name, worker in inspection.addressed(destination)]
+        for reply in replies if options.get("callback") else ():
+            options["callback"](reply)
+        return replies[: options.get("limit")]
+
+
+def _as_list(value: Any) -> list[str]:
+    is_many = isinstance(value, Iterable) and not isinstance(value, str)
+    return [str(each) for each in cast("Iterable[object]", value if is_many else [value]) if each is not None]
+
+
+def _revoke(bridge: Bridge, task_id: str, *, terminate: bool) -> None:
+    backend = bridge.celery.backend
+    if getattr(backend, "is_failing_chord", False):  # Its body must still run if the failed member is retried.
+        return
+    if (connection := bridge.blocking_transaction()) is not None:
+        connection.on_commit(partial(_revoke, bridge, task_id, terminate=terminate))
+        return
+    jobs = bridge.jobs_of(task_id)
+    cancelled = [_cancel(bridge, job, terminate=terminate) for job in jobs if not job.state.ended]
+    if not jobs or not all(cancelled):
+        bridge.put(revoked_key(task_id), "")
+    # The state is stored at once. A worker then tells the task's chord, and sends the signal.
+    # Inside a task, Celery revokes the body of a failed chord just before it stores the real error.
+    is_unsent = not jobs and CURRENT_RUN.get(None) is None and has_backend(bridge.celery)
+    if any(cancelled) or (is_unsent and not bridge.celery.AsyncResult(task_id).ready()):
+        backend.mark_as_revoked(task_id, "terminated" if terminate else "revoked")
+
+
+def _cancel(bridge: Bridge, job: JobRow, *, terminate: bool) -> bool:
+    if terminate:
+        return bridge.app.cancel(job.id.hex(), "revoked")
+    return job.state is not State.RUNNING and bridge.change(
+        lambda store: store.cancel_unless_running(job.id, "revoked", "celery")
+    )
+
+
+class Inspection:
+    """The answers to one `inspect` call. Each public method returns the reply of one worker."""
+
+    def __init__(self, bridge: Bridge, arguments: dict[str, Any]) -> None:
+        self._bridge = bridge
+        self._arguments = arguments
+        self._workers = [worker for worker in bridge.app.workers.list() if worker.live]
+
+    def addressed(self, destination: object) -> list[tuple[str, WorkerInfo]]:
+        """Return the workers to ask, with their names. Celery's default name, `celery@HOST`, is understood too."""
+        named = {f"celery@{worker.name}": worker for worker in self._workers}
+        if not destination:
+            return list(named.items())
+        named |= {f"celery@{worker.host}": worker for worker in self._workers}
+        return [(name, named[name]) for name in _as_list(destination) if name in named]
+
+    def ping(self, _worker: WorkerInfo) -> object:
+        return {"ok": "pong"}
+
+    def registered(self, worker: WorkerInfo) -> object:
+        return sorted(name for name in worker.tasks if not name.startswith("celery."))
+
+    def active(self, worker: WorkerInfo) -> object:
+        return [self._describe(job, worker) for job in self._jobs(State.RUNNING, worker.name)]
+
+    def reserved(self, _worker: WorkerInfo) -> list[object]:
+        """Return nothing, because a worker takes a job only when it can start it."""
+        return []
+
+    def scheduled(self, worker: WorkerInfo) -> object:
+        return [
+            {"eta": from_at(job.run_at or 0).isoformat(), "priority": 6, "request": self._describe(job, worker)}
+            for job in self._jobs(State.SCHEDULED)
+            if self._holds(worker, job)
+        ]
+
+    def revoked(self, _worker: WorkerInfo) -> object:
+        return [celery_id(job) for job in self._jobs(State.CANCELLED)]
+
+    def query_task(self, worker: WorkerInfo) -> object:
+        return {
+            task_id: ["active" if job.state is State.RUNNING else "reserved", self._describe(job, worker)]
+            for task_id in _as_list(self._arguments.get("ids"))
+            for job in self._bridge.jobs_of(task_id)
+            if not job.state.ended and self._holds(worker, job)
+        }
+
+    def stats(self, worker: WorkerInfo) -> object:
+        return {
+            "pid": worker.pid,
+            "uptime": round((from_at(self._bridge.app.clock.now()) - worker.started_at).total_seconds()),
+            "total": {"*": worker.done + worker.failed},
+            "pool": {"max-concurrency": worker.slots},
+            "prefetch_count": worker.slots,
+            "broker": {"transport": "relet"},
+        }
+
+    def active_queues(self, worker: WorkerInfo) -> object:
+        names = worker.queues or self._bridge.celery.amqp.queues
+        return [{"name": name, "routing_key": name, "exchange": {"name": name, "type": "direct"}} for name in names]
+
+    def _jobs(self, state: State, worker: str | None = None) -> list[JobRow]:
+        wanted = JobFilter(state=state, worker=worker, limit=MAX_LISTED)
+        return self._bridge.read(lambda store: store.insights.jobs(wanted))
+
+    def _holds(self, worker: WorkerInfo, job: JobRow) -> bool:
+        """Return whether to list a job under this worker. A waiting job goes to the first one that serves its queue."""
+        if job.state is State.RUNNING:
+            return job.worker == worker.name
+        return worker is next((each for each in self._workers if serves(each.queues, job.queue)), None)
+
+    def _describe(self, job: JobRow, worker: WorkerInfo) -> dict[str, Any]:
+        args, kwargs = self._call_of(job)
+        is_running = job.state is State.RUNNING
+        return {
+            "id": celery_id(job),
+            "name": job.task,
+            "type": job.task,
+            "args": args,
+            "kwargs": kwargs,
+            "hostname": f"celery@{worker.name}",
+            "time_start": job.started_at / SECOND if is_running and job.started_at else None,
+            "acknowledged": is_running,
+            "delivery_info": {"exchange": "", "routing_key": job.queue},
+            "worker_pid": worker.pid if is_running else None,
+        }
+
+    def _call_of(self, job: JobRow) -> tuple[object, object]:
+        try:
+            message = unpack(require_decrypted(job.args, "The arguments"), job.queue)
+            if self._arguments.get("safe"):
+                return message.headers.get("argsrepr"), message.headers.get("kwargsrepr")
+            args, kwargs, _ = message.delivered(self._bridge.celery).payload
+        except (ReletError, kombu_errors.KombuError):
+            return [], {}
+        return args, kwargs

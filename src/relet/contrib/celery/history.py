@@ -1,0 +1,55 @@
+"""What the adapter remembers about a task outside its job."""
+
+from __future__ import annotations
+
+from datetime import UTC
+from typing import Any
+
+import msgspec
+
+from relet.contrib.celery.bridge import KEEP_US, Bridge
+from relet.formats.moment import from_at
+from relet.introspection.celery import backends, states
+
+
+class LastRun(msgspec.Struct, frozen=True):
+    """The latest run of a job whose end Celery has seen. A run that began after it was interrupted."""
+
+    starts: int = 0
+    """How often the job had started, including that run."""
+    retry: str | None = None
+    """The stored form of the message for the next run, if the task has been retried."""
+    is_final: bool = False
+    """Whether the task has failed or was revoked in that run."""
+
+
+def last_run_key(job_id: bytes) -> str:
+    return f"celery-run-{job_id.hex()}"
+
+
+def revoked_key(task_id: str) -> str:
+    """Return the key that marks a revoked task which had no job to cancel, such as a later step of a chain."""
+    return f"celery-revoked-{task_id}"
+
+
+def read_last_run(bridge: Bridge, job_id: bytes) -> LastRun:
+    return msgspec.json.decode(bridge.get(last_run_key(job_id)) or "{}", type=LastRun)
+
+
+def save_last_run(bridge: Bridge, job_id: bytes, run: LastRun, delay_us: int = 0) -> None:
+    bridge.put(last_run_key(job_id), msgspec.json.encode(run).decode(), delay_us + KEEP_US)
+
+
+def has_backend(owner: Any) -> bool:
+    """Return whether a task or an application stores results."""
+    return not isinstance(owner.backend, backends.DisabledBackend)
+
+
+def stored_success(task: Any, task_id: str, since_at: int) -> Any:
+    """Return the task's `AsyncResult` if it has succeeded since this time, or else None. An id may be used again."""
+    if not has_backend(task):
+        return None
+    result = task.AsyncResult(task_id)
+    if result.state != states.SUCCESS or (done := result.date_done) is None:
+        return None
+    return result if done.replace(tzinfo=done.tzinfo or UTC) >= from_at(since_at) else None

@@ -1,0 +1,226 @@
+"""Convert between a Celery message and the arguments of a job.
+
+A JSON message is stored as arguments by name, which can be searched, redacted and edited. Any other message is stored
+whole, and the job's visible arguments are only a preview of it.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Mapping, Sequence
+from contextvars import ContextVar
+from datetime import UTC, datetime
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec import Raw
+
+from relet.errors import PayloadError
+from relet.formats.hidden_argument import HIDDEN_ARGUMENT, HiddenArgument
+from relet.formats.moment import to_at
+from relet.formats.textsafe import storable_text
+from relet.introspection.celery import compression, kombu, kombu_json, serialization
+
+Call = tuple[Sequence[Any], Mapping[str, Any]]
+
+
+class Sending(NamedTuple):
+    """What `send_task` knows about a message, and a transport cannot read from it."""
+
+    call: Call
+    """The arguments. With them, a preview needs no decoding, which `accept_content` may forbid."""
+    has_new_id: bool
+
+
+SENDING: ContextVar[Sending] = ContextVar("relet_celery_sending")
+NEW_ID = "relet_new_id"
+"""The property of a message whose id was unknown until its job existed, so that only a cancel can have revoked it."""
+
+JSON = "application/json"
+PREVIEW_CHARS = 200
+_STANDARD_TYPES = (JSON, "application/x-python-serialize", "application/x-msgpack", "application/x-yaml")
+_NO_CANVAS = '{"callbacks": null, "errbacks": null, "chain": null, "chord": null}'
+_BODY = msgspec.json.Decoder(tuple[list[Raw], dict[str, Raw], Raw])
+_ARGUMENTS = msgspec.json.Decoder(dict[str, Raw])
+
+
+class Message(msgspec.Struct):
+    """A task message, with its body still serialized."""
+
+    queue: str
+    headers: dict[str, Any]
+    properties: dict[str, Any]
+    body: bytes
+    content_type: str = JSON
+    encoding: str = "utf-8"
+    call: Call = ((), {})
+    """The arguments in the body, if this process has sent the message."""
+
+    @property
+    def run_at(self) -> int | None:
+        """The time of the message's countdown or ETA. As in Celery, a time without a zone is in UTC."""
+        if not self.headers.get("eta"):
+            return None
+        eta = datetime.fromisoformat(self.headers["eta"])
+        return to_at(eta if eta.tzinfo else eta.replace(tzinfo=UTC), name="eta")
+
+    @property
+    def time_limit(self) -> float | None:
+        """The hard time limit in seconds."""
+        return self.headers.get("timelimit", (None,))[0]
+
+    def addressed(self, task: str, task_id: str) -> Message:
+        """Return the message with the headers that it lacks if a schedule or an operator has created its job."""
+        return msgspec.structs.replace(self, headers={"id": task_id, "task": task, "retries": 0} | self.headers)
+
+    def delivered(self, celery: Any, *, again: bool = False) -> Any:
+        """Return the message as kombu would deliver it. It refuses to decode what `accept_content` does not list."""
+        return kombu.Message(
+            self.body,
+            content_type=self.content_type,
+            content_encoding=self.encoding,
+            accept=serialization.prepare_accept_content(celery.conf.accept_content),
+            headers=self.headers,
+            properties=self.properties,
+            delivery_info={"exchange": "", "routing_key": self.queue, "redelivered": again},
+        )
+
+
+class Envelope(HiddenArgument, omit_defaults=True):
+    """The part of a message that is not shown. Its JSON is kept as text, so that editing a job cannot alter it."""
+
+    metadata: str = "[{}, {}]"
+    """The headers and the properties."""
+    canvas: str = _NO_CANVAS
+    positional: tuple[str, ...] = ()
+    """The names of the arguments that were passed by position."""
+    rest: str = ""
+    """The name of the argument that lists the further positional ones, if there are any."""
+    body: bytes | None = None
+    """The whole body, if the visible arguments are only a preview."""
+    preview: dict[str, Any] | None = None
+    content_type: str = JSON
+    encoding: str = "utf-8"
+
+
+class Parameters(NamedTuple):
+    """The names for a task's positional arguments."""
+
+    positional: tuple[str, ...] = ()
+    rest: str = "args"
+
+
+@lru_cache(maxsize=4096)
+def parameters_of(task: Any) -> Parameters:
+    """Return the names of a Celery task's positional parameters."""
+    try:
+        parameters = inspect.signature(task.run).parameters.values()
+    except (AttributeError, TypeError, ValueError):
+        return Parameters()
+    return Parameters(
+        tuple(each.name for each in parameters if each.kind < each.VAR_POSITIONAL),
+        next((each.name for each in parameters if each.kind is each.VAR_POSITIONAL), "args"),
+    )
+
+
+def pack(message: Message, task: Any) -> str:
+    """Return the stored arguments for a message. `task` is None if this process does not have the task."""
+    headers = dict(message.headers)
+    method = headers.pop("compression", None)
+    body = compression.decompress(message.body, method) if method else message.body
+    envelope = Envelope(
+        metadata=kombu_json.dumps([headers, message.properties]),
+        content_type=message.content_type,
+        encoding=message.encoding,
+    )
+    visible = _split_body(body, parameters_of(task), envelope) if _may_show(message, task) else None
+    if visible is None:
+        envelope.body = body
+        envelope.needs_adapter = True
+        visible = envelope.preview = _preview(message, parameters_of(task))
+    return msgspec.json.encode({**visible, HIDDEN_ARGUMENT: envelope}).decode()
+
+
+def _may_show(message: Message, task: Any) -> bool:
+    """Return whether the arguments can be shown. Without its name, a secret could not be redacted."""
+    is_concealed = "argsrepr" in message.properties or "kwargsrepr" in message.properties
+    return message.content_type == JSON and not is_concealed and (task is not None or not message.call[0])
+
+
+def _split_body(body: bytes, parameters: Parameters, envelope: Envelope) -> dict[str, Any] | None:
+    """Return the arguments by name, and note the rest in the envelope. Return None if Relet cannot store them so."""
+    try:
+        msgspec.json.decode(body)  # Celery's JSON allows more, such as NaN.
+        args, kwargs, canvas = _BODY.decode(body)
+    except (msgspec.MsgspecError, ValueError):
+        return None
+    named: dict[str, Any] = dict(zip(parameters.positional, args, strict=False))
+    envelope.positional = tuple(named)
+    if rest := args[len(named) :]:
+        envelope.rest = parameters.rest
+        named[parameters.rest] = rest
+    is_ambiguous = envelope.rest in envelope.positional or kwargs.keys() & {*named, HIDDEN_ARGUMENT}
+    if is_ambiguous or not all(map(str.isidentifier, kwargs)) or rb"\u0000" in body:
+        return None
+    envelope.canvas = bytes(canvas).decode()
+    # kombu marks a date, a decimal or a UUID with `__type__`.
+    envelope.needs_adapter = envelope.canvas != _NO_CANVAS or b'"__type__"' in body
+    return named | kwargs
+
+
+def _preview(message: Message, parameters: Parameters) -> dict[str, Any]:
+    if message.content_type not in _STANDARD_TYPES:  # The application's own serializer may encrypt the arguments.
+        return {}
+    args, kwargs = message.call
+    if "argsrepr" in message.properties:
+        preview = {"args": _summary(message.properties["argsrepr"])}
+    else:
+        preview = dict(zip(parameters.positional, map(_summary, args), strict=False))
+        if rest := args[len(preview) :]:
+            preview[parameters.rest] = [f"<{type(value).__name__}>" for value in rest]
+    if "kwargsrepr" in message.properties:
+        return preview | {"kwargs": _summary(message.properties["kwargsrepr"])}
+    return preview | {name: _summary(value) for name, value in kwargs.items() if str(name).isidentifier()}
+
+
+def _summary(value: object) -> Any:
+    if type(value) is str:
+        return storable_text(value, PREVIEW_CHARS) if len(value) <= PREVIEW_CHARS else f"<{len(value):,} characters>"
+    if type(value) is float or type(value) is int:
+        return value if abs(value) < 2**53 else f"<{type(value).__name__}>"
+    return value if value is None or type(value) is bool else f"<{type(value).__name__}>"
+
+
+def unpack(stored: str, queue: str) -> Message:
+    """Return the message for a job's stored arguments. It has no headers if Celery has not sent the job.
+
+    Raises PayloadError if a preview was edited.
+    """
+    named = _ARGUMENTS.decode(stored)
+    envelope = msgspec.json.decode(named.pop(HIDDEN_ARGUMENT, b"{}"), type=Envelope)
+    if envelope.body is not None and envelope.preview != {name: msgspec.json.decode(named[name]) for name in named}:
+        raise PayloadError(
+            "The arguments of this job are only a preview of its Celery message, so they cannot be edited. The task has "
+            "not run. Restore the arguments, or send the task again."
+        )
+    body = envelope.body or _join_body(named, envelope)
+    headers, properties = kombu_json.loads(envelope.metadata)
+    return Message(queue, headers, properties, body, envelope.content_type, envelope.encoding)
+
+
+def _join_body(named: dict[str, Raw], envelope: Envelope) -> bytes:
+    args: list[Raw] = []
+    for name in envelope.positional:
+        if name not in named:  # An operator has removed it, so the later ones are passed by name.
+            break
+        args.append(named.pop(name))
+    if envelope.rest in named:
+        args += msgspec.json.decode(named.pop(envelope.rest), type=list[Raw])
+    return msgspec.json.encode([args, named, Raw(envelope.canvas)])
+
+
+def plain_message(queue: str, call: Call) -> Message:
+    """Return a JSON message without headers. Raises TypeError if the arguments are not JSON."""
+    body = f"[{kombu_json.dumps(call[0])}, {kombu_json.dumps(call[1])}, {_NO_CANVAS}]"
+    return Message(queue, {}, {}, body.encode(), call=call)

@@ -1,0 +1,226 @@
+"""Run one job through Celery's own tracer, and translate the outcome for Relet."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from threading import current_thread, main_thread
+from typing import Any, NoReturn
+
+from relet.context import Context
+from relet.contrib.celery.backend import Backend
+from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.history import (
+    LastRun,
+    last_run_key,
+    read_last_run,
+    revoked_key,
+    save_last_run,
+    stored_success,
+)
+from relet.contrib.celery.jobs import build_job, limits_of
+from relet.contrib.celery.messages import NEW_ID, Message, pack, unpack
+from relet.contrib.celery.reporting import send_to_sentry
+from relet.contrib.celery.schedules import entry_options
+from relet.contrib.celery.soft_limit import soft_time_limit
+from relet.formats.textsafe import describe
+from relet.introspection import celery as internals
+from relet.introspection.celery import Traced, exceptions, kombu_json, signals, states
+from relet.job.job import Claim, options_of
+from relet.job.outcome import Cancel, Ended, Reject, RetryLater
+from relet.runtime.clock import SECOND
+from relet.store.connections.current import RUNNING
+
+CURRENT_RUN: ContextVar[Run] = ContextVar("relet_celery_run")
+
+FORWARDED = "continued in a new job"
+_INTERRUPTIONS = (Ended.LOST, Ended.RELEASE, Ended.CRASH, Ended.CHILD_DIED)
+
+
+def run_job(bridge: Bridge, ctx: Context, stored: str) -> Any:
+    """Run the Celery task of the current job. Return its result, or raise what decides the job's next state."""
+    claim = getattr(RUNNING.get(None), "claim", None)
+    if claim is None:  # `relet run` calls a task without a job.
+        args, kwargs, _ = kombu_json.loads(unpack(stored, ctx.queue).body)
+        return bridge.celery.tasks[ctx.task].apply(args, kwargs, throw=True).result
+    run = Run(bridge, ctx, claim)
+    token = CURRENT_RUN.set(run)
+    try:
+        return run.execute()
+    finally:
+        CURRENT_RUN.reset(token)
+
+
+class Run:
+    """One run of a Celery task's job."""
+
+    def __init__(self, bridge: Bridge, ctx: Context, claim: Claim) -> None:
+        self.bridge = bridge
+        self._ctx = ctx
+        self._claim = claim
+        self._task = bridge.celery.tasks[claim.task]
+        self._options = options_of(claim.options)
+        self._id = self._options.external_id or str(ctx.job_id)
+        self._earlier_starts = self._options.starts(claim.epoch - 1)
+        self._is_revived = self._earlier_starts > 0 and not any(claim.counters)
+        """Whether an operator has retried the job as a dead letter, which resets its counters."""
+        self._last = LastRun(self._earlier_starts)
+        if self._earlier_starts and not self._is_revived:
+            self._last = read_last_run(bridge, claim.job_id)
+        self._interruption = self._find_interruption()
+        self._message = unpack(self._last.retry or claim.args, claim.queue)
+        self._held: list[Message] = []
+        self._is_requeued = False
+
+    def _find_interruption(self) -> str | None:
+        """Return how the previous run has ended, if it began and its end was not saved."""
+        if self._last.starts >= self._earlier_starts and not self._last.is_final:
+            return None
+        attempts = self.bridge.read(lambda store: store.insights.attempts(self._claim.job_id))
+        return next((each.outcome for each in reversed(attempts) if each.outcome in _INTERRUPTIONS), None)
+
+    def intercept(self, message: Message) -> bool:
+        """Return True if a message that the task sends must not become a job now.
+
+        A retry is held until the task has ended, when its transactions can no longer roll the retry back. A step of a
+        canvas is dropped if an earlier run of this job has sent it.
+        """
+        task_id = str(message.headers["id"])
+        if task_id == self._id:
+            self._held.append(message)
+            return True
+        if self._interruption is None and not self._is_revived:
+            return False
+        return any(job.created_at >= self._claim.created_at for job in self.bridge.jobs_of(task_id))
+
+    def execute(self) -> Any:
+        if self._is_revived:
+            save_last_run(self.bridge, self._claim.job_id, self._last)
+            self._message.headers["expires"] = None
+        if self._interruption is not None and not self._may_repeat():
+            self._message = self._message.addressed(self._task.name, self._id)
+            return self._recover(self._new_request())
+        if "id" not in self._message.headers and not self._send_through_celery():
+            return self._forward_held()
+        if not self._options.gates and not self._earlier_starts and limits_of(self._task):
+            return self._forward_under_limit()
+        request = self._new_request()
+        if current_thread() is not main_thread():  # For a child process, the worker has sent this signal.
+            signals.task_received.send(sender=None, request=request)
+        self._end_if_revoked(request)
+        if self._is_revived and request.store_errors:
+            self._task.backend.store_result(self._id, None, states.PENDING, request=internals.context_of(request))
+        with soft_time_limit(request):
+            traced = internals.trace(request)
+        return self._conclude(request, traced)
+
+    def _send_through_celery(self) -> bool:
+        """Make the message for a job of a schedule or an operator. Return whether this job can run it.
+
+        Base classes and publishing signals add to a message, so it comes from `apply_async`, as under Celery's Beat.
+        """
+        args, kwargs, _ = kombu_json.loads(self._message.body)
+        options = entry_options(self.bridge.celery, self._options.fire)
+        self._task.apply_async(args, kwargs, **{**options, "task_id": self._id, "queue": self._claim.queue})
+        if len(self._held) != 1 or self._held[0].run_at is not None:
+            return False
+        self._message = self._held.pop()
+        return True
+
+    def _forward_under_limit(self) -> str | None:
+        """Enqueue the message again, because its sender did not know the task's `rate_limit`."""
+        self._held.append(self._message)
+        return self._forward_held()
+
+    def _forward_held(self) -> str | None:
+        for message in self._held:
+            for name in self._message.properties.keys() & {"argsrepr", "kwargsrepr"}:
+                message.properties.setdefault(name, self._message.properties[name])
+            self.bridge.enqueue(build_job(self.bridge, message.headers["task"], message))
+        return FORWARDED if self._held else None
+
+    def _new_request(self) -> Any:
+        def requeue() -> None:
+            self._is_requeued = True
+
+        delivered = self._message.delivered(self.bridge.celery, again=self._interruption is not None)
+        return internals.new_request(self._task, delivered, f"celery@{self._ctx.lease.worker_id}", requeue)
+
+    def _may_repeat(self) -> bool:
+        """Return whether Celery's broker would deliver the interrupted task again."""
+        has_killed_its_process = self._interruption in (Ended.CHILD_DIED, Ended.CRASH)
+        return self._task.acks_late and (self._task.reject_on_worker_lost or not has_killed_its_process)
+
+    def _recover(self, request: Any) -> Any:
+        """End a job whose task must not run again. It has succeeded if the task got as far as storing its result."""
+        backend = self._task.backend
+        if (stored := stored_success(self._task, self._id, self._claim.created_at)) is not None:
+            if request.chord and isinstance(backend, Backend):  # Other backends might count the member twice.
+                backend.on_chord_part_return(internals.context_of(request), states.SUCCESS, stored.result)
+            return stored.result
+        needed = "reject_on_worker_lost" if self._task.acks_late else "acks_late"
+        error = exceptions.WorkerLostError(
+            f"The task was interrupted, and may have done part of its work. It was not repeated, because {needed} is "
+            "off. Retry this job if that is safe."
+        )
+        if not self._last.is_final:
+            internals.report_lost(request, error, may_requeue=True)
+            send_to_sentry(self._task.name, self._id, error)
+        return self._conclude(request, Traced(states.FAILURE, error))
+
+    def _end_if_revoked(self, request: Any) -> None:
+        if internals.report_if_expired(request):
+            self._fail(Cancel("it was not started before it expired"))
+        may_be_marked = self._claim.epoch > 1 or NEW_ID not in self._message.properties
+        if may_be_marked and self.bridge.get(revoked_key(self._id)) is not None:
+            self.bridge.delete(revoked_key(self._id))
+            if not self._is_revived:
+                internals.report_revoked(request, terminated=False)
+                self._fail(Cancel("revoked"))
+
+    def _conclude(self, request: Any, traced: Traced) -> Any:
+        retry = next((message for message in self._held if self._repeats(request, message)), None)
+        self._held = [message for message in self._held if message is not retry]
+        forwarded = self._forward_held()
+        if retry is not None:
+            cause = getattr(traced.value, "exc", None)
+            delay_us = max(0, (retry.run_at or 0) - self.bridge.app._real_clock.now())
+            self._run_again(
+                pack(retry, self._task), delay_us, describe(cause) if cause else "the task asked for a retry"
+            )
+        if self._is_requeued:
+            self._run_again(self._last.retry, SECOND, "the task rejected its message, and asked to requeue it")
+        if traced.state == states.FAILURE:
+            self._fail(traced.value)
+        if traced.state == states.REJECTED:
+            self._fail(Reject(str(traced.value.reason or "")))
+        if self._last.retry is not None:
+            self.bridge.delete(last_run_key(self._claim.job_id))
+        if traced.state != states.SUCCESS:
+            return forwarded
+        return None if request.ignore_result else traced.value
+
+    def _repeats(self, request: Any, retry: Message) -> bool:
+        """Return whether a message retries the same call, so that it can be the next attempt of this job."""
+
+        def job_options(message: Message) -> object:
+            limit = message.time_limit or self._task.time_limit
+            return message.headers["task"], message.queue, message.properties.get("priority") or 0, limit
+
+        if retry.headers["retries"] <= self._message.headers["retries"] or job_options(retry) != job_options(
+            self._message
+        ):
+            return False
+        args, kwargs = retry.call
+        try:
+            return list(args) == list(request.args) and dict(kwargs) == request.kwargs
+        except (TypeError, ValueError):  # Arrays, for example, cannot be compared.
+            return False
+
+    def _run_again(self, retry: str | None, delay_us: int, reason: str) -> NoReturn:
+        save_last_run(self.bridge, self._claim.job_id, LastRun(self._earlier_starts + 1, retry), delay_us)
+        raise RetryLater(delay_us / SECOND, reason)
+
+    def _fail(self, error: BaseException) -> NoReturn:
+        last = LastRun(self._earlier_starts + 1, self._last.retry, is_final=True)
+        save_last_run(self.bridge, self._claim.job_id, last)
+        raise error

@@ -1,0 +1,98 @@
+"""Declare the entries of `beat_schedule` as routines, which follow the code at each deploy."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from relet.cli.setup.celery_import import convert_schedule
+from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.jobs import build_job
+from relet.contrib.celery.messages import plain_message
+from relet.contrib.celery.routing import routed_queue
+from relet.errors import UsageError
+from relet.formats.duration import to_us
+from relet.formats.names import task_name
+from relet.introspection.celery import backend_class, backends, schedules
+from relet.job.job import Fired
+from relet.rules.schedules.recurrence import Recurrence
+from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
+
+_DEFAULT_SCHEDULER = "celery.beat:PersistentScheduler"
+_CLEANUP = "celery.backend_cleanup"
+
+
+def own_scheduler(celery: Any) -> Any:
+    """Return the application's scheduler class or its name, or None if it uses one of Celery's.
+
+    An installed django-celery-beat counts, because projects often name it only on the command line of `celery beat`.
+    """
+    named = celery.conf.beat_scheduler
+    django: Any = sys.modules.get("django.apps")
+    if named == _DEFAULT_SCHEDULER and django and django.apps.ready and django.apps.is_installed("django_celery_beat"):
+        return "django_celery_beat.schedulers:DatabaseScheduler"
+    return None if str(named).startswith("celery.beat") else named
+
+
+def declare_schedules(bridge: Bridge) -> dict[str, Any]:
+    """Declare a routine for each entry. Return the entries that only Celery's scheduler can run, such as solar ones."""
+    if own_scheduler(bridge.celery):
+        return {}
+    others: dict[str, Any] = {}
+    for name, entry in _entries(bridge.celery).items():
+        try:
+            bridge.app._declared_schedules.setdefault(name, _to_routine(bridge, name, entry))
+        except (TypeError, ValueError):
+            others[name] = entry
+    return others
+
+
+def _entries(celery: Any) -> dict[str, Any]:
+    entries = dict(celery.conf.beat_schedule)
+    backend = backend_class(celery)
+    if celery.conf.result_expires and not (backend.supports_autoexpire or backend is backends.DisabledBackend):
+        entries.setdefault(_CLEANUP, {"task": _CLEANUP, "schedule": schedules.crontab("0", "4")})
+    return entries
+
+
+def _to_routine(bridge: Bridge, name: str, entry: Mapping[str, Any]) -> Schedule:
+    """Translate an entry. Raises TypeError or ValueError if a routine would behave differently."""
+    celery = bridge.celery
+    task = entry["task"]
+    options: Mapping[str, Any] = entry.get("options") or {}
+    call = list[Any](entry.get("args") or ()), dict[str, Any](entry.get("kwargs") or {})
+    if task not in bridge.app.tasks or options.keys() & {"exchange", "routing_key", "task_id"}:
+        raise UsageError("The entry is for another application's workers, or chooses its own route or id.")
+    if any(call) and options.get("serializer", getattr(celery.tasks.get(task), "serializer", "json")) != "json":
+        raise UsageError("The arguments might not survive as JSON.")
+    message = plain_message(routed_queue(celery, task, call, options), call)
+    message.headers["timelimit"] = [options.get("time_limit"), None]
+    message.properties["priority"] = options.get("priority", getattr(celery.tasks.get(task), "priority", None))
+    job = build_job(bridge, task, message)
+    expires = options.get("expires") or getattr(celery.tasks.get(task), "expires", None)
+    timing = convert_schedule(celery, entry["schedule"], relative=entry.get("relative", False))
+    return Schedule(
+        name=task_name(name),
+        kind=ScheduleKind.ROUTINE,
+        mode=Mode.SCHEDULED,
+        task=task,
+        args=job.args,
+        queue=job.queue,
+        priority=job.priority,
+        options=replace(job.options, expires_us=to_us(expires, name="expires") if expires else None),
+        needs=job.needs,
+        # Without a fixed anchor, a new interval would start with an immediate run, which Beat does not send.
+        rule=Recurrence.of(**timing, anchor_at=1 if "every" in timing else 0),
+        overlap="allow",
+    )
+
+
+def entry_options(celery: Any, fired: Fired | None) -> dict[str, Any]:
+    """Return the options with which Beat would have sent this run of a schedule."""
+    if fired is None:
+        return {}
+    options: dict[str, Any] = celery.conf.beat_schedule.get(fired.schedule, {}).get("options") or {}
+    return {**options, "headers": {**options.get("headers", {}), "celery_beat_task": True}}

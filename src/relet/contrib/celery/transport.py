@@ -1,0 +1,80 @@
+"""A kombu transport that only publishes. It turns each task message into a job."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.jobs import build_job
+from relet.contrib.celery.messages import NEW_ID, SENDING, Call, Message, Sending
+from relet.contrib.celery.routing import bound_queues
+from relet.contrib.celery.run import CURRENT_RUN
+from relet.errors import StoreError, UsageError
+from relet.introspection.celery import exceptions, virtual
+
+
+class Channel(virtual.Channel):
+    """Enqueues the messages that Celery publishes."""
+
+    connection: Any
+
+    @property
+    def bridge(self) -> Bridge:
+        return self.connection.client.transport_options["bridge"]
+
+    def basic_publish(self, message: dict[str, Any], exchange: str, routing_key: str, **_options: object) -> None:
+        bridge = self.bridge
+        if "task" not in message["headers"]:
+            _refuse_unless_event(bridge.celery.conf, exchange)
+            return
+        sending = SENDING.get(Sending(((), {}), has_new_id=False))
+        if sending.has_new_id and bridge.commits_at_once():
+            message["properties"][NEW_ID] = True
+        run = CURRENT_RUN.get(None)
+        for queue in bound_queues(bridge.celery, exchange, routing_key):
+            sent = _to_message(message, queue, sending.call)
+            try:
+                if run is None or run.bridge is not bridge or not run.intercept(sent):
+                    bridge.enqueue(build_job(bridge, sent.headers["task"], sent))
+            except StoreError as error:
+                raise exceptions.OperationalError(str(error)) from error
+
+    def queue_declare(self, queue: str = "", passive: bool = False, **_options: object) -> Any:
+        """Return the number of ready jobs if `passive` is set, which is how applications ask for a queue's length."""
+        rows = self.bridge.read(lambda store: store.insights.queues()) if passive else []
+        return virtual.base.queue_declare_ok_t(queue, sum(row.ready for row in rows if row.name == queue), 0)
+
+    def queue_purge(self, queue: str, **_options: object) -> int:
+        return self.bridge.app.queues[queue].purge()
+
+
+class Transport(virtual.Transport):
+    """The transport of every connection through which the application sends tasks."""
+
+    Channel = Channel
+    driver_type = "relet"
+    driver_name = "relet"
+
+
+def _to_message(message: dict[str, Any], queue: str, call: Call) -> Message:
+    body = message["body"]
+    # Celery passes all its options as properties. A broker keeps only the simple ones.
+    properties = {name: value for name, value in message["properties"].items() if isinstance(value, str | int | float)}
+    return Message(
+        queue,
+        message["headers"],
+        properties,
+        body.encode() if isinstance(body, str) else body,
+        message["content-type"],
+        message["content-encoding"],
+        call,
+    )
+
+
+def _refuse_unless_event(conf: Any, exchange: str) -> None:
+    """Drop monitoring events and the replies of a Celery worker that drains the old broker. Refuse anything else."""
+    if exchange != conf.event_exchange and not exchange.endswith(".pidbox"):
+        raise UsageError(
+            "Relet takes only Celery tasks, with task_protocol = 2. This message was not sent. For other messages, open "
+            "a kombu.Connection to your broker."
+        )

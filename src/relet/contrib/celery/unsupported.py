@@ -1,0 +1,68 @@
+"""Find the parts of Celery that an application uses and Relet does not support."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.routing import is_broadcast
+from relet.introspection.celery import signals
+from relet.operations.doctor.findings import Findings, note, warning
+
+_EVENTS = "Celery's events are not sent, so Flower shows nothing", "use the dashboard: relet web"
+_SETTINGS = {
+    "worker_send_task_events": _EVENTS,
+    "task_send_sent_event": _EVENTS,
+    "worker_max_memory_per_child": ("a child is not replaced for its size", "set worker_max_tasks_per_child"),
+    "worker_direct": ("workers get no queue of their own", "name such a queue with -Q"),
+}
+_SIGNALS = {
+    "heartbeat_sent": "check a worker with `relet health`",
+    "task_unknown": "a job waits for a worker that knows its task, and `relet status` reports it",
+    "task_rejected": "an unreadable message becomes a dead letter",
+    "worker_before_create_process": "use worker_process_init",
+}
+
+
+def find_unsupported(bridge: Bridge) -> Findings:
+    """Report each unsupported feature, with what to do instead."""
+    for found, instead in _problems(bridge):
+        yield warning("celery", found, instead)
+    # No setting shows whether the application uses these.
+    yield note(
+        "celery",
+        "revoking by stamp (revoke_by_stamped_headers) and Flower are not supported",
+        "revoke tasks by their ids, and watch them with relet web",
+    )
+
+
+def _problems(bridge: Bridge) -> Iterator[tuple[str, str]]:
+    celery = bridge.celery
+    if steps := sorted(getattr(step, "__name__", str(step)) for group in celery.steps.values() for step in group):
+        yield (
+            f"boot steps do not run: {', '.join(steps)}",
+            "move their code to the signals worker_ready and worker_shutdown",
+        )
+    if queues := sorted(queue.alias or queue.name for queue in celery.amqp.queues.values() if is_broadcast(queue)):
+        yield (
+            f"broadcast queues take no tasks: {', '.join(queues)}",
+            "give each worker a queue of its own, and send the task to each",
+        )
+    if bridge.pool in ("gevent", "eventlet"):
+        yield (
+            f"the {bridge.pool} pool is not supported, so tasks run in threads",
+            'set worker_pool = "threads", or write native async tasks',
+        )
+    if celery.conf.task_protocol != 2:
+        yield "messages of task_protocol 1 are refused", "remove that setting"
+    if bridge.app.settings.source("url") == "default":
+        yield (
+            "no store is named, so jobs go to a file in each process's directory",
+            'set RELET_URL, pass Celery(relet=URL), or add "relet.contrib.django" to INSTALLED_APPS',
+        )
+    for name, (effect, instead) in _SETTINGS.items():
+        if celery.conf.get(name):
+            yield f"{name} has no effect: {effect}", instead
+    for name, instead in _SIGNALS.items():
+        if getattr(signals, name).receivers:
+            yield f"the signal {name} is never sent", instead

@@ -1,0 +1,132 @@
+"""The internals of Celery's worker that `relet.contrib.celery` calls in that worker's place.
+
+Celery and kombu have no type hints, so their public modules are imported here too, as `Any`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from importlib import import_module
+from typing import Any, NamedTuple
+
+beat: Any = import_module("celery.beat")
+backends: Any = import_module("celery.backends.base")
+control: Any = import_module("celery.app.control")
+exceptions: Any = import_module("celery.exceptions")
+results: Any = import_module("celery.result")
+schedules: Any = import_module("celery.schedules")
+signals: Any = import_module("celery.signals")
+states: Any = import_module("celery.states")
+kombu: Any = import_module("kombu")
+compression: Any = import_module("kombu.compression")
+kombu_common: Any = import_module("kombu.common")
+kombu_errors: Any = import_module("kombu.exceptions")
+kombu_json: Any = import_module("kombu.utils.json")
+serialization: Any = import_module("kombu.serialization")
+virtual: Any = import_module("kombu.transport.virtual")
+
+_einfo: Any = import_module("billiard.einfo")
+_imports: Any = import_module("kombu.utils.imports")
+_state: Any = import_module("celery._state")
+_trace: Any = import_module("celery.app.trace")
+_worker_state: Any = import_module("celery.worker.state")
+
+TRACE_LOGGER: Any = _trace.logger
+"""The logger to which Celery writes the result or the error of each task."""
+REQUEST_LOGGER = "celery.worker.request"
+"""The name of the logger for timeouts and lost processes."""
+
+
+class Traced(NamedTuple):
+    """How a task has ended."""
+
+    state: str
+    value: Any
+    """The return value, or else the exception."""
+
+
+def registered_task(celery: Any, name: str) -> Any:
+    """Return the task of this name or None. Unlike `celery.tasks`, this does not finalize the application."""
+    return celery._tasks.get(name)
+
+
+def backend_class(celery: Any) -> Any:
+    """Return the class of the result backend, without creating one, which might connect."""
+    by_url = import_module("celery.app.backends").by_url
+    return by_url(celery.backend_cls or celery.conf.result_backend, celery.loader)[0]
+
+
+def set_up_tracing(celery: Any, hostname: str) -> None:
+    """Make the application the current one, and let a task's own `__call__` see its request."""
+    _trace.setup_worker_optimizations(celery, hostname)
+
+
+def set_up_child(celery: Any) -> None:
+    """Drop inherited connections, and forbid waiting for a result inside a task, as Celery's prefork pool does."""
+    celery._after_fork()
+    _state._set_task_join_will_block(True)
+
+
+def new_request(task: Any, message: Any, hostname: str, on_requeue: Callable[[], object] = lambda: None) -> Any:
+    """Decode a kombu message into the task's `Request`. `on_requeue` is called if Celery wants it delivered again."""
+
+    def on_reject(_logger: object, _errors: object, requeue: bool) -> None:
+        if requeue:
+            on_requeue()
+
+    request_class = _imports.symbol_by_name(task.Request)
+    return request_class(message, app=task.app, task=task, hostname=hostname, on_reject=on_reject)
+
+
+def context_of(request: Any) -> Any:
+    """Return the request in the form that tasks and result backends take."""
+    return request._context
+
+
+def trace(request: Any) -> Traced:
+    """Run the task with its signals, handlers and canvas, and store its result."""
+    task = request.task
+    fields: dict[str, Any] = {**request.request_dict, **(request.message.payload[2] or {}), "is_eager": False}
+    request.on_accepted(os.getpid(), _trace.time.monotonic())
+    try:
+        value, problem, seconds, text = _trace.trace_task(
+            task, request.id, request.args, request.kwargs, fields, app=task.app, hostname=request.hostname
+        )
+        request.on_success((True, value, seconds) if problem else (False, text, seconds))
+    finally:
+        _worker_state.task_ready(request)
+    return Traced(problem.state, problem.retval) if problem else Traced(states.SUCCESS, value)
+
+
+def report_if_expired(request: Any) -> bool:
+    """Store the state REVOKED and send its signal if the task has expired. Return whether it has."""
+    if request.expires is None:
+        return False
+    try:
+        return request.revoked()
+    finally:
+        _worker_state.revoked.discard(request.id)
+
+
+def report_revoked(request: Any, *, terminated: bool) -> None:
+    """Store the state REVOKED, tell the task's chord, and send the signal `task_revoked`."""
+    request._announce_revoked("terminated" if terminated else "revoked", terminated, None, False)
+
+
+def report_timeout(request: Any, seconds: float) -> None:
+    """Store the error `TimeLimitExceeded`, and call the task's error callbacks."""
+    request.on_timeout(False, seconds)
+
+
+def report_lost(request: Any, error: Exception, *, may_requeue: bool) -> None:
+    """Let Celery handle the loss of a task's process. It stores the failure, unless it requeues or retries the task."""
+    try:
+        raise error
+    except exceptions.WorkerLostError:
+        info = _einfo.ExceptionInfo()
+    task = request.task
+    if may_requeue or not (task.reject_on_worker_lost or getattr(task, "retry_on_worker_lost", False)):
+        request.on_failure(info)
+    else:
+        task.backend.mark_as_failure(request.id, error, request=request._context, store_result=request.store_errors)

@@ -1,0 +1,77 @@
+"""Keep the values of adapters, and hand out the notices of ended jobs. See `relet.store.port.adapters`.
+
+The writes are scripts, so that they can also run in the application's own transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Sequence
+from typing import TypeVar
+
+from relet.job.state import State
+from relet.store.db.contention import StoreMethods, retry_transient
+from relet.store.db.script import SqlScript, SqlStep, run_script
+from relet.store.jobs.control import find_and_cancel
+
+T = TypeVar("T")
+
+
+def put_value(key: str, field: str, value: str, keep_us: int) -> SqlScript[None]:
+    """Set one field of a key. It expires after `keep_us`."""
+    yield SqlStep("adapter_value_put", [{"key": key, "field": field, "value": value, "keep_us": keep_us}])
+
+
+def count_fields(keys: Sequence[str]) -> SqlScript[list[int]]:
+    """Return the number of unexpired fields of each key."""
+    rows = yield SqlStep("adapter_value_count", [{"key": key} for key in keys], fetch=True)
+    return [count for (count,) in rows]
+
+
+def delete_values(keys: Sequence[str]) -> SqlScript[None]:
+    """Delete these keys with all their fields."""
+    yield SqlStep("adapter_value_delete", [{"key": key} for key in keys])
+
+
+def take_lock(key: str, owner: str, keep_us: int) -> SqlScript[bool]:
+    """Take or renew a lock for `keep_us`. Return False if another owner holds it."""
+    return bool((yield SqlStep("adapter_lock", [{"key": key, "owner": owner, "keep_us": keep_us}], fetch=True)))
+
+
+class AdapterMethods(StoreMethods):
+    """The SQL implementation of `AdapterPort`."""
+
+    @retry_transient
+    def write_values(self, script: Callable[[], SqlScript[T]]) -> T:
+        with self._db.write() as tx:
+            return run_script(tx, script())
+
+    @retry_transient
+    def read_values(self, keys: Sequence[str]) -> list[tuple[str, str]]:
+        with self._db.single_read() as tx:
+            return tx.each("adapter_values", [{"key": key} for key in keys])
+
+    @retry_transient
+    def take_end_notice(self, tasks: Container[str], hold_us: int) -> bytes | None:
+        with self._db.single_read() as tx:
+            due = [task for (task,) in tx.all("end_notice_tasks") if task in tasks]
+        for task in due:
+            with self._db.write() as tx:
+                taken = tx.all("end_notice_take", task=task, hold_us=hold_us)
+            if taken:
+                return taken[0][0]
+        return None
+
+    def delete_end_notice(self, job_id: bytes) -> None:
+        self._write_one("end_notice_delete", job_id=job_id)
+
+    @retry_transient
+    def cancel_unless_running(self, job_id: bytes, reason: str, by: str) -> bool:
+        with self._db.write() as tx:
+            tx.run("cancel_request", job_id=job_id, reason=reason, by=by, grace_us=0)
+            state = find_and_cancel(tx, [job_id])[job_id]
+            if state is State.RUNNING:
+                tx.run("erase_control", job_id=job_id)
+            return state in (State.WAITING, State.SCHEDULED, State.READY)
+
+    def prune_adapter_rows(self, limit: int) -> bool:
+        return max(self._write_one(name, limit=limit) for name in ("adapter_value_prune", "end_notice_prune")) == limit

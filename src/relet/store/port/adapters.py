@@ -1,0 +1,39 @@
+"""The store's protocol for adapters, which run the tasks of another library. See `relet.app.adapter`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Generator, Sequence
+from typing import Any, Protocol, TypeVar
+
+T = TypeVar("T")
+
+
+class AdapterPort(Protocol):
+    """The store methods for an adapter's values, and for the jobs whose end it must report to its library."""
+
+    def write_values(self, script: Callable[[], Generator[Any, Any, T]]) -> T:
+        """Run a script of `relet.store.jobs.adapters` in a transaction, and return its result."""
+        ...
+
+    def read_values(self, keys: Sequence[str]) -> list[tuple[str, str]]:
+        """Return the key and the value of each unexpired field of these keys."""
+        ...
+
+    def take_end_notice(self, tasks: Container[str], hold_us: int) -> bytes | None:
+        """Return a cancelled or dead job of these tasks whose end has not been reported, or None.
+
+        The job is returned again after `hold_us`, unless `delete_end_notice` is called.
+        """
+        ...
+
+    def delete_end_notice(self, job_id: bytes) -> None:
+        """Record that the end of this job has been reported."""
+        ...
+
+    def cancel_unless_running(self, job_id: bytes, reason: str, by: str) -> bool:
+        """Cancel a job that waits for its next run, and return whether it did."""
+        ...
+
+    def prune_adapter_rows(self, limit: int) -> bool:
+        """Delete a batch of expired values, and of notices about deleted jobs. Return whether more may remain."""
+        ...

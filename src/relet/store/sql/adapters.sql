@@ -1,0 +1,52 @@
+-- What adapters for other task libraries keep. See `port/adapters.py`.
+
+-- name: end_notice_add
+insert into relet.end_notice (job_id, task, due_at) select j.id, j.task, 0 from relet.job j where j.id = :job_id
+on conflict (job_id) do update set due_at = 0;
+
+-- name: end_notice_tasks
+select distinct n.task from relet.end_notice n where n.due_at <= relet.now_us();
+
+-- name: end_notice_take
+update relet.end_notice set due_at = relet.now_us() + :hold_us
+where job_id = (
+    select n.job_id from relet.end_notice n where n.task = :task and n.due_at <= relet.now_us()
+    order by n.due_at limit 1 for update skip locked)
+returning job_id;
+
+-- name: end_notice_delete
+-- A notice whose time was reset stays, because its job has ended once more.
+delete from relet.end_notice where job_id = :job_id and due_at <> 0;
+
+-- name: end_notice_prune
+-- Delete the notices of deleted jobs, which are left if no worker knows their task.
+delete from relet.end_notice where job_id in (
+    select n.job_id from relet.end_notice n where (select j.id from relet.job j where j.id = n.job_id) is null
+    limit :limit for update of n skip locked);
+
+-- name: adapter_value_put
+insert into relet.adapter_value (key, field, value, expires_at) values (:key, :field, :value, relet.now_us() + :keep_us)
+on conflict (key, field) do update set value = excluded.value, expires_at = excluded.expires_at;
+
+-- name: adapter_values
+-- The subtraction keeps the planner from using the index of expiry times.
+select v.key, v.value from relet.adapter_value v where v.key = :key and v.expires_at - relet.now_us() > 0;
+
+-- name: adapter_value_count
+select count(*) from relet.adapter_value v where v.key = :key and v.expires_at - relet.now_us() > 0;
+
+-- name: adapter_value_delete
+delete from relet.adapter_value where key = :key;
+
+-- name: adapter_lock
+-- Take or renew a lock, and return a row if that succeeded.
+insert into relet.adapter_value as v (key, field, value, owner, expires_at)
+values (:key, '', '', :owner, relet.now_us() + :keep_us)
+on conflict (key, field) do update set owner = excluded.owner, expires_at = excluded.expires_at
+where v.owner = excluded.owner or v.expires_at <= relet.now_us()
+returning key;
+
+-- name: adapter_value_prune
+delete from relet.adapter_value where (key, field) in (
+    select v.key, v.field from relet.adapter_value v where v.expires_at <= (select relet.now_us())
+    order by v.expires_at limit :limit for update skip locked);

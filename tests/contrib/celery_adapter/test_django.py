@@ -1,0 +1,120 @@
+"""A Django project in Celery's usual layout, with the import changed and Relet installed."""
+
+from importlib.util import find_spec
+
+import pytest
+from psycopg.conninfo import conninfo_to_dict
+
+from tests.contrib.programs import Folder
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+FILES = {
+    "proj/__init__.py": "from .celery import app as celery_app",
+    "proj/celery.py": """
+import os
+from relet.contrib.celery import Celery
+os.environ.setdefault("DJANGO_SETTINGS_MODULE", "proj.settings")
+app = Celery("proj")
+app.config_from_object("django.conf:settings", namespace="CELERY")
+app.autodiscover_tasks()
+""",
+    "proj/settings.py": """
+import os
+SECRET_KEY = "test"
+INSTALLED_APPS = ["relet.contrib.django", "notes", *os.environ.get("MORE_APPS", "").split()]
+CELERY_BROKER_URL = "memory://"
+CELERY_RESULT_BACKEND = "rpc://"
+CELERY_RELET_JOIN_TRANSACTION = not os.environ.get("SEND_AT_ONCE")
+""",
+    "notes/__init__.py": "",
+    "notes/tasks.py": """
+from celery import shared_task
+from django.db import transaction
+
+@shared_task(bind=True)
+def note(self, text):
+    with transaction.atomic():
+        if text == "first":
+            raise self.retry(["retried"], countdown=0)
+    with open("notes.txt", "a") as file:
+        file.write(f"{text}\\n")
+""",
+}
+SEND = """
+import proj, django
+django.setup()
+from celery import chord
+from django.db import transaction
+from notes.tasks import note
+with transaction.atomic():
+    note.delay("rolled-back")
+    transaction.set_rollback(True)
+with transaction.atomic():
+    note.delay("first")
+    note.delay("revoked").revoke()
+    chord([note.si("member"), note.si("member")])(note.si("body"))
+    note.delay_on_commit("committed")
+"""
+SCHEDULE = """
+import proj, django
+django.setup()
+from django_celery_beat.models import IntervalSchedule, PeriodicTask
+interval = IntervalSchedule.objects.create(every=1, period="seconds")
+PeriodicTask.objects.create(name="tick", task="notes.tasks.note", args='["tick"]', interval=interval)
+"""
+MANAGE = ("-m", "django")
+
+
+@pytest.fixture(params=["sqlite", "postgres"])
+def engine(request):
+    return request.param
+
+
+@pytest.fixture
+def project(request, engine, tmp_path):
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "site.db")}
+    if engine == "postgres":
+        options = conninfo_to_dict(request.getfixturevalue("new_migrated_pg_url"))
+        database = {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbname"), "OPTIONS": options}
+    settings = {"proj/settings.py": f"{FILES['proj/settings.py']}DATABASES = {{'default': {database}}}"}
+    for name, text in (FILES | settings).items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    (tmp_path / "notes.txt").touch()
+    return Folder(tmp_path)
+
+
+def notes(project):
+    return sorted((project.path / "notes.txt").read_text().split())
+
+
+def test_delay_joins_the_transaction(project):
+    project.python(*MANAGE, "migrate", "--settings", "proj.settings")
+    project.python("-c", SEND)
+
+    project.python("-m", "relet", "worker", "-A", "proj", "--burst")
+
+    assert notes(project) == ["body", "committed", "member", "member", "retried"]
+
+
+def test_joining_can_be_turned_off_unless_sqlite_would_block(project, engine):
+    project.variables |= {"SEND_AT_ONCE": "1", "DJANGO_SETTINGS_MODULE": "proj.settings"}
+    project.python(*MANAGE, "migrate")
+    project.python("-c", SEND)
+
+    project.python(*MANAGE, "relet", "worker", "--burst")
+
+    assert "body" in notes(project)
+    assert ("rolled-back" in notes(project)) is (engine == "postgres")
+
+
+@pytest.mark.skipif(not find_spec("django_celery_beat"), reason="django-celery-beat does not support this Django")
+def test_django_celery_beat_runs_without_a_slot(project):
+    project.variables["MORE_APPS"] = "django_celery_beat"
+    project.python(*MANAGE, "migrate", "--settings", "proj.settings")
+    project.python("-c", SCHEDULE)
+
+    with project.running("-m", "relet", "worker", "-A", "proj", "-c", "1"):
+        until(lambda: notes(project).count("tick") >= 2)

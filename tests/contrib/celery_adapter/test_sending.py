@@ -1,0 +1,128 @@
+"""The jobs that Celery's messages become, and the result backend. No worker runs here."""
+
+from datetime import UTC, datetime
+from types import SimpleNamespace
+
+import pytest
+from kombu.common import Broadcast
+from starlette.testclient import TestClient
+
+from relet.contrib.celery.jobs import limits_of
+from relet.contrib.celery.messages import unpack
+from relet.errors import PayloadError, UsageError
+from relet.web.pages.page import ROOT
+
+
+def test_routes_and_eta_reach_the_job(shop):
+    eta = datetime(2040, 1, 1, tzinfo=UTC)
+    routed = shop.job(shop.tasks.routed.apply_async(eta=eta)).info()
+    by_topic = shop.job(shop.tasks.add.apply_async((1, 2), exchange="news", routing_key="feed.a.b")).info()
+
+    assert (routed.queue, routed.run_at, by_topic.queue) == ("mail", eta, "feeds")
+
+
+@pytest.mark.parametrize(("broker", "is_higher"), [("redis://broker.invalid", False), ("amqp://broker.invalid", True)])
+def test_priority_keeps_the_order_of_the_old_broker(shop, broker, is_higher):
+    shop.celery.conf.broker_url = broker
+    two, five = (shop.job(shop.tasks.routed.apply_async(priority=n)).info().priority for n in (2, 5))
+
+    assert (five > two) is is_higher
+
+
+@pytest.mark.parametrize("serializer", ["json", "pickle"])
+def test_dashboard_finds_a_celery_id_and_shows_redacted_arguments(shop, serializer):
+    result = shop.tasks.echo.apply_async(("annika", "hunter2"), serializer=serializer, task_id="login-7")
+    job = shop.job(result)
+    assert job.info().args == {"user": "annika", "password": "hunter2"}
+
+    with TestClient(shop.relet.dashboard(open_to_all=True, hosts=["testserver"])) as browser:
+        pages = [browser.get(ROOT + path) for path in ("/jobs?q=login-7", "/jobs/login-7", "/jobs")]
+
+    assert [page.url.path for page in pages[:2]] == [f"{ROOT}/jobs/{job.id}"] * 2
+    for page in pages:
+        assert "annika" in page.text
+        assert not any(hidden in page.text for hidden in ("hunter2", "__message__", "root_id"))
+
+
+def test_arguments_that_cannot_be_redacted_are_not_shown(shop):
+    unnamed = shop.celery.send_task("other.login", ["hunter2"])
+    concealed = shop.tasks.add.apply_async(("hunter", "2"), argsrepr="(hidden)")
+
+    assert [shop.job(each).info().args for each in (unnamed, concealed)] == [{"args": ["<str>"]}, {"args": "(hidden)"}]
+
+
+def test_edited_preview_is_refused(shop):
+    result = shop.tasks.add.apply_async((1, 2), serializer="pickle")
+    (row,) = shop.celery.relet_adapter.bridge.jobs_of(result.id)
+
+    with pytest.raises(PayloadError, match="cannot be edited"):
+        unpack(row.args.replace('"x":1', '"x":5', 1), row.queue)
+
+
+def test_native_task_does_not_silently_end_a_canvas(shop):
+    with pytest.raises(UsageError, match="native"):
+        shop.celery.send_task("shop.double", [1], link=shop.tasks.add.s(1))
+
+
+def test_explicit_max_payload_applies(shop):
+    shop.relet.settings = shop.relet.settings.override({"max_payload": "2K"})
+
+    with pytest.raises(PayloadError, match="max_payload"):
+        shop.tasks.echo.delay("x" * 3000)
+
+
+def test_eager_mode_creates_no_job(shop):
+    shop.celery.conf.task_always_eager = True
+
+    assert (shop.tasks.add.s(1, 2) | shop.tasks.add.s(3)).delay().get() == 6
+    assert shop.relet.jobs.list() == []
+
+
+def test_revoke_and_purge_need_no_worker(shop):
+    first, *_ = [shop.tasks.add.delay(n, n) for n in range(3)]
+
+    first.revoke()
+
+    assert first.state == "REVOKED"
+    with shop.celery.connection() as connection:
+        assert connection.default_channel.queue_declare("celery", passive=True).message_count == 2
+    assert shop.celery.control.purge() == 2
+    assert shop.celery.control.inspect().ping() is None
+
+
+def test_unsupported_calls_say_what_to_do(shop):
+    shop.celery.conf.task_queues = [Broadcast("everyone")]
+
+    with pytest.raises(UsageError, match="queue of its own"):
+        shop.tasks.add.apply_async((1, 2), queue="everyone")
+    with pytest.raises(UsageError, match="ids of the tasks"):
+        shop.celery.control.revoke_by_stamped_headers({"order": 1})
+
+
+def test_results_expire(shop):
+    backend = shop.celery.backend
+    backend.mark_as_done("kept", 1)
+    backend.expires = -1
+    backend.mark_as_done("expired", 1)
+
+    assert [backend.get_state(each) for each in ("kept", "expired")] == ["SUCCESS", "PENDING"]
+    bridge = shop.celery.relet_adapter.bridge
+    assert [bridge.change(lambda store: store.prune_adapter_rows(1)) for _ in range(2)] == [True, False]
+
+
+def test_chord_counts_a_repeated_member_once(shop):
+    backend = shop.celery.backend
+    backend.set_chord_size("group", 2)
+
+    for index in (1, 1, 0, 0):
+        member = SimpleNamespace(id=f"member-{index}", group="group", group_index=index, chord=shop.tasks.total.s())
+        backend.on_chord_part_return(member, "SUCCESS", index)
+
+    assert [job.args for job in shop.relet.jobs.list()] == [{"numbers": [0, 1]}]
+
+
+@pytest.mark.parametrize(("given", "rate"), [("10/m", "10/min"), (5, "5/s"), ("0.5/s", "1/2s")])
+def test_rate_limit_becomes_a_limit(shop, given, rate):
+    (limit,) = limits_of(SimpleNamespace(name="shop.add", rate_limit=given, app=shop.celery))
+
+    assert [str(each) for each in limit.rule.rates] == [rate]

@@ -1,0 +1,161 @@
+"""The life of a worker with a Celery application: its settings, signals, schedules, shutdown and death."""
+
+import pytest
+from celery import chord
+from celery.exceptions import WorkerLostError
+
+from tests.contrib.celery_adapter.deployment import value
+from tests.support.waiting import WAIT_SECONDS, until
+
+pytestmark = pytest.mark.slow
+
+
+def test_killed_task_runs_again_only_with_acks_late(shop):
+    early = shop.tasks.wait.delay("early")
+    late = chord([shop.tasks.wait_late.s("late"), shop.tasks.add.s(1, 1)])(shop.tasks.total.s())
+    with shop.worker() as worker:
+        shop.await_event("waiting early")
+        shop.await_event("waiting late")
+        worker.kill()
+
+    with shop.worker():
+        until(lambda: shop.events().count("waiting late") == 2)
+        (shop.path / "late").touch()
+        assert value(late) == 3
+        with pytest.raises(WorkerLostError, match="acks_late"):
+            value(early)
+        assert (shop.events().count("waiting early"), shop.events().count("total 1 2")) == (1, 1)
+
+        (shop.path / "early").touch()
+        shop.job(early, "dead").retry()
+        until(lambda: shop.celery.AsyncResult(early.id).successful())
+
+
+def test_death_after_a_task_has_ended_neither_fails_it_nor_repeats_its_chain(shop):
+    shop.extend("signals.task_postrun.connect(lambda task_id, task, **_: die_once(task_id), weak=False)")
+    (shop.path / "exists").touch()
+    result = (shop.tasks.die_and_return.s("exists") | shop.tasks.echo.s()).delay()
+
+    with shop.worker():
+        shop.job(result.parent, "succeeded")
+        shop.job(result, "succeeded")
+
+
+def test_shutdown_waits_for_the_task_and_sends_signals(shop):
+    result = shop.tasks.wait.delay("go")
+    with shop.worker() as worker:
+        shop.await_event("waiting go")
+        worker.terminate()
+        shop.await_event("worker_shutting_down")
+        (shop.path / "go").touch()
+        assert worker.wait(WAIT_SECONDS) == 0
+
+    assert value(result) == 1
+    assert shop.events().count(f"received shop.wait {worker.pid}") == 1
+    assert "on a signal jobs get 7d" in (shop.path / "0.log").read_text()
+    signals = [each.removeprefix("worker_") for each in dict.fromkeys(shop.events()) if each.startswith("worker_")]
+    assert signals == ["init", "ready", "shutting_down", "process_shutdown", "shutdown"]
+
+
+def test_worker_follows_flags_and_settings(shop):
+    pids = [shop.tasks.process.delay() for _ in range(4)]
+    pickled = shop.tasks.total.apply_async([{1, 2}], serializer="pickle")
+    elsewhere = shop.tasks.routed.delay()
+    settings = {"worker_max_tasks_per_child": 2, "accept_content": ["json", "pickle"]}
+
+    log = shop.command("worker", "-A", "shop.app", "--burst", "-Q", "celery,feeds", "-c", "1", **settings)
+
+    assert "1 slot" in log
+    assert len({value(each)[0] for each in pids}) == 2
+    assert (value(pickled), elsewhere.state) == (3, "PENDING")
+
+
+def test_beat_schedule_follows_the_code(shop):
+    def entry(label, **more):
+        return {label: {"task": "shop.periodic", "schedule": 1, "args": [label], **more}}
+
+    first = entry("old") | entry("relative", relative=True) | entry("rare", schedule=100 * 365 * 86400)
+    with shop.worker(worker_pool="solo", beat_schedule=first):
+        shop.await_event("periodic old acme")
+        shop.await_event("periodic relative acme")
+    assert "periodic rare acme" not in shop.events()
+    before = len(shop.relet.jobs.list(args={"label": "old"}))
+
+    shop.extend("app.on_after_finalize.connect(lambda **_: app.add_periodic_task(1, periodic.s('new')), weak=False)")
+    with shop.worker(worker_pool="threads"):
+        until(lambda: shop.events().count("periodic new acme") >= 2)
+
+    assert len(shop.relet.jobs.list(args={"label": "old"})) == before
+
+
+UNSUPPORTED = """
+from celery.bootsteps import Step
+from kombu.common import Broadcast
+app.steps["worker"].add(type("Probe", (Step,), {}))
+app.conf.update(task_queues=[Broadcast("everyone")], worker_send_task_events=True, worker_pool="gevent")
+"""
+
+
+@pytest.mark.parametrize("command", [["doctor"], ["worker", "--burst"]])
+def test_unsupported_features_are_reported(shop, command):
+    shop.extend(UNSUPPORTED)
+
+    with shop.folder().running("-m", "relet", *command, "-A", "shop") as process:
+        process.wait(WAIT_SECONDS)
+
+    for text in ("boot steps do not run: Probe", "everyone", "Flower shows", "gevent pool", "stamp", "worker_ready"):
+        assert text in (shop.path / "0.log").read_text()
+
+
+def test_plain_celery_app_is_told_which_import_to_change(shop):
+    (shop.path / "plain.py").write_text("import celery\napp = celery.Celery(broker='memory://')")
+
+    assert "from relet.contrib.celery import Celery" in shop.command("worker", "-A", "plain", status=3)
+
+
+LOGGING = """
+import logging
+signals.after_setup_logger.connect(lambda logger, **_: logger.addHandler(logging.FileHandler("events")), weak=False)
+signals.task_success.connect(lambda **_: logging.getLogger("shop").info("it has worked"), weak=False)
+"""
+
+
+def test_logging_signal_gets_each_record_once(shop):
+    shop.extend(LOGGING)
+    shop.tasks.add.delay(1, 2)
+
+    shop.command("worker", "-A", "shop", "--burst")
+
+    assert shop.events().count("it has worked") == 1
+
+
+SENTRY = """
+import sentry_sdk
+from sentry_sdk.integrations.celery import CeleryIntegration
+from sentry_sdk.integrations.logging import LoggingIntegration
+class Recorder(sentry_sdk.transport.Transport):
+    def capture_envelope(self, envelope):
+        if event := envelope.get_event():
+            record("sentry", event["exception"]["values"][-1]["type"] if "exception" in event else "message")
+integrations = [CeleryIntegration(), LoggingIntegration(event_level=40)]
+sentry_sdk.init("http://key@sentry.invalid/1", transport=Recorder, integrations=integrations, auto_enabling_integrations=False)
+"""
+
+
+@pytest.mark.parametrize(
+    "more", ["", "from relet.contrib.sentry import instrument; instrument(app.relet)"], ids=["alone", "both"]
+)
+def test_sentry_gets_one_event_for_each_failure(shop, more):
+    shop.extend(SENTRY + more)
+    results = [
+        shop.tasks.flaky.delay(9),
+        shop.tasks.die.delay("died"),
+        shop.tasks.wait.apply_async(["never"], time_limit=0.5),
+    ]
+
+    with shop.worker():
+        for result in results:
+            shop.job(result, "dead")
+
+    events = sorted(each for each in shop.events() if each.startswith("sentry"))
+    assert events == ["sentry OSError", "sentry TimeLimitExceeded", "sentry WorkerLostError"]
