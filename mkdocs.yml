@@ -10,7 +10,6 @@ exclude_docs: |
   *.py
   __pycache__/
 not_in_nav: |
-  /decisions/
   /repository/
 validation:
   omitted_files: warn
@@ -19,14 +18,20 @@ validation:
 
 theme:
   name: material
+  logo: images/logo.svg
+  favicon: images/logo.svg
   font: false # The site loads nothing from other hosts.
   features: [content.code.copy, navigation.footer, navigation.top, search.highlight, search.suggest, toc.follow]
   palette:
     - media: "(prefers-color-scheme: light)"
       scheme: default
+      primary: custom
+      accent: teal
       toggle: { icon: material/weather-night, name: Switch to the dark theme }
     - media: "(prefers-color-scheme: dark)"
       scheme: slate
+      primary: custom
+      accent: teal
       toggle: { icon: material/weather-sunny, name: Switch to the light theme }
 
 plugins:

@@ -52,7 +52,7 @@ def main() -> int:
         "--write",
         "--write-readme",
         action="store_true",
-        help="update the tables in README.md, benchmarks/README.md and docs/reference/figures.md",
+        help="update the tables in benchmarks/README.md and docs/reference/figures.md",
     )
     args = parser.parse_args()
     # Exiting through SystemExit also stops the workers and the database server.

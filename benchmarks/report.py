@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from benchmarks.core import Measurement
 from benchmarks.targets import TARGETS, Target
-from tests.support.pages import FIGURES, README, ROOT, between_marks
+from tests.support.pages import FIGURES, ROOT, between_marks
 
 TARGETS_PAGE = ROOT / "benchmarks" / "README.md"
 
@@ -28,17 +28,9 @@ class TableRow(NamedTuple):
     """If True, the row shows the ratio to the baseline instead of the absolute value."""
 
 
-HEADLINES = (
-    TableRow("drain, one worker process", "jobs run by one worker process"),
-    TableRow("enqueue_many, with encoding", "jobs enqueued by `enqueue_many`"),
-    TableRow("start on an idle system, p50", "from `enqueue` to the task's first line, median"),
-    TableRow("job of a killed process runs again, same host", "from `kill -9` to the next run of its job, worst of 10"),
-)
-"""The rows of the results table in the README."""
-
 REFERENCE_TABLES = {
     "figures": (
-        *HEADLINES[:1],
+        TableRow("drain, one worker process", "jobs run by one worker process"),
         TableRow("drain, two worker processes", "jobs run by two worker processes"),
         TableRow("drain, 1 at a time", "jobs run by a worker with one slot"),
         TableRow("worker CPU time per job", "worker CPU time per job"),
@@ -53,10 +45,10 @@ REFERENCE_TABLES = {
         TableRow(
             "CPU time per job, 3,000 queues", "CPU time per job with 3,000 queues, relative to one queue", as_ratio=True
         ),
-        *HEADLINES[1:2],
+        TableRow("enqueue_many, with encoding", "jobs enqueued by `enqueue_many`"),
         TableRow("enqueue, one by one", "jobs enqueued by `enqueue` in one thread"),
         TableRow("enqueue, 64 threads", "jobs enqueued by `enqueue` in 64 threads"),
-        *HEADLINES[2:3],
+        TableRow("start on an idle system, p50", "from `enqueue` to the task's first line, median"),
         TableRow("start on an idle system, p99", "from `enqueue` to the task's first line, p99"),
         TableRow("start with quick claims, p50", 'median start time with `claims = "quick"`'),
         TableRow(
@@ -64,7 +56,9 @@ REFERENCE_TABLES = {
             "time to claim 100 of 1,000,000 waiting jobs, relative to 100 of 5,000",
             as_ratio=True,
         ),
-        *HEADLINES[3:],
+        TableRow(
+            "job of a killed process runs again, same host", "from `kill -9` to the next run of its job, worst of 10"
+        ),
         TableRow("idle worker", "idle worker"),
         TableRow("idle worker's memory", "memory of an idle worker"),
         TableRow("idle worker's statements", "SQL statements of an idle worker"),
@@ -184,15 +178,14 @@ def _target_row(target: Target, measurement: Measurement) -> str:
 def update_docs(run_conditions: str, results: Mapping[str, Sequence[Measurement]]) -> None:
     """Update the results tables in the docs, between their marker comments.
 
-    The reference gets the full tables, the README the headline results, and benchmarks/README.md the comparison with
-    the targets. A table without new measurements is left unchanged.
+    The reference gets the full tables, and benchmarks/README.md the comparison with the targets.
+    A table without new measurements is left unchanged.
     """
     head = f"Measured by `make bench`: {run_conditions}."
     for mark, measurements in results.items():
         if measurements:
             between_marks(FIGURES, f"{head}\n\n{engine_table(measurements, REFERENCE_TABLES[mark])}", mark)
         if measurements and mark == "figures":
-            between_marks(README, engine_table(measurements, HEADLINES))
             between_marks(TARGETS_PAGE, f"{head}\n\n" + "\n".join(target_table(measurements)), "aims")
 
 

@@ -1,4 +1,4 @@
-"""Generate the reference pages that are derived from the code.
+"""Generate the reference pages that are kept in the repository. The site adds those of generators/subjects.py.
 
 python docs/generate.py           write the pages
 python docs/generate.py --check   exit with status 1 if any page is out of date
@@ -14,23 +14,17 @@ REFERENCE = Path(__file__).parent / "reference"
 # When this file runs as a script, the repository root is not on the import path.
 sys.path.insert(0, str(REFERENCE.parents[1]))
 
-from docs.generators.api import api
 from docs.generators.command_line import command_line
-from docs.generators.decisions import decisions
 from docs.generators.http import http
 from docs.generators.lists import errors, programs, settings, states
-from docs.generators.records import records
 
 PAGES: dict[str, Callable[[], str]] = {
-    "api.md": api,
     "http-api.md": http,
     "settings.md": settings,
     "programs.md": programs,
     "command-line.md": command_line,
-    "json.md": records,
     "states.md": states,
     "errors.md": errors,
-    "../decisions/README.md": decisions,
 }
 
 

@@ -35,7 +35,7 @@ RELET = Guarantees(
         "yes",
         "yes: `ctx.transaction()`",
     ),
-    ("docs/guarantees.md", "docs/explanation/leases.md", "the tests of this repository"),
+    ("docs/guarantees.md", "docs/how-it-works.md", "the tests of this repository"),
 )
 
 GUARANTEES = {

@@ -6,10 +6,11 @@ import inspect
 from collections.abc import Iterator, Mapping
 from enum import Enum
 from functools import cache
+from importlib import import_module
 from typing import Any, NamedTuple
 
 import relet
-from docs.generators.markdown import cell, page, table
+from docs.generators.markdown import anchor, cell, table
 from docs.generators.signatures import (
     Attribute,
     code_block,
@@ -44,51 +45,83 @@ class PublicObject(NamedTuple):
     """The name of the how-to page that explains the object, or an empty string."""
 
 
-PUBLIC_OBJECTS = (
-    PublicObject("app", App, "App"),
-    PublicObject("task", Task, "Task", "enqueue"),
-    PublicObject("call", Call, ""),
-    PublicObject("job", Job, "Job", "enqueue"),
-    PublicObject("ctx", Context, "Context"),
-    PublicObject("enqueue", Enqueue, "Enqueue"),
-    PublicObject("ctx.lease", Lease, "Lease", "effects"),
-    PublicObject("flow", Flow, "Flow", "flows"),
-    PublicObject("chain(…)", Chain, "Chains", "dependencies"),
-    PublicObject("group(…)", Group, "Groups", "dependencies"),
-    PublicObject("batch", Batch, "Batches", "dependencies"),
-    PublicObject("app.batches", type(_APP.batches), ""),
-    PublicObject("app.jobs", type(_APP.jobs), "Many jobs"),
-    PublicObject("app.bulk", type(_APP.bulk), "Bulk actions and customers", "bulk-actions"),
-    PublicObject("app.customers", type(_APP.customers), ""),
-    PublicObject("app.views", type(_APP.views), ""),
-    PublicObject("app.dead", type(_APP.dead), "Dead letters", "dead-letters"),
-    PublicObject("app.flows", type(_APP.flows), "Flows from outside", "operate-flows"),
-    PublicObject("app.queues", type(_APP.queues), "Queues", "queues"),
-    PublicObject("queue", type(_APP.queues["mail"]), ""),
-    PublicObject("app.routines", type(_APP.routines), "Routines", "routines"),
-    PublicObject("routine", type(_APP.routines["a"]), ""),
-    PublicObject("app.schedules", type(_APP.schedules), ""),
-    PublicObject("schedule", type(_APP.schedules["a"]), ""),
-    PublicObject("app.keys", type(_APP.keys), "Encryption keys", "encryption"),
-    PublicObject("app.lines", type(_APP.lines), "Lines of order keys", "order"),
-    PublicObject("line", type(_APP.lines["a"]), ""),
-    PublicObject("app.limits", type(_APP.limits), "Limits", "queues"),
-    PublicObject("limit", type(_APP.limits["a"]), ""),
-    PublicObject("app.breakers", type(_APP.breakers), "Circuit breakers", "circuit-breakers"),
-    PublicObject("breaker", type(_APP.breakers["a"]), ""),
-    PublicObject("app.costs", type(_APP.costs), "Costs and budgets", "costs"),
-    PublicObject("app.budgets", type(_APP.budgets), ""),
-    PublicObject("budget", type(_APP.budgets["a"]), ""),
-    PublicObject("app.alerts", type(_APP.alerts), "Alerts", "alerts"),
-    PublicObject("app.webhooks", type(_APP.webhooks), "Webhooks", "webhooks"),
-    PublicObject("webhook", type(_APP.webhooks["a"]), ""),
-    PublicObject("app.figures", type(_APP.figures), "Figures"),
-    PublicObject("app.workers", type(_APP.workers), "Workers"),
-    PublicObject("app.leases", type(_APP.leases), ""),
-    PublicObject("worker", Worker, ""),
-    PublicObject("app.tokens", type(_APP.tokens), "Tokens", "http-api"),
-    PublicObject("t", Harness, "Testing", "testing"),
-)
+SUBJECTS = {
+    "The app": (PublicObject("app", App, "App"),),
+    "Tasks and jobs": (
+        PublicObject("task", Task, "Task", "tasks"),
+        PublicObject("call", Call, ""),
+        PublicObject("job", Job, "Job", "tasks"),
+        PublicObject("chain(…)", Chain, "Chains", "chains"),
+        PublicObject("group(…)", Group, "Groups", "chains"),
+        PublicObject("batch", Batch, "Batches", "chains"),
+        PublicObject("app.batches", type(_APP.batches), ""),
+    ),
+    "Inside a task": (
+        PublicObject("ctx", Context, "Context"),
+        PublicObject("ctx.lease", Lease, "Lease", "transactions"),
+        PublicObject("enqueue", Enqueue, "Enqueue"),
+    ),
+    "Flows": (
+        PublicObject("flow", Flow, "Flow", "flows"),
+        PublicObject("app.flows", type(_APP.flows), "Flows from outside", "flow-failures"),
+    ),
+    "Managing jobs": (
+        PublicObject("app.jobs", type(_APP.jobs), "Many jobs"),
+        PublicObject("app.dead", type(_APP.dead), "Dead letters", "failures"),
+        PublicObject("app.bulk", type(_APP.bulk), "Bulk actions and customers", "dashboard"),
+        PublicObject("app.customers", type(_APP.customers), ""),
+        PublicObject("app.views", type(_APP.views), ""),
+        PublicObject("app.lines", type(_APP.lines), "Lines of order keys", "unique"),
+        PublicObject("line", type(_APP.lines["a"]), ""),
+    ),
+    "Queues and limits": (
+        PublicObject("app.queues", type(_APP.queues), "Queues", "queues"),
+        PublicObject("queue", type(_APP.queues["mail"]), ""),
+        PublicObject("app.limits", type(_APP.limits), "Limits", "queues"),
+        PublicObject("limit", type(_APP.limits["a"]), ""),
+        PublicObject("app.breakers", type(_APP.breakers), "Circuit breakers", "queues"),
+        PublicObject("breaker", type(_APP.breakers["a"]), ""),
+        PublicObject("app.costs", type(_APP.costs), "Costs and budgets", "costs"),
+        PublicObject("app.budgets", type(_APP.budgets), ""),
+        PublicObject("budget", type(_APP.budgets["a"]), ""),
+    ),
+    "Routines and schedules": (
+        PublicObject("app.routines", type(_APP.routines), "Routines", "periodic"),
+        PublicObject("routine", type(_APP.routines["a"]), ""),
+        PublicObject("app.schedules", type(_APP.schedules), ""),
+        PublicObject("schedule", type(_APP.schedules["a"]), ""),
+    ),
+    "Operations": (
+        PublicObject("app.workers", type(_APP.workers), "Workers"),
+        PublicObject("app.leases", type(_APP.leases), ""),
+        PublicObject("worker", Worker, ""),
+        PublicObject("app.figures", type(_APP.figures), "Figures"),
+        PublicObject("app.alerts", type(_APP.alerts), "Alerts", "alerts"),
+        PublicObject("app.webhooks", type(_APP.webhooks), "Webhooks", "webhooks"),
+        PublicObject("webhook", type(_APP.webhooks["a"]), ""),
+        PublicObject("app.tokens", type(_APP.tokens), "Tokens", "dashboard"),
+        PublicObject("app.keys", type(_APP.keys), "Encryption keys", "encryption"),
+    ),
+    "Test harness": (PublicObject("t", Harness, "Testing", "testing"),),
+}
+"""The objects on each page, by its title."""
+
+PUBLIC_OBJECTS = tuple(entry for entries in SUBJECTS.values() for entry in entries)
+
+OTHER_MODULES = {
+    "relet.testing": ("relet_test", "inline"),
+    "relet.contrib.alembic": ("include_name",),
+    "relet.contrib.otel": ("instrument",),
+    "relet.contrib.sentry": ("instrument",),
+    "relet.contrib.pydantic_ai": ("ReletDurability",),
+    "relet.web.visitor": ("Visitor", "Role"),
+    "relet.web.metrics": ("exposition",),
+    "relet.web.rising": ("Rising",),
+    "relet.work.worker": ("Worker",),
+    "relet.work.style": ("ProcessingWorker", "ProcessingJob"),
+    "relet.clock": ("ManualClock",),
+}
+"""The public names that `relet` itself does not export, by their import path."""
 
 
 INTERNAL = {
@@ -118,95 +151,67 @@ _TASK_ARGUMENTS = (
     "matches the jobs whose `order_id` is 7, whatever their other arguments are."
 )
 ARGUMENT_NOTES = {
-    "app.worker": "Any [setting](settings.md) can be a keyword argument. The call returns a "
-    "[`Worker`](#worker-class-worker), which you can also start and stop yourself.",
-    "app.run": "It takes the same [settings](settings.md) as [`app.worker`](#appworker).",
-    "app.around_run": "In the signature, `*given` stands for the [tasks](#task) to wrap.",
-    "app.costs.total": "For the keyword arguments, see [`app.costs.sum`](#appcostssum).",
-    "budget.set": "For the keyword arguments, see the table under [`app.budget`](#appbudget).",
+    "app.worker": "Any [setting](../settings.md) can be a keyword argument. The call returns a "
+    "[`Worker`](../api.md#worker-class-worker), which you can also start and stop yourself.",
+    "ProcessingWorker": "Any [setting](../settings.md) can be a further keyword argument.",
+    "app.run": "It takes the same [settings](../settings.md) as [`app.worker`](../api.md#appworker).",
+    "app.around_run": "In the signature, `*given` stands for the [tasks](../api.md#task) to wrap.",
+    "app.costs.total": "For the keyword arguments, see [`app.costs.sum`](../api.md#appcostssum).",
+    "budget.set": "For the keyword arguments, see the table under [`app.budget`](../api.md#appbudget).",
     **dict.fromkeys(("t.enqueued", "t.assert_enqueued", "t.refute_enqueued", "t.result"), _TASK_ARGUMENTS),
 }
 """Explanations for the methods whose signatures do not show which arguments they take."""
 
 
-def api() -> str:
-    """Render api.md."""
-    return page(
-        "Python API",
-        """
-        This page lists every public class and method under the name by which you usually reach it, for example
-        `app.dead.retry` or `ctx.log`. The fields of returned records are in [Records](json.md), and the exceptions are in
-        [Errors](errors.md). These rules hold for all methods:
-
-        - A `Duration` is a number of seconds, a `timedelta`, or text such as `"250ms"`, `"30s"`, `"1h30m"` or `"2d"`. It
-          is between zero and 100 years.
-        - A `datetime` that you pass needs a time zone. Times that Relet returns are in UTC.
-        - A `Priority` is `"low"`, `"normal"`, `"high"`, `"critical"` or an integer.
-        - In a signature, `P` stands for a task's parameters, and `R` for its return type.
-        - The *store* is the database that holds the jobs. The [glossary](../glossary.md) explains the other terms.
-        - You can pass an id as a `UUID` or as a string.
-        - The parameter `by` says who made a change, for the audit log. It defaults to the user who runs the process.
-        - If a parameter's default is shown as `...`, leaving it out keeps the value that is currently set.
-        - You may call any method from any thread.
-        - A lookup such as `app.queues["mail"]` does not read the database. It returns a *handle*: an object with a
-          `name`, whose methods act on that queue.
-        - A job or name that does not exist raises `NotFound`, except that every queue name is valid. A wrong argument
-          raises `UsageError`.
-        """,
-        *map(_object_section, PUBLIC_OBJECTS),
-        _exports_section(),
-        *(
+def api() -> dict[str, list[str]]:
+    """Return the sections of each page, by its title."""
+    return {
+        **{title: [_object_section(entry) for entry in entries] for title, entries in SUBJECTS.items()},
+        "Options and filters": [
             f"## {title}\n\n{docstring_text(kind.__doc__)}\n\n{_options_table(kind)}"
             for kind, title in OPTION_TITLES.items()
-        ),
-        """
-        ## What can be an argument or a result
-
-        Relet stores arguments and results as JSON, and uses your type hints to restore them. For example, a parameter
-        that is annotated as `datetime` is stored as text, but your task receives a `datetime`. A parameter without a
-        hint takes whatever `json.dumps` takes.
-
-        A hint can be `str`, a number, `bool`, `None`, a list, tuple, set or dictionary, a dataclass, `TypedDict`,
-        `NamedTuple`, an enum, `datetime`, `date`, `time`, `timedelta`, `UUID`, `Decimal`, `Path` or `bytes`. Classes of
-        msgspec, attrs and pydantic work too. A union works if its members look different in JSON, as in `int | str`.
-Unions of pydantic models, pydantic's own types such as `HttpUrl`, and SQLModel rows work as well. A numpy number or
-boolean arrives as Python's own, and an `int` may be passed for a `Decimal`.
-
-        The values must follow these rules:
-
-        - Integers must fit 64 bits, and floats must be finite.
-        - Text must contain no NUL character and no lone surrogate.
-        - A `datetime` must have a time zone, except in a result without a hint.
-        - Values may be nested 100 levels deep. The arguments of a job, and its result, may each take 256 kB
-          (`max_payload`).
-        - Relet refuses a value that would arrive changed, with [a few exceptions](job-rules.md#arguments-and-results). The
-          rules are the same for every database.
-        """,
-    )
+        ],
+        "Other imports": [_exports_section(), _other_modules_section()],
+    }
 
 
 def _exports_section() -> str:
     """Describe each name that `relet` exports and that has no section of its own."""
     described = {entry.kind for entry in PUBLIC_OBJECTS}
     exports = {name: getattr(relet, name) for name in relet.__all__}
-    above = ", ".join(f"`{name}`" for name, export in exports.items() if export in described)
-    parts = [
-        "## Other imports",
-        f"This section describes the names that you can import from `relet`, except for {above}, which are above.",
-    ]
+    elsewhere = ", ".join(f"`{name}`" for name, export in exports.items() if export in described)
+    parts = ["## From `relet`", f"You can import these names from `relet`, as well as {elsewhere}."]
     for name, export in exports.items():
-        if export in described:
-            continue
-        parts.append(f"### `{name}`")
-        if inspect.ismodule(export):
-            parts.append("The module with Relet's [exception classes](errors.md).")
-        elif inspect.isclass(export) and issubclass(export, Enum | Routine | Context):
-            parts.append(docstring_text(export.__doc__))
-        else:
-            parts += [code_block(signature_of(name, export)), docstring_text(export.__doc__)]
-            if inspect.isclass(export) and any(field.doc for field in fields_of(export).values()):
-                parts.append(_options_table(export))
+        if export not in described:
+            parts += [f"### `{name}`", *_describe_export(name, export)]
     return "\n\n".join(parts)
+
+
+def _other_modules_section() -> str:
+    parts = [
+        "## From other modules",
+        (
+            "The guides describe [`relet.contrib.django`](../../how-to/django.md) and "
+            "[`relet.contrib.celery`](../../how-to/celery.md). The [records](../json.md) are in `relet.records`."
+        ),
+    ]
+    for module, names in OTHER_MODULES.items():
+        for name in names:
+            parts += [f"### `{module}.{name}`", *_describe_export(name, getattr(import_module(module), name))]
+    return "\n\n".join(parts)
+
+
+def _describe_export(name: str, export: Any) -> Iterator[str]:
+    if inspect.ismodule(export):
+        yield "The module with Relet's [exception classes](../errors.md)."
+    elif inspect.isclass(export) and issubclass(export, Enum | Routine | Context | Worker):
+        yield docstring_text(export.__doc__)
+    else:
+        yield code_block(signature_of(name, export))
+        yield docstring_text(export.__doc__)
+        yield ARGUMENT_NOTES.get(name, "")
+        if name in relet.__all__ and inspect.isclass(export) and any(field.doc for field in fields_of(export).values()):
+            yield _options_table(export)
 
 
 def _object_section(entry: PublicObject) -> str:
@@ -219,7 +224,7 @@ def _object_section(entry: PublicObject) -> str:
     if entry.kind is App:
         parts.append(docstring_text(App.__init__.__doc__))
     if entry.guide:
-        parts.append(f"[The guide](../how-to/{entry.guide}.md) has examples.")
+        parts.append(f"[The guide](../../how-to/{entry.guide}.md) has examples.")
     members = _public_members(entry.kind)
     base = next((candidate for candidate in PUBLIC_OBJECTS if candidate.kind in entry.kind.__mro__[1:]), None)
     inherited = _public_members(base.kind) if base else {}
@@ -249,7 +254,7 @@ def _member_section(owner: str, name: str, members: Mapping[str, Any]) -> Iterat
         if options := options_of(value):
             title = OPTION_TITLES.get(options)
             if title:
-                yield f"For `**options`, see [{title}](#{_anchor(title)})."
+                yield f"For `**options`, see [{title}](../api.md#{anchor(title)})."
             else:
                 yield f"You can pass these options as keyword arguments:\n\n{_options_table(options)}"
     else:
@@ -267,10 +272,6 @@ def _as_attribute(value: Any) -> Attribute:
     getter = getattr(value, "fget", None) or getattr(value, "func", None)
     annotation = inspect.signature(getter).return_annotation if getter else ""
     return Attribute(type_text(annotation), inspect.getdoc(value) or "")
-
-
-def _anchor(title: str) -> str:
-    return title.lower().replace(".", "").replace(" ", "-")
 
 
 @cache
@@ -297,7 +298,7 @@ def _options_table(kind: type[Any]) -> str:
     note = ""
     if fields.keys() > task_options.keys():
         fields = {name: field for name, field in fields.items() if name not in task_options}
-        note = "\n\nThe [options of a task](#options-of-a-task) are accepted too."
+        note = "\n\nThe [options of a task](../api.md#options-of-a-task) are accepted too."
     if kind in (CallOptions, RoutineOptions):  # These classes document only the options that differ from a task's.
         fields = {
             name: field._replace(doc=field.doc or task_options.get(name, field).doc) for name, field in fields.items()

@@ -33,7 +33,7 @@ EXTRA_NOTES = {
     "run": " `relet run TASK ARG …` calls the task directly. `relet run --once` runs the jobs that are ready in the database.",
     "uptime": " The error budget is the downtime that a queue may still have before it misses the uptime target, "
     "which you set with `--objective`.",
-    "why": " Routines and schedules are Relet's [periodic tasks](../how-to/routines.md).",
+    "why": " Routines and schedules are Relet's [periodic tasks](../how-to/periodic.md).",
     "move": " The command copies Relet's own tables from one database to the other, but not your application's tables. "
     "[The guide](../how-to/move.md) lists the steps.",
     "worker": " You can pass any [setting](settings.md) as a flag, for example `log_level` as `--log-level`."

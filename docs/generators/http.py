@@ -80,6 +80,21 @@ def http() -> str:
         the items by a filter or by their ids. Pass `dry_run` to count them without changing anything.
         """,
         "```text\n" + "\n\n".join(blocks) + "\n```",
+        """
+        ## Caching and timeouts
+
+        `GET /status`, `/queues`, `/health` and `/metrics` are cached for one second, or for five if the database is
+        busy. A client has one minute to send its request, and is disconnected if it reads nothing for 30 seconds.
+
+        ## Compatibility paths
+
+        For existing scripts and monitors, the server also answers these requests at its root:
+
+        - `GET /health`, `/worker/stats`, `/distributed/stats`, `/api/admin/workers/health` and `/hiqlite/health`
+        - `POST /new-job`, with `task` and the task's arguments, and `GET /jobs/{id}`
+        - `POST /distributed/recover-orphans`
+        - `GET`, `PATCH` and `DELETE /api/admin/dead-letter-queue`
+        """,
     )
 
 

@@ -84,7 +84,7 @@ def programs() -> str:
         """
         `relet up` starts your workers and other programs, and restarts them when they fail. This page lists its
         configuration keys. Where the process manager PM2 has the same option, Relet uses PM2's name for it.
-        [The guide](../how-to/supervisor.md) has examples.
+        [The guide](../how-to/deploy.md#supervise-processes-with-relet-up) has examples.
 
         Define each program that `relet up` should run in a table of its own in `relet.toml`, such as `[up.mailer]`.
         Options that you put directly under `[up]` apply to all programs, unless a program's table overrides them. In
@@ -97,7 +97,51 @@ def programs() -> str:
         key is in parentheses.
         """,
         _items(rows),
+        _SUPERVISOR,
     )
+
+
+_SUPERVISOR = """
+## States and signals
+
+| State in `relet up status` | Meaning |
+|---|---|
+| `launching` | The process has started, but is not ready yet. |
+| `online` | The process is ready. |
+| `standby` | The worker is ready, but another worker of its group is active. |
+| `draining` | The worker is finishing its jobs before it exits. |
+| `stopping` | The process was told to exit. |
+| `waiting` | The process will be restarted after a delay. |
+| `stopped` | The process has exited. |
+| `errored` | The supervisor has given up restarting the process. |
+
+| Signal | What `relet up` does |
+|---|---|
+| SIGTERM or SIGINT | Stops all programs. Workers get the time in `grace` to finish their jobs. |
+| A second such signal, or SIGQUIT | Has the workers requeue their running jobs, and stops all programs within 3 s. |
+| A third such signal | Kills all programs. |
+| SIGHUP | Reloads. If its terminal was closed, it exits instead. |
+| SIGTSTP | Lets the workers finish their jobs and stop. SIGCONT starts them again. |
+| SIGTTIN | Adds a worker. |
+| SIGTTOU | Removes a worker. |
+| SIGUSR1 | Reopens its log files. |
+| SIGUSR2 | Reports its status. |
+
+`relet up` exits with status 1 if it has given up on all its programs, and with 131 after SIGQUIT. If it is killed, its
+programs exit too. A program that exits with status 78 before it has ever started is not restarted.
+
+In a terminal or with `--daemon`, each process has a log in `.relet/logs`. It is rotated daily and at 10 MB, and 30
+files are kept. Under systemd or in a container, the logs go only to stderr.
+
+## Environment files
+
+An `env_file` has the syntax of Docker Compose, with quotes, comments and references such as `${PORT:-587}`. It differs
+where Compose could silently give a variable a value that you did not intend:
+
+- `$NAME` and `$$` are plain text, because passwords can contain them. Write `${NAME}` for a reference.
+- `${NAME}` is an error if the variable is not set. Write `${NAME:-}` to get an empty value.
+- `NAME= # comment` sets an empty value.
+"""
 
 
 def _items(rows: list[tuple[str, str, str]]) -> str:
@@ -191,7 +235,7 @@ def errors() -> str:
         """
         Import Relet's exceptions from `relet.errors`, and catch `ReletError` to handle all of them. An error's
         message says what happened, whether any data was changed, and what to do next. For common errors, see
-        [Troubleshooting](../how-to/incident.md).
+        [Troubleshooting](../how-to/troubleshooting.md).
 
         A task can decide what happens to its job by raising one of four exceptions, which you import from `relet`.
         `Reject` fails the job permanently, and `Cancel` cancels it. `Snooze` and `RetryLater` both run the job again

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 import textwrap
 from collections.abc import Iterator
 from typing import Any
@@ -27,6 +28,17 @@ def cell(text: str) -> str:
     pieces = " ".join(text.split()).replace("|", "\\|").split("`")
     pieces[::2] = [piece.replace("<", "\\<") for piece in pieces[::2]]
     return "`".join(pieces)
+
+
+def anchor(heading: str) -> str:
+    """Return the anchor that GitHub and the site give to a heading."""
+    return re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
+
+
+def anchors(text: str) -> set[str]:
+    """Return the anchors of all headings of a page."""
+    prose = re.sub(r"(?ms)^```.*?^```", "", text)
+    return {anchor(heading) for heading in re.findall(r"(?m)^#{1,6} (.+)$", prose)}
 
 
 def field_docs(node: ast.ClassDef) -> Iterator[tuple[str, str]]:

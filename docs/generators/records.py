@@ -18,45 +18,37 @@ import relet
 import relet.app.admin
 import relet.app.tasks
 import relet.records
-from docs.generators.markdown import cell, field_docs, page
+from docs.generators.markdown import cell, field_docs
 from relet.app.tasks.limit import TaskLimit
 from relet.app.tasks.options import CallSpec, TaskSpec
 from relet.records.record import OPENAPI_NAMES, Record
 
+SUBJECTS = {
+    "Job records": ("jobs", "dead", "flows", "timeline"),
+    "Queue and schedule records": ("queues", "limits", "breakers", "costs", "schedules"),
+    "Monitoring records": ("status", "health", "workers", "slots", "cluster", "alerts"),
+}
+"""The modules whose records are on each page, by its title. The remaining records share one more page."""
 
-def records() -> str:
-    """Render json.md."""
+
+def records() -> dict[str, list[str]]:
+    """Return the sections of each page, by its title."""
+    titles = {module: title for title, modules in SUBJECTS.items() for module in modules}
+    pages: dict[str, list[str]] = {title: [] for title in SUBJECTS}
+    for name, kind in record_classes().items():
+        title = titles.get(kind.__module__.rpartition(".")[2], "Other records")
+        pages.setdefault(title, []).append(_section(name, kind))
+    return {**pages, "What commands print": _command_outputs()}
+
+
+def _command_outputs() -> list[str]:
     width = max(len(command) for command, _ in COMMAND_OUTPUTS if len(command) < WIDTH)
     lines = [f"{command:{width}}  {form}" for command, form in COMMAND_OUTPUTS]
-    return page(
-        "Records",
-        """
-        A record describes one object, such as a job or a queue. You get the same records from the [Python
-        API](api.md), from commands with `--json`, and from the HTTP API. If a field has a different name in JSON,
-        this page shows both names as `python_name` → `json_name`.
-
-        Each field is listed with its Python type. An id is a `UUID`, and a time is a `datetime` in UTC. In JSON, both
-        are strings. The web server lists the JSON types of all fields at `/api/v1/openapi.json`.
-
-        When Relet outputs a record as JSON, it masks the secrets, such as passwords, that it finds in arguments,
-        results and messages. The Python API returns the original values.
-
-        To keep queries fast, Relet stops some counts at a limit. If that limit is 100,000, for example, a count of
-        100,000 jobs means "at least 100,000".
-
-        Later versions of Relet may add fields, but will not remove a field or change its meaning.
-        """,
-        *(_section(name, kind) for name, kind in record_classes().items()),
-        """
-        ## What commands print
-
-        With `--json`, a command such as `relet jobs ls` prints one object that contains a list of records. With
-        `--jsonl`, it prints each record on its own line instead. This is the output of each command with `--json`:
-        """,
+    return [
+        "With `--json`, a command prints the object below. With `--jsonl`, it prints each record on its own line.",
         "```text\n" + "\n".join(lines) + "\n```",
-        "Two commands print a stream instead of a single result. `relet demo --json` and `relet top --jsonl` keep "
-        "printing JSON objects, one per line, until they exit.",
-    )
+        "`relet demo --json` and `relet top --jsonl` keep printing objects, one per line, until they exit.",
+    ]
 
 
 WIDTH = 50
@@ -177,7 +169,7 @@ def _section(name: str, kind: type[Any]) -> str:
         for field, json_name in json_names(kind).items()
         if field not in inherited
     ]
-    base = f"all fields of [{names[parent]}](#{names[parent].lower()}), and also " if parent else ""
+    base = f"all fields of [{names[parent]}](../json.md#{names[parent].lower()}), and also " if parent else ""
     introduction = f"The record's Python class is `{kind.__name__}`. It has {base}these fields:"
     description = cell(inspect.getdoc(kind) or "")
     # The link to a base record makes sense only next to the description, so the two share a paragraph.
@@ -190,7 +182,7 @@ def _linked_type(hint: Any, names: dict[type[Any], str]) -> str:
     text = _type_text(hint)
     words = re.findall(r"\w+", text)
     section = next((name for kind, name in names.items() if kind.__name__ in words), None)
-    return f"[`{text}`](#{section.lower()})" if section else f"`{text}`"
+    return f"[`{text}`](../json.md#{section.lower()})" if section else f"`{text}`"
 
 
 def _type_text(hint: Any) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import posixpath
 import re
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -17,9 +18,16 @@ from mkdocs.structure.pages import Page
 
 DOCS = Path(__file__).resolve().parents[1]
 ROOT = DOCS.parent
+# MkDocs loads this file by its path, so the repository root is not on the import path.
+sys.path.insert(0, str(ROOT))
+
+from docs.generators.subjects import OVERVIEWS, page_with, subjects_of
+
 IMAGES = (".png", ".svg")
 
-_CODE_OR_LINK = re.compile(r"```.*?```|`[^`\n]*`|\]\((?!\w+:)(?P<path>[^)#\s]+)", re.DOTALL)
+_CODE_OR_LINK = re.compile(r"```.*?```|`[^`\n]*`|\]\((?!\w+:)(?P<path>[^)#\s]+)(?=#?(?P<anchor>[^)\s]*))", re.DOTALL)
+_PICTURE = re.compile(r'(?s)<picture>.*?srcset="(.*?)".*?<img src="(.*?)" alt="(.*?)">.*?</picture>')
+_SUBJECTS_PLACEHOLDER = re.compile(r"<!-- subjects -->\n(?:.+\n)+")
 _INDEX_ENTRY = re.compile(r"^- \[(?P<title>[^\]]+)\]\((?P<path>[^)#]+)\)", re.MULTILINE)
 
 
@@ -28,7 +36,7 @@ def on_config(config: MkDocsConfig) -> None:
     navigation: list[dict[str, Any]] = [{"Home": "index.md"}]
     for section in (DOCS / "index.md").read_text("utf-8").split("\n## ")[1:]:
         pages = [
-            {entry["title"].replace("`", ""): _site_path((DOCS / entry["path"]).resolve())}
+            {entry["title"].replace("`", ""): _navigation_entry((DOCS / entry["path"]).resolve())}
             for entry in _INDEX_ENTRY.finditer(section)
         ]
         if pages:
@@ -36,9 +44,15 @@ def on_config(config: MkDocsConfig) -> None:
     config.nav = navigation
 
 
+def _navigation_entry(source: Path) -> str | list[dict[str, str]]:
+    subjects = [{subject.title: _site_path(subject.path)} for subject in subjects_of(source)]
+    return [{"Overview": _site_path(source)}, *subjects] if subjects else _site_path(source)
+
+
 def on_files(files: Files, config: MkDocsConfig) -> None:
-    """Add the files outside docs/ that can be reached by links, and point the links to them."""
-    to_visit = [DOCS / file.src_uri for file in files.documentation_pages()]
+    """Add the generated pages and the files outside docs/ that can be reached by links, and point the links to them."""
+    generated = {subject.path: subject.text for overview in OVERVIEWS for subject in subjects_of(overview)}
+    to_visit = [*generated, *(DOCS / file.src_uri for file in files.documentation_pages())]
     seen = set(to_visit)
     while to_visit:
         source = to_visit.pop()
@@ -46,7 +60,7 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
         if source.suffix in IMAGES:
             files.append(File.generated(config, path, abs_src_path=str(source)))
             continue
-        text, targets = _with_site_links(source)
+        text, targets = _with_site_links(source, generated.get(source) or _as_markdown(source))
         if existing := files.get_file_from_path(path):
             existing.content_string = text
         else:
@@ -58,10 +72,10 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
 
 def on_page_markdown(markdown: str, page: Page, **_context: Any) -> str:
     """Rank the guides first in search results, and remove the escapes that only GitHub needs."""
-    if page.file.src_uri.startswith(("repository/", "decisions/")):
-        page.meta["search"] = {"boost": 0.2}
+    if page.file.src_uri.startswith("repository/"):
+        page.meta["search"] = {"boost": 0.1}
     elif page.file.src_uri.startswith("reference/"):
-        page.meta["search"] = {"boost": 0.5}
+        page.meta["search"] = {"boost": 0.2}
     markdown = re.sub(r"`[^`\n]*`", lambda code: code[0].replace("\\|", "|"), markdown)
     return markdown.replace("\\<", "&lt;")
 
@@ -75,18 +89,18 @@ def _site_path(source: Path) -> str:
     return path if source.suffix in (".md", *IMAGES) else f"{path}.md"
 
 
-def _with_site_links(source: Path) -> tuple[str, set[Path]]:
-    """Return the page of a file or folder with its links rewritten for the site, and the targets of those links."""
+def _with_site_links(source: Path, text: str) -> tuple[str, set[Path]]:
+    """Return the text of a page with its links rewritten for the site, and the targets of those links."""
     targets: set[Path] = set()
 
     def rewrite(match: re.Match[str]) -> str:
         if not match["path"]:
             return match[0]
-        target = (source.parent / match["path"]).resolve()
+        target = page_with((source.parent / match["path"]).resolve(), match["anchor"])
         targets.add(target)
         return f"]({posixpath.relpath(_site_path(target), posixpath.dirname(_site_path(source)) or '.')}"
 
-    return _CODE_OR_LINK.sub(rewrite, _as_markdown(source)), targets
+    return _CODE_OR_LINK.sub(rewrite, text), targets
 
 
 def _as_markdown(source: Path) -> str:
@@ -96,7 +110,8 @@ def _as_markdown(source: Path) -> str:
         return "\n".join([title, "", *(f"- [{name}]({source.name}/{name})" for name in names)])
     text = source.read_text("utf-8")
     if source.suffix == ".md":
-        return re.sub(r'(?s)<picture>.*?<img src="(.*?)" alt="(.*?)">.*?</picture>', r"![\2](\1)", text)
+        links = "".join(f"- [{subject.title}]({source.stem}/{subject.path.name})\n" for subject in subjects_of(source))
+        return _PICTURE.sub(r"![\3](\2#only-light)![\3](\1#only-dark)", _SUBJECTS_PLACEHOLDER.sub(links, text))
     return f"{title}\n\n```{source.suffix.removeprefix('.')}\n{text}\n```"
 
 

@@ -21,7 +21,8 @@ def owners(app):
 
 def test_every_name_that_completes_is_in_the_reference(owners):
     owners["task"].enqueue(1)  # Some attributes exist only after the first use.
-    documented = set(re.findall(r"(?:^### |In async code, use )`([\w.]+)`", api(), re.MULTILINE))
+    reference = "\n".join(section for sections in api().values() for section in sections)
+    documented = set(re.findall(r"(?:^### |In async code, use )`([\w.]+)`", reference, re.MULTILINE))
 
     completed = {f"{owner}.{name}" for owner, value in owners.items() for name in dir(value) if name[0] != "_"}
 

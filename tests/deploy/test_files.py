@@ -197,8 +197,8 @@ def test_helm_chart_accepts_image_pull_secrets_environment_variables_and_annotat
 
 
 def test_docs_link_to_tested_patroni_configuration() -> None:
-    page = DEPLOY.parent / "docs" / "how-to" / "high-availability.md"
-    assert "](../../deploy/patroni/patroni.yml)" in page.read_text("utf-8")
+    page = DEPLOY / "patroni" / "README.md"
+    assert "](patroni.yml)" in page.read_text("utf-8")
 
 
 @pytest.mark.system
@@ -230,7 +230,7 @@ def deployments(values: str, folder: Path) -> dict[str, dict[str, Any]]:
 
 @pytest.mark.system
 def test_documented_helm_values_turn_on_single_sign_on(tmp_path: Path) -> None:
-    (values,) = [one.text for one in blocks_of(ROOT / "docs/how-to/single-sign-on.md") if "rootPath:" in one.text]
+    (values,) = [one.text for one in blocks_of(ROOT / "docs/how-to/deploy.md") if "sso:" in one.text]
     command = " ".join(deployments(values, tmp_path)["relet-web"]["template"]["spec"]["containers"][0]["args"])
     assert "--auth on --root-path /relet --sso-proxy 10.8.0.0/28" in command
     assert command.endswith("--sso-role *=viewer --sso-role ops=operator")

@@ -60,6 +60,7 @@ def pages() -> list[Path]:
     """Return all pages of the documentation."""
     own = [ROOT / name for name in ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "ARCHITECTURE.md")]
     own += [ROOT / "benchmarks" / name for name in ("README.md", "peers/README.md")]
+    own += [ROOT / "clients/PROTOCOL.md", ROOT / "deploy/patroni/README.md"]
     return own + sorted((ROOT / "docs").rglob("*.md")) + sorted((ROOT / "examples").rglob("*.md"))
 
 

@@ -16,7 +16,7 @@ import pytest
 from relet.cli.program import build
 from tests.docs.pages import ROOT, blocks_of, pages
 
-GENERATED = {"command-line.md", "json.md"}
+GENERATED = {"command-line.md"}
 _SPAN = re.compile(r"(?<!`)`(relet(?: [^`]+)?)`(?!`)")
 _SETTING = re.compile(r"[A-Z_]+=")
 
@@ -42,7 +42,7 @@ def shown() -> Iterator[Shown]:
 def _typed(where: str, text: str) -> Iterator[Shown]:
     for line in text.replace("\\\n", " ").splitlines():
         if line.startswith("$ "):
-            words = list(takewhile(lambda word: word not in ("|", ">>"), shlex.split(line[2:], comments=True)))
+            words = list(takewhile(lambda word: word not in ("|", ">>", "&"), shlex.split(line[2:], comments=True)))
             while words and _SETTING.match(words[0]):
                 words.pop(0)
             if words[:1] == ["relet"]:

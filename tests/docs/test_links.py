@@ -1,4 +1,4 @@
-"""Every link within the documentation has a target."""
+"""Every link within the documentation, and every mention of a page elsewhere, has a target."""
 
 from __future__ import annotations
 
@@ -7,23 +7,26 @@ from pathlib import Path
 
 import pytest
 
+from docs.generators.markdown import anchors
+from docs.generators.subjects import page_with
 from tests.docs.pages import ROOT, pages
 
 _LINK = re.compile(r"\]\((?P<target>[^)\s]+)\)")
-_HEADING = re.compile(r"^#{1,6} (?P<text>.+)$")
+_PAGE_PATH = re.compile(r"(?<![\w/])docs/[\w/-]+\.md(?:#[\w-]+)?|docs/decisions|\b[Dd]ecision \d+")
+
+OTHER_PAGES = sorted([*ROOT.glob("src/**/DESIGN.md"), *ROOT.glob("clients/*/README.md")])
+PRINTED_BY_RELEASES = ["docs/how-to/missing-tables.md", "docs/how-to/enqueue-by-sql.md"]
+"""The guides that installed versions name, in an error and in the SQL of a migration. They must keep their paths."""
+CITE_OTHER_PROJECTS = {"benchmarks/peers/guarantees.py", "benchmarks/peers/README.md"}
 
 
-def anchors(page: Path) -> set[str]:
-    """The anchors of its headings, as Markdown renderers make them."""
-    found: set[str] = set()
-    code = False
-    for line in page.read_text("utf-8").splitlines():
-        code ^= line.startswith("```")
-        heading = None if code else _HEADING.match(line)
-        if heading:
-            text = re.sub(r"[^\w\- ]", "", heading["text"].lower())
-            found.add(text.replace(" ", "-"))
-    return found
+def leads_somewhere(link: str, source: Path) -> bool:
+    """Return whether a link on the page `source` has a target, which may be a heading of a generated page."""
+    file, _, anchor = link.partition("#")
+    target = (source.parent / file).resolve() if file else source
+    if not target.exists():
+        return False
+    return not anchor or anchor in anchors(target.read_text("utf-8")) or page_with(target, anchor) != target
 
 
 def links(page: Path) -> list[str]:
@@ -33,14 +36,35 @@ def links(page: Path) -> list[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", pages(), ids=lambda page: str(page.relative_to(ROOT)))
+@pytest.mark.parametrize("page", pages() + OTHER_PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_all_links_on_each_documentation_page_resolve(page: Path) -> None:
-    for link in links(page):
-        file, _, anchor = link.partition("#")
-        target = (page.parent / file).resolve() if file else page
-        assert target.exists(), f"{page.name}: {link}"
-        if anchor:
-            assert anchor in anchors(target), f"{page.name}: {link}; there are {sorted(anchors(target))}"
+    assert [link for link in links(page) if not leads_somewhere(link, page)] == []
+
+
+@pytest.mark.slow
+def test_every_page_that_a_file_of_the_project_mentions_exists() -> None:
+    folders = ("src", "tests", "docs", "examples", "deploy", "clients", "benchmarks", ".ci")
+    files = [*ROOT.iterdir(), *(file for folder in folders for file in (ROOT / folder).rglob("*"))]
+    mentions = [
+        (file.relative_to(ROOT).as_posix(), mention)
+        for file in files
+        if file.is_file()
+        and file != Path(__file__)
+        and {"__pycache__", "node_modules", "target"}.isdisjoint(file.parts)
+        for mention in _PAGE_PATH.findall(file.read_text("utf-8", errors="replace"))
+    ]
+
+    assert ("src/relet/store/db/tables.py", "docs/how-to/missing-tables.md") in mentions
+    assert [
+        (name, mention)
+        for name, mention in mentions
+        if name not in CITE_OTHER_PROJECTS and not leads_somewhere(mention, ROOT / "README.md")
+    ] == []
+
+
+@pytest.mark.parametrize("path", PRINTED_BY_RELEASES)
+def test_page_that_a_released_version_names_still_exists(path: str) -> None:
+    assert (ROOT / path).exists()
 
 
 def test_every_page_can_be_reached_from_the_readme() -> None:

@@ -16,14 +16,18 @@ import relet
 from docs.generate import PAGES, REFERENCE
 from docs.generators.api import PUBLIC_OBJECTS
 from docs.generators.command_line import SIMILAR_COMMANDS
+from docs.generators.subjects import subjects_of
 from relet.app.admin.attributes import AdminMixin
 from relet.app.tasks.options import CallOptions, TaskOptions
 from relet.cli.program import build
 from relet.settings import table
 from relet.store.open import open_store
 
-API = REFERENCE / "api.md"
 VIEWS = REFERENCE / "views.md"
+
+
+def api_text() -> str:
+    return "\n".join(subject.text for subject in subjects_of(REFERENCE / "api.md"))
 
 
 @pytest.mark.slow
@@ -40,7 +44,7 @@ def test_reference_has_section_for_every_admin_api_of_app() -> None:
 
 
 def test_api_reference_lists_a_method_with_its_types_its_defaults_and_its_async_variant() -> None:
-    text = API.read_text("utf-8")
+    text = api_text()
     section = text.partition("### `job.cancel`\n")[2].partition("###")[0]
     assert 'reason: str = ""' in section
     assert "grace: Duration | None = None" in section
@@ -50,26 +54,26 @@ def test_api_reference_lists_a_method_with_its_types_its_defaults_and_its_async_
 
 
 def test_reference_lists_every_exported_name_and_option() -> None:
-    text = API.read_text("utf-8")
+    text = api_text()
     names = [*relet.__all__, *TaskOptions.__annotations__, *CallOptions.__annotations__]
     assert not [name for name in names if f"`{name}" not in text]
 
 
 def test_every_option_in_the_api_reference_has_a_description() -> None:
-    rows = [line for line in API.read_text("utf-8").splitlines() if line.startswith("| `")]
+    rows = [line for line in api_text().splitlines() if line.startswith("| `")]
     assert len(rows) > 100
     assert not [row for row in rows if re.search(r"\| +\|", row)]
 
 
 def test_api_reference_links_to_an_option_list_wherever_kwargs_are_untyped() -> None:
-    sections = API.read_text("utf-8").split("\n### ")
+    sections = api_text().split("\n### ")
     untyped = [section for section in sections if re.search(r"\*(given|wanted|options): Any", section)]
     assert untyped
     assert not [section.split()[0] for section in untyped if "](" not in section]
 
 
 def test_api_reference_exposes_no_internal_method_that_takes_an_id_as_bytes() -> None:
-    assert not re.findall(r"\w*id: bytes", API.read_text("utf-8"))
+    assert not re.findall(r"\w*id: bytes", api_text())
 
 
 def _commands(parser: ArgumentParser, name: str = "relet") -> Iterator[tuple[str, ArgumentParser]]:

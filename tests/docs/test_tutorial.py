@@ -1,5 +1,5 @@
-"""Follows the tutorial as a reader would, with real processes and a real kill, and compares the output with
-the page.
+"""Follows the tutorial and the README as a reader would, with real processes and a real kill, and compares the output
+with the page.
 """
 
 from __future__ import annotations
@@ -7,6 +7,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -30,13 +31,9 @@ WHILE_HELD = "while second == 3 and os.path.exists('hold'): time.sleep(0.05)"
 
 _VARIES = (
     (re.compile(r"\b[0-9a-f]{8}-[0-9a-f-]{27}\b"), "ID"),
-    (re.compile(r"\b[0-9a-f]{32}\b"), "SESSION"),
     (re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d [+-]\d{4}"), "MOMENT"),
-    (re.compile(r"\d\d:\d\d:\d\d\.\d{3}"), "CLOCK"),
     (re.compile(r"\b(pid|process) \d+"), r"\1 PID"),
-    (re.compile(r"\b(\d+h)?(\d+m)?\d+(\.\d+)?(us|ms|s)\b(?= ago|\)|:| +in | +\d+ %| job=|$)"), "SPAN"),
-    (re.compile(r"in (\d+m)?\d+s"), "in SPAN"),
-    (re.compile(r"\d+ % rendering"), "N % rendering"),
+    (re.compile(r"\b(\d+h)?(\d+m)?\d+(\.\d+)?(us|ms|s)\b(?= ago|\)|:| +attempts|$)"), "SPAN"),
     (re.compile(r" +"), " "),
 )
 
@@ -49,19 +46,11 @@ def shape(lines: str) -> list[str]:
     return found
 
 
-def shown() -> dict[str, list[list[str]]]:
-    """Return the output that the page shows below each command, in order. `^C` means Ctrl-C."""
-    found: dict[str, list[list[str]]] = {}
-    for block in blocks_of(PAGE):
-        if block.language != "console":
-            continue
-        below: list[str] = []
-        for line in block.text.splitlines():
-            if line.startswith(("$ ", "^C")):
-                found.setdefault(line.removeprefix("$ "), []).append(below := [])
-            else:
-                below.append(line)
-    return {command: [shape("\n".join(lines)) for lines in times] for command, times in found.items()}
+def shown(page: Path) -> dict[str, list[str]]:
+    """Return the commands of a page in order, each with the output that is shown below it."""
+    sessions = "".join(f"\n{block.text}" for block in blocks_of(page) if block.language == "console")
+    entries = [entry.partition("\n") for entry in sessions.split("\n$ ")[1:]]
+    return {command.partition("  #")[0].strip(): shape(output) for command, _, output in entries}
 
 
 def relet(folder: Path, *words: str, talk: bool = True) -> str:
@@ -80,24 +69,14 @@ def relet(folder: Path, *words: str, talk: bool = True) -> str:
 
 
 @contextmanager
-def worker(folder: Path, name: str) -> Iterator[subprocess.Popen[str]]:
+def worker(folder: Path, *options: str) -> Iterator[subprocess.Popen[str]]:
     """A worker that lives as long as the block, unless it is killed."""
-    command = [sys.executable, "-m", "relet", "worker", "--worker", name]
-    with warm.Popen(command, cwd=folder, env=_environment(), stderr=subprocess.PIPE, text=True) as process:
+    command = [sys.executable, "-m", "relet", "worker", *options]
+    with warm.Popen(command, cwd=folder, env=_environment(), stdout=subprocess.PIPE, text=True) as process:
         try:
             yield process
         finally:
             process.kill()
-
-
-def worker_output(process: subprocess.Popen[str], folder: Path) -> tuple[list[str], list[str]]:
-    """Return the lines of a worker that has ended: those about itself, and those about its jobs.
-
-    Different threads write the two kinds, so their order among each other varies.
-    """
-    assert process.stderr is not None
-    lines = shape(process.stderr.read().replace(os.fspath(folder), FOLDER))
-    return [line for line in lines if "job=ID" not in line], [line for line in lines if "job=ID" in line]
 
 
 def _environment() -> dict[str, str]:
@@ -110,44 +89,75 @@ def leases(folder: Path, worker_name: str) -> list[dict[str, Any]]:
     return [lease for lease in held if lease["worker"] == worker_name and lease["percent"]]
 
 
+def succeeded(folder: Path, task: str) -> int:
+    listed = relet(folder, "jobs", "ls", "--task", task, "--state", "succeeded", "--json", talk=False)
+    return len(json.loads(listed)["jobs"])
+
+
 @pytest.mark.slow
 def test_output_shown_in_the_tutorial_matches_what_the_commands_really_print(tmp_path: Path) -> None:
-    page = shown()
-    first_run, second_run = (shape(block.text) for block in blocks_of(PAGE) if block.language == "text")
-    assert [shape(relet(tmp_path, "init"))] == page["relet init"]
-    tasks = next(block.text for block in blocks_of(PAGE) if block.file == "tasks.py")
-    (tmp_path / "tasks.py").write_text("import os\n" + tasks.replace("time.sleep(1)", WHILE_HELD), "utf-8")
+    page = shown(PAGE)
 
-    with worker(tmp_path, "first") as first:
+    def follow(start: str, job_id: str = "") -> str:
+        """Run the page's command that starts like this, with the given id, and check any output that the page shows."""
+        (command,) = (command for command in page if command.startswith(start))
+        printed = relet(tmp_path, *re.sub(r"01a2\S+", job_id, command).split()[1:])
+        if page[command]:
+            assert shape(printed) == page[command]
+        return printed
+
+    follow("relet init")
+    tasks = next(block.text for block in blocks_of(PAGE) if block.file == "tasks.py")
+    tasks = "import os\n" + tasks.replace("time.sleep(1)", WHILE_HELD)
+    (tmp_path / "tasks.py").write_text(tasks, "utf-8")
+
+    with worker(tmp_path, "--worker", "first") as first:
         until((tmp_path / "relet.db").exists, SECONDS)
         until(lambda: json.loads(relet(tmp_path, "workers", "ls", "--json", talk=False))["workers"], SECONDS)
-        waited = relet(tmp_path, "enqueue", "send_invoice", "order_id=7", "--wait")
-        assert [shape(waited)] == page["relet enqueue send_invoice order_id=7 --wait"]
-        (tmp_path / "hold").touch()
-        printed = relet(tmp_path, "enqueue", "send_invoice", "order_id=9")
-        assert [shape(printed)] == page["relet enqueue send_invoice order_id=9"]
-        job_id = printed.splitlines()[1]
+        follow("relet enqueue send_invoice order_id=7")
+        job_id = follow("relet enqueue convert").splitlines()[1]
+        until(lambda: job_id in relet(tmp_path, "dead", "ls"), SECONDS)
+        follow("relet dead ls")
+        follow("relet dead retry", job_id)
+        until(lambda: succeeded(tmp_path, "convert"), SECONDS)
+        first.send_signal(signal.SIGINT)
+        assert first.wait(SECONDS) == 0
+
+    routine = next(block.text for block in blocks_of(PAGE) if "@app.routine" in block.text)
+    (tmp_path / "tasks.py").write_text(f"{tasks}\n{routine}", "utf-8")
+    (tmp_path / "hold").touch()
+    with worker(tmp_path, "--worker", "first") as first:
+        until(lambda: succeeded(tmp_path, "tasks.check_stock"), SECONDS)
+        job_id = follow("relet enqueue send_invoice order_id=9").splitlines()[1]
         until(lambda: leases(tmp_path, "first"), SECONDS)
-        held = [shape(relet(tmp_path, "leases"))]
         first.send_signal(signal.SIGKILL)
         first.wait(SECONDS)
-        held.append(shape(relet(tmp_path, "leases")))  # No worker is running that could reclaim the job.
-        assert worker_output(first, tmp_path) == (page["relet worker --worker first"][0], [*first_run, first_run[0]])
 
-    with worker(tmp_path, "second") as second:
-        (lease,) = until(lambda: leases(tmp_path, "second"), SECONDS)
-        assert lease["claim"] == 2
-        assert f"its process {first.pid} is gone" in relet(tmp_path, "jobs", "show", job_id), "the lease did not expire"
-        held.append(shape(relet(tmp_path, "leases")))
-        (tmp_path / "hold").unlink()
-        until(lambda: '"succeeded"' in relet(tmp_path, "jobs", "show", job_id, "--json", talk=False), SECONDS)
-        second.send_signal(signal.SIGINT)
-        assert second.wait(SECONDS) == 0
-        assert worker_output(second, tmp_path) == (
-            [*page["relet worker --worker second"][0], *page["^C"][0]],
-            second_run,
-        )
+    (tmp_path / "hold").unlink()
+    with worker(tmp_path, "--worker", "second"):
+        until(lambda: succeeded(tmp_path, "send_invoice") == 2, SECONDS)
+    assert f"its process {first.pid} is gone" in follow("relet jobs show", job_id)
 
-    assert held == page["relet leases"]
-    (show,) = (command for command in page if command.startswith("relet jobs show"))
-    assert [shape(relet(tmp_path, "jobs", "show", job_id))] == page[show]
+
+def follow_readme(folder: Path, url: str) -> None:
+    readme = ROOT / "README.md"
+    tasks = next(block.text for block in blocks_of(readme) if block.file == "tasks.py")
+    (folder / "tasks.py").write_text(tasks.replace("sqlite:///jobs.db", url), "utf-8")
+    page = shown(readme)
+    migrate, start_worker, enqueue, _web = (command for command in page if not command.startswith(("pip", "make")))
+
+    relet(folder, *migrate.split()[1:])
+    with worker(folder, *start_worker.removeprefix("relet worker").removesuffix("&").split()):
+        command = [sys.executable, *shlex.split(enqueue)[1:]]
+        done = warm.run(command, cwd=folder, env=_environment(), capture_output=True, text=True, check=False)
+    assert shape(done.stdout) == page[enqueue] == ["Hello, Ada!"], done.stderr
+
+
+@pytest.mark.slow
+def test_readme_works_in_its_order_on_sqlite(tmp_path: Path) -> None:
+    follow_readme(tmp_path, "sqlite:///jobs.db")
+
+
+@pytest.mark.slow
+def test_readme_works_in_its_order_on_an_empty_postgres_database(tmp_path: Path, pg_url: str) -> None:
+    follow_readme(tmp_path, pg_url)

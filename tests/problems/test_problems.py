@@ -179,7 +179,7 @@ def test_doctor_ignores_internal_tasks_when_it_checks_for_missing_timeouts(shop:
 
 
 def test_problems_guide_documents_every_kind_of_problem():
-    guide = (ROOT / "docs/how-to/problems.md").read_text("utf-8")
+    guide = (ROOT / "docs/reference/problems.md").read_text("utf-8")
     assert [kind for kind in Kind if f"`{kind}`" not in guide] == []
 
 

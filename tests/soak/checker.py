@@ -97,7 +97,7 @@ class Verdict:
 
 
 def check_history(history: History) -> Verdict:
-    """Check the invariants of docs/guarantees.md, and compute the statistics."""
+    """Check the invariants of ARCHITECTURE.md, and compute the statistics."""
     runs: dict[str, list[Run]] = defaultdict(list)
     for run in history.runs:
         runs[run.job].append(run)
@@ -178,7 +178,7 @@ def _miscounted(history: History) -> Iterable[str]:
 def _held_by_too_many_dead_workers(end: End, history: History) -> bool:
     """Return whether the job was dead-lettered as poison because too many workers died while holding it.
 
-    This can happen to a harmless job (docs/decisions/0004), so it is counted and is not a violation.
+    This can happen to a harmless job (see src/relet/job/DESIGN.md), so it is counted and is not a violation.
     """
     died = sum(outcome == "lost" for _, outcome in history.attempts.get(end.job, ()))
     return end.reason == "poison" and died >= TOO_MANY_SUSPICIONS

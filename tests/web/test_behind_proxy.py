@@ -39,7 +39,7 @@ BARE_SERVER = "server { listen 80; location / { proxy_pass http://127.0.0.1:8700
 
 
 def documented_server() -> str:
-    (block,) = [one for one in blocks_of(ROOT / "docs/how-to/http-api.md") if "proxy_pass" in one.text]
+    (block,) = [one for one in blocks_of(ROOT / "docs/how-to/dashboard.md") if "server_name jobs.example" in one.text]
     return block.text
 
 

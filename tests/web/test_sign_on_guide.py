@@ -26,7 +26,7 @@ FORGED = {"x-forwarded-user": "eve", "x-forwarded-groups": "platform"}
 
 
 def documented(word: str) -> str:
-    (text,) = [one.text for one in blocks_of(ROOT / "docs/how-to/single-sign-on.md") if word in one.text]
+    (text,) = [one.text for one in blocks_of(ROOT / "docs/how-to/dashboard.md") if word in one.text]
     return text
 
 
@@ -56,7 +56,7 @@ def provider() -> Iterator[IdentityProvider]:
 def browser(app: App, provider: IdentityProvider, tmp_path: Path) -> Iterator[httpx2.Client]:
     flags = documented("platform=admin").partition("-A tasks")[2].split()
     address = free_address()
-    server = documented("proxy_pass").replace("127.0.0.1:4180", address)
+    server = documented("server_name tools.example").replace("127.0.0.1:4180", address)
     app.tasks["mail.send"].enqueue("ann")
     with relet_web(app, tmp_path, *flags) as web, proxied(require_program("nginx"), server, web, tmp_path) as client:
         client.headers["origin"] = str(client.base_url)

@@ -1,4 +1,4 @@
-"""Parse `.env` files as Docker Compose does, with the differences that docs/how-to/supervisor.md lists.
+"""Parse `.env` files as Docker Compose does, with the differences that docs/reference/programs.md lists.
 
 Relet has its own parser because the available libraries skip lines that they do not understand, and expand variables
 inside single quotes.

@@ -479,8 +479,8 @@ class Harness:
 def relet_test(app: App, *, offers: tuple[str, ...] | None = None) -> Harness:
     """Switch the app to an in-memory store and a manual clock until the returned harness is closed.
 
-    Transactions passed with `tx=` or `app.bind` are ignored, because the test's store cannot take part in them. Django
-    transactions are the exception: rolling one back still removes the jobs that were enqueued in it.
+    Rolling back a transaction of Django or SQLAlchemy removes the jobs that were enqueued in it. A driver's own
+    connection in `tx=` or `app.bind` is ignored, because it does not report its rollbacks.
     """
     return Harness(app, offers=offers)
 

@@ -69,6 +69,8 @@ def exposition(
 ) -> tuple[bytes, str]:
     """Return the metrics as (body, content type). `accept` is the request's Accept header, which selects the format.
 
+    Pass a connection from `app.open_store()` as `store`, and `app.settings.health_rules` as `rules`.
+
     `rising` remembers earlier counter values, so that counters do not decrease after a database failover, for example.
     Pass the same object on every call. If the store's `url` is given, the store's cluster nodes are checked too.
     """

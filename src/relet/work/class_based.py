@@ -97,6 +97,7 @@ class ProcessingWorker:
     """A base class for a worker that processes one kind of job. Override `process_job`, which may be `async def`.
 
     Its return value is the job's result. An exception counts as a failed attempt, and the job is retried.
+    Its jobs run only while an instance is running, as in `with Orders(app) as orders:`. Ordinary workers skip them.
 
     Set `job_name` to keep the task name stable when the class is moved or renamed. The options of `@app.task(…)` can be
     set as class attributes, for example `queue`, `priority`, `retry`, `timeout`, `unique` and `limits`. Templates refer

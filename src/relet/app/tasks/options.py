@@ -150,8 +150,8 @@ class TaskOptions(TypedDict, total=False):
     rerun: bool
     """Run a job once more if an enqueue with the same unique key arrives while the job is running.
 
-    If the existing job has not started yet, it takes the new enqueue's arguments and runs only once. With `debounce`,
-    this option is on by default.
+    If the existing job has not started yet, it takes the new enqueue's arguments and runs only once. It keeps its
+    queue, priority and start time. With `debounce`, this option is on by default.
     """
     order: str
     """A key such as "account:{account_id}".
@@ -183,9 +183,17 @@ class TaskOptions(TypedDict, total=False):
     With "auto", an async function runs on the event loop, and any other function runs in a thread.
     """
     memory: int | str
-    """The memory limit of the child process with `executor="process"`, in bytes or as "2G"."""
+    """The memory limit of the child process with `executor="process"`, in bytes or as "2G".
+
+    It limits private memory on Linux (`RLIMIT_DATA`), and the address space elsewhere (`RLIMIT_AS`). The memory of any
+    processes that the task starts is not added to it.
+    """
     cpu: Duration
-    """The limit on processor time of the child process with `executor="process"`."""
+    """The limit on processor time of the child process with `executor="process"`, in whole seconds.
+
+    Each job gets a new process, in which `around_worker` hooks run again. On Linux it is forked from a process that has
+    already imported the task's module, so all jobs see the same top-level values.
+    """
     max_crashes: int
     """How many times a job may crash its worker before Relet gives up and makes it a dead letter. The default is 3."""
     breaker: Breaker
@@ -252,7 +260,11 @@ class CallOptions(TypedDict, total=False):
     notify: str | None
     """A URL that receives a webhook when the job ends."""
     after: Parent | Iterable[Parent] | None
-    """Jobs and batches that must have ended before this job is ready."""
+    """Jobs and batches that must have ended before this job is ready.
+
+    A duplicate of a waiting unique job adds its parents to that job, which runs if either call would have. If that job
+    is already running, the call raises `UniqueConflict` unless it has `rerun=True`.
+    """
     on_dep_failure: OnDepFailure | None
     """What happens to this job if a job that it depends on (the option `after`) does not succeed.
 

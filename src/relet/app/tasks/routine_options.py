@@ -50,7 +50,10 @@ class WhenOptions(TypedDict, total=False):
     "skip" (the default) drops the new run. "queue" starts it after the previous run. "allow" lets both run at once.
     """
     jitter: Duration
-    """The maximum pseudo-random delay before each run starts. All hosts compute the same delay for the same run."""
+    """The maximum pseudo-random delay before each run starts. All hosts compute the same delay for the same run.
+
+    A run's `expires` and `deadline` count from the end of this delay.
+    """
     depends_on: Sequence[str]
     """The names of other periodic tasks that must run first.
 

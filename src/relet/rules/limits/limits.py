@@ -338,7 +338,7 @@ def weight_of(weight: object) -> int:
     """Validate and return a tenant's weight, which sets its share of a queue. Raises UsageError.
 
     A tenant with weight 3 may start three jobs for each job of a tenant with weight 1. The algorithm is start-time fair
-    queueing (Goyal, Vin, Cheng 1996). See docs/decisions/0014-fair-share-positions.md.
+    queueing (Goyal, Vin, Cheng 1996). See store/DESIGN.md.
     """
     if not isinstance(weight, int) or isinstance(weight, bool) or not 1 <= weight <= MAX_WEIGHT:
         raise invalid_value(

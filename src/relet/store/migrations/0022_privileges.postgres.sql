@@ -1,5 +1,5 @@
 -- No function lets a role do more than its table privileges allow. PostgreSQL lets every role execute a new function, so a
--- `security definer` function must check its caller. See docs/decisions/0041-functions-check-table-privileges.md.
+-- `security definer` function must check its caller. See store/postgres/DESIGN.md.
 
 -- Raises an error unless the calling role has one of the comma-separated privileges on the table. Every `security definer`
 -- function calls this first. There `current_user` is the owner, so the caller is the role of SET ROLE, or else the session's user.

@@ -1,5 +1,4 @@
--- Fair share: queue positions for jobs whose tenants take turns. See `limits/shares.py` and
--- docs/decisions/0014-fair-share-positions.md.
+-- Fair share: queue positions for jobs whose tenants take turns. See `limits/shares.py` and store/DESIGN.md.
 
 -- name: share_take
 -- Reserve `:count` queue positions for a tenant. Return the first position and the step between positions.
