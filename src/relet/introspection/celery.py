@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from functools import cache
 from importlib import import_module
 from typing import Any, NamedTuple
 
@@ -27,7 +28,7 @@ serialization: Any = import_module("kombu.serialization")
 virtual: Any = import_module("kombu.transport.virtual")
 
 _einfo: Any = import_module("billiard.einfo")
-_imports: Any = import_module("kombu.utils.imports")
+_symbol_by_name: Any = cache(import_module("kombu.utils.imports").symbol_by_name)
 _state: Any = import_module("celery._state")
 _trace: Any = import_module("celery.app.trace")
 _worker_state: Any = import_module("celery.worker.state")
@@ -49,6 +50,13 @@ class Traced(NamedTuple):
 def registered_task(celery: Any, name: str) -> Any:
     """Return the task of this name or None. Unlike `celery.tasks`, this does not finalize the application."""
     return celery._tasks.get(name)
+
+
+def restore_django_task_class(celery: Any) -> None:
+    """Give Django's tasks `delay_on_commit`. Before 5.7, Celery assumes that every subclass has its own task class."""
+    uses_django = any(type(fixup).__name__ == "DjangoFixup" for fixup in celery._fixups)
+    if uses_django and celery.task_cls == "celery.app.task:Task":
+        celery.task_cls = "celery.contrib.django.task:DjangoTask"
 
 
 def backend_class(celery: Any) -> Any:
@@ -75,7 +83,7 @@ def new_request(task: Any, message: Any, hostname: str, on_requeue: Callable[[],
         if requeue:
             on_requeue()
 
-    request_class = _imports.symbol_by_name(task.Request)
+    request_class = _symbol_by_name(task.Request)
     return request_class(message, app=task.app, task=task, hostname=hostname, on_reject=on_reject)
 
 

@@ -10,7 +10,7 @@ from relet.app import App
 from relet.contrib.celery.adapter import CeleryAdapter
 from relet.contrib.celery.messages import SENDING, Sending
 from relet.contrib.celery.transport import Transport
-from relet.introspection.celery import kombu, signals
+from relet.introspection.celery import kombu, restore_django_task_class, signals
 
 _BACKEND = "relet.contrib.celery.backend:Backend"
 
@@ -27,6 +27,7 @@ class Celery(celery.Celery):
     def __init__(self, *args: Any, relet: App | str | None = None, **kwargs: Any) -> None:
         self._relet_adapter = CeleryAdapter(self, relet)
         cast("Any", super()).__init__(*args, **kwargs)
+        restore_django_task_class(self)
         # The backend `rpc` sends results through the broker, so it is replaced with the broker.
         loader = cast("Any", self).loader
         loader.override_backends = {"relet": _BACKEND, "rpc": _BACKEND, **loader.override_backends}

@@ -7,6 +7,7 @@ whole, and the job's visible arguments are only a preview of it.
 from __future__ import annotations
 
 import inspect
+import json
 from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
 from datetime import UTC, datetime
@@ -205,7 +206,8 @@ def unpack(stored: str, queue: str) -> Message:
             "not run. Restore the arguments, or send the task again."
         )
     body = envelope.body or _join_body(named, envelope)
-    headers, properties = kombu_json.loads(envelope.metadata)
+    loads = kombu_json.loads if "__type__" in envelope.metadata else json.loads  # kombu's is much slower.
+    headers, properties = loads(envelope.metadata)
     return Message(queue, headers, properties, body, envelope.content_type, envelope.encoding)
 
 
