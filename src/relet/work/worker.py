@@ -361,8 +361,8 @@ class Worker(WorkerContextManager):
         self._flush_task(RecordPasses.name, self._runner.unreported_passes, deadline)
         self._flush_task(WriteMetrics.name, self._stats.unwritten, min(deadline, self._clock.steady() + FLUSH_US // 10))
         self._finish_store_threads(flush_us)
-        if self._app._hooks.workers:
-            self._process_pool.retire(flush_us / SECOND)
+        # Even without hooks, children get a moment for their `atexit` functions, which flush traces, for example.
+        self._process_pool.retire((flush_us if self._app._hooks.workers else flush_us // 5) / SECOND)
         self._lifespans.end(flush_us / SECOND)
         for part in (self._process_pool, self._loop, self._threads, self._effect_connections):
             part.close()

@@ -193,3 +193,28 @@ def test_hook_of_a_module_that_a_child_imports_later_wraps_its_next_jobs(tmp_pat
             assert [call()] == pids("late")
     """
     run(tmp_path, code)
+
+
+@pytest.mark.parametrize("forks", [False, True])
+def test_child_exports_its_buffered_spans_when_the_worker_stops(tmp_path: Path, forks: bool) -> None:
+    at_import = """
+        from opentelemetry.sdk.trace import TracerProvider
+        from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter
+
+        class Exporter(SpanExporter):
+            def export(self, spans):
+                record("exports")
+
+        provider = TracerProvider()
+        provider.add_span_processor(BatchSpanProcessor(Exporter(), schedule_delay_millis=600_000))
+        app._hooks.workers.clear()
+    """
+    code = f"""
+        from relet.work import worker
+        worker.FLUSH_US *= 30
+        with app.worker(fork_children={forks}):
+            child = call("provider.get_tracer('shop').start_span('work').end() or os.getpid()")
+        assert pids("exports") == [child]
+        assert (child not in pids("imports")) is {forks}
+    """
+    run(tmp_path, code, at_import)

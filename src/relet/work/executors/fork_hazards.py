@@ -55,12 +55,13 @@ def unshareable_resources() -> dict[str, object]:
     """Return a snapshot like `process_resources`, with only the resources that rule out `fork_children`.
 
     That setting asks for forks, so it accepts what nearly every large application has, such as random number generators
-    and the native threads of numpy, which restarts them after a fork.
+    and the threads of numpy and OpenTelemetry, which restart them after a fork.
     """
+    threads = [thread.name for thread in threading.enumerate() if not thread.name.startswith("Otel")]
     gc.collect()
     folders: list[tempfile.TemporaryDirectory[str]] = live_instances(tempfile.TemporaryDirectory)
     return {
-        **{f"starts the thread {thread.name!r}": True for thread in threading.enumerate()},
+        **{f"starts the thread {name!r}": True for name in threads},
         **{f"leaves {name} open": True for fd in _unshareable_descriptors() if (name := _stateful_file(fd))},
         # The first child to exit would delete the directory.
         "creates a temporary directory": any(Path(folder.name).exists() for folder in folders),
