@@ -60,6 +60,8 @@ def results_of_items(returned: object, count: int) -> Sequence[object]:
     if returned is None or isinstance(returned, BaseException):
         return [returned] * count
     found = f"a value of type {type(returned).__name__}"
+    if callable(to_list := getattr(returned, "tolist", None)):  # Models return arrays of numpy or PyTorch.
+        returned = to_list()
     if isinstance(returned, (list, tuple)):
         results = cast("Sequence[object]", returned)
         if len(results) == count:

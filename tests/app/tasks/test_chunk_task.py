@@ -4,6 +4,7 @@ import asyncio
 from dataclasses import dataclass
 from datetime import date
 
+import numpy as np
 import pytest
 
 from relet import App, Context, Flow, Reject, RetryLater, Snooze, State, chain, current
@@ -84,6 +85,17 @@ def test_function_without_hints_or_result_succeeds_for_all_items(app, t):
 
     assert seen == [["a", {"b": 1}]]
     assert [job.result() for job in jobs] == [None, None]
+
+
+def test_rows_of_a_returned_array_are_the_results(app, t):
+    @app.chunk_task
+    def embed(texts: list[str]) -> list[list[float]]:
+        return np.eye(len(texts))
+
+    jobs = [embed.enqueue(text) for text in "ab"]
+    t.run_until_idle()
+
+    assert [job.result() for job in jobs] == [[1, 0], [0, 1]]
 
 
 def test_returned_exception_decides_only_its_item(app, t):

@@ -103,11 +103,15 @@ def test_tenants_that_take_turns_still_get_full_chunks():
     assert Backlog(items(2_000, tenants=5), slots=10).run() == [100] * 10
 
 
+def test_many_tenants_divide_the_items_that_a_worker_may_hold():
+    assert min(Backlog(items(2_000, tenants=120), slots=10).run()) >= 1_000 // 120
+
+
 def test_worker_leaves_most_items_to_others_if_none_can_share_a_chunk():
     backlog = Backlog(items(1_000, tenants=1_000), slots=10)
 
     assert backlog.run(2 * SECOND) == [1] * 10
-    assert len(backlog.ready) > 850
+    assert len(backlog.ready) > 600
 
 
 def test_slow_search_for_more_items_is_not_repeated_at_once():

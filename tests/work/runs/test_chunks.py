@@ -7,7 +7,7 @@ from threading import Event
 
 import pytest
 
-from relet import App, State, current
+from relet import App, Breaker, State, current
 from relet.settings import Settings
 from tests.crash.harness import RawDatabase
 from tests.store.invariants import check_invariants
@@ -137,6 +137,29 @@ def test_queue_limit_counts_items(app):
         assert final_states(jobs) == ["succeeded"] * 6
 
     assert max(map(len, doubler.calls)) == 2
+
+
+def test_breaker_counts_calls_and_not_items(app):
+    @app.chunk_task(name="send", size=3, max_attempts=1, breaker=Breaker(failures=2, cool="1h"))
+    def send(numbers: list[int]) -> None:
+        raise ConnectionError
+
+    jobs = app.enqueue_many(send.call(n) for n in range(6))
+    events = []
+    with app.worker(slots=1, emit=lambda event, **_: events.append(event)):
+        assert final_states(jobs) == ["dead"] * 6
+        until(lambda: "breaker.opened" in events)
+
+
+def test_replacement_of_an_item_that_waits_for_its_chunk_is_not_dropped(app):
+    doubler = Doubler(app, False, size=2)
+    replacing = doubler.task.options(unique="row", on_conflict="replace")
+    first = replacing.enqueue(1)
+    with app.worker():
+        until(lambda: first.info().state is State.RUNNING)
+        newer = replacing.enqueue(2)
+        doubler.enqueue(3, 4)
+        assert newer.result(WAIT_SECONDS) == 4
 
 
 CODE = """

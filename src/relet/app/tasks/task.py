@@ -566,7 +566,8 @@ def _with_conflict_policy(job: NewJob, spec: TaskSpec, call_options: CallSpec) -
     debounces = job.on_conflict == "debounce"
     rerun = spec.rerun if call_options.rerun is None else call_options.rerun
     if rerun is None:
-        rerun = debounces
+        # An item that waits for its chunk already counts as running, so its replacement would be dropped.
+        rerun = debounces or (spec.chunk is not None and job.on_conflict == "replace")
     if not (rerun or debounces or spec.expires_us or spec.deadline_us):
         return job
     task_max_wait_us = spec.max_wait_us if call_options.on_conflict is None else None

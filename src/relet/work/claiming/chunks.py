@@ -24,7 +24,7 @@ from relet.work.claiming.config import WorkerConfig
 from relet.work.claiming.lanes import TIME_BUDGET_RATIO, Lanes
 from relet.work.claiming.queue_limits import WorkerLimits
 
-MAX_WAITING_CHUNKS_PER_SLOT = 10
+MAX_WAITING_CHUNKS_PER_SLOT = 30
 """Limits the calls that a worker lines up when items cannot share chunks, for example because each has its own tenant."""
 
 Source = tuple[str, str]

@@ -19,6 +19,7 @@ from relet.job.settlement import RunTiming, Settle
 from relet.runtime.clock import Rng
 from relet.runtime.events import ignore
 from relet.store.port.values import JobUpdate
+from relet.work.claiming.breakers import FAILED
 from relet.work.runs.run import Executor, Run
 
 _RUN_ALONE = Outcome(
@@ -33,6 +34,8 @@ class ChunkItem(Run):
 
     call_size = 1
     """The number of items in the latest call that this item was passed to."""
+    represents_call = True
+    """Whether circuit breakers count this item's outcome. They count one for each call."""
 
     def settle(self, outcome: Outcome, rng: Rng) -> Settle:
         """Decide the job's next state. A shared timeout uses no attempt, because another item may have caused it."""
@@ -72,9 +75,18 @@ class ChunkCall(Run):
         """Return the items that have ended, and the halves to call next, given the outcome that the executor reports."""
         left = [item for item in self.items if item not in self._outcomes]
         if outcome is not _DECIDED_BY_ITEM:
-            return self._outcomes | {item: item.outcome_if_stopped() or outcome for item in left}, []
+            self._outcomes |= {item: item.outcome_if_stopped() or outcome for item in left}
+            left = []
+        self._choose_representative()
         middle = len(left) // 2
         return self._outcomes, [half for half in (left[:middle], left[middle:]) if half]
+
+    def _choose_representative(self) -> None:
+        """Let the call count as one success if any item has succeeded, and otherwise as at most one failure."""
+        ends = {item: self._outcomes[item].ended for item in self.items if item in self._outcomes}
+        chosen = max(ends, key=lambda item: (ends[item] is Ended.SUCCESS, ends[item] in FAILED), default=None)
+        for item in ends:
+            item.represents_call = item is chosen
 
     # ── the steps of a run ──
     def admit(self) -> None:

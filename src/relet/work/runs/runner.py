@@ -409,6 +409,8 @@ class Runner:
 
         Call this before handing over the job's result to be saved.
         """
+        if isinstance(run, ChunkItem) and not run.represents_call:
+            return
         passed = outcome.ended is Ended.SUCCESS
         claim = run.claim
         if (passed or outcome.ended in FAILED) and self.breakers.guards(claim):
