@@ -250,6 +250,11 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     """The id that another task library has given the job. It is indexed, and several jobs may share it."""
     reports_end: bool = False
     """Whether the store leaves a notice for the app's adapter when the job is cancelled or dies."""
+    merged_reruns: int = 0
+    """The number of enqueues with `rerun=True` that were merged into this job, and so got no run of their own.
+
+    A flow that leaves events of `flow.each` unread may run this many more times. See `relet.store.jobs.flow_rerun`.
+    """
 
     def current_wait(self, claims: int) -> CodeWait | None:
         """Return the job's wait for newer code, if it still lasts after this many claims."""

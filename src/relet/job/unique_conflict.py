@@ -166,6 +166,7 @@ def merge_call(job: NewJob, holder: KeyHolder) -> tuple[str, Options]:
         original_expires_us=new_options.original_expires_us or new_options.expires_us,
         original_deadline_us=new_options.original_deadline_us or new_options.deadline_us,
         false_starts=holder_options.false_starts,
+        merged_reruns=holder_options.merged_reruns + new_options.merged_reruns + int(job.on_conflict != "debounce"),
     )
     decrypt = job.decrypt or str
     if holder_options.code_wait is not None and decrypt(job.args) == decrypt(holder.args):

@@ -31,6 +31,7 @@ NOT_COPIED: Mapping[str, Any] = {
     "false_starts": 0,
     "copied_by": None,
     "code_wait": None,
+    "merged_reruns": 0,
 }
 """The job options that are reset when a job is copied to run again, each with the value that the copy gets."""
 

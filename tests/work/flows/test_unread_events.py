@@ -158,6 +158,51 @@ def test_rerun_of_a_cancelled_flow_gets_the_unhandled_events_since_its_enqueue(t
     assert second.result(0) == "yz"
 
 
+def results(app: App) -> list[Any]:
+    return [job.result for job in reversed(app.jobs.list())]
+
+
+@pytest.mark.parametrize(
+    ("early", "late", "rounds", "expected"),
+    [
+        ("abc", "", 0, ["abc"]),
+        ("abcdefg", "", 0, ["abc", "def", "g"]),
+        ("abcdefg", "", 2, ["abc", "def", "g"]),
+        ("abcdefg", "h", 0, ["abc", "def", "gh"]),
+        ("a", "bcdefg", 0, ["abc", "def", "g"]),
+        (["abcde", "fghij"], "", 0, ["abc", "def"]),
+    ],
+    ids=["all read", "unread", "rounds", "rerun waits", "merged into the rerun", "one run for each enqueue at most"],
+)
+def test_merged_enqueues_get_their_runs_while_events_are_unread(
+    app: App, t: Harness, send: Any, early: Any, late: str, rounds: int, expected: list[str]
+):
+    for letters in early:
+        send(letters, rounds)
+    t.play("2s")
+    for letters in late:
+        send(letters, rounds)
+    t.play("5h")
+    assert results(app) == expected
+
+
+def test_async_flow_that_leaves_its_loop_gets_a_rerun_once_the_queue_is_open(app: App, t: Harness):
+    @app.task(unique="chat", rerun=True)
+    async def chat(flow: AsyncFlow) -> str | None:
+        async for _, text in flow.each("message", str):
+            return text
+        return None
+
+    for text in "ab":
+        chat.enqueue()
+        app.emit("message", text)
+    app.queue("default").close()
+    t.play("10s")
+    app.queue("default").resume()
+    t.play("1m")
+    assert results(app) == ["a", "b"]
+
+
 def test_event_with_an_idempotency_key_is_sent_once(app: App, t: Harness, bed: Bed, send: Any):
     job = send("")
     t.play("2s")

@@ -152,6 +152,9 @@ class TaskOptions(TypedDict, total=False):
 
     If the existing job has not started yet, it takes the new enqueue's arguments and runs only once. It keeps its
     queue, priority and start time. With `debounce`, this option is on by default.
+
+    A flow makes up for such merged enqueues if it leaves a `flow.each` loop with events unread. It never runs more
+    often than it was enqueued.
     """
     order: str
     """A key such as "account:{account_id}".

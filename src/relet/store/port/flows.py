@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from enum import StrEnum
 from typing import NamedTuple, Protocol
 
@@ -305,6 +305,15 @@ class FlowPort(Protocol):
         self, session_id: bytes, record: StepRecord, mailboxes: Sequence[tuple[bytes, str]]
     ) -> Recorded:
         """Make a rerun continue the loops from `earlier_mailboxes`, provided that the worker still owns its job."""
+        ...
+
+    def rerun_if_unread(
+        self, session_id: bytes, record: StepRecord, last_keys: Mapping[str, str], rerun: NewJob
+    ) -> Recorded:
+        """Make sure that a flow has a rerun if it leaves events unread, provided that the worker still owns its job.
+
+        `last_keys` has the key of the last wait of each `flow.each` loop, by step name.
+        """
         ...
 
     def has_old_events(self, older_us: int) -> bool:

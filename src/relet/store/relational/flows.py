@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import cast
@@ -36,6 +36,7 @@ from relet.store.flows.undo import refuse_undo_if_key_is_held, release_undo, sta
 from relet.store.flows.waits import assign_positions, keep_earliest_event
 from relet.store.jobs.abandon import abandon_records
 from relet.store.jobs.enqueue import enqueue_in
+from relet.store.jobs.flow_rerun import rerun_if_unread
 from relet.store.jobs.flow_start import start_job
 from relet.store.port.flows import NewEvent, NextRound, Recorded, StepRecord, WriteMode
 from relet.store.port.isolation import Selection, is_item_error
@@ -112,6 +113,18 @@ class FlowMethods(EventRetentionMethods, ABC):
             if answer.row is not None:
                 inherit_cursors(tx, record.row.job_id, mailboxes)
             return answer
+
+    @retry_transient
+    def rerun_if_unread(
+        self, session_id: bytes, record: StepRecord, last_keys: Mapping[str, str], rerun: NewJob
+    ) -> Recorded:
+        with self._db.write() as tx:
+            tx.all("session_lock_shared", session_id=session_id)
+            (answer,) = write_records(tx, session_id, [record])
+            enqueued = [] if answer.row is None else rerun_if_unread(tx, record.row, last_keys, rerun)
+        if enqueued:
+            self._resolve_after_commit([rerun], enqueued)
+        return answer
 
     @retry_transient
     def emit(self, event: NewEvent) -> int:

@@ -62,6 +62,11 @@ select c.name, c.key from relet.step c where c.job_id = :job_id and relet.is_wai
 -- name: flow_has_mailbox
 select 1 from relet.flow f join relet.step s on relet.is_mailbox_row() where f.job_id = :job_id limit 1;
 
+-- name: mailbox_has_unread
+-- Return a row if the wait has received an event, and a later one has the same name (index event_positions).
+select 1 from relet.step s join relet.event e on e.name = :event and e.position > relet.record_position()
+where s.job_id = :job_id and s.round = :round and s.name = :name and s.key = :key and s.value is not null limit 1;
+
 -- name: reruns_waiting
 select e.child_id from relet.edge e
 where e.parent_id = :job_id and e.outcome is null and e.place is not distinct from -1;

@@ -9,7 +9,7 @@ from relet.errors import UsageError
 from relet.job.outcome import Ended, Outcome
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.store.port.flows import NextRound
-from relet.work.flows.events import EventWaits
+from relet.work.flows.events import EventWaits, rerun_if_unread
 from relet.work.flows.recorder import Recorder
 
 
@@ -37,6 +37,8 @@ async def start_again(flow: Recorder, events: EventWaits, args: tuple[Any, ...],
         # The step is never stored.
         row = StepRow(flow.run.claim.job_id, journal.round, "again", "", 0, StepKind.NOW, StepState.DONE)
         await flow.before_work([row])
+        if outcome := await rerun_if_unread(flow, events):
+            await flow.waiter.halt(outcome)
         journal.release_held_updates(new=True)
         await flow.write_fenced(
             row, lambda store, session_id, record: store.begin_round(session_id, record, next_round)

@@ -174,6 +174,9 @@ class _DryRecorder(FlowMethods):
     def may_begin(self) -> bool:
         return False
 
+    async def pass_on_unread_events(self) -> None:
+        """Enqueue nothing in a dry run."""
+
     async def before_work(self, rows: Sequence[StepRow]) -> None:
         await super().before_work(rows)
         self._next += tuple(rows)

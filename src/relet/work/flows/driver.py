@@ -111,6 +111,8 @@ class FlowDriver:
         if flow.waiter.awaited is not None:
             await _keep_progress(flow, flow.waiter.awaited)
             return FlowSuspended(flow.waiter.halted or _suspended_outcome(flow, flow.waiter.awaited))
+        if flow.run.options.merged_reruns and (outcome := await flow.pass_on_unread_events()):
+            return FlowSuspended(outcome)
         _finish_after_return(flow)
         return value
 

@@ -12,17 +12,19 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.codec import STORED_UNCHANGED, Codec, find_unknown, is_typed_event
-from relet.errors import PayloadError, UsageError
+from relet.errors import PayloadError, Refused, UsageError
 from relet.formats.duration import Duration
 from relet.formats.envelope import require_decrypted
 from relet.formats.moment import end_of_wait
 from relet.formats.textsafe import shown, storable
 from relet.job.newer_code import unknown_in_result
+from relet.job.outcome import Outcome
 from relet.job.steps import FIRST_WINNER, MAILBOX_PREFIX, StepKey, StepKind, StepRow, StepState, checked_name
+from relet.operations.job_copy import copy_of
 from relet.store.port.flows import Recorded, StepRecord, WriteMode
 from relet.store.port.store import Store
 from relet.work.flows.concurrent_call import CURRENT_CALL
-from relet.work.flows.recorder import Recorder
+from relet.work.flows.recorder import OUTAGES, Recorder, outage_outcome
 
 Timeout = datetime | Duration | None
 
@@ -276,10 +278,7 @@ class EventWaits:
 async def inherit_cursors(flow: Recorder) -> None:
     """If a new flow with a unique key is a rerun, make it continue the `flow.each` loops of the run before it."""
     claim = flow.run.claim
-    row = StepRow(claim.job_id, flow.journal.round, "", "", 0, StepKind.NOW, _DONE)  # This row is never stored.
-    record = replace(
-        flow.journal.record(row, None, WriteMode.FENCE), needs_current_workers=True, needs_event_cursors=True
-    )
+    record = replace(_fence(flow), needs_current_workers=True, needs_event_cursors=True)
 
     def inherit() -> None:
         with flow.step_factory.app._shared_store.use() as store:
@@ -288,6 +287,40 @@ async def inherit_cursors(flow: Recorder) -> None:
                 store.inherit_cursors(flow.run.session_id, record, mailboxes)
 
     await flow.waiter.blocking(inherit)
+
+
+async def rerun_if_unread(flow: Recorder, events: EventWaits) -> Outcome | None:
+    """Leave the unread events of `flow.each` to a rerun, if enqueues were merged into this flow before it started.
+
+    This happens at the end of the first round, while the job still has the arguments of its enqueue. Return the outcome
+    that suspends the flow if the store cannot take the rerun now.
+    """
+    run = flow.run
+    has_restarted = flow.journal.flow is not None and flow.journal.flow.round_at is not None
+    if not (run.options.merged_reruns and events.last_keys) or has_restarted or run.options.input is not None:
+        return None
+    app = flow.step_factory.app
+
+    def enqueue() -> None:
+        with app._shared_store.use() as store:
+            if (job := store.insights.job(run.claim.job_id)) is not None:
+                copy = copy_of(job, app.ids.job())
+                rerun = replace(
+                    copy, rerun=True, options=replace(copy.options, merged_reruns=run.options.merged_reruns - 1)
+                )
+                store.rerun_if_unread(run.session_id, _fence(flow), events.last_keys, rerun)
+
+    try:
+        await flow.waiter.blocking(enqueue)
+    except (*OUTAGES, Refused) as error:
+        return outage_outcome(error)
+    return None
+
+
+def _fence(flow: Recorder) -> StepRecord:
+    """Return a record that is never stored. The store refuses it if the worker has lost the job."""
+    row = StepRow(flow.run.claim.job_id, flow.journal.round, "", "", 0, StepKind.NOW, _DONE)
+    return replace(flow.journal.record(row, None, WriteMode.FENCE), undo_id=None)
 
 
 def _keep_earliest_event(rows: Sequence[StepRow], store: Store, session_id: bytes, record: StepRecord) -> Recorded:

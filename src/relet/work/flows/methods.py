@@ -19,6 +19,7 @@ from relet.app.tasks.task import AnyTask, Call
 from relet.errors import UsageError
 from relet.formats.duration import Duration
 from relet.formats.moment import end_of_wait, from_at
+from relet.job.outcome import Outcome
 from relet.job.retry import Retry
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.runtime.forksafe import cached_property
@@ -26,7 +27,7 @@ from relet.store.connections.current import RUNNING
 from relet.work.flows.again import start_again
 from relet.work.flows.child_jobs import run_jobs, start_job
 from relet.work.flows.concurrent_call import Phase
-from relet.work.flows.events import EventWaits
+from relet.work.flows.events import EventWaits, rerun_if_unread
 from relet.work.flows.prepare import name_of
 from relet.work.flows.recorder import Recorder
 from relet.work.flows.results import read_result
@@ -150,6 +151,10 @@ class FlowMethods(Recorder):
             assert_never(await start_again(self, self._events, args, kwargs))
         except Exception as error:  # noqa: BLE001  the attempt fails with it
             self.halt_with_error(error)
+
+    async def pass_on_unread_events(self) -> Outcome | None:
+        """Enqueue a rerun if the flow has returned and needs one. Return an outcome if the flow must wait for that."""
+        return await rerun_if_unread(self, self._events)
 
     def note_key_read(self) -> None:
         step = RUNNING.get(None)
