@@ -184,3 +184,47 @@ def test_sqlmodel_row_keeps_the_types_of_its_fields():
         codec = codec_for(Invoice)
         assert codec.decode_result(codec.encode_result(row)).day == date(2030, 1, 31)
     engine.dispose()
+
+
+class Scored(BaseModel):
+    meta: dict[str, Any]
+
+
+def test_url_may_be_passed_as_text() -> None:
+    def fetch(url: HttpUrl, mirrors: list[HttpUrl]) -> None: ...
+
+    codec = Codec.for_function(fetch)
+    assert codec.arguments(codec.encode_args((str(URL), [str(URL)]), {})) == {"url": URL, "mirrors": [URL]}
+    with pytest.raises(PayloadError, match="valid URL"):
+        codec.encode_args(("nowhere", []), {})
+
+
+def test_union_of_models_with_the_same_fields_is_told_to_add_a_discriminator() -> None:
+    def pay(method: Bank | OtherBank) -> None: ...
+
+    with pytest.raises(PayloadError, match="discriminator"):
+        Codec.for_function(pay).encode_args((OtherBank(),), {})
+
+
+@pytest.mark.parametrize("hint", [dict, dict[str, Any], dict[str, Any] | None])
+def test_result_may_hold_a_naive_datetime_where_its_hint_allows_anything(hint: Any) -> None:
+    def report() -> hint: ...
+
+    at = "2030-01-01T00:00:00"
+    codec = Codec.for_function(report)
+    assert codec.decode_result(codec.encode_result({"at": datetime.fromisoformat(at)})) == {"at": at}
+
+
+@pytest.mark.skipif(pydantic.VERSION.startswith("2.10."), reason="needs pydantic 2.11")
+def test_model_may_hold_numpy_scalars_where_its_hint_allows_anything() -> None:
+    numpy = pytest.importorskip("numpy")
+
+    def rank(value: Scored, other: Scored | Card) -> None: ...
+
+    codec = Codec.for_function(rank)
+    sent = Scored(meta={"score": numpy.float32(0.5), "hits": [numpy.int64(2)]})
+    plain = Scored(meta={"score": 0.5, "hits": [2]})
+    assert codec.encode_args((sent, sent), {}) == codec.encode_args((plain, plain), {})
+    for invalid in (numpy.float32("nan"), numpy.ones(2), object()):
+        with pytest.raises(PayloadError):
+            codec.encode_args((Scored(meta={"score": invalid}), plain), {})

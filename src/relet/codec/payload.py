@@ -2,7 +2,7 @@
 
 - Integers must fit into a signed 64-bit integer. Floats must be finite, and survive the round trip exactly.
 - Text must not contain NUL or lone surrogates. Datetimes need a time zone with an offset of whole minutes,
-  except that a result without a type hint may hold naive ones.
+  except that a result may hold naive ones if no type hint asks for a datetime.
 - Nesting is limited to 100 levels, and the whole payload is limited to `max_bytes` bytes of UTF-8.
 
 Dictionaries keep their order. Sets are sorted if a type hint declares them, and the JSON is not indented, so the same
@@ -16,6 +16,7 @@ import json
 import math
 import re
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from functools import partial
 from inspect import Signature
@@ -86,7 +87,17 @@ def encode_hook(value: Any, dump_mode: int = 0) -> Any:
     if isinstance(value, date | time | timedelta):
         return _standard_time_value(value)
     if hasattr(value, "model_dump"):
-        return value.model_dump(mode="json", **DUMP_MODES[dump_mode])
+        try:
+            return value.model_dump(mode="json", **DUMP_MODES[dump_mode])
+        except ValueError:
+            # A field of the type `Any` may hold a numpy scalar. Pydantic has `fallback` since 2.11.
+            with suppress(TypeError, ValueError):
+                return value.model_dump(mode="json", fallback=_require_scalar, **DUMP_MODES[dump_mode])
+            raise
+    return _require_scalar(value)
+
+
+def _require_scalar(value: Any) -> Any:
     if (plain := plain_scalar(value)) is not value:
         return plain
     raise TypeError(f"JSON cannot represent a value of class {type(value).__name__}")

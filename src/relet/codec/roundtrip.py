@@ -90,7 +90,10 @@ def _describe_data_loss(sent: Any, received: Any) -> str:
     if _is_other_class(sent_class, type(received)):
         if isinstance(sent, tuple) and isinstance(received, tuple):
             return _renamed_values(sent, received)
-        return f"{_a_type(sent)} would arrive as {_a_type(received)}; name {sent_class.__name__} in the type hint"
+        advice = f"name {sent_class.__name__} in the type hint"
+        if hasattr(sent_class, "model_dump"):
+            advice += ". If a union has both, tell them apart by a discriminator field, such as kind: Literal['card']"
+        return f"{_a_type(sent)} would arrive as {_a_type(received)}; {advice}"
     return ""
 
 
@@ -171,6 +174,8 @@ def _arrives_as(sent: Any, received: Any) -> bool:
     if kind is float:
         return isinstance(sent, int | float) and not isinstance(sent, bool)
     if kind is Decimal and type(sent) is int:
+        return True
+    if type(sent) is str and type(plain_scalar(received)) is str:  # A pydantic URL may be passed as text.
         return True
     if kind in _BINARY:
         return isinstance(sent, _BINARY)

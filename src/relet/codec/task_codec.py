@@ -308,7 +308,10 @@ class Codec:
                 return encode(json_form(value), self._result_label, max_bytes=self.max_bytes, naive=True)
         hint = cast("Any", self._result_decoder.type)
         written = hint.dump(value, dump_mode) if type(hint) is AdaptedHint else value
-        text = encode(written, self._result_label, max_bytes=self.max_bytes, sets=needs.sets, dump_mode=dump_mode)
+        naive = not needs.details  # The hint names no datetime, so one comes back as text, as it does without a hint.
+        text = encode(
+            written, self._result_label, max_bytes=self.max_bytes, sets=needs.sets, dump_mode=dump_mode, naive=naive
+        )
         details = collect(value) if needs.details else {}
         received = _read_back(self._result_decoder, text, self._result_label, written, details)
         if needs.equality is CheckLevel.PLAIN or not equal(value, received):
