@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from relet import App, Job, Reject, State, chain, group
-from relet.errors import Refused
+from relet.errors import NotFound, Refused
 from relet.store.dependencies.consequences import MAX_CHILDREN_NOTIFIED
 from tests.combinations.sequences import Stage
 from tests.combinations.worker import SteppedHarness
@@ -66,6 +66,34 @@ def test_plain_retry_says_how_many_jobs_stay_cancelled(shop: Shop, caplog: pytes
     assert shop.app.dead.retry(first.id) == 2
     assert "2 dependent jobs stay cancelled" in caplog.text
     assert shop.work() == ["bad"]
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+@pytest.mark.parametrize("in_batch", [False, True])
+def test_dependents_can_be_restored_after_a_plain_retry(shop: Shop, has_run: bool, in_batch: bool):
+    if in_batch:
+        with shop.app.batch("import", on_success=shop.step.call("after bad")) as batch:
+            batch.add(shop.step.call("bad"))
+        shop.work()
+    else:
+        shop.run_chain("bad", shop.step.partial())
+    (letter,) = shop.app.dead.list()
+    assert shop.app.dead.retry(letter.id) == 1
+    if has_run:
+        shop.work()
+    assert shop.app.dead.retry(letter.id, dependents=True) == 0
+    assert shop.work() == ["bad", "after bad"]
+    with pytest.raises(NotFound):
+        shop.app.dead.retry(letter.id, dependents=True)
+
+
+def test_dependents_of_a_cancelled_job_are_not_restored(shop: Shop):
+    first, _ = shop.run_chain("bad", "b")
+    first.retry()
+    first.cancel()
+    with pytest.raises(NotFound):
+        first.retry(dependents=True)
+    assert shop.work() == []
 
 
 def test_job_that_an_operator_cancelled_stays_cancelled(shop: Shop):

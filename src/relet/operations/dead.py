@@ -246,7 +246,14 @@ def delete(call: Invocation, params: OneDead) -> Change:
 def retry(call: Invocation, params: RetryDead) -> Retried:
     """Retry a dead job with its counters reset, and optionally with new arguments."""
     args = _new_arguments(call, params) if changes_arguments(params) or params.args is not None else None
-    change = _change_one(call, params, "retried", partial(retry_with, call, args=args, dependents=params.dependents))
+    job_id = as_uuid(params.id).bytes
+    if retry_with(call, job_id, args, dependents=params.dependents):
+        change = bulk.done(params.id, "retried", "dead")
+    elif params.dependents and args is None and call.store.restore_dependents(job_id, call.by):
+        change = Change(id=params.id, done=True, did="dependents restored", state=None, why="")
+    else:
+        raise _not_found(params.id)
+    call.audit.done = 1
     return report_retry(call, change)
 
 

@@ -41,7 +41,7 @@ def report_cancelled(call: Invocation, job_ids: Sequence[bytes]) -> int:
     count = count_cancelled(call.store, job_ids)
     if count and call.visitor.via == "python":
         get_logger("relet").warning(
-            "After this retry, %s. A retry with dependents=True restores those that can run.",
+            "After this retry, %s. To restore those that can run, call job.retry(dependents=True).",
             still_cancelled_text(count),
         )
     return count

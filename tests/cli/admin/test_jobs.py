@@ -283,6 +283,9 @@ def test_retry_restores_dependents_or_counts_them(cli: Cli, shop: SampleStore, c
         child = app.enqueue_by_name("ship", {}, after=letter.id)
         ran = cli(*command.split(), str(letter.id), "--yes", *flags)
         assert child.state == ("waiting" if flags else "cancelled")
+        if not flags:
+            assert "dependents restored" in cli("dead", "retry", letter.id.hex[-12:], "--dependents").out
+            assert child.state == "waiting"
     assert ("1 dependent job stays cancelled" in ran.err) is not bool(flags)
 
 

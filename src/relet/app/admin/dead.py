@@ -128,7 +128,8 @@ class Dead(AdminNamespace):
 
         With `dependents=True`, the jobs that were cancelled because of this one wait for it again, so that its chain or
         batch goes on. If one of them cannot get its unique key back, the call raises Refused and changes nothing.
-        Returns the number of dependent jobs that stay cancelled.
+        If the job was already retried without its dependents, the call only restores them. Returns the number of
+        dependent jobs that stay cancelled.
 
         Raises NotFound if the job is not a dead letter, and PayloadError if the new arguments in `patch` do not fit the
         task's parameters. Raises UniqueConflict if the task has the option `unique`, and another job has taken the same

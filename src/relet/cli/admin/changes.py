@@ -42,6 +42,7 @@ The API and the CLI cannot switch to the same words, because users' scripts depe
 """
 TEXT_OUTCOMES = {"enqueued anew": "re-enqueued", "put off": "snoozed", "taken back": "released"}
 """Clearer words for what an action did to a job. They are used only in text output, not in JSON."""
+_SUMMARIES = {"dependents restored": "restored the dependents of"}
 
 SingleAction = Operation[Change] | Callable[[CommandHost, str], Change]
 """The type of an action that the CLI applies to one job, such as cancelling it.
@@ -107,7 +108,8 @@ def apply_retry(host: CommandHost, args: Namespace, out: Output, action: JobActi
 def print_still_cancelled(args: Namespace, out: Output, count: int) -> None:
     """Say how many dependent jobs a retry leaves cancelled, if there are any."""
     if count:
-        reason = ", for example because another dependency has failed" if args.dependents else " without --dependents"
+        advice = " without --dependents; to restore the dependents of a job: relet dead retry ID --dependents"
+        reason = ", for example because another dependency has failed" if args.dependents else advice
         out.info(still_cancelled_text(count) + reason)
 
 
@@ -156,7 +158,9 @@ def _report(out: Output, action: JobAction, changes: list[Change]) -> tuple[int,
     out.records("changes", changes, columns)
     counts = Counter(_outcome_text(change).partition(_COPY_ID)[0] for change in changes)
     refused = counts.pop("", 0)
-    summaries = [f"{outcome} {plural(count, action.noun)}" for outcome, count in counts.items()]
+    summaries = [
+        f"{_SUMMARIES.get(outcome, outcome)} {plural(count, action.noun)}" for outcome, count in counts.items()
+    ]
     summaries = summaries or [f"{action.past_tense} {plural(0, action.noun)}"]
     out.info("; ".join([*summaries, f"{refused:,} refused"] if refused else summaries))
     return Exit.REFUSED if refused else Exit.OK, changes

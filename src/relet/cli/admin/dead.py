@@ -20,11 +20,12 @@ from relet.errors import NotFound, PayloadError, Refused, UsageError
 from relet.operations import causes, dead, flows
 from relet.operations.bulk import Changes
 from relet.operations.operation import Operation
-from relet.operations.short_ids import resolve_dead_letter_id
+from relet.operations.short_ids import resolve_dead_letter_id, resolve_job_id
 from relet.records.dead import CauseInfo, DeadJob, MutedCause
 from relet.records.formatting import ago, clock, plural
 from relet.records.jobs import Change
 from relet.records.output import compact, to_output
+from relet.store.port.store import Store
 
 
 def configure(parser: Parser) -> None:
@@ -136,10 +137,20 @@ def run_retry(host: CommandHost, args: Namespace, out: Output) -> int:
     arguments = new_arguments(args)
     if args.step is not None:
         return _retry_from(host, args, out, arguments)
+    action = _action("retry", "retried", dead.retry_many, dead.retry)
+    if args.dependents:
+        action = replace(action, resolve_id=_resolve_dead_or_retried_id)
     try:
-        return apply_retry(host, args, out, _action("retry", "retried", dead.retry_many, dead.retry), **arguments)
+        return apply_retry(host, args, out, action, **arguments)
     except PayloadError as error:
         raise Refused(str(error)) from None
+
+
+def _resolve_dead_or_retried_id(store: Store, text: str) -> str:
+    try:
+        return resolve_dead_letter_id(store, text)
+    except NotFound:
+        return resolve_job_id(store, text)
 
 
 def _retry_from(host: CommandHost, args: Namespace, out: Output, arguments: dict[str, Any]) -> int:

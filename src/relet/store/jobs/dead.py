@@ -44,7 +44,7 @@ from relet.store.flows.undo import refuse_child_retry, refuse_retry, reopen_flow
 from relet.store.flows.undo_conflicts import rival_of_retry
 from relet.store.flows.waits import assign_positions
 from relet.store.jobs.deletion import abandon_batches, erase, refuse_if_needed, unneeded
-from relet.store.jobs.dependents import RetryRefused, refuse_cycles, restore_dependents
+from relet.store.jobs.dependents import RetryRefused, refuse_cycles, restore_after_retry, restore_dependents
 from relet.store.port.page import ANY_TEXT, ANY_TIME, LAST_ID, like_pattern, page_size
 from relet.store.port.rows import DeadFilter, DeadRow
 
@@ -94,6 +94,12 @@ class DeadLetterMethods(StoreMethods):
                 letters = [letters[0]._replace(options=with_changes(letters[0].options, {"fingerprint": None}))]
             _requeue(tx, letters, unique_flags, f"{by} with other arguments" if args is not None else by, dependents)
             return bool(letters)
+
+    @retry_transient
+    def restore_dependents(self, job_id: bytes, by: str) -> bool:
+        notify_remaining_children(self._db, [job_id])
+        with self._db.write() as tx:
+            return restore_after_retry(tx, job_id, by)
 
     @retry_transient
     def retry_flow_from(

@@ -1,4 +1,4 @@
-"""Restore the jobs that were cancelled because of a dead job, in the transaction that retries it.
+"""Restore the jobs that were cancelled because of a dead job, in the transaction that retries it or later.
 
 A restored job keeps its id, and is stored like a job that was just enqueued: it is `waiting`, its dependencies are
 unresolved, and it joins the end of its order key's line. `resolve_dependencies` does the rest after the commit.
@@ -44,11 +44,30 @@ def restore_dependents(tx: Tx, retried: Retried, by: str) -> list[CancelledJob]:
     skipped, prospects = _lock_skipped(tx, retried)
     for job_id, options in retried.items():
         prospects.note_retried(job_id, options)
+    return _restore(tx, _choose(skipped, prospects), retried, by)
+
+
+def restore_after_retry(tx: Tx, job_id: bytes, by: str) -> bool:
+    """Restore the skipped jobs that an earlier retry of this job has left cancelled. Return whether there were any."""
+    retried: Retried = {row[0]: row[1] for row in tx.each("job_options", job_params([job_id]))}
+    if not retried:
+        return False
+    jobs = _choose(*_lock_skipped(tx, retried))
+    refuse_cycles(tx, _restore(tx, jobs, retried, by))
+    return bool(jobs)
+
+
+def _choose(skipped: Mapping[bytes, CancelledJob], prospects: _Prospects) -> list[CancelledJob]:
+    """Return the skipped jobs that can still run, parents first."""
     jobs: list[CancelledJob] = []
     for job in _parents_first(skipped):
         if prospects.can_run(job):
             prospects.note_restored(job)
             jobs.append(job)
+    return jobs
+
+
+def _restore(tx: Tx, jobs: Sequence[CancelledJob], retried: Retried, by: str) -> list[CancelledJob]:
     if not jobs:
         return []
     batches = Counter(batch for job in jobs if (batch := batch_of(job.options)))

@@ -526,6 +526,10 @@ class Store(
         """
         ...
 
+    def restore_dependents(self, job_id: bytes, by: str) -> bool:
+        """Restore the jobs that an earlier retry of this job has left cancelled. Return whether there were any."""
+        ...
+
     def retry_many_dead(self, job_ids: Sequence[bytes], by: str, *, dependents: bool = False) -> list[bytes]:
         """Retry several dead jobs in one transaction, and return their ids.
 
