@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from uuid import UUID
+
 from relet.app.enqueue import EnqueueMixin
 from relet.codec import encode_event
 from relet.errors import UsageError
@@ -22,7 +24,7 @@ class EventMixin(EnqueueMixin):
         *,
         tx: object | None = None,
         by: str = "",
-        idempotency_key: str | None = None,
+        idempotency_key: str | int | UUID | None = None,
     ) -> int:
         """Send an event, such as an approval, to the flows (durable workflows) that wait for it in `flow.wait_for`.
 
@@ -30,8 +32,8 @@ class EventMixin(EnqueueMixin):
           calls `wait_for` later.
         - `value`: the value that `wait_for` returns, True by default.
         - `tx`: your database connection or session. The event then takes effect when your transaction commits.
-        - `idempotency_key`: a text that identifies this event, such as a message's id. Another call with the same name
-          and key sends nothing, whatever its value. The key is remembered for at least `keep_finished`.
+        - `idempotency_key`: identifies this event, for example by a message's id. Another call with the same name and
+          key sends nothing, whatever its value. The key is compared as text, and kept for at least `keep_finished`.
 
         Returns the number of `flow.wait_for` calls that this event has woken up. The number is 0 if no workflow has
         reached its `wait_for` yet, or if an earlier event with the same name has already woken it.
@@ -54,7 +56,7 @@ class EventMixin(EnqueueMixin):
         *,
         tx: object | None = None,
         by: str = "",
-        idempotency_key: str | None = None,
+        idempotency_key: str | int | UUID | None = None,
     ) -> int:
         """The async version of `emit`."""
         if await self._should_join_django_transaction(tx):
@@ -65,7 +67,7 @@ class EventMixin(EnqueueMixin):
             return await self._threads.run(lambda: self._write_event(new))
         return await self._transaction_writer.awrite(tx, lambda: store_event(new))
 
-    def _build_event(self, event: str, value: object, by: str, key: str | None) -> NewEvent:
+    def _build_event(self, event: str, value: object, by: str, key: str | int | UUID | None) -> NewEvent:
         name = checked_name(event, "The name of an event")
         text = encode_event(name, value, max_bytes=self.settings.max_payload_bytes)
         event_id = self.ids.job() if key is None else _id_for_key(name, key)
@@ -82,7 +84,10 @@ def _id_for_key(name: str, key: object) -> bytes:
     """Derive an event's id from its idempotency key, so that the store ignores a repetition."""
     from hashlib import sha256
 
-    if not isinstance(key, str) or not key:
-        raise UsageError(f"idempotency_key must be a text that is not empty, not {shown(key)}. Nothing was emitted.")
+    if not isinstance(key, str | int | UUID) or isinstance(key, bool) or key == "":
+        raise UsageError(
+            f"idempotency_key must be an integer, a UUID or a text that is not empty, not {shown(key)}. "
+            "Nothing was emitted."
+        )
     # The first byte sets these ids apart from those that begin with a time, which retention skips while they are recent.
     return b"\xff" + sha256(f"{name}\0{key}".encode(errors="surrogatepass")).digest()[:15]

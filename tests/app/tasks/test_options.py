@@ -75,7 +75,7 @@ def test_explanation_never_shows_an_attempt_number_above_the_maximum(
 
     job = call.enqueue()
     t.run_until_idle()
-    assert "attempt 2 of 3" in t.app.why(job.id)[0]
+    assert "attempt 2 of 3 (or of 10 if a service is down or busy)" in t.app.why(job.id)[0]
     t.play("20s")
     assert "of 3" not in t.app.why(job.id)[0]
 

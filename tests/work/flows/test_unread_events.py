@@ -2,6 +2,7 @@
 
 from itertools import count, islice
 from typing import Any
+from uuid import UUID
 
 import pytest
 
@@ -182,7 +183,7 @@ def test_merged_enqueues_get_their_runs_while_events_are_unread(
     t.play("2s")
     for letters in late:
         send(letters, rounds)
-    t.play("5h")
+    t.run_until_idle(skip_ahead=True)
     assert results(app) == expected
 
 
@@ -218,3 +219,24 @@ def test_event_with_an_idempotency_key_is_sent_once(app: App, t: Harness, bed: B
     t.play("2h")
     assert job.result(0) == "ab"
     assert events_after_pruning(t, bed) == []
+
+
+@pytest.mark.parametrize("key", [0, UUID(int=7)])
+def test_idempotency_key_is_compared_as_text(app: App, t: Harness, send: Any, key: int | UUID):
+    job = send("")
+    app.emit("message", "a", idempotency_key=key)
+    app.emit("message", "x", idempotency_key=str(key))
+    t.run_until_idle(skip_ahead=True)
+    assert job.result(0) == "a"
+
+
+def test_async_flow_may_return_again_without_awaiting_it(app: App, t: Harness):
+    @app.task
+    async def collect(flow: AsyncFlow, seen: str) -> Any:
+        return seen if len(seen) == 2 else flow.again(seen + await flow.wait_for("message", str))
+
+    job = collect.enqueue("")
+    for text in "ab":
+        app.emit("message", text)
+    t.run_until_idle()
+    assert job.result(0) == "ab"

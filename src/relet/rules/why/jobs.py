@@ -112,6 +112,8 @@ class JobSituation(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the job's task is known to be run by remote workers over HTTP."""
     flow_waits: tuple[str, ...] = ()
     """For a flow, sentences that describe what it is waiting for."""
+    outage_attempts: int = 0
+    """The higher limit on attempts that applies if a service is down, or 0 if none is known."""
 
     @property
     def id(self) -> UUID:
@@ -272,6 +274,8 @@ def _delay_reason(job: JobSituation) -> str:
         # Attempts can exceed `max_attempts`, because a retry policy may allow more while a service is down.
         known = job.max_attempts is not None and job.attempt < job.max_attempts
         of = f" of {job.max_attempts}" if known else ""
+        if known and job.outage_attempts > (job.max_attempts or 0):
+            of += f" (or of {job.outage_attempts} if a service is down or busy)"
         return f"attempt {job.attempt + 1}{of}, after the last one failed{in_parentheses(job.error)}"
     if is_left_to_newer_code(job.last_ended, job.error):
         return one_line(job.error)

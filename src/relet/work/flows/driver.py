@@ -9,7 +9,7 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from relet.app import App
-from relet.app.tasks.awaitables import with_awaited_result
+from relet.app.tasks.awaitables import with_awaited_result, with_awaited_result_async
 from relet.app.tasks.flow import AsyncFlow, Flow, run_synchronously
 from relet.app.tasks.task import AnyTask
 from relet.context.context import ContextBackend
@@ -130,7 +130,7 @@ class FlowDriver:
         else:
             context = flow_class(run.info, backend, flow, stored.round_at, stored.round)
         run.set_context(context)
-        fn = task.fn if task.is_async else with_awaited_result(task.fn)
+        fn = with_awaited_result_async(task.fn) if task.is_async else with_awaited_result(task.fn)
         return lambda: fn(context, *args, **kwargs)
 
 
