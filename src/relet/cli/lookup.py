@@ -155,7 +155,9 @@ def _app_of(value: object) -> App | None:
 
     if adapter := adapter_of(value):
         return adapter.get_app()
-    return value if isinstance(value, App) else None
+    # `isinstance` would evaluate a `shared_task`, which finalizes its Celery app before all tasks are imported.
+    is_celery_proxy = issubclass(type(value), getattr(sys.modules.get("celery.local"), "Proxy", ()))
+    return value if not is_celery_proxy and isinstance(value, App) else None
 
 
 def _refuse_plain_celery(values: Iterable[object]) -> None:

@@ -88,6 +88,17 @@ def test_beat_schedule_follows_the_code(shop):
     assert len(shop.relet.jobs.list(args={"label": "old"})) == before
 
 
+def test_app_is_finalized_only_after_its_tasks_are_imported(shop):
+    shop.extend("import celery; app.set_current(); shared = celery.shared_task(record)")
+    (shop.path / "later.py").write_text(
+        "from shop import *; app.on_after_finalize.connect(lambda **_: record('final'), weak=False)"
+    )
+
+    shop.command("status", "-A", "shop", imports=["later"])
+
+    assert shop.events() == ["final"]
+
+
 UNSUPPORTED = """
 from celery.bootsteps import Step
 from kombu.common import Broadcast
