@@ -41,6 +41,24 @@ def test_death_after_a_task_has_ended_neither_fails_it_nor_repeats_its_chain(sho
         shop.job(result, "succeeded")
 
 
+RETRY_AFTER_DEATH = """
+@task(bind=True, acks_late=True, reject_on_worker_lost=True, after_return=lambda *_: die_once("died"))
+def unlucky(self):
+    if self.request.delivery_info["redelivered"]:
+        raise self.retry(countdown=0)
+"""
+
+
+def test_retry_after_an_interruption_does_not_repeat_the_chain(shop):
+    shop.extend(RETRY_AFTER_DEATH)
+    result = (shop.celery.signature("shop.unlucky") | shop.tasks.echo.s()).delay()
+
+    with shop.worker():
+        assert shop.job(result.parent, "succeeded").info().claims == 3
+
+    assert len(shop.jobs(result)) == 1
+
+
 def test_shutdown_waits_for_the_task_and_sends_signals(shop):
     result = shop.tasks.wait.delay("go")
     with shop.worker() as worker:

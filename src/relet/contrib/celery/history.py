@@ -21,9 +21,11 @@ class LastRun(msgspec.Struct, frozen=True):
     """The stored form of the message for the next run, if the task has been retried."""
     is_final: bool = False
     """Whether the task has failed or was revoked in that run."""
+    may_have_sent: bool = False
+    """Whether an earlier run was cut short, and so may already have sent the next steps of its canvas."""
 
 
-def last_run_key(job_id: bytes) -> str:
+def _last_run_key(job_id: bytes) -> str:
     return f"celery-run-{job_id.hex()}"
 
 
@@ -33,11 +35,11 @@ def revoked_key(task_id: str) -> str:
 
 
 def read_last_run(bridge: Bridge, job_id: bytes) -> LastRun:
-    return msgspec.json.decode(bridge.get(last_run_key(job_id)) or "{}", type=LastRun)
+    return msgspec.json.decode(bridge.get(_last_run_key(job_id)) or "{}", type=LastRun)
 
 
-def save_last_run(bridge: Bridge, job_id: bytes, run: LastRun, delay_us: int = 0) -> None:
-    bridge.put(last_run_key(job_id), msgspec.json.encode(run).decode(), delay_us + KEEP_US)
+def save_last_run(bridge: Bridge, job_id: bytes, run: LastRun, keep_us: int = KEEP_US) -> None:
+    bridge.put(_last_run_key(job_id), msgspec.json.encode(run).decode(), keep_us)
 
 
 def has_backend(owner: Any) -> bool:

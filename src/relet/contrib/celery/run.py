@@ -8,10 +8,9 @@ from typing import Any, NoReturn
 
 from relet.context import Context
 from relet.contrib.celery.backend import Backend
-from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.bridge import KEEP_US, Bridge
 from relet.contrib.celery.history import (
     LastRun,
-    last_run_key,
     read_last_run,
     revoked_key,
     save_last_run,
@@ -27,7 +26,7 @@ from relet.introspection import celery as internals
 from relet.introspection.celery import Traced, exceptions, kombu_json, signals, states
 from relet.job.job import Claim, options_of
 from relet.job.outcome import Cancel, Ended, Reject, RetryLater
-from relet.runtime.clock import SECOND
+from relet.runtime.clock import DAY, SECOND
 from relet.store.connections.current import RUNNING
 
 CURRENT_RUN: ContextVar[Run] = ContextVar("relet_celery_run")
@@ -67,6 +66,7 @@ class Run:
         if self._earlier_starts and not self._is_revived:
             self._last = read_last_run(bridge, claim.job_id)
         self._interruption = self._find_interruption()
+        self._may_have_sent = self._last.may_have_sent or self._is_revived or self._interruption is not None
         self._message = unpack(self._last.retry or claim.args, claim.queue)
         self._held: list[Message] = []
         self._is_requeued = False
@@ -88,7 +88,7 @@ class Run:
         if task_id == self._id:
             self._held.append(message)
             return True
-        if self._interruption is None and not self._is_revived:
+        if not self._may_have_sent:
             return False
         return any(job.created_at >= self._claim.created_at for job in self.bridge.jobs_of(task_id))
 
@@ -193,8 +193,8 @@ class Run:
             self._fail(traced.value)
         if traced.state == states.REJECTED:
             self._fail(Reject(str(traced.value.reason or "")))
-        if self._last.retry is not None:
-            self.bridge.delete(last_run_key(self._claim.job_id))
+        if self._last.retry is not None:  # It is still needed if the worker dies before it has saved the success.
+            save_last_run(self.bridge, self._claim.job_id, self._last, DAY)
         if traced.state != states.SUCCESS:
             return forwarded
         return None if request.ignore_result else traced.value
@@ -217,7 +217,8 @@ class Run:
             return False
 
     def _run_again(self, retry: str | None, delay_us: int, reason: str) -> NoReturn:
-        save_last_run(self.bridge, self._claim.job_id, LastRun(self._earlier_starts + 1, retry), delay_us)
+        last = LastRun(self._earlier_starts + 1, retry, may_have_sent=self._may_have_sent)
+        save_last_run(self.bridge, self._claim.job_id, last, delay_us + KEEP_US)
         raise RetryLater(delay_us / SECOND, reason)
 
     def _fail(self, error: BaseException) -> NoReturn:
