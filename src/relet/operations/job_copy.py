@@ -32,6 +32,7 @@ NOT_COPIED: Mapping[str, Any] = {
     "copied_by": None,
     "code_wait": None,
     "merged_reruns": 0,
+    "alone": False,
 }
 """The job options that are reset when a job is copied to run again, each with the value that the copy gets."""
 
