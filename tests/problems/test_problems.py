@@ -47,7 +47,7 @@ OBSTACLES = {
     "dead_reason": incidents.job_dies,
 } | dict.fromkeys(("limit", "ahead", "share"), incidents.backlog_grows_old)
 """The facts with which `relet why` explains that a job does not run, each with the incident that covers it."""
-END_BY_THEMSELVES = {"run_at", "expires_at", "deadline_at", "attempt", "max_attempts", "suspicions"}
+END_BY_THEMSELVES = {"run_at", "expires_at", "deadline_at", "attempt", "max_attempts", "outage_attempts", "suspicions"}
 DESCRIPTIONS = {"job_id", "state", "now", "ready_at", "worker", "ended_at", "error", "last_ended", "resolved", "fire"}
 DESCRIPTIONS |= {"ahead_capped", "dependencies_left", "dependencies_total", "remote"}
 
