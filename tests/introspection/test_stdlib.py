@@ -15,8 +15,10 @@ from relet.introspection.stdlib import (
 
 EXIT = """
 import atexit, os, threading
-from relet.introspection.stdlib import run_exit_handlers
+from relet.introspection.stdlib import forget_exit_handlers, run_exit_handlers
 
+atexit.register(print, "forgotten", flush=True)
+forget_exit_handlers()
 threading.Thread(target=lambda: (threading.main_thread().join(), print("thread"))).start()
 atexit.register(print, "atexit", flush=True)
 run_exit_handlers()

@@ -17,6 +17,11 @@ def run_exit_handlers() -> None:
     cast("Any", atexit)._run_exitfuncs()
 
 
+def forget_exit_handlers() -> None:
+    """Remove the `atexit` handlers that have been registered so far."""
+    cast("Any", atexit)._clear()
+
+
 def executor_threads() -> set[threading.Thread]:
     """Return the threads of every `ThreadPoolExecutor`."""
     return set(getattr(sys.modules.get("concurrent.futures.thread"), "_threads_queues", ()))

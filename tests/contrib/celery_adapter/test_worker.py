@@ -1,5 +1,7 @@
 """The life of a worker with a Celery application: its settings, signals, schedules, shutdown and death."""
 
+import sys
+
 import pytest
 from celery import chord
 from celery.exceptions import WorkerLostError
@@ -188,3 +190,33 @@ def test_sentry_gets_one_event_for_each_failure(shop, more):
 
     events = sorted(each for each in shop.events() if each.startswith("sentry"))
     assert events == ["sentry OSError", "sentry TimeLimitExceeded", "sentry WorkerLostError"]
+
+
+UNTIDY_IMPORT = """
+import atexit, logging.handlers, socket, tempfile, threading
+importer = os.getpid()
+lock, sockets, folder = open("lock", "w"), socket.socketpair(), tempfile.TemporaryDirectory(dir=".")
+threading.Thread(target=threading.Event().wait, daemon=True).start()
+marker = Path(folder.name, "marker")
+marker.touch()
+atexit.register(marker.unlink)
+log = logging.getLogger("buffered")
+log.addHandler(logging.handlers.MemoryHandler(100, target=logging.FileHandler("events")))
+
+@task
+def origin():
+    log.warning("flushed")
+    return os.getpid(), importer, marker.exists()
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="applications are forked only on Linux")
+def test_children_are_forked_whatever_the_import_leaves(shop):
+    shop.extend(UNTIDY_IMPORT)
+    results = [shop.celery.send_task("shop.origin") for _ in range(3)]
+
+    shop.command("worker", "-A", "shop", "--burst", "-c", "1", worker_max_tasks_per_child=1)
+
+    children, importers, has_marker = map(set, zip(*map(value, results), strict=True))
+    assert (len(children), len(importers), has_marker) == (3, 1, {True})
+    assert shop.events().count("flushed") == 3

@@ -18,7 +18,7 @@ from relet.app import App
 from relet.app.adapter import Adapter
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.messages import unpack
-from relet.contrib.celery.reporting import avoid_duplicates_in_sentry, set_up_logging
+from relet.contrib.celery.reporting import avoid_duplicates_in_sentry, flush_reports, set_up_logging
 from relet.contrib.celery.schedules import declare_schedules
 from relet.contrib.celery.services import running_services
 from relet.contrib.celery.tasks import declare_tasks
@@ -129,6 +129,7 @@ class CeleryAdapter(Adapter):
         set_up_child(self._celery)
         self._celery.loader.init_worker_process()
         self._init_process()
+        atexit.register(flush_reports)
         atexit.register(signals.worker_process_shutdown.send, sender=None, pid=os.getpid(), exitcode=0)
 
     def _init_process(self) -> None:

@@ -48,3 +48,12 @@ def send_to_sentry(task: str, task_id: str, error: Exception) -> None:
     if sentry is not None and sentry.get_client().get_integration("celery"):
         tags = {"relet.task": task, "celery_task_id": task_id}
         sentry.capture_exception(error, tags=tags, fingerprint=["relet", task, type(error).__name__])
+
+
+def flush_reports() -> None:
+    """Send a child's last errors, traces and logs. A forked child does not inherit the exit handlers that do this."""
+    if sentry := sys.modules.get("sentry_sdk"):
+        sentry.flush()
+    if (trace := sys.modules.get("opentelemetry.trace")) and hasattr(trace.get_tracer_provider(), "force_flush"):
+        trace.get_tracer_provider().force_flush()
+    logging.shutdown()

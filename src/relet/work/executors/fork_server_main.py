@@ -1,6 +1,6 @@
 """The main loop of a fork server: a process that imports tasks once, and then forks child processes.
 
-The server runs no job and has no threads. To request a child, the worker sends it two sockets. The server forks a small
+The server runs no job and starts no thread. To request a child, the worker sends it two sockets. The server forks a small
 supervising process (`guard.py`), which in turn forks the child. From there on, everything works as it does in a newly
 started interpreter.
 """
@@ -20,7 +20,7 @@ import msgspec
 
 from relet.formats.textsafe import describe
 from relet.introspection.heap import live_files
-from relet.introspection.stdlib import run_exit_handlers
+from relet.introspection.stdlib import forget_exit_handlers, run_exit_handlers
 from relet.logs.output import print_at_once
 from relet.work.executors import guard
 from relet.work.executors.child_main import ChildJobServer
@@ -66,10 +66,16 @@ def _import_tasks(main: MainModule, preload: Preload) -> Preloaded:
     snapshot = unshareable_resources if preload.is_application else process_resources
     try:
         before = snapshot()
-        for address in preload.tasks:
-            find_task(main, *address)._switch_store(preload.url)
+        tasks = [find_task(main, *address) for address in preload.tasks]
+        for task in tasks:
+            task._switch_store(preload.url)
         if preload.is_application:
             close_pooled_connections()
+            if any(task._spec.is_adapted for task in tasks):
+                # The other library's worker forks with whatever the import leaves, so the application is written for
+                # that. Its children skip the import's exit handlers, which could delete a directory that they share.
+                os.register_at_fork(after_in_child=forget_exit_handlers)
+                return Preloaded()
         after = snapshot()
     except BaseException as error:  # noqa: BLE001  an import of the user's module may raise anything
         return Preloaded(f"fails with {describe(error)}", failed=True)
