@@ -10,7 +10,7 @@ from shutil import which
 from tempfile import TemporaryDirectory
 
 from relet.errors import Refused, StoreUnavailable, UsageError
-from relet.store.open import is_cluster, sqlite_file
+from relet.store.open import is_cluster, require_psycopg, sqlite_file
 
 BACKUP_ACTION = "store.backup"
 """The action name under which the audit log records a backup."""
@@ -57,6 +57,7 @@ def _copy_sqlite(url: str, file: Path, target: Path) -> None:
 
 def _dump_postgres(url: str, target: Path) -> None:
     """Back up Relet's schema with pg_dump, which must be at least as new as the server."""
+    require_psycopg()
     from psycopg.conninfo import make_conninfo
 
     from relet.store.postgres.address import Address

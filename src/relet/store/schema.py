@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from relet.store.db.migrate import Report, SchemaStep, newest, pending
-from relet.store.open import is_cluster, is_postgres, open_store
+from relet.store.open import is_cluster, is_postgres, open_store, require_psycopg
 
 
 class SchemaState(msgspec.Struct, frozen=True):
@@ -57,6 +57,7 @@ def bring_up_to_date(url: str, report: Report | None = None) -> int:
     Workers may keep running. If two processes migrate at once, each step runs only once.
     """
     if is_postgres(url):
+        require_psycopg()
         from relet.store.postgres.open import migrate_postgres
 
         return migrate_postgres(url, report)
@@ -73,6 +74,7 @@ def bring_up_to_date(url: str, report: Report | None = None) -> int:
 
 
 def _postgres_version(url: str) -> tuple[int, int]:
+    require_psycopg()
     from relet.store.postgres.address import Address
     from relet.store.postgres.db_connection import PostgresDbConnection
     from relet.store.postgres.migrate import version

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -315,3 +316,25 @@ def test_advice_for_an_unwritable_folder_fits_the_cause(
     monkeypatch.setattr(os, "fsync", refuse)
     (finding,) = [one for one in cli("doctor", "--json").json["findings"] if one["check"] == "fsync"]
     assert advice in finding["next"]
+
+
+@pytest.mark.usefixtures("fresh_modules")
+@pytest.mark.parametrize(("flags", "store"), [((), "not checked"), (("--url", "sqlite:///named.db"), "named.db")])
+def test_doctor_reports_an_import_that_fails_only_once(
+    cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flags: tuple[str, ...], store: str
+) -> None:
+    monkeypatch.delenv("RELET_URL", raising=False)
+    (tmp_path / "state.py").write_text("errors = [OSError('half imported')]")
+    (tmp_path / "tasks.py").write_text(
+        "import relet, state\nif state.errors: raise state.errors.pop()\napp = relet.App('sqlite:///named.db')"
+    )
+    found = {one["check"]: one for one in cli("doctor", "-A", "tasks", "--json", *flags).json["findings"]}
+    assert found["app"]["level"] == "bad"
+    assert store in found["store"]["found"]
+
+
+@pytest.mark.parametrize("command", ["doctor", "migrate"])
+def test_missing_driver_is_explained(cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str) -> None:
+    monkeypatch.setitem(sys.modules, "psycopg", None)
+    ran = cli(command, "--url", f"postgresql:///jobs?host={tmp_path}")
+    assert "relet[postgres]" in ran.out + ran.err

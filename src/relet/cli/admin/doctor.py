@@ -15,7 +15,7 @@ from relet.cli.lookup import find_app
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.target import resolve_settings
-from relet.errors import ReletError, StoreMoved, TablesMissing
+from relet.errors import ReletError, SettingsError, StoreMoved, TablesMissing
 from relet.operations.doctor.engine import missing_tables_finding, schema_finding
 from relet.operations.doctor.examine import (
     check_host,
@@ -60,16 +60,27 @@ def configure(parser: Parser) -> None:
 
 
 def run(_host: CommandHost, args: Namespace, out: Output) -> int:
-    settings = _settings(args, out)
+    settings = Settings.load({"url": args.url, "app": args.app})
     clock = SystemClock()
     findings = list[Finding]()
     tasks = dict[str, AnyTask]()
+    is_store_known = True
+    try:  # A failed import is not repeated, because a half-imported application may seem to load.
+        if not args.checklist:
+            findings, tasks = _check_app(settings)
+        settings = resolve_settings(args, out)
+    except CommandError as problem:
+        level = bad if settings.app else note  # A guessed module may be an unrelated program.
+        findings = [level("app", problem.lines[0], problem.lines[-1].removeprefix("Next: "))]
+        is_store_known = not settings.app or settings.source("url") != "default"
     if not args.checklist:
-        app_findings, tasks = _check_app(settings)
-        findings = [*check_host(settings, clock), *app_findings, *_check_supervisor()]
+        findings = [*check_host(settings, clock), *findings, *_check_supervisor()]
     status = Exit.OK
     try:
-        findings += _check_store(settings, clock, args.checklist, tasks)
+        if is_store_known:
+            findings += _check_store(settings, clock, args.checklist, tasks)
+        else:
+            findings.append(note("store", "not checked, because only the App knows it", "name it with --url"))
     except TablesMissing as error:
         findings.append(missing_tables_finding(error))
     except StoreMoved as error:
@@ -77,9 +88,10 @@ def run(_host: CommandHost, args: Namespace, out: Output) -> int:
         findings.append(bad("store", summary, f"{advice} The URL came from: {settings.source('url')}"))
     except ReletError as error:
         failure = to_command_error(error)
-        findings.append(
-            bad("store", failure.lines[0], f"start it, or correct the URL (from: {settings.source('url')})")
-        )
+        advice = f"start it, or correct the URL (from: {settings.source('url')})"
+        if isinstance(error, SettingsError):
+            advice = " ".join(failure.lines[1:]).removeprefix("Next: ") or advice
+        findings.append(bad("store", failure.lines[0], advice))
         status = failure.status
     _print_findings(findings, settings, out)
     levels = {finding.level for finding in findings}
@@ -87,30 +99,15 @@ def run(_host: CommandHost, args: Namespace, out: Output) -> int:
     return status or (Exit.UNHEALTHY if unhealthy else Exit.OK)
 
 
-def _settings(args: Namespace, out: Output) -> Settings:
-    """Load the settings, importing the App if that is needed to find the store.
-
-    If the import fails, use only the flags, environment and files, so that the other checks can still run. The import
-    error is reported later.
-    """
-    try:
-        return resolve_settings(args, out)
-    except CommandError:
-        return Settings.load({"url": args.url, "app": args.app})
-
-
 def _check_app(settings: Settings) -> tuple[list[Finding], dict[str, AnyTask]]:
-    """Check the user's App, and return the findings and the App's tasks.
+    """Check the user's App, and return the findings and the App's tasks. Raises CommandError.
 
     The App is imported only if the user named it explicitly. A guessed module could be an unrelated program, and
     importing it would run that program.
     """
     if not settings.app:
         return [], {}
-    try:
-        found = find_app(settings)
-    except CommandError as problem:
-        return [bad("app", problem.lines[0], problem.lines[-1].removeprefix("Next: "))], {}
+    found = find_app(settings)
     tasks = found.app.tasks
     return [
         ok("app", f"{found.import_path} ({found.rule}): {plural(len(tasks), 'task')}"),
