@@ -282,6 +282,11 @@ class Operation(msgspec.Struct, Generic[R_co], frozen=True):
         """The full docstring of the operation's function."""
         return (self.run.__doc__ or "").strip()
 
+    @property
+    def summary(self) -> str:
+        """The first paragraph of the description, on one line."""
+        return " ".join(self.description.partition("\n\n")[0].split())
+
     def subject(self, params: Input) -> str:
         """Return the name or id of the object that this operation changes, for the audit log.
 

@@ -84,7 +84,7 @@ def problem_of(error: BaseException) -> HttpProblem | None:
             headers = {"Retry-After": "1"} if status == HTTPStatus.SERVICE_UNAVAILABLE else {}
             # A store error's message reveals the store's address, so anonymous callers get a generic description.
             public = (type(error).__doc__ or "") if isinstance(error, errors.StoreError) else ""
-            return HttpProblem(name, status, str(error), extra, headers, public.partition("\n")[0])
+            return HttpProblem(name, status, str(error), extra, headers, " ".join(public.partition("\n\n")[0].split()))
     return None
 
 

@@ -33,6 +33,11 @@ def test_bulk_action_that_matches_no_job_asks_for_no_confirmation(open_site: Tes
     assert "applies to none" in submit_form(open_site, "bulk.start", verb="cancel", queue="empty").text
 
 
+def test_confirmation_shows_a_summary_of_several_lines_whole(app: App, open_site: TestClient):
+    job = app.enqueue_by_name("mail.send", {"to": "ann"})
+    assert "plus its grace period." in submit_form(open_site, "jobs.cancel", id=str(job.id)).text
+
+
 def test_schedule_is_deleted_only_after_confirmation(app: App, open_site: TestClient):
     for name in ("nightly", "other"):
         app.schedules.upsert_by_name(name, "mail.send", {"to": "ann"}, cron="0 3 * * *")
