@@ -88,7 +88,7 @@ class Settle(msgspec.Struct, frozen=True, gc=False):
     ran: RunTiming | None = None
     """The statistics of the run, or None if the job never started running."""
     max_attempts: int = 0
-    """The retry limit to show in the log. It is not stored.
+    """The retry limit to show in the log, or 0 if it is unknown. It is not stored.
 
     After a crash, this is the number of crashes allowed. Otherwise it is the number of attempts allowed.
     """
@@ -178,12 +178,19 @@ def settle(claim: Claim, outcome: Outcome, policy: Policy, rng: Rng, ran: RunTim
         breaker=outcome.breaker,
         task=claim.task,
         ran=ran,
-        max_attempts=policy.max_crashes if outcome.ended is Ended.CRASH else policy.attempts_for(outcome),
+        max_attempts=_reported_limit(outcome, policy),
         started=outcome.started,
         defect=outcome.defect,
         resumes=outcome.resumes,
         option_changes=outcome.option_changes,
     )
+
+
+def _reported_limit(outcome: Outcome, policy: Policy) -> int:
+    """Return how often a run may end in this way, or 0 if only the task's code knows that."""
+    if outcome.ended is Ended.CRASH:
+        return policy.max_crashes
+    return 0 if policy.counts_own_retries else policy.attempts_for(outcome)
 
 
 def is_dead(claim: Claim, outcome: Outcome, policy: Policy) -> bool:

@@ -232,6 +232,11 @@ _LAST_STEP_TEMPLATE = "step {step} of {task} failed (attempt {attempt} of {max_a
 
 def template_for(event: str, fields: Mapping[str, Any]) -> str:
     """Return the format string for an event. The wording of a failure depends on how the attempt ended."""
+    template = _choose_template(event, fields)
+    return template if "max_attempts" in fields else template.replace(" of {max_attempts}", "")
+
+
+def _choose_template(event: str, fields: Mapping[str, Any]) -> str:
     if event in _CRASH_TEMPLATES and fields.get("ended") == Ended.CRASH:
         return _CRASH_TEMPLATES[event]
     if event == "job.dead" and fields.get("dead_reason") in _DEAD_TEMPLATES:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from typing import Any, Protocol, cast
 
@@ -10,7 +11,7 @@ import msgspec
 from relet.codec import Codec, encode_by_name, parse_argument_text, stored_arguments
 from relet.errors import PayloadError, Refused, UsageError
 from relet.formats.envelope import require_decrypted
-from relet.formats.hidden_argument import HIDDEN_ARGUMENT
+from relet.formats.hidden_argument import HIDDEN_ARGUMENT, refuse_edited_preview
 from relet.operations.operation import Invocation, Name
 from relet.records.record import decode_object
 from relet.store.db.options import options_of
@@ -46,6 +47,8 @@ def encode_arguments(call: Invocation, task: str, arguments: Mapping[str, Any]) 
 
     Raises PayloadError.
     """
+    if HIDDEN_ARGUMENT in arguments:
+        refuse_edited_preview(encode_by_name(arguments, task=task, max_bytes=sys.maxsize))
     declared = call.app.tasks.get(task)
     if declared is None:
         return encode_by_name(arguments, task=task, max_bytes=call.app.settings.max_payload_bytes)

@@ -32,7 +32,7 @@ def why(call: Invocation, params: OneJob) -> WhyJob:
         raise NotFound(f"Job {params.id} was deleted while its state was being read.")
     # On the command line, do not look up the task's retry limit, because that would import the user's code.
     task = None if call.visitor.via == "cli" else call.app.tasks.get(row.task)
-    if task is not None and situation.max_attempts is None:
+    if task is not None and not task._spec.is_adapted and situation.max_attempts is None:
         situation = replace(situation, max_attempts=task._spec.retry.max, outage_attempts=task._spec.retry.outage)
     situation = replace(situation, remote=row.task in RemoteTasks(call.store.insights, call.loaded_tasks))
     return WhyJob(UUID(bytes=row.id), row.state, _explain_job(call.store.insights, situation))

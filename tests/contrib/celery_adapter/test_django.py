@@ -29,6 +29,15 @@ CELERY_RESULT_BACKEND = "rpc://"
 CELERY_RELET_JOIN_TRANSACTION = not os.environ.get("SEND_AT_ONCE")
 """,
     "notes/__init__.py": "",
+    "notes/models.py": """
+from django.core import checks
+from proj import celery_app
+
+@checks.register()
+def check_broker(**_):  # This also runs before the first migration.
+    assert celery_app.broker_connection().channel().client.llen("unused") == 0
+    return []
+""",
     "notes/tasks.py": """
 from celery import shared_task
 from django.db import transaction

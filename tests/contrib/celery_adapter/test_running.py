@@ -10,6 +10,7 @@ from celery.exceptions import ChordError, TaskRevokedError, TimeLimitExceeded, W
 from kombu.exceptions import ContentDisallowed
 
 from relet.contrib.celery import Celery
+from relet.errors import PayloadError
 from relet.store.schema import bring_up_to_date
 from tests.contrib.celery_adapter.deployment import deployed, value
 from tests.support.waiting import WAIT_SECONDS, until
@@ -51,6 +52,14 @@ def test_pickle_is_not_read_unless_accepted(shop):
     shop.job(result, "dead")
 
 
+def test_retry_with_an_edited_preview_is_refused_at_once(shop):
+    job = shop.job(shop.tasks.add.apply_async((1, "2"), serializer="reversed"), "dead")
+
+    with pytest.raises(PayloadError, match="cannot be edited"):
+        job.retry(patch={"y": 2})
+    assert job.state == "dead"
+
+
 def test_ignored_result_is_not_stored(shop):
     result = shop.tasks.unstorable.delay()
 
@@ -76,6 +85,7 @@ def test_retries_are_attempts_of_one_job(shop):
 
     assert value(result) == 4
     assert [each.error for each in shop.job(result, "succeeded").attempts[:4]] == ["OSError: down"] * 4
+    until(lambda: "failed (attempt 4), next attempt" in (shop.path / "0.log").read_text())
 
 
 def test_exhausted_retries_leave_a_dead_letter(shop):

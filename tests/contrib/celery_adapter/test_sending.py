@@ -59,6 +59,19 @@ def test_edited_preview_is_refused(shop):
         unpack(row.args.replace('"x":1', '"x":5', 1), row.queue)
 
 
+def test_own_serializer_shows_only_names_and_types(shop):
+    result = shop.tasks.add.apply_async(("private",), {"y": 2}, serializer="reversed")
+
+    assert shop.job(result).info().args == {"x": "<str>", "y": "<int>"}
+
+
+def test_channel_reports_queue_lengths_as_redis_does(shop):
+    shop.tasks.add.delay(1, 2)
+    client = shop.celery.broker_connection().channel().client
+
+    assert (client.llen("celery"), client.llen("mail")) == (1, 0)
+
+
 def test_native_task_does_not_silently_end_a_canvas(shop):
     with pytest.raises(UsageError, match="native"):
         shop.celery.send_task("shop.double", [1], link=shop.tasks.add.s(1))
@@ -76,6 +89,7 @@ def test_eager_mode_creates_no_job(shop):
 
     assert (shop.tasks.add.s(1, 2) | shop.tasks.add.s(3)).delay().get() == 6
     assert shop.relet.jobs.list() == []
+    assert any("task_always_eager" in each.found for each in shop.celery.relet_adapter.findings())
 
 
 def test_revoke_and_purge_need_no_worker(shop):

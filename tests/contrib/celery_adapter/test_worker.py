@@ -201,6 +201,7 @@ marker = Path(folder.name, "marker")
 marker.touch()
 atexit.register(marker.unlink)
 log = logging.getLogger("buffered")
+log.propagate = False
 log.addHandler(logging.handlers.MemoryHandler(100, target=logging.FileHandler("events")))
 
 @task

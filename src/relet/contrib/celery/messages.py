@@ -17,8 +17,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import Raw
 
-from relet.errors import PayloadError
-from relet.formats.hidden_argument import HIDDEN_ARGUMENT, HiddenArgument
+from relet.formats.hidden_argument import HIDDEN_ARGUMENT, HiddenArgument, refuse_edited_preview
 from relet.formats.moment import to_at
 from relet.formats.textsafe import storable_text
 from relet.introspection.celery import compression, kombu, kombu_json, serialization
@@ -100,7 +99,6 @@ class Envelope(HiddenArgument, omit_defaults=True):
     """The name of the argument that lists the further positional ones, if there are any."""
     body: bytes | None = None
     """The whole body, if the visible arguments are only a preview."""
-    preview: dict[str, Any] | None = None
     content_type: str = JSON
     encoding: str = "utf-8"
 
@@ -171,26 +169,31 @@ def _split_body(body: bytes, parameters: Parameters, envelope: Envelope) -> dict
 
 
 def _preview(message: Message, parameters: Parameters) -> dict[str, Any]:
-    if message.content_type not in _STANDARD_TYPES:  # The application's own serializer may encrypt the arguments.
-        return {}
+    # The application's own serializer may encrypt the arguments, so their values must not be shown.
+    describe = _summary if message.content_type in _STANDARD_TYPES else _type_name
     args, kwargs = message.call
+    preview: dict[str, Any]
     if "argsrepr" in message.properties:
         preview = {"args": _summary(message.properties["argsrepr"])}
     else:
-        preview = dict(zip(parameters.positional, map(_summary, args), strict=False))
+        preview = dict(zip(parameters.positional, map(describe, args), strict=False))
         if rest := args[len(preview) :]:
-            preview[parameters.rest] = [f"<{type(value).__name__}>" for value in rest]
+            preview[parameters.rest] = [_type_name(value) for value in rest]
     if "kwargsrepr" in message.properties:
         return preview | {"kwargs": _summary(message.properties["kwargsrepr"])}
-    return preview | {name: _summary(value) for name, value in kwargs.items() if str(name).isidentifier()}
+    return preview | {name: describe(value) for name, value in kwargs.items() if str(name).isidentifier()}
+
+
+def _type_name(value: object) -> str:
+    return f"<{type(value).__name__}>"
 
 
 def _summary(value: object) -> Any:
     if type(value) is str:
         return storable_text(value, PREVIEW_CHARS) if len(value) <= PREVIEW_CHARS else f"<{len(value):,} characters>"
     if type(value) is float or type(value) is int:
-        return value if abs(value) < 2**53 else f"<{type(value).__name__}>"
-    return value if value is None or type(value) is bool else f"<{type(value).__name__}>"
+        return value if abs(value) < 2**53 else _type_name(value)
+    return value if value is None or type(value) is bool else _type_name(value)
 
 
 def unpack(stored: str, queue: str) -> Message:
@@ -200,11 +203,8 @@ def unpack(stored: str, queue: str) -> Message:
     """
     named = _ARGUMENTS.decode(stored)
     envelope = msgspec.json.decode(named.pop(HIDDEN_ARGUMENT, b"{}"), type=Envelope)
-    if envelope.body is not None and envelope.preview != {name: msgspec.json.decode(named[name]) for name in named}:
-        raise PayloadError(
-            "The arguments of this job are only a preview of its Celery message, so they cannot be edited. The task has "
-            "not run. Restore the arguments, or send the task again."
-        )
+    if envelope.body is not None:
+        refuse_edited_preview(stored)
     body = envelope.body or _join_body(named, envelope)
     loads = kombu_json.loads if "__type__" in envelope.metadata else json.loads  # kombu's is much slower.
     headers, properties = loads(envelope.metadata)

@@ -9,8 +9,25 @@ from relet.contrib.celery.jobs import build_job
 from relet.contrib.celery.messages import NEW_ID, SENDING, Call, Message, Sending
 from relet.contrib.celery.routing import bound_queues
 from relet.contrib.celery.run import CURRENT_RUN
-from relet.errors import StoreError, UsageError
+from relet.errors import SchemaMismatch, StoreError, UsageError
 from relet.introspection.celery import exceptions, virtual
+
+
+class RedisStandIn:
+    """Takes the place of the Redis client that applications get from a channel to read the length of a queue."""
+
+    def __init__(self, bridge: Bridge) -> None:
+        self._bridge = bridge
+
+    def llen(self, name: str) -> int:
+        """Return the number of ready jobs in a queue. Raises ConnectionError if the store fails."""
+        try:
+            rows = self._bridge.read(lambda store: store.insights.queues())
+        except SchemaMismatch:  # Django runs the application's checks before it migrates.
+            return 0
+        except StoreError as error:
+            raise ConnectionError(str(error)) from error
+        return sum(row.ready for row in rows if row.name == name)
 
 
 class Channel(virtual.Channel):
@@ -21,6 +38,10 @@ class Channel(virtual.Channel):
     @property
     def bridge(self) -> Bridge:
         return self.connection.client.transport_options["bridge"]
+
+    @property
+    def client(self) -> RedisStandIn:
+        return RedisStandIn(self.bridge)
 
     def basic_publish(self, message: dict[str, Any], exchange: str, routing_key: str, **_options: object) -> None:
         bridge = self.bridge
@@ -41,8 +62,7 @@ class Channel(virtual.Channel):
 
     def queue_declare(self, queue: str = "", passive: bool = False, **_options: object) -> Any:
         """Return the number of ready jobs if `passive` is set, which is how applications ask for a queue's length."""
-        rows = self.bridge.read(lambda store: store.insights.queues()) if passive else []
-        return virtual.base.queue_declare_ok_t(queue, sum(row.ready for row in rows if row.name == queue), 0)
+        return virtual.base.queue_declare_ok_t(queue, self.client.llen(queue) if passive else 0, 0)
 
     def queue_purge(self, queue: str, **_options: object) -> int:
         return self.bridge.app.queues[queue].purge()

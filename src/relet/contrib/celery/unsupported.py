@@ -48,11 +48,21 @@ def _problems(bridge: Bridge) -> Iterator[tuple[str, str]]:
             f"broadcast queues take no tasks: {', '.join(queues)}",
             "give each worker a queue of its own, and send the task to each",
         )
+    yield from _problems_in_settings(bridge)
+    for name, instead in _SIGNALS.items():
+        if getattr(signals, name).receivers:
+            yield f"the signal {name} is never sent", instead
+
+
+def _problems_in_settings(bridge: Bridge) -> Iterator[tuple[str, str]]:
+    celery = bridge.celery
     if bridge.pool in ("gevent", "eventlet"):
         yield (
             f"the {bridge.pool} pool is not supported, so tasks run in threads",
             'set worker_pool = "threads", or write native async tasks',
         )
+    if celery.conf.task_always_eager:
+        yield "task_always_eager is on, so tasks run in their caller and create no jobs", "turn it on only in tests"
     if celery.conf.task_protocol != 2:
         yield "messages of task_protocol 1 are refused", "remove that setting"
     if bridge.app.settings.source("url") == "default":
@@ -63,6 +73,3 @@ def _problems(bridge: Bridge) -> Iterator[tuple[str, str]]:
     for name, (effect, instead) in _SETTINGS.items():
         if celery.conf.get(name):
             yield f"{name} has no effect: {effect}", instead
-    for name, instead in _SIGNALS.items():
-        if getattr(signals, name).receivers:
-            yield f"the signal {name} is never sent", instead

@@ -61,7 +61,7 @@ def _failure_fields(settle: Settle) -> dict[str, object]:
     fields: dict[str, object] = {"stack": _traceback_in(settle.stack)}
     if settle.ended is Ended.CRASH:
         fields |= {"crashes": settle.counters.crashes, "max_crashes": settle.max_attempts}
-    else:
+    elif settle.max_attempts:
         fields["max_attempts"] = settle.max_attempts
     if settle.dead_reason is None:
         fields["retry_in"] = format_us(settle.delay_us)
