@@ -48,7 +48,7 @@ def declare_charge(app: App):
     ("damage", "summary"),
     [
         ("all", "all of Relet's tables are missing"),
-        ("all but the version table", r"alert_channel, \w+, \w+ and \d+ more are missing"),
+        ("all but the version table", r"adapter_value, \w+, \w+ and \d+ more are missing"),
         ("token", "token is missing"),
         ("schema_version", "schema_version is missing"),
         ("version rows", "schema_version is empty"),
