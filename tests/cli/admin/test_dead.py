@@ -216,5 +216,5 @@ def test_why_command_does_not_describe_a_retried_parent_job_as_dead(cli: Cli, sh
     explanation = cli("why", child).out
     assert "is dead" not in explanation
     assert f"its dependency {parent} had failed" in explanation
-    assert "enqueue this job or its chain again" in explanation
+    assert " --dependents" in explanation
     assert f"skipped: its dependency {parent} is dead" in cli("jobs", "show", child).out

@@ -22,7 +22,7 @@ _PROGRESS_INTERVAL_US = 2 * SECOND
 _MILESTONES = {
     "closed": "the old store is closed; copying the unfinished work",
     "verified": "the unfinished work is copied and verified",
-    "opened": "the move is complete, and the new store is open: start your workers and producers with its URL now",
+    "opened": "the new store is open: start your workers and producers with its URL now, and let this command finish",
     "left": "the history is copied and verified",
 }
 _COUNTS = {

@@ -183,9 +183,8 @@ def _explain_finished(job: JobSituation) -> str:
     if job.state is State.CANCELLED:
         if dependency := DEAD_DEPENDENCY_PATTERN.fullmatch(job.error):
             return (
-                f"It was cancelled {when}, because its dependency {dependency['id']} had failed. It stays cancelled "
-                "even if a retry of the dependency succeeds, so enqueue this job or its chain again. With "
-                f'on_dep_failure="hold", a job waits for such a retry. Check the dependency: relet why {dependency["id"]}'
+                f"It was cancelled {when}, because its dependency {dependency['id']} had failed. Check the dependency: "
+                f"relet why {dependency['id']}; then continue from there: relet dead retry {dependency['id']} --dependents"
             )
         return f"It was cancelled {when}{in_parentheses(job.error)}. See its history: relet jobs show {job.id}"
     reason = _DEAD_REASON_TEXT.get(job.dead_reason, job.dead_reason or "it failed")
