@@ -172,7 +172,7 @@ def test_sqlmodel_row_keeps_the_types_of_its_fields():
     def assert_arrives(hint: Any = Invoice) -> None:
         assert [each.model_dump() for each in as_argument_and_result(hint, row)] == [row.model_dump()] * 2
 
-    row = Invoice(day=date(2030, 1, 31), total=Decimal("1.5"))
+    row = Invoice(token=uuid4(), day=date(2030, 1, 31), total=Decimal("1.5"))
     assert_arrives()
     engine = sqlmodel.create_engine("sqlite://")
     Invoice.metadata.create_all(engine)
