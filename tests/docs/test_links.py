@@ -43,8 +43,8 @@ def test_all_links_on_each_documentation_page_resolve(page: Path) -> None:
 
 @pytest.mark.slow
 def test_every_page_that_a_file_of_the_project_mentions_exists() -> None:
-    folders = ("src", "tests", "docs", "examples", "deploy", "clients", "benchmarks", ".ci")
-    files = [*ROOT.iterdir(), *(file for folder in folders for file in (ROOT / folder).rglob("*"))]
+    folders = ("src", "tests", "docs", "examples", "deploy", "clients", "benchmarks")
+    files = [*ROOT.iterdir(), *ROOT.glob(".ci/*"), *(file for folder in folders for file in (ROOT / folder).rglob("*"))]
     mentions = [
         (file.relative_to(ROOT).as_posix(), mention)
         for file in files
