@@ -386,7 +386,7 @@ class Runner:
     def end(self, run: Run, outcome: Outcome) -> bool:
         """Queue a job's outcome to be saved by another thread. If the run had already ended, ignore it and return False."""
         if self.runs.pop(run.key, None) is None:
-            if isinstance(run, ChunkCall):
+            if isinstance(run, ChunkCall):  # A call is never in `runs`. Its items are, and this ends them.
                 run.on_end(run, outcome)
             return False
         if self.timers:
