@@ -131,6 +131,8 @@ class Logged(msgspec.Struct, tag="logged"):
     stack: str | None
     facts: dict[str, str]
     """The log record's `extra` values, as strings."""
+    first_unhandled: str
+    """The logger at which the worker continues. The child has already run the handlers of the loggers below it."""
 
 
 class Done(msgspec.Struct, tag="done"):

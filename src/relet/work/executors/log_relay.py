@@ -67,7 +67,18 @@ def _to_message(record: logging.LogRecord) -> Logged:
         record.funcName,
         stack,
         extra,
+        _first_unhandled(record.name).name,
     )
+
+
+def _first_unhandled(name: str) -> logging.Logger:
+    """Return the logger above the last one that has written the record in this process, apart from the root."""
+    logger = unhandled = logging.getLogger(name)  # noqa: TID251  this is the application's logger
+    while logger.parent is not None:
+        if any(not isinstance(handler, logging.NullHandler) for handler in logger.handlers):
+            unhandled = logger.parent
+        logger = logger.parent
+    return unhandled
 
 
 class RelayedRecord(logging.LogRecord):
@@ -87,5 +98,5 @@ def _log(line: Logged, run: Running | None) -> None:
     record.created, record.msecs = line.at, line.at % 1 * 1000
     vars(record).update(line.facts)
     logger = logging.getLogger(line.logger)  # noqa: TID251  this is the application's logger
-    if logger.isEnabledFor(line.level):
-        logger.handle(record)
+    if logger.isEnabledFor(line.level) and logger.filter(record):
+        logging.getLogger(line.first_unhandled).callHandlers(record)  # noqa: TID251  the same
