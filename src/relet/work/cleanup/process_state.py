@@ -77,6 +77,10 @@ class ProcessState:
             self._unrestorable = _unrestorable_state()
             self._threads = set(threading.enumerate())
 
+    def discard_snapshot(self) -> None:
+        """Make the next `begin` take a new snapshot, so that the changes until then are kept."""
+        self._modules = 0
+
     def restore(self) -> bool:
         """Restore the saved state as far as possible.
 

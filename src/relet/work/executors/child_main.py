@@ -1,7 +1,7 @@
 """The main loop of a child process. It receives jobs over a socket and runs them one at a time in the main thread.
 
 The state of the process is restored after each job. Only imported modules, and objects that async jobs keep on the
-event loop, carry over to the next job.
+event loop, carry over to the next job. The tasks of an adapter are exempt.
 """
 
 from __future__ import annotations
@@ -309,7 +309,12 @@ class ChildJobServer:
 
     def _execute(self, run: Run) -> Outcome:
         self._loop.activate()
-        self._process_state.begin()
+        # Another library's tasks may rely on what they have left in their process, as they can in its own workers.
+        keeps_state = run.registered.spec.is_adapted
+        if keeps_state:
+            self._process_state.discard_snapshot()
+        else:
+            self._process_state.begin()
         is_full = False
         try:
             outcome = run.admit() or run.decode()
@@ -320,7 +325,7 @@ class ChildJobServer:
         finally:
             run.begun = False
             # A process that has run out of memory may have a leak, which would fail its later jobs too.
-            self._clean = self._process_state.restore() and not is_full
+            self._clean = (keeps_state or self._process_state.restore()) and not is_full
 
     def _call(self, run: Run) -> Outcome:
         enter(run)
