@@ -44,6 +44,8 @@ def test_parser_can_be_built_for_every_command() -> None:
         (["logs"], ["no 'logs'", "Did you mean 'relet up logs'?"]),
         (["retry", "x"], ["no 'retry'", "Did you mean 'relet dead retry'?"]),
         (["worker", "tasks"], ["'tasks' is an unexpected argument", "Did you mean '-A tasks'?"]),
+        (["worker", "--pool=solo"], ["no flag '--pool=solo'", "Set worker_pool"]),
+        (["worker", "-Ofair"], ["no flag '-Ofair'", "Leave it out"]),
     ],
 )
 def test_usage_error_prints_at_most_three_lines_and_exits_with_2(cli: Cli, argv: list[str], words: list[str]) -> None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import argparse
 import re
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from relet.cli.width import terminal_width
@@ -52,6 +53,9 @@ class Parser(argparse.ArgumentParser):
     """Whether the error for an unexpected positional argument should suggest `-A`, the flag that names the App's
     module.
     """
+
+    flag_hints: Mapping[str, str] = MappingProxyType({})
+    """What to do instead of passing a flag that users know from another program."""
 
     rare: FlagGroup | None = None
     """The group of rarely used flags, which `--help` lists without descriptions."""
@@ -136,7 +140,9 @@ class Parser(argparse.ArgumentParser):
                 f"{arguments[0]!r} is an unexpected argument", f"-A {arguments[0]}" if self.suggests_app_flag else None
             )
         flags = [option for action in actions_of(self) for option in action.option_strings]
-        self.usage_error(f"there is no flag {flag!r}", closest_match(flag.partition("=")[0], flags))
+        name = flag.partition("=")[0]
+        hint = self.flag_hints.get(name if name.startswith("--") else name[:2], "")
+        self.usage_error(f"there is no flag {flag!r}", None if hint else closest_match(name, flags), hint)
 
     def usage_error(self, message: str, suggestion: str | None, fallback_hint: str = "") -> NoReturn:
         """Print a usage error and exit with status 2.

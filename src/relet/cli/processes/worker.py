@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from relet.cli.exits import Exit
 from relet.cli.output import Output
 from relet.cli.parser import Parser, add_message_flags
+from relet.cli.processes.celery_flags import CELERY_FLAG_HINTS
 from relet.cli.processes.process_log import copying_to_node_log, logging_to
 from relet.cli.target import warn_about_sqlite_library
 from relet.errors import StoreUnavailable, UsageError
@@ -65,11 +66,12 @@ _LIFECYCLE_MESSAGES = {
 def configure(parser: Parser) -> None:
     parser.set_handler(run)
     parser.suggests_app_flag = True
+    parser.flag_hints = CELERY_FLAG_HINTS
     parser.usage = "relet worker [-A MODULE[:ATTR]] [-q QUEUE=SHARE] [--slots NUMBER] [--burst] [option …]"
     common = parser.add_argument_group("common settings, also read from the environment (RELET_SLOTS=20) or relet.toml")
     others = parser.add_rare_group("all other settings")
-    short = {"app": ["-A"], "queues": ["-q", "-Q"], "slots": ["-c"]}
-    aliases = {"slots": ["--concurrency"]}
+    short = {"app": ["-A"], "queues": ["-q", "-Q"], "slots": ["-c"], "log_level": ["-l"]}
+    aliases = {"slots": ["--concurrency"], "log_level": ["--loglevel"]}
     for row in sorted(
         table(),
         key=lambda row: COMMON_SETTINGS.index(row.name) if row.name in COMMON_SETTINGS else len(COMMON_SETTINGS),
