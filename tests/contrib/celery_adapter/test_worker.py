@@ -86,8 +86,18 @@ def test_worker_follows_flags_and_settings(shop):
     log = shop.command("worker", "-A", "shop.app", "--burst", "-Q", "celery,feeds", "-c", "1", **settings)
 
     assert "1 slot" in log
+    assert "serves all queues" not in log
     assert len({value(each)[0] for each in pids}) == 2
     assert (value(pickled), elsewhere.state) == (3, "PENDING")
+
+
+def test_worker_without_queues_names_those_that_celery_would_leave_out(shop):
+    result = shop.tasks.routed.delay()
+
+    log = shop.command("worker", "-A", "shop", "--burst")
+
+    assert "would leave out mail. Instead, pass -Q celery,feeds" in log
+    assert value(result) == "mail"
 
 
 def test_beat_schedule_follows_the_code(shop):
@@ -160,6 +170,22 @@ def test_logging_signal_gets_each_record_once(shop):
     assert shop.events().count("it has worked") == 1
 
 
+NAMED_LOGGER = """
+import logging
+logging.getLogger("shop").addHandler(logging.FileHandler("events"))
+signals.task_success.connect(lambda **_: logging.getLogger("shop.mail").warning("it has worked"), weak=False)
+"""
+
+
+def test_handlers_of_a_named_logger_and_of_the_worker_get_each_record_once(shop):
+    shop.extend(NAMED_LOGGER)
+    shop.tasks.add.delay(1, 2)
+
+    log = shop.command("worker", "-A", "shop", "--burst", "-l", "INFO")
+
+    assert (shop.events().count("it has worked"), log.count("it has worked")) == (1, 1)
+
+
 SENTRY = """
 import sentry_sdk
 from sentry_sdk.integrations.celery import CeleryIntegration
@@ -221,3 +247,27 @@ def test_children_are_forked_whatever_the_import_leaves(shop):
     children, importers, has_marker = map(set, zip(*map(value, results), strict=True))
     assert (len(children), len(importers), has_marker) == (3, 1, {True})
     assert shop.events().count("flushed") == 3
+
+
+LAZY_SETUP = """
+import subprocess
+helpers = []
+
+@task
+def use_helper():
+    if not helpers:
+        os.environ["HELPER"] = "started"
+        helpers.append(subprocess.Popen(["cat"], stdin=subprocess.PIPE))
+    return os.environ.get("HELPER"), helpers[0].pid, helpers[0].poll()
+"""
+
+
+def test_task_keeps_its_environment_and_helper_process_for_the_next(shop):
+    shop.extend(LAZY_SETUP)
+    results = [shop.celery.send_task("shop.use_helper") for _ in range(2)]
+
+    shop.command("worker", "-A", "shop", "--burst", "-c", "1")
+
+    first, second = map(value, results)
+    assert first == second
+    assert (second[0], second[2]) == ("started", None)

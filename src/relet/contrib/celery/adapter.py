@@ -22,7 +22,7 @@ from relet.contrib.celery.reporting import avoid_duplicates_in_sentry, flush_rep
 from relet.contrib.celery.schedules import declare_schedules
 from relet.contrib.celery.services import running_services
 from relet.contrib.celery.tasks import declare_tasks
-from relet.contrib.celery.unsupported import find_unsupported
+from relet.contrib.celery.unsupported import find_added_queues, find_unsupported
 from relet.formats.ids import id_text
 from relet.introspection.celery import new_request, set_up_child, set_up_tracing, signals
 from relet.job.job import Claim
@@ -140,7 +140,7 @@ class CeleryAdapter(Adapter):
         if not self._is_main_process:
             yield
             return
-        for finding in self.findings():
+        for finding in (*self.findings(), *find_added_queues(self.bridge)):
             level = logging.WARNING if finding.level == "warning" else logging.INFO
             get_logger("relet.celery").log(level, "%s. Instead, %s", finding.found, finding.next)
         with running_services(self.bridge, self._hostname, self._other_entries):

@@ -36,6 +36,19 @@ def find_unsupported(bridge: Bridge) -> Findings:
     )
 
 
+def find_added_queues(bridge: Bridge) -> Findings:
+    """Report the routed queues that this worker serves, although `celery worker` without `-Q` would not."""
+    conf = bridge.celery.conf
+    declared = {getattr(queue, "name", queue) for queue in conf.task_queues or [conf.task_default_queue]}
+    routed = {task._spec.queue for task in bridge.app.tasks.values() if task._spec.is_adapted}
+    if not bridge.app.settings.queues and (added := sorted(routed - declared)):
+        yield warning(
+            "celery",
+            f"this worker serves all queues, whereas Celery's would leave out {', '.join(added)}",
+            f"pass -Q {','.join(sorted(declared))} if those queues have workers of their own",
+        )
+
+
 def _problems(bridge: Bridge) -> Iterator[tuple[str, str]]:
     celery = bridge.celery
     if steps := sorted(getattr(step, "__name__", str(step)) for group in celery.steps.values() for step in group):
