@@ -16,8 +16,9 @@
 #   make docs     the documentation site, in build/site      make docs-serve shows it at http://127.0.0.1:8000
 #   make bench    benchmarks of this machine       ARGS is passed on
 #   make bench-peers   the same work by other job queues, side by side (15 min)   ARGS is passed on
-#   make bench-everyday   only its tables of everyday and real work (7 min; needs redis-server)   ARGS="--only real-work"
+#   make bench-everyday   only its tables of everyday and real work (10 min; needs redis-server)   ARGS="--only real-work"
 #   make bench-flow-peers   the same flows by DBOS and Absurd (5 min)   ARGS is passed on
+#   make bench-page    one run of all benchmarks in the manual, which it updates (40 min; needs redis-server, etcd and node)
 #   make soak     real processes under faults, then random combinations of features   with ARGS, only the former
 
 SHELL     := /bin/bash
@@ -34,7 +35,7 @@ RUNTIME  := $(VENV)/.installed-runtime
 COMPLETE := $(VENV)/.installed-complete
 UV       := $(shell command -v uv 2>/dev/null)
 
-.PHONY: demo orders orchestrator charts agency celery cluster test test-full test-system check bench bench-peers bench-everyday soak help
+.PHONY: demo orders orchestrator charts agency celery cluster test test-full test-system check bench bench-peers bench-everyday bench-page soak help
 .DEFAULT_GOAL := help
 
 help:
@@ -97,17 +98,20 @@ docs-serve: $(COMPLETE)
 
 bench: $(COMPLETE)
 	$(BIN)/python -m benchmarks $(ARGS)
-	$(if $(filter-out --write,$(ARGS)),,$(BIN)/python -m benchmarks.peers.flows $(ARGS))
+	$(if $(ARGS),,$(BIN)/python -m benchmarks.peers.flows $(ARGS))
 
 bench-peers: $(COMPLETE)
 	$(BIN)/python -m benchmarks.peers $(ARGS)
-	$(if $(filter-out --write,$(ARGS)),,$(BIN)/python -m benchmarks.peers.everyday $(ARGS))
+	$(if $(ARGS),,$(BIN)/python -m benchmarks.peers.everyday $(ARGS))
 
 bench-everyday: $(COMPLETE)
 	$(BIN)/python -m benchmarks.peers.everyday $(ARGS)
 
 bench-flow-peers: $(COMPLETE)
 	$(BIN)/python -m benchmarks.peers.flows $(ARGS)
+
+bench-page: $(COMPLETE)
+	$(BIN)/python -m benchmarks.page $(ARGS)
 
 soak: $(COMPLETE)
 	$(BIN)/python -m tests.soak $(ARGS)

@@ -13,22 +13,26 @@ from benchmarks.core import CORE_BENCHMARKS, Measurement
 from benchmarks.fair_share import measure_fair_share
 from benchmarks.flows import measure_flows
 from benchmarks.keyed_limits import measure_keyed_limits
+from benchmarks.order import measure_order
 from benchmarks.queue_limits import measure_queue_limits
-from benchmarks.report import conditions, format_row, update_docs
+from benchmarks.remote import measure_remote_worker
+from benchmarks.report import PAGE_TABLES, conditions, engine_table, format_row, target_table
 from benchmarks.supervisor import measure_supervisor
 from benchmarks.testbed import open_testbed
 from benchmarks.web import measure_dashboard, measure_web_load
+from tests.support.pages import add_tables_flag, save_tables
 
-TABLES = {
-    "figures": CORE_BENCHMARKS,
-    "features": {"limits": measure_queue_limits, "gates": measure_keyed_limits, "shares": measure_fair_share},
-    "flows": {"flows": measure_flows},
-    "pages": {"pages": measure_dashboard},
-    "web": {"web": measure_web_load},
-    "up": {"up": measure_supervisor},
+BENCHMARKS = CORE_BENCHMARKS | {
+    "limits": measure_queue_limits,
+    "gates": measure_keyed_limits,
+    "shares": measure_fair_share,
+    "order": measure_order,
+    "flows": measure_flows,
+    "pages": measure_dashboard,
+    "web": measure_web_load,
+    "remote": measure_remote_worker,
+    "up": measure_supervisor,
 }
-"""The benchmark groups, by the name of the table in the docs that receives their results."""
-BENCHMARKS = {name: measure for measures in TABLES.values() for name, measure in measures.items()}
 
 
 def main() -> int:
@@ -48,16 +52,11 @@ def main() -> int:
         help="run the slow variants: two million jobs during an open transaction, and a lease of 90 s",
     )
     parser.add_argument("--json", metavar="FILE", help="write the results to this file as JSON")
-    parser.add_argument(
-        "--write",
-        "--write-readme",
-        action="store_true",
-        help="update the tables in benchmarks/README.md and docs/reference/figures.md",
-    )
+    add_tables_flag(parser)
     args = parser.parse_args()
     # Exiting through SystemExit also stops the workers and the database server.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    results: dict[str, list[Measurement]] = {table: [] for table in TABLES}
+    results: list[Measurement] = []
     run_conditions = conditions()
     print(run_conditions, flush=True)
     for engine in args.engine.split(","):
@@ -66,13 +65,13 @@ def main() -> int:
             for name in args.only.split(","):
                 print(f"# {engine}: {name}", file=sys.stderr, flush=True)
                 for measurement in BENCHMARKS[name](testbed, 1 if args.quick else 10):
-                    results[next(table for table in TABLES if name in TABLES[table])].append(measurement)
+                    results.append(measurement)
                     print(format_row(measurement), flush=True)
     if args.json:
-        all_results = [asdict(result) for table in results.values() for result in table]
+        all_results = [asdict(result) for result in results]
         Path(args.json).write_text(json.dumps({"conditions": run_conditions, "figures": all_results}, indent=2))
-    if args.write:
-        update_docs(run_conditions, results)
+    print("", *target_table(results), sep="\n")
+    save_tables(args.tables, {mark: engine_table(results, rows) for mark, rows in PAGE_TABLES.items()})
     return 0
 
 

@@ -1,8 +1,8 @@
 """Benchmark a three-node cluster on this machine: `python -m benchmarks.cluster [JOBS]`. Requires etcd."""
 
-import sys
+import argparse
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
 from multiprocessing import get_context
@@ -20,6 +20,7 @@ from relet.store.cluster.config import NODES
 from relet.store.cluster.local import LocalCluster
 from relet.store.open import open_store
 from tests.store.helpers import Worker, decide, news, put_new
+from tests.support.pages import add_tables_flag, save_tables
 
 JOBS_PER_ROUND = 20_000
 
@@ -91,37 +92,45 @@ def failover_seconds(nodes: LocalCluster, fault: Callable[[int], None]) -> float
     return took
 
 
-def main(jobs: int) -> None:
+def measure(nodes: LocalCluster, folder: Path, jobs: int) -> Iterator[tuple[str, str]]:
+    """Yield the label and the value of each measurement."""
+    yield "from an enqueue on one node to the claim on another, median", f"{cross_node_latency_ms(nodes):.0f} ms"
+    yield "single enqueues on one node", f"{enqueue_rate(nodes.url(1), Barrier(1)):.0f} jobs/s"
+    with ProcessPoolExecutor(3, spawn := get_context("spawn")) as pool, spawn.Manager() as shared:
+        rates = list(pool.map(enqueue_rate, map(nodes.url, NODES), [shared.Barrier(3)] * 3))
+    yield "single enqueues on three nodes at once, in total", f"{sum(rates):.0f} jobs/s"
+    faults = {"etcd is killed": nodes.kill_etcd, "whole node is killed": nodes.kill, "node freezes": nodes.freeze}
+    for name, fault in faults.items():
+        longest = max(failover_seconds(nodes, fault) for _ in range(3))
+        yield f"pause of an enqueue when the leader's {name}, longest of 3", f"{longest:.1f} s"
+    pairs = [(drain_rate(nodes, nodes.url(1)), drain_rate(nodes, f"sqlite:///{folder}/plain.db")) for _ in range(3)]
+    yield "jobs claimed and finished, 500 in each transaction", f"{median(ours for ours, _ in pairs):,.0f} jobs/s"
+    yield "that rate, relative to one SQLite file", f"{median(ours / plain for ours, plain in pairs):.2f}"
+    for _ in range(3, jobs // JOBS_PER_ROUND):
+        drain_rate(nodes, nodes.url(1))
+    memory = psutil.Process(int(nodes.folder(1).etcd_pid.read_text())).memory_info().rss
+    disk = sum(file.stat().st_size for file in nodes.folder(1).etcd.rglob("*"))
+    yield f"one node's etcd after {jobs:,} jobs", f"{memory / 1e6:.0f} MB of memory, {disk / 1e6:.0f} MB of disk"
     began = time.monotonic()
+    if len(set(nodes.compare().values())) != 1:
+        raise RuntimeError("the three copies differ")
+    size = nodes.folder(1).replica.stat().st_size
+    yield f"comparing the three copies of {size / 1e6:.0f} MB", f"{time.monotonic() - began:.1f} s"
+
+
+def main() -> None:
+    """Start three nodes, and print each measurement as a row of a table."""
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.cluster", description=__doc__)
+    parser.add_argument("jobs", type=int, nargs="?", default=1_000_000, help="number of jobs (default: a million)")
+    add_tables_flag(parser)
+    args = parser.parse_args()
+    lines = ["| | measured |", "|---|---|"]
     with TemporaryDirectory() as folder, LocalCluster(Path(folder)) as nodes:
-        print(f"init, until three nodes take writes: {time.monotonic() - began:.1f} s")
-        print(f"enqueued on one node, claimed on another: {cross_node_latency_ms(nodes):.1f} ms")
-        print(f"single enqueues, one node: {enqueue_rate(nodes.url(1), Barrier(1)):.0f}/s")
-        with ProcessPoolExecutor(3, spawn := get_context("spawn")) as pool, spawn.Manager() as shared:
-            rates = list(pool.map(enqueue_rate, map(nodes.url, NODES), [shared.Barrier(3)] * 3))
-        print(f"single enqueues, three nodes: {sum(rates):.0f}/s, busiest to idlest {max(rates) / min(rates):.2f}")
-        for fault in (nodes.kill_etcd, nodes.kill, nodes.freeze):
-            print(
-                f"longest pause of 3, {fault.__name__}: {max(failover_seconds(nodes, fault) for _ in range(3)):.1f} s"
-            )
-        pairs = [(drain_rate(nodes, nodes.url(1)), drain_rate(nodes, f"sqlite:///{folder}/plain.db")) for _ in range(3)]
-        print(
-            f"turns of 500: {median(a for a, _ in pairs):.0f} jobs/s, {median(a / b for a, b in pairs):.2f} of SQLite"
-        )
-        for _ in range(3, jobs // JOBS_PER_ROUND):
-            drain_rate(nodes, nodes.url(1))
-        memory = psutil.Process(int(nodes.folder(1).etcd_pid.read_text())).memory_info().rss
-        disk = sum(file.stat().st_size for file in nodes.folder(1).etcd.rglob("*"))
-        print(f"etcd after {jobs:,} jobs: {memory / 1e6:.0f} MB of memory, {disk / 1e6:.0f} MB of disk")
-        began = time.monotonic()
-        digests = nodes.compare()
-        size = nodes.folder(1).replica.stat().st_size
-        print(
-            f"{len(digests)} replicas of {size / 1e6:.0f} MB compared in {time.monotonic() - began:.1f} s: "
-            f"{set(digests.values())}"
-        )
-        print(f"load average: {psutil.getloadavg()[0]:.1f}")
+        for label, value in measure(nodes, Path(folder), args.jobs):
+            lines.append(f"| {label} | {value} |")
+            print(lines[-1], flush=True)
+    save_tables(args.tables, {"cluster": "\n".join(lines)})
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]) if sys.argv[1:] else 1_000_000)
+    main()

@@ -289,9 +289,7 @@ def start_latencies(testbed: Testbed, worker: Popen[bytes], count: int) -> list[
 
 
 def measure_backlog(testbed: Testbed, scale: int) -> Iterator[Measurement]:
-    """Measure whether a large backlog slows a worker down, both for jobs that it can run and for jobs that
-    it cannot.
-    """
+    """Measure whether a large backlog slows down a claim."""
     backlog_size = 100_000 * scale
     with testbed.open_store(testbed.new_store()) as small_store, testbed.open_store(testbed.new_store()) as large_store:
         small_store.enqueue(raw.jobs(5_000))
@@ -300,7 +298,6 @@ def measure_backlog(testbed: Testbed, scale: int) -> Iterator[Measurement]:
         small, full = time_claims_of_100(small_store, large_store)
     name = f"claim of 100, {backlog_size:,} waiting"
     yield Measurement(testbed.engine, name, full * 1000, "ms", full / small, "5,000 waiting")
-    yield from measure_unclaimable_backlog(testbed, scale)
 
 
 def time_claims_of_100(*stores: Store) -> list[float]:
@@ -427,6 +424,7 @@ CORE_BENCHMARKS: dict[str, Benchmark] = {
     "latency": measure_latency,
     "idle": measure_idle_statements,
     "backlog": measure_backlog,
+    "unclaimable": measure_unclaimable_backlog,
     "recovery": measure_recovery,
     "snapshot": measure_open_snapshot,
 }

@@ -1,19 +1,18 @@
 """Benchmark order keys: the CPU time to enqueue and run jobs, with and without keys.
 
-    python -m benchmarks.order sqlite|postgres [JOBS]
-
 Each variant has its own store. Each order key has ten jobs. The CPU time of PostgreSQL, including autovacuum, is
 counted.
 """
 
 from __future__ import annotations
 
-import sys
 import time
+from collections.abc import Iterator
 from itertools import count
 from threading import Event
 
-from benchmarks.testbed import Testbed, open_testbed
+from benchmarks.core import Measurement
+from benchmarks.testbed import Testbed
 from relet import App
 
 JOBS_PER_CALL = 10_000
@@ -49,14 +48,12 @@ def cost(testbed: Testbed, jobs: int, *, ordered: bool) -> tuple[float, float]:
     return (enqueued - began) / jobs * 1e6, (ended - enqueued) / jobs * 1e6
 
 
-def main(engine: str, jobs: str = "100000") -> None:
-    """Measure jobs with and without order keys, and print the results."""
-    with open_testbed(engine) as testbed:
-        plain = cost(testbed, int(jobs), ordered=False)
-        ordered = cost(testbed, int(jobs), ordered=True)
-    for name, (enqueue, run) in (("plain", plain), ("ordered", ordered)):
-        print(f"{name:8} enqueue {enqueue:5.1f} µs  run {run:5.1f} µs  {(enqueue + run) / sum(plain):.2f} x")
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])
+def measure_order(testbed: Testbed, scale: int) -> Iterator[Measurement]:
+    """Compare jobs with and without order keys."""
+    plain = cost(testbed, 10_000 * scale, ordered=False)
+    enqueue, run = cost(testbed, 10_000 * scale, ordered=True)
+    used = enqueue + run
+    note = f"enqueue {enqueue:.1f} µs, run {run:.1f} µs"
+    yield Measurement(
+        testbed.engine, "CPU time per job with an order key", used, "µs", used / sum(plain), "no key", note
+    )

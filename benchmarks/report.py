@@ -1,4 +1,4 @@
-"""Format the benchmark results and test conditions, compare them with the targets, and write them into the docs."""
+"""Format the benchmark results and test conditions, compare them with the targets, and build the table for the manual."""
 
 from __future__ import annotations
 
@@ -8,15 +8,12 @@ import re
 import statistics
 import tempfile
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.core import Measurement
 from benchmarks.targets import TARGETS, Target
-from tests.support.pages import FIGURES, ROOT, between_marks
-
-TARGETS_PAGE = ROOT / "benchmarks" / "README.md"
 
 
 class TableRow(NamedTuple):
@@ -28,90 +25,31 @@ class TableRow(NamedTuple):
     """If True, the row shows the ratio to the baseline instead of the absolute value."""
 
 
-REFERENCE_TABLES = {
-    "figures": (
-        TableRow("drain, one worker process", "jobs run by one worker process"),
-        TableRow("drain, two worker processes", "jobs run by two worker processes"),
-        TableRow("drain, 1 at a time", "jobs run by a worker with one slot"),
-        TableRow("worker CPU time per job", "worker CPU time per job"),
-        TableRow("worker CPU time per job", "worker CPU time per job, relative to a bare loop", as_ratio=True),
-        TableRow("server CPU time per job", "database server CPU time per job"),
-        TableRow("server CPU time per job", "server CPU time per job, relative to a bare loop", as_ratio=True),
-        TableRow(
-            "server CPU time per job, eight workers",
-            "server CPU time with eight workers, relative to one",
-            as_ratio=True,
-        ),
-        TableRow(
-            "CPU time per job, 3,000 queues", "CPU time per job with 3,000 queues, relative to one queue", as_ratio=True
-        ),
-        TableRow("enqueue_many, with encoding", "jobs enqueued by `enqueue_many`"),
-        TableRow("enqueue, one by one", "jobs enqueued by `enqueue` in one thread"),
-        TableRow("enqueue, 64 threads", "jobs enqueued by `enqueue` in 64 threads"),
-        TableRow("start on an idle system, p50", "from `enqueue` to the task's first line, median"),
-        TableRow("start on an idle system, p99", "from `enqueue` to the task's first line, p99"),
-        TableRow("start with quick claims, p50", 'median start time with `claims = "quick"`'),
-        TableRow(
-            "claim of 100, 1,000,000 waiting",
-            "time to claim 100 of 1,000,000 waiting jobs, relative to 100 of 5,000",
-            as_ratio=True,
-        ),
-        TableRow(
-            "job of a killed process runs again, same host", "from `kill -9` to the next run of its job, worst of 10"
-        ),
-        TableRow("idle worker", "idle worker"),
-        TableRow("idle worker's memory", "memory of an idle worker"),
-        TableRow("idle worker's statements", "SQL statements of an idle worker"),
-    ),
+PAGE_GROUPS = ("enqueue", "latency", "backlog", "limits", "gates", "shares", "order", "pages", "remote")
+"""The benchmark groups from which the manual's tables take their rows."""
+
+PAGE_TABLES = {
     "features": (
         TableRow("turn of 10, concurrency", "queue with `concurrency`", as_ratio=True),
         TableRow("turn of 10, rate", "queue with `rate`", as_ratio=True),
-        TableRow(
-            "turn of 10, one key, with waiting jobs", "`Limit`, all jobs with one key, with waiting jobs", as_ratio=True
-        ),
-        TableRow("turn of 10, 100 keys, with waiting jobs", "`Limit`, 100 keys, with waiting jobs", as_ratio=True),
-        TableRow("turn of 100, 100 tenants", "`fair_by`, 100 tenants, 100 jobs at a time", as_ratio=True),
-        TableRow("enqueue of 1,000, 100 tenants", "`enqueue_many` of 1,000 jobs of 100 tenants", as_ratio=True),
+        TableRow("turn of 10, one key, with waiting jobs", "`Limit` with one key", as_ratio=True),
+        TableRow("turn of 10, 100 keys, with waiting jobs", "`Limit` with 100 keys", as_ratio=True),
+        TableRow("turn of 100, 100 tenants", "`fair_by` with 100 tenants", as_ratio=True),
+        TableRow("CPU time per job with an order key", "order keys", as_ratio=True),
+        TableRow("claim of 100, 1,000,000 waiting", "a backlog of a million jobs", as_ratio=True),
+        TableRow("start with quick claims, p50", '`claims = "quick"`', as_ratio=True),
     ),
-    "flows": (
-        TableRow("steps, one worker process", "steps run by one worker process"),
-        TableRow("worker CPU time per step", "worker CPU time per step"),
-        TableRow("worker CPU time per step", "worker CPU time per step, relative to a plain job", as_ratio=True),
-        TableRow(
-            "CPU time per step in a bare loop",
-            "CPU time per step in a bare loop, relative to a plain job",
-            as_ratio=True,
-        ),
-        TableRow(
-            "drain beside 1,000,000 sleeping flows",
-            "rate of plain jobs with 1,000,000 sleeping flows, relative to none",
-            as_ratio=True,
-        ),
-        TableRow("step of a killed process runs again", "from `kill -9` to the next run of its step, worst of 3"),
-    ),
-    "pages": (
-        TableRow("page load with 2,000,000 jobs, all pages, p95", "page load with 2,000,000 jobs, p95"),
-        TableRow("page load with 2,000,000 jobs, slowest page, p95", "load of the slowest page, p95"),
+    "others": (
+        TableRow("enqueue, 64 threads", "single enqueues from 64 threads"),
+        TableRow("idle worker", "processor time of an idle worker"),
+        TableRow("idle worker's memory", "memory of an idle worker"),
+        TableRow("page load with 2,000,000 jobs, all pages, p95", "dashboard, all pages"),
+        TableRow("page load with 2,000,000 jobs, slowest page, p95", "dashboard, slowest page"),
         TableRow("web server's memory", "memory of the web server"),
-    ),
-    "web": (
-        TableRow(
-            "drain beside 200 requests a second",
-            "job rate at 200 HTTP requests per second, relative to none",
-            as_ratio=True,
-        ),
-    ),
-    "up": (
-        TableRow(
-            "job of a killed process runs again, under `relet up`",
-            "from `kill -9` to the next run of its job, worst of 10",
-        ),
-        TableRow("idle workers of a killed supervisor are gone", "time until the workers of a killed supervisor exit"),
-        TableRow("idle supervisor of two workers", "idle supervisor of two workers"),
-        TableRow("memory of the supervisor", "memory of the supervisor"),
+        TableRow("drain, one remote worker", "remote worker"),
     ),
 }
-"""The rows of each results table in docs/reference/figures.md, by the name in the table's marker comments."""
+"""The rows of each table in docs/reference/figures.md, by the name in the table's marker comments."""
 
 
 def machine() -> str:
@@ -173,20 +111,6 @@ def _target_row(target: Target, measurement: Measurement) -> str:
     return (
         f"| {measurement.engine} | {target.name} | {format_number(value)} {target.unit} | {target.text} | {verdict} |"
     )
-
-
-def update_docs(run_conditions: str, results: Mapping[str, Sequence[Measurement]]) -> None:
-    """Update the results tables in the docs, between their marker comments.
-
-    The reference gets the full tables, and benchmarks/README.md the comparison with the targets.
-    A table without new measurements is left unchanged.
-    """
-    head = f"Measured by `make bench`: {run_conditions}."
-    for mark, measurements in results.items():
-        if measurements:
-            between_marks(FIGURES, f"{head}\n\n{engine_table(measurements, REFERENCE_TABLES[mark])}", mark)
-        if measurements and mark == "figures":
-            between_marks(TARGETS_PAGE, f"{head}\n\n" + "\n".join(target_table(measurements)), "aims")
 
 
 def engine_table(results: Sequence[Measurement], lines_to_show: Sequence[TableRow]) -> str:

@@ -15,8 +15,9 @@ from pathlib import Path
 from benchmarks.peers import __doc__ as about
 from benchmarks.peers.environment import CACHE, Environment, prepare
 from benchmarks.peers.measure import Bench, drain_one_worker
-from benchmarks.peers.report import conditions, json_report, markdown_report, publish, write
+from benchmarks.peers.report import conditions, json_report, markdown_report, page_tables, write
 from benchmarks.peers.systems import PEERS, System, select_systems
+from tests.support.pages import add_tables_flag, save_tables
 from tests.support.postgres import PostgresServer, PostgresUnavailable
 
 ROUNDS = 3
@@ -68,11 +69,7 @@ def _parse_args() -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=ROUNDS, help=f"number of rounds (default: {ROUNDS})")
     parser.add_argument("--json", metavar="FILE", help="write all samples to this file as JSON")
     parser.add_argument("--markdown", metavar="FILE", help="write the report to this file as Markdown")
-    parser.add_argument(
-        "--write",
-        action="store_true",
-        help="update the tables in docs/reference/figures.md and benchmarks/peers/README.md",
-    )
+    add_tables_flag(parser)
     parser.add_argument("--cache", metavar="DIRECTORY", default=str(CACHE), help="directory to install the peers in")
     return parser.parse_args()
 
@@ -134,8 +131,7 @@ def _write_reports(
     print(text)
     if args.markdown:
         write(args.markdown, text)
-    if args.write:
-        publish(bench, run_conditions, skipped)
+    save_tables(args.tables, page_tables(bench, run_conditions, skipped))
     if args.json:
         write(args.json, json.dumps(json_report(bench, run_conditions, skipped), indent=2) + "\n")
 

@@ -12,19 +12,20 @@ import signal
 import statistics
 import sys
 import time
+from dataclasses import replace
 from pathlib import Path
 
 from benchmarks.peers import real_work
 from benchmarks.peers.deployment import BenchmarkFailed
 from benchmarks.peers.environment import CACHE, Environment, NotInstalled, install_requirements
-from benchmarks.peers.everyday_rig import RATE, Rig, Sample, log
+from benchmarks.peers.everyday_rig import Rig, Sample, log
 from benchmarks.peers.redis_server import redis_version
 from benchmarks.peers.report import caption, conditions, write
 from benchmarks.peers.systems import Store, System
-from tests.support.pages import FIGURES, between_marks
+from tests.support.pages import add_tables_flag, save_tables
 from tests.support.postgres import PostgresServer, PostgresUnavailable
 
-TIME_LIMIT_FACTOR = 80
+TIME_LIMIT_FACTOR = 150
 """No round starts that would end later than this multiple of `--seconds`."""
 TABLES = ("everyday", "real-work")
 """The names of the tables, which are also their marks in the manual."""
@@ -46,7 +47,20 @@ SIDES = {
     _system("dramatiq", "Dramatiq, Redis", "redis", "dramatiq everyday_dramatiq"): (_EVERY_SECOND, "runs again"),
     _system("relet", "Relet, SQLite", "sqlite", _RELET_WORKER): (_SYNCED, "runs again"),
 }
-"""Each system, with the durability of a new job and the fate of a job whose worker is killed. The first is the baseline."""
+"""Each system, with the durability of a new job and the fate of a job whose worker is killed."""
+_RELET, _, _CELERY, _DRAMATIQ, _RELET_ON_SQLITE = SIDES
+
+
+def _variant(system: System, title: str, adapter: str) -> System:
+    consumer = tuple(adapter if word == system.adapter else word for word in system.consumer)
+    return replace(system, title=title, adapter=adapter, consumer=consumer)
+
+
+CELERY_VARIANTS = (
+    _variant(_RELET, "Celery on Relet, PostgreSQL", "adapted_celery"),
+    _variant(_CELERY, "Celery with results, Redis", "everyday_celery_results"),
+    _variant(_RELET, "Celery on Relet with results, PostgreSQL", "adapted_celery_results"),
+)
 
 
 def main() -> int:
@@ -67,33 +81,32 @@ def main() -> int:
     except (NotInstalled, PostgresUnavailable, BenchmarkFailed) as error:
         log(f"nothing was written, because the comparison failed: {error}")
         return 1
-    head = caption("make bench-everyday", run_conditions)
     tables: dict[str, str] = {}
     if samples:
-        rounds = run_conditions["rounds"] = str(min(map(len, samples.values())))
-        tables["everyday"] = (
-            f"{head} Each system was measured in {rounds} rounds.\n\n{_speed_table(samples)}\n\n{_durability_table(environment)}"
+        run_conditions["rounds"] = str(min(map(len, samples.values())))
+        tables["software"] = (
+            f"The servers were PostgreSQL {run_conditions['PostgreSQL']} and Redis {run_conditions['Redis']}."
         )
+        tables["everyday"] = f"{_speed_table(samples)}\n\n{_durability_table(environment)}"
+        tables["headlines"] = _headline_table(samples)
     if figures:
-        tables["real-work"] = f"{head}\n\n{real_work.tables(figures)}"
-    print(*tables.values(), sep="\n\n")
+        tables["real-work"] = real_work.tables(figures)
+    print(caption("make bench-everyday", run_conditions), *filter(None, map(tables.get, TABLES)), sep="\n\n")
     if args.json:
-        by_name = {system.name: [sample._asdict() for sample in rounds] for system, rounds in samples.items()}
+        by_name = {system.title: [sample._asdict() for sample in rounds] for system, rounds in samples.items()}
         write(args.json, json.dumps({"conditions": run_conditions, "samples": by_name, "real_work": figures}) + "\n")
-    if args.write:
-        for mark, text in tables.items():
-            between_marks(FIGURES, text, mark)
+    save_tables(args.tables, tables)
     return 0
 
 
 def _parse_args() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.peers.everyday", description=__doc__)
     parser.add_argument("--only", choices=TABLES, help="measure only this table")
-    parser.add_argument("--seconds", type=float, default=2, help="duration of each measurement (default: 2)")
+    parser.add_argument("--seconds", type=float, default=3, help="duration of each measurement (default: 3)")
     parser.add_argument("--rounds", type=int, default=3, help="number of rounds (default: 3)")
     parser.add_argument("--redis", metavar="PROGRAM", default="redis-server", help="the Redis server's program")
     parser.add_argument("--json", metavar="FILE", help="write all samples to this file as JSON")
-    parser.add_argument("--write", action="store_true", help="update the tables in docs/reference/figures.md")
+    add_tables_flag(parser)
     parser.add_argument("--cache", metavar="DIRECTORY", default=str(CACHE), help="directory to install the peers in")
     args = parser.parse_args()
     if args.rounds < 1 or args.seconds < 0.1:
@@ -104,31 +117,48 @@ def _parse_args() -> argparse.Namespace:
 
 
 def _measure_rounds(rig: Rig) -> dict[System, list[Sample]]:
-    samples = {system: list[Sample]() for system in SIDES}
+    samples = {system: list[Sample]() for system in (*SIDES, *CELERY_VARIANTS)}
     began = time.monotonic()
     for done in range(rig.rounds):
         if done and (time.monotonic() - began) * (done + 1) / done > TIME_LIMIT_FACTOR * rig.seconds:
             log(f"no time for round {done + 1}")
             break
-        for system in SIDES:
+        for system, rounds in samples.items():
             log(f"round {done + 1} of {rig.rounds}: {system.title}")
-            samples[system].append(rig.sample(system))
+            rounds.append(rig.sample(system))
     return samples
+
+
+def _median(rounds: list[Sample], field: str) -> float:
+    return statistics.median(getattr(sample, field) for sample in rounds)
+
+
+def _start_percentiles(rounds: list[Sample]) -> list[float]:
+    return statistics.quantiles([ms for sample in rounds for ms in sample.start_ms], n=100, method="inclusive")
 
 
 def _speed_table(samples: dict[System, list[Sample]]) -> str:
     lines = [
-        f"| | processor µs a job at {RATE} jobs/s | single enqueues/s | backlog, jobs/s | start at {RATE} jobs/s, ms |",
-        "|---|---|---|---|---|",
+        "| | processor µs a job | the server's part | single enqueues/s | backlog, jobs/s | start, ms |",
+        "|---|---|---|---|---|---|",
     ]
-    baseline = next(iter(samples.values()))
     for system, rounds in samples.items():
-        cells = [system.title]
-        for field in ("cpu_us", "enqueues_per_second", "backlog_per_second"):
-            value, base = (statistics.median(getattr(sample, field) for sample in side) for side in (rounds, baseline))
-            cells.append(f"{value:,.0f}" + ("" if rounds is baseline else f" ({value / base:.2f})"))
-        starts = statistics.quantiles([ms for sample in rounds for ms in sample.start_ms], n=100, method="inclusive")
-        lines.append(f"| {' | '.join(cells)} | {starts[49]:.1f} / {starts[98]:.1f} |")
+        fields = ("cpu_us", "server_cpu_us", "enqueues_per_second", "backlog_per_second")
+        cells = " | ".join(f"{_median(rounds, field):,.0f}" for field in fields)
+        starts = _start_percentiles(rounds)
+        lines.append(f"| {system.title} | {cells} | {starts[49]:.1f} / {starts[98]:.1f} |")
+    return "\n".join(lines)
+
+
+def _headline_table(samples: dict[System, list[Sample]]) -> str:
+    lines = [
+        "| | Jobs a second from a backlog | Single enqueues a second | Median time until a job starts |",
+        "|---|---|---|---|",
+    ]
+    for system in (_RELET_ON_SQLITE, _RELET, CELERY_VARIANTS[0], _CELERY, _DRAMATIQ):
+        rounds = samples[system]
+        rates = " | ".join(f"{_median(rounds, field):,.0f}" for field in ("backlog_per_second", "enqueues_per_second"))
+        lines.append(f"| {system.title} | {rates} | {_start_percentiles(rounds)[49]:.1f} ms |")
     return "\n".join(lines)
 
 

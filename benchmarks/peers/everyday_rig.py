@@ -32,6 +32,8 @@ class Sample(NamedTuple):
     enqueues_per_second: float
     backlog_per_second: float
     cpu_us: float
+    """The processor time for a job, in the producer, the worker and the server together."""
+    server_cpu_us: float
     start_ms: list[float]
 
 
@@ -73,17 +75,18 @@ def _measure(deployment: Deployment, server_pid: int | None, seconds: float) -> 
         pids = [pid for pid in (producer.pid, worker.pid, server_pid) if pid is not None]
         await_runs(deployment, backlog + RATE)
         # Runs are counted right after each reading, because a reading takes a while and jobs go on meanwhile.
-        cpu_before = sum(map(tree_cpu, pids))
+        cpu_before = list(map(tree_cpu, pids))
         first = len(await_runs(deployment, 0))
         await_runs(deployment, first + int(RATE * seconds))
-        cpu = sum(map(tree_cpu, pids)) - cpu_before
+        cpu = [tree_cpu(pid) - before for pid, before in zip(pids, cpu_before, strict=True)]
         runs = await_runs(deployment, 0)[first:]
     finally:
         kill(worker)
     return Sample(
         enqueues_per_second=enqueued["count"] / enqueued["seconds"],
         backlog_per_second=(len(starts) - 1) / (starts[-1] - starts[0]),
-        cpu_us=cpu / len(runs) * 1e6,
+        cpu_us=sum(cpu) / len(runs) * 1e6,
+        server_cpu_us=cpu[-1] / len(runs) * 1e6 if server_pid else 0,
         start_ms=[(start - sent) * 1000 for start, sent in runs],
     )
 

@@ -18,7 +18,7 @@ from benchmarks.peers.environment import CACHE, Environment, install_requirement
 from benchmarks.peers.measure import Bench, drain_one_worker, drain_two_workers
 from benchmarks.peers.report import caption, conditions
 from benchmarks.peers.systems import System
-from tests.support.pages import FIGURES, between_marks
+from tests.support.pages import add_tables_flag, save_tables
 from tests.support.postgres import PostgresServer
 
 DRAINS = {"drain 1": drain_one_worker, "drain 2": drain_two_workers}
@@ -81,10 +81,9 @@ def main() -> int:
         bench.recovery(args.patience)
     if any(results.failures for results in bench.results.values()):
         return 1
-    text = f"{caption('make bench-flow-peers', run_conditions)}\n\n{_table(bench, args.patience)}"
-    print(text)
-    if args.write:
-        between_marks(FIGURES, text, "flow-peers")
+    table = _table(bench, args.patience)
+    print(caption("make bench-flow-peers", run_conditions), table, sep="\n\n")
+    save_tables(args.tables, {"flow-peers": table})
     return 0
 
 
@@ -97,13 +96,13 @@ def _parse_args() -> argparse.Namespace:
     parser.add_argument(
         "--patience", type=float, default=150, help="seconds to wait for a killed flow to resume (default: 150)"
     )
-    parser.add_argument("--write", action="store_true", help="update the table in docs/reference/figures.md")
+    add_tables_flag(parser)
     return parser.parse_args()
 
 
 def _table(bench: Bench, recovery_timeout: float) -> str:
     lines = [
-        "| | steps/s, one process: median (range) | two | from `kill -9` to the step on another worker | configuration |",
+        "| | steps/s, one process | steps/s, two processes | recovery | configuration |",
         "|---|---|---|---|---|",
     ]
     for system in bench.systems:

@@ -16,16 +16,15 @@ from benchmarks.peers.environment import Environment
 from benchmarks.peers.measure import RECOVERY_SECONDS, Bench, SystemResults
 from benchmarks.peers.systems import System
 from benchmarks.report import machine
-from tests.support.pages import FIGURES, ROOT, between_marks
 from tests.support.postgres import PostgresServer
 
 RATES = ("drain 1", "drain 2", "one by one", "bulk")
+PAGE_RATES = {"drain 1": "backlog, one process", "drain 2": "backlog, two processes", "bulk": "bulk enqueue"}
 LEGEND = (
     "Start: p50 / p99 from the enqueue call to the job's first line on an idle system. Recovery: from `kill -9` of a worker "
     f"until its job ran again on a second, healthy worker on the same host, watched for {RECOVERY_SECONDS} s; "
     "from another host, Relet waits until the lease expires (90 s by default)."
 )
-PAGE = ROOT / "benchmarks" / "peers" / "README.md"
 SETTINGS = ("fsync", "synchronous_commit", "full_page_writes", "shared_buffers", "max_wal_size")
 
 
@@ -209,11 +208,17 @@ def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> Iterable[str]:
         yield f"| {' | '.join(row)} |"
 
 
-def publish(bench: Bench, run_conditions: dict[str, str], skipped: dict[str, str]) -> None:
-    """Write the results into docs/reference/figures.md, and their context into benchmarks/peers/README.md."""
-    head = caption("make bench-peers", run_conditions)
-    between_marks(FIGURES, "\n".join([head, "", *results_table(bench)]), "peers")
-    between_marks(PAGE, "\n".join(context_lines(bench, run_conditions, skipped)).rstrip(), "peers")
+def page_tables(bench: Bench, run_conditions: dict[str, str], skipped: dict[str, str]) -> dict[str, str]:
+    """Return the tables for the manual and this folder's README. Single enqueues and starts are everyday figures."""
+    medians = summary(bench)
+    rows = [
+        (system.title, *(_rate(medians, system, name) for name in PAGE_RATES), _recovery(bench.results[system.name]))
+        for system in bench.systems
+    ]
+    return {
+        "peers": "\n".join(_table(("jobs/s", *PAGE_RATES.values(), "recovery, s"), rows)),
+        "peer-context": "\n".join(context_lines(bench, run_conditions, skipped)).rstrip(),
+    }
 
 
 def write(file: str, text: str) -> None:

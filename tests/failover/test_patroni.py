@@ -1,6 +1,7 @@
 """Inject each kind of fault into PostgreSQL under Patroni. One test runs them all, as the servers are slow to start.
 
-`RELET_TEST_WHOLE_TTL=1 pytest -s tests/failover/test_patroni.py` prints the pauses for docs/reference/figures.md.
+`RELET_TEST_WHOLE_TTL=1 pytest -s tests/failover/test_patroni.py` prints how long each fault stalls an enqueue. With that
+variable, the test waits for the failed primary's lock to expire, as in production, instead of deleting it.
 """
 
 import time

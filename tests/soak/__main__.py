@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
-import platform
 import random
 import sys
 import tempfile
-import time
 from pathlib import Path
 from typing import Any, cast
 
 from tests.soak.runner import Soak, perform
-from tests.support.pages import FIGURES, between_marks
+from tests.support.pages import add_tables_flag, save_tables
 
 
 def main() -> int:
@@ -34,13 +31,13 @@ def main() -> int:
         help="instead of --seconds, run workers under relet up and kill it this many times",
     )
     parser.add_argument("--json", action="store_true", help="one JSON object a line, per engine")
-    parser.add_argument("--write", action="store_true", help="put the figures into docs/reference/figures.md")
+    add_tables_flag(parser)
     args = parser.parse_args()
     seed = random.randrange(2**32) if args.seed is None else args.seed
     engines = ["sqlite", "postgres"] if args.engine == "both" else [args.engine]
     records = [_soak(engine, args, seed) for engine in engines]
-    if args.write:
-        between_marks(FIGURES, "\n".join(_table(records, args)), "reign" if args.kills else "soak")
+    if not args.kills:
+        save_tables(args.tables, {"soak": _table(records)})
     return 1 if any(record["violations"] for record in records) else 0
 
 
@@ -65,55 +62,24 @@ def _soak(engine: str, args: Any, seed: int) -> dict[str, Any]:
     return record
 
 
-SHOWN = (
-    "jobs",
-    "kills",
-    "stops",
-    "store_restarts",
-    "repeated_runs",
-    "late_writes_refused",
-    "recovered_kill",
-    "lost",
-    "settled_twice",
-)
-"""The statistics that the reference page shows for a soak run."""
-SHOWN_WHEN_SUPERVISED = (
-    "jobs",
-    "worker_kills",
-    "repeated_runs",
-    "poison_jobs",
-    "orphaned_processes",
-    "lost",
-    "settled_twice",
-)
+SHOWN = {
+    "jobs": "jobs",
+    "kills": "workers killed",
+    "stops": "workers frozen",
+    "store_restarts": "database restarts",
+    "repeated_runs": "runs repeated",
+    "late_writes_refused": "late writes refused",
+    "lost": "jobs lost",
+    "settled_twice": "jobs whose result was saved twice",
+}
+"""The statistics that the manual shows, with their labels."""
+TITLES = {"sqlite": "SQLite", "postgres": "PostgreSQL"}
 
 
-def _table(records: list[dict[str, Any]], args: argparse.Namespace) -> list[str]:
-    machine = f"{time.strftime('%Y-%m-%d')}, {platform.system()} {platform.machine()}, {os.cpu_count()} cores"
-    shown = SHOWN_WHEN_SUPERVISED if "orphaned_processes" in records[0] else SHOWN
-    action = (
-        f"killed `relet up`, which supervises the workers, {args.kills} times"
-        if args.kills
-        else f"caused the faults described above for {args.seconds:.0f} s"
-    )
-    lines = [
-        f"Measured by `make soak`: {machine}. For each database, the test {action}.",
-        "",
-        f"| | {' | '.join(one['engine'] for one in records)} |",
-        "|---" * (len(records) + 1) + "|",
-    ]
-    return lines + [
-        f"| {name.replace('_', ' ')} | {' | '.join(_cell(one[name]) for one in records)} |" for name in shown
-    ]
-
-
-def _cell(value: Any) -> str:
-    if isinstance(value, dict):
-        waits = cast("dict[str, float]", value)
-        return ", ".join(
-            [f"{waits['jobs']} jobs", *(f"{word} {waits[word]} s" for word in ("p50", "p99") if word in waits)]
-        )
-    return f"{value:,}"
+def _table(records: list[dict[str, Any]]) -> str:
+    rows = [["", *(TITLES[record["engine"]] for record in records)], ["---"] * (len(records) + 1)]
+    rows += [[label, *(f"{record[name]:,}" for record in records)] for name, label in SHOWN.items()]
+    return "\n".join(f"| {' | '.join(row)} |" for row in rows)
 
 
 def _lines(engine: str, record: dict[str, Any]) -> list[str]:

@@ -1,8 +1,8 @@
 """Writes measured figures into the documentation, between markers, so that they are never edited by hand."""
 
-import os
-import platform
-import time
+import argparse
+import json
+from collections.abc import Mapping
 from pathlib import Path
 
 ROOT = Path(__file__).parent.parent.parent
@@ -10,7 +10,7 @@ README = ROOT / "README.md"
 FIGURES = ROOT / "docs" / "reference" / "figures.md"
 
 
-def between_marks(page: Path, text: str, mark: str = "figures") -> None:
+def between_marks(page: Path, text: str, mark: str) -> None:
     """Put a text between `<!-- MARK:begin -->` and `<!-- MARK:end -->`. Raises ValueError if the page has no such marks."""
     begin, end = f"<!-- {mark}:begin -->", f"<!-- {mark}:end -->"
     before, found, rest = page.read_text().partition(begin)
@@ -20,7 +20,13 @@ def between_marks(page: Path, text: str, mark: str = "figures") -> None:
     page.write_text(f"{before}{begin}\n{text}\n{end}{after}")
 
 
-def this_machine() -> str:
-    """Describe when and on which machine a measurement was made, and the machine's load."""
-    machine = f"{platform.system()} {platform.machine()}, {os.cpu_count()} cores"
-    return f"{time.strftime('%Y-%m-%d')}, {machine}, load average {os.getloadavg()[1]:.1f}"
+def add_tables_flag(parser: argparse.ArgumentParser) -> None:
+    """Add the flag through which `benchmarks.page` collects a benchmark's results."""
+    parser.add_argument("--tables", metavar="FILE", type=Path, help="save the tables for the manual to this file")
+
+
+def save_tables(file: Path | None, tables: Mapping[str, str]) -> None:
+    """Save Markdown tables by the names of their marks, if a file is given."""
+    if file is not None:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(json.dumps(tables))
