@@ -112,6 +112,7 @@ def _freeze_imported_modules() -> None:
 def _parse(arguments: list[str]) -> Namespace:
     if arguments[0] == "help":
         arguments = [*arguments[1:], "--help"]
+    arguments = _with_app_flag_last(arguments)
     first = arguments[0]
     if first in ("-h", "--help"):
         sys.stdout.write(overview())
@@ -128,6 +129,14 @@ def _parse(arguments: list[str]) -> Namespace:
         args.leaf.reject_arguments(rest)
     args.command_line = arguments
     return args
+
+
+def _with_app_flag_last(arguments: list[str]) -> list[str]:
+    """Accept Celery's order of words, as in `relet -A proj worker`."""
+    length = 2 if arguments[0] in ("-A", "--app") else 1 if arguments[0].startswith("--app=") else 0
+    if len(arguments) <= length or "--" in arguments:
+        return arguments
+    return [*arguments[length:], *arguments[:length]]
 
 
 def _run_command(args: Namespace) -> int:
