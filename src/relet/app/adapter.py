@@ -68,6 +68,11 @@ class Adapter(ABC):
         """Report the features that the application uses and Relet does not support."""
 
 
+def has_adapters() -> bool:
+    """Return whether this process has created an application of another library."""
+    return bool(_ADAPTERS)
+
+
 def adapter_of(value: Any) -> Adapter | None:
     """Return the adapter if `value` is another library's application. A lazy proxy is not evaluated."""
     kind: Any = type(value)  # pyright: ignore[reportUnknownVariableType]  the value may be anything

@@ -119,6 +119,27 @@ def test_joining_can_be_turned_off_unless_sqlite_would_block(project, engine):
     assert ("rolled-back" in notes(project)) is (engine == "postgres")
 
 
+LATE_IMPORT = """
+from django.apps import apps
+from relet.contrib.django import app
+assert apps.ready
+
+@app.task(name="native")
+def native(): ...
+"""
+
+
+@pytest.mark.parametrize("program", [("-m", "relet", "-A", "proj"), (*MANAGE, "relet")], ids=["relet", "manage"])
+def test_tasks_are_imported_only_by_a_worker_after_django_is_ready(project, program):
+    project.variables |= {"MORE_APPS": "late", "DJANGO_SETTINGS_MODULE": "proj.settings"}
+    (project.path / "late").mkdir()
+    (project.path / "late" / "tasks.py").write_text(LATE_IMPORT)
+    project.python(*MANAGE, "migrate")
+    project.python(*program, "enqueue", "native")
+
+    assert "native succeeded" in project.python(*program, "worker", "--burst")
+
+
 @pytest.mark.skipif(not find_spec("django_celery_beat"), reason="django-celery-beat does not support this Django")
 def test_django_celery_beat_runs_without_a_slot(project):
     project.variables["MORE_APPS"] = "django_celery_beat"

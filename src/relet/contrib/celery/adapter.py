@@ -75,6 +75,7 @@ class CeleryAdapter(Adapter):
 
     def declare_tasks(self) -> None:
         self._celery.loader.init_worker()
+        self.bridge.import_native_tasks()
         self._celery.finalize()
         self._declare()
         self.bridge.app.around_worker(self._around_worker)

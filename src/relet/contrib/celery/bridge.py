@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from typing import Any, TypeVar
 from uuid import UUID
 
@@ -49,8 +50,12 @@ class Bridge:
 
     def uses(self, app: object) -> bool:
         """Return whether this is the Relet app, without choosing one too early."""
-        project = getattr(sys.modules.get("relet.contrib.django.project"), "app", None)
-        return ("app" in vars(self) or app is self._store or app is project) and self.app is app
+        return ("app" in vars(self) or app is self._store or app is _project_app()) and self.app is app
+
+    def import_native_tasks(self) -> None:
+        """Import the modules that `manage.py relet worker` would, if the app is that of a Django project."""
+        if self.app is _project_app():
+            import_module("relet.contrib.django.jobs")
 
     @property
     def pool(self) -> str:
@@ -142,6 +147,10 @@ def _despite_outage(call: Callable[[], T]) -> T:
             if run is None or run.context.cancelled or run.transaction is not None:
                 raise
             pause(SECOND)
+
+
+def _project_app() -> object:
+    return getattr(sys.modules.get("relet.contrib.django.project"), "app", None)
 
 
 def _is_installed_in_django() -> bool:

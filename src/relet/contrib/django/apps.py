@@ -13,6 +13,7 @@ from django.db import DEFAULT_DB_ALIAS
 from django.db.models.signals import post_migrate, pre_migrate
 from django.utils.module_loading import autodiscover_modules
 
+from relet.app.adapter import has_adapters
 from relet.app.under_test import is_test_running
 from relet.contrib.django.checks import check_store
 from relet.contrib.django.configuration import url
@@ -39,7 +40,9 @@ class ReletConfig(AppConfig):
         post_migrate.connect(leave_real_store, sender=self)
         with suppress(SettingsError):  # The system check `check_store` reports invalid settings.
             _ = app.settings  # Load the settings now, before a test runner renames the databases.
-        autodiscover_modules("tasks")
+        # Celery imports these modules only in a worker, so they may not be importable yet. `jobs.py` imports them later.
+        if not has_adapters():
+            autodiscover_modules("tasks")
 
 
 def check_worker(**_kwargs: Any) -> list[checks.CheckMessage]:

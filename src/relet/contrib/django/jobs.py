@@ -11,6 +11,7 @@ from importlib import import_module
 import django
 from django.apps import apps
 from django.conf import settings
+from django.utils.module_loading import autodiscover_modules
 
 from relet.contrib.django import configuration
 from relet.contrib.django.project import app
@@ -29,3 +30,4 @@ if not settings.LOGGING:
 # A task may be declared in any module. Importing the URLconf also imports the tasks that views use.
 for _name in filter(None, (getattr(settings, "ROOT_URLCONF", None), *configuration.imports())):
     import_module(_name)
+autodiscover_modules("tasks")  # A project with a Celery application has not imported them yet.

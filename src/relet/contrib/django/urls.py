@@ -18,6 +18,7 @@ from django.core.exceptions import ImproperlyConfigured, PermissionDenied
 from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponseBase
 from django.urls import NoReverseMatch, is_valid_path, path, reverse
+from django.utils.module_loading import autodiscover_modules
 from django.views.decorators.csrf import csrf_exempt
 
 from relet.app.under_test import is_test_running
@@ -75,6 +76,7 @@ def _site(_pid: int, _store: str) -> ASGIApp:
         raise ImproperlyConfigured("The dashboard needs more packages: pip install 'relet[web]'")
     from relet.web.site import make_site
 
+    autodiscover_modules("tasks")  # A project with a Celery application has not imported them yet.
     return make_site(
         app, identify=lambda request: request.scope[_VISITOR_SCOPE_KEY], emit=EventLogger(app._real_clock)
     ).asgi
