@@ -60,6 +60,10 @@ class Adapter(ABC):
         """Note that the worker hands this job to a child process. This must not raise."""
 
     @abstractmethod
+    def interrupt(self, claim: Claim) -> bool:
+        """In a child process, interrupt this cancelled job in the library's own way, or return False to leave it to Relet."""
+
+    @abstractmethod
     def on_event(self, event: str, /, **fields: object) -> None:
         """Handle an event of the worker, such as the start of its shutdown."""
 

@@ -6,7 +6,7 @@ Celery and kombu have no type hints, so their public modules are imported here t
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from functools import cache
 from importlib import import_module
 from typing import Any, NamedTuple
@@ -63,6 +63,14 @@ def backend_class(celery: Any) -> Any:
     """Return the class of the result backend, without creating one, which might connect."""
     by_url = import_module("celery.app.backends").by_url
     return by_url(celery.backend_cls or celery.conf.result_backend, celery.loader)[0]
+
+
+def select_queues(celery: Any, names: Iterable[str]) -> Mapping[str, Any]:
+    """Tell Celery the worker's queues, which need not be declared. The result shows later changes of that selection."""
+    selected = {name: celery.amqp.queues.get(name) or kombu.Queue(name) for name in names}
+    if selected:
+        celery.amqp.queues._consume_from = selected
+    return selected
 
 
 def set_up_tracing(celery: Any, hostname: str) -> None:

@@ -123,6 +123,8 @@ def wait_for_file(name):
         while not Path(name).exists():
             time.sleep(0.02)
     except SoftTimeLimitExceeded:
+        time.sleep(0.2)  # Cleaning up takes a while.
+        record("cleaned up", name)
         return "soft limit"
     return 1
 

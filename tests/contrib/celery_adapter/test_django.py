@@ -148,3 +148,19 @@ def test_django_celery_beat_runs_without_a_slot(project):
 
     with project.running("-m", "relet", "worker", "-A", "proj", "-c", "1"):
         until(lambda: notes(project).count("tick") >= 2)
+
+
+CUSTOM_SCHEDULE = """
+from celery.schedules import BaseSchedule, crontab
+timings = {"odd": BaseSchedule(), "hourly": crontab(0), "often": 5}
+app.conf.beat_schedule = {name: {"task": "notes.tasks.note", "schedule": timing} for name, timing in timings.items()}
+"""
+
+
+@pytest.mark.skipif(not find_spec("django_celery_beat"), reason="django-celery-beat does not support this Django")
+def test_doctor_names_the_entries_that_django_celery_beat_cannot_run(project):
+    project.variables["MORE_APPS"] = "django_celery_beat"
+    (project.path / "proj" / "celery.py").write_text(FILES["proj/celery.py"] + CUSTOM_SCHEDULE)
+    project.python(*MANAGE, "migrate", "--settings", "proj.settings")
+
+    assert "cannot run these periodic tasks: odd\n" in project.python("-m", "relet", "doctor", "-A", "proj")

@@ -199,6 +199,17 @@ def test_active_task_can_be_inspected_and_terminated(shop):
     assert result.id in inspect.revoked()[name]
 
 
+@pytest.mark.parametrize(("signal", "cleans_up"), [("SIGUSR1", True), ("KILL", False)])
+def test_revoke_sends_a_signal_that_the_task_handles(shop, signal, cleans_up):
+    result = shop.tasks.wait.delay(signal)
+    shop.await_event(f"waiting {signal}")
+
+    result.revoke(terminate=True, signal=signal)
+
+    shop.job(result, "cancelled")
+    assert (f"cleaned up {signal}" in shop.events()) is cleans_up
+
+
 def test_rate_limit_also_holds_for_a_sender_without_the_task(shop):
     assert value(shop.tasks.limited.delay()) == "ran"
 

@@ -100,6 +100,16 @@ def test_worker_without_queues_names_those_that_celery_would_leave_out(shop):
     assert value(result) == "mail"
 
 
+def test_receiver_can_add_a_queue_to_the_worker(shop):
+    add_queue = "lambda instance, **_: instance.app.amqp.queues.select_add('own')"
+    shop.extend(f"signals.celeryd_after_setup.connect({add_queue}, weak=False)")
+    results = [shop.tasks.routed.apply_async(queue=queue) for queue in ("celery", "own", "mail")]
+
+    shop.command("worker", "-A", "shop", "--burst", "-Q", "celery")
+
+    assert [result.state for result in results] == ["SUCCESS", "SUCCESS", "PENDING"]
+
+
 def test_beat_schedule_follows_the_code(shop):
     def entry(label, **more):
         return {label: {"task": "shop.periodic", "schedule": 1, "args": [label], **more}}
@@ -134,6 +144,7 @@ from celery.bootsteps import Step
 from kombu.common import Broadcast
 app.steps["worker"].add(type("Probe", (Step,), {}))
 app.conf.update(task_queues=[Broadcast("everyone")], worker_send_task_events=True, worker_pool="gevent")
+app.conf.redbeat_redis_url = "redis://unused"
 """
 
 
@@ -144,7 +155,7 @@ def test_unsupported_features_are_reported(shop, command):
     with shop.folder().running("-m", "relet", *command, "-A", "shop") as process:
         process.wait(WAIT_SECONDS)
 
-    for text in ("boot steps do not run: Probe", "everyone", "Flower shows", "gevent pool", "stamp", "worker_ready"):
+    for text in ("boot steps do not run: Probe", "everyone", "Flower shows", "gevent pool", "stamp", "RedBeat"):
         assert text in (shop.path / "0.log").read_text()
 
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from relet.app import App
 from relet.app.adapter import Adapter
 from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.interrupts import send_requested_signal
 from relet.contrib.celery.messages import unpack
 from relet.contrib.celery.reporting import avoid_duplicates_in_sentry, flush_reports, set_up_logging
 from relet.contrib.celery.schedules import declare_schedules
@@ -24,7 +25,7 @@ from relet.contrib.celery.services import running_services
 from relet.contrib.celery.tasks import declare_tasks
 from relet.contrib.celery.unsupported import find_added_queues, find_unsupported
 from relet.formats.ids import id_text
-from relet.introspection.celery import new_request, set_up_child, set_up_tracing, signals
+from relet.introspection.celery import new_request, select_queues, set_up_child, set_up_tracing, signals
 from relet.job.job import Claim
 from relet.logs import get_logger
 from relet.operations.doctor.findings import Findings
@@ -91,7 +92,10 @@ class CeleryAdapter(Adapter):
     def prepare_worker(self, settings: Settings) -> Settings:
         self._is_main_process = True
         if self._worker is None:
+            selected = select_queues(self._celery, settings.queues)
             self._init_worker(settings.log_level.upper(), list(settings.queues))
+            if selected.keys() != settings.queues.keys():  # A receiver has called `select_add` or `deselect`.
+                settings = settings.override({"queues": {name: settings.queues.get(name, 1) for name in selected}})
             if self.bridge.pool == "solo":
                 self._init_process()
         conf = self._celery.conf
@@ -157,6 +161,9 @@ class CeleryAdapter(Adapter):
             message.headers["retries"] += claim.counters.attempt
             request = new_request(self._celery.tasks[claim.task], message.delivered(self._celery), self._hostname)
             signals.task_received.send(sender=self._worker, request=request)
+
+    def interrupt(self, claim: Claim) -> bool:
+        return send_requested_signal(self.bridge, claim.job_id)
 
     def on_event(self, event: str, /, **_fields: object) -> None:
         if event == "worker.draining":

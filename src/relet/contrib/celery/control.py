@@ -9,6 +9,7 @@ from typing import Any, cast
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.endings import celery_id
 from relet.contrib.celery.history import has_backend, revoked_key
+from relet.contrib.celery.interrupts import request_signal
 from relet.contrib.celery.messages import unpack
 from relet.contrib.celery.run import CURRENT_RUN
 from relet.errors import ReletError, UsageError
@@ -59,8 +60,9 @@ class Control(control.Control):
         bridge: Bridge = self.app.relet_adapter.bridge
         arguments = options | dict[str, Any](arguments or ())
         if command in ("revoke", "terminate"):
+            terminates = arguments.get("terminate", command == "terminate")
             for task_id in _as_list(arguments["task_id"]):
-                _revoke(bridge, task_id, terminate=arguments.get("terminate", command == "terminate"))
+                _revoke(bridge, task_id, (arguments.get("signal") or "SIGTERM") if terminates else None)
             if not options.get("reply"):
                 return None
             command = "ping"
@@ -81,26 +83,28 @@ def _as_list(value: Any) -> list[str]:
     return [str(each) for each in cast("Iterable[object]", value if is_many else [value]) if each is not None]
 
 
-def _revoke(bridge: Bridge, task_id: str, *, terminate: bool) -> None:
+def _revoke(bridge: Bridge, task_id: str, signal: str | int | None) -> None:
+    """Revoke a task. A running one is interrupted only if a signal is given."""
     backend = bridge.celery.backend
     if getattr(backend, "is_failing_chord", False):  # Its body must still run if the failed member is retried.
         return
     if (connection := bridge.blocking_transaction()) is not None:
-        connection.on_commit(partial(_revoke, bridge, task_id, terminate=terminate))
+        connection.on_commit(partial(_revoke, bridge, task_id, signal))
         return
     jobs = bridge.jobs_of(task_id)
-    cancelled = [_cancel(bridge, job, terminate=terminate) for job in jobs if not job.state.ended]
+    cancelled = [_cancel(bridge, job, signal) for job in jobs if not job.state.ended]
     if not jobs or not all(cancelled):
         bridge.put(revoked_key(task_id), "")
     # The state is stored at once. A worker then tells the task's chord, and sends the signal.
     # Inside a task, Celery revokes the body of a failed chord just before it stores the real error.
     is_unsent = not jobs and CURRENT_RUN.get(None) is None and has_backend(bridge.celery)
     if any(cancelled) or (is_unsent and not bridge.celery.AsyncResult(task_id).ready()):
-        backend.mark_as_revoked(task_id, "terminated" if terminate else "revoked")
+        backend.mark_as_revoked(task_id, "terminated" if signal else "revoked")
 
 
-def _cancel(bridge: Bridge, job: JobRow, *, terminate: bool) -> bool:
-    if terminate:
+def _cancel(bridge: Bridge, job: JobRow, signal: str | int | None) -> bool:
+    if signal:
+        request_signal(bridge, job.id, signal)
         return bridge.app.cancel(job.id.hex(), "revoked")
     return job.state is not State.RUNNING and bridge.change(
         lambda store: store.cancel_unless_running(job.id, "revoked", "celery")

@@ -16,11 +16,11 @@ from relet.contrib.celery.history import (
     save_last_run,
     stored_success,
 )
+from relet.contrib.celery.interrupts import soft_time_limit
 from relet.contrib.celery.jobs import build_job, limits_of
 from relet.contrib.celery.messages import NEW_ID, Message, pack, unpack
 from relet.contrib.celery.reporting import send_to_sentry
 from relet.contrib.celery.schedules import entry_options
-from relet.contrib.celery.soft_limit import soft_time_limit
 from relet.formats.textsafe import describe
 from relet.introspection import celery as internals
 from relet.introspection.celery import Traced, exceptions, kombu_json, signals, states

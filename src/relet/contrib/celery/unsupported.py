@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.routing import is_broadcast
-from relet.introspection.celery import signals
+from relet.contrib.celery.schedules import own_scheduler
+from relet.introspection.celery import schedules, signals
 from relet.operations.doctor.findings import Findings, note, warning
 
 _EVENTS = "Celery's events are not sent, so Flower shows nothing", "use the dashboard: relet web"
@@ -62,6 +64,7 @@ def _problems(bridge: Bridge) -> Iterator[tuple[str, str]]:
             "give each worker a queue of its own, and send the task to each",
         )
     yield from _problems_in_settings(bridge)
+    yield from _problems_in_scheduler(celery)
     for name, instead in _SIGNALS.items():
         if getattr(signals, name).receivers:
             yield f"the signal {name} is never sent", instead
@@ -86,3 +89,20 @@ def _problems_in_settings(bridge: Bridge) -> Iterator[tuple[str, str]]:
     for name, (effect, instead) in _SETTINGS.items():
         if celery.conf.get(name):
             yield f"{name} has no effect: {effect}", instead
+
+
+def _problems_in_scheduler(celery: Any) -> Iterator[tuple[str, str]]:
+    """Report signs of a scheduler that only the command line of `celery beat` has named."""
+    instead = "set beat_scheduler to the class that `celery beat --scheduler` has named"
+    scheduler = own_scheduler(celery)
+    if str(scheduler).startswith("django_celery_beat.") and (
+        custom := sorted(name for name, entry in celery.conf.beat_schedule.items() if _is_custom(entry["schedule"]))
+    ):
+        yield f"django-celery-beat's own scheduler cannot run these periodic tasks: {', '.join(custom)}", instead
+    if celery.conf.get("redbeat_redis_url") and scheduler is None:
+        yield "RedBeat is configured, but does not run", instead
+
+
+def _is_custom(schedule: object) -> bool:
+    is_standard = isinstance(schedule, (schedules.schedule, schedules.crontab, schedules.solar))
+    return isinstance(schedule, schedules.BaseSchedule) and not is_standard and type(schedule).__name__ != "clocked"

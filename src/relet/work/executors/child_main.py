@@ -65,7 +65,7 @@ from relet.work.runs.pace import Pace
 from relet.work.runs.run import NullExecutor, Run, RunStop
 from relet.work.system.fork_safety import ParentOnlySignal, at_fork, flush_output, redirect_to_null
 from relet.work.system.framing import FrameDecoder, frame, read
-from relet.work.system.task_lookup import MainModule, find_task, prepare_adapter
+from relet.work.system.task_lookup import MainModule, adapter_of_task, find_task, prepare_adapter
 
 PROGRESS_INTERVAL_US = 50 * MS
 """The minimum interval between progress messages to the worker. A job's last progress update is always sent."""
@@ -200,6 +200,9 @@ class ChildJobServer:
         run = self._run
         if run is None:
             return
+        is_adapted_cancel = stop.ended is Ended.CANCEL and run.registered.spec.is_adapted
+        if is_adapted_cancel and run.begun and adapter_of_task(run.task).interrupt(run.claim):
+            run.begun = False  # The worker's SIGTERM must not interrupt the job a second time.
         run.stop = stop
         run.wake()
         if stop.lost:
@@ -223,7 +226,7 @@ class ChildJobServer:
             # The worker's stop message may still be unread, so sleep to give the GIL to the thread that reads it.
             # This may be that thread's last chance, because native code in the job can hold the GIL indefinitely.
             pause(HALT_WAIT_US)
-        if run.stop is None:
+        if run.stop is None or not run.begun:
             return
         if self._interrupt is not None:
             self._interrupt()
