@@ -19,6 +19,7 @@ results: Any = import_module("celery.result")
 schedules: Any = import_module("celery.schedules")
 signals: Any = import_module("celery.signals")
 states: Any = import_module("celery.states")
+testing_worker: Any = import_module("celery.contrib.testing.worker")
 kombu: Any = import_module("kombu")
 compression: Any = import_module("kombu.compression")
 kombu_common: Any = import_module("kombu.common")
@@ -78,9 +79,14 @@ def set_up_tracing(celery: Any, hostname: str) -> None:
     _trace.setup_worker_optimizations(celery, hostname)
 
 
+def drop_connections(celery: Any) -> None:
+    """Make the application choose its connections anew."""
+    celery._after_fork()
+
+
 def set_up_child(celery: Any) -> None:
     """Drop inherited connections, and forbid waiting for a result inside a task, as Celery's prefork pool does."""
-    celery._after_fork()
+    drop_connections(celery)
     _state._set_task_join_will_block(True)
 
 

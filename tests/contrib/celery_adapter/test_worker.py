@@ -282,3 +282,28 @@ def test_task_keeps_its_environment_and_helper_process_for_the_next(shop):
     first, second = map(value, results)
     assert first == second
     assert (second[0], second[2]) == ("started", None)
+
+
+EMBEDDED_WORKER = """
+from celery.contrib.testing.worker import start_worker
+from shop import add, app
+add.delay(1, 1)
+with start_worker(app, perform_ping_check=False):
+    assert add.delay(2, 2).get(timeout=60) == 4
+add.delay(3, 3)
+"""
+
+
+def test_embedded_test_worker_gets_the_tasks_while_it_runs(shop):
+    output = shop.folder().python("-c", EMBEDDED_WORKER)
+
+    assert sorted(job.args["x"] for job in shop.relet.jobs.list()) == [1, 3]
+    assert "only drains" not in output
+
+
+@pytest.mark.parametrize(
+    ("command", "warning"), [(["worker", "-P", "solo"], "only drains broker_url"), (["beat"], "would run twice")]
+)
+def test_own_worker_and_beat_warn_that_relet_has_replaced_them(shop, command, warning):
+    with shop.folder().running("-m", "celery", "-A", "shop", *command):
+        until(lambda: warning in (shop.path / "0.log").read_text())

@@ -60,7 +60,7 @@ class CeleryAdapter(Adapter):
         self._celery = celery
         self._hostname = f"celery@{socket.gethostname()}"
         self._worker: WorkerStandIn | None = None
-        self._is_main_process = False
+        self.is_main_process = False
         self._is_child_prepared = False
         self._other_entries: dict[str, Any] = {}
         self._variables: dict[ContextVar[Any], Any] = {}
@@ -90,7 +90,7 @@ class CeleryAdapter(Adapter):
         return self.bridge.pool == "prefork" and self.location is not None and HAS_POSIX_PROCESSES
 
     def prepare_worker(self, settings: Settings) -> Settings:
-        self._is_main_process = True
+        self.is_main_process = True
         if self._worker is None:
             selected = select_queues(self._celery, settings.queues)
             self._init_worker(settings.log_level.upper(), list(settings.queues))
@@ -142,7 +142,7 @@ class CeleryAdapter(Adapter):
         self._variables.update(copy_context())
 
     def _around_worker(self) -> Iterator[None]:
-        if not self._is_main_process:
+        if not self.is_main_process:
             yield
             return
         for finding in (*self.findings(), *find_added_queues(self.bridge)):

@@ -9,6 +9,7 @@ import celery  # pyright: ignore[reportMissingTypeStubs]  Celery has no type hin
 from relet.app import App
 from relet.contrib.celery.adapter import CeleryAdapter
 from relet.contrib.celery.messages import SENDING, Sending
+from relet.contrib.celery.own_workers import OwnWorkers
 from relet.contrib.celery.transport import Transport
 from relet.introspection.celery import kombu, restore_django_task_class, signals
 
@@ -28,6 +29,7 @@ class Celery(celery.Celery):
         self._relet_adapter = CeleryAdapter(self, relet)
         cast("Any", super()).__init__(*args, **kwargs)
         restore_django_task_class(self)
+        self._own_workers = OwnWorkers(self)
         # The backend `rpc` sends results through the broker, so it is replaced with the broker.
         loader = cast("Any", self).loader
         loader.override_backends = {"relet": _BACKEND, "rpc": _BACKEND, **loader.override_backends}
@@ -44,6 +46,8 @@ class Celery(celery.Celery):
 
     def send_task(self, name: str, args: Any = None, kwargs: Any = None, *more: Any, **options: Any) -> Any:
         """Send a task by its name, as Celery does."""
+        if self._own_workers.is_testing:
+            return cast("Any", super()).send_task(name, args, kwargs, *more, **options)
         if not (more or options.get("producer") or options.get("connection") or signals.before_task_publish.receivers):
             options.setdefault("declare", [])  # Declaring a queue is slow, and only a receiver could notice it.
         token = SENDING.set(Sending((args or (), kwargs or {}), has_new_id=not (more or options.get("task_id"))))
@@ -55,8 +59,9 @@ class Celery(celery.Celery):
     def connection_for_write(self, url: str | None = None, **kwargs: Any) -> Any:
         """Return a connection that turns messages into jobs, unless `url` names another broker than the app's.
 
-        Connections for reading still lead to `broker_url`, so that `celery worker` can drain the old broker.
+        Connections for reading still lead to `broker_url`, so that `celery worker` can drain the old broker. While a
+        test runs such a worker in this process, messages go there too.
         """
-        if url and url != cast("Any", self).conf.broker_write_url:
+        if self._own_workers.is_testing or (url and url != cast("Any", self).conf.broker_write_url):
             return cast("Any", super()).connection_for_write(url, **kwargs)
         return kombu.Connection(transport=Transport, transport_options={"bridge": self._relet_adapter.bridge})

@@ -1,0 +1,43 @@
+"""Notice Celery's own worker and Beat, which an application may still start in its tests or to drain its broker."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from relet.introspection.celery import drop_connections, signals, testing_worker
+from relet.logs import get_logger
+
+
+class OwnWorkers:
+    """Follows the signals of one application's own workers."""
+
+    def __init__(self, celery: Any) -> None:
+        self._celery = celery
+        self.is_testing = False
+        """True while a test runs a worker through `celery.contrib.testing`. That worker reads only the broker."""
+        key = f"relet-{id(self)}"  # Otherwise Celery takes the methods of two instances for the same receiver.
+        testing_worker.test_worker_starting.connect(self._on_test_worker, dispatch_uid=key)
+        testing_worker.test_worker_stopped.connect(self._on_test_worker, dispatch_uid=key)
+        signals.worker_ready.connect(self._on_worker_ready, dispatch_uid=key)
+        signals.beat_init.connect(self._on_beat_init, dispatch_uid=key)
+
+    def _on_test_worker(self, sender: Any, signal: Any, **_details: object) -> None:
+        if sender is self._celery:
+            self.is_testing = signal is testing_worker.test_worker_starting
+            drop_connections(self._celery)
+
+    def _on_worker_ready(self, sender: Any, **_details: object) -> None:
+        if self._is_own(sender) and not self.is_testing:
+            get_logger("relet.celery").warning(
+                "this is Celery's worker, which only drains broker_url. New tasks go to Relet, and need `relet worker`"
+            )
+
+    def _on_beat_init(self, sender: Any, **_details: object) -> None:
+        if self._is_own(sender):
+            get_logger("relet.celery").warning(
+                "Relet's workers also run the periodic tasks, so each would run twice. Stop `celery beat`"
+            )
+
+    def _is_own(self, sender: object) -> bool:
+        """Return whether Celery has sent a signal for this application. Relet's worker sends the same signals."""
+        return getattr(sender, "app", None) is self._celery and not self._celery.relet_adapter.is_main_process
