@@ -129,7 +129,7 @@ class Program(msgspec.Struct, frozen=True):
     wait_ready: bool = True
     """Whether a worker or `relet web` counts as online only after it reports that it is ready. Other programs are online when
     they have run for a second."""
-    listen_timeout_us: int = 30 * SECOND
+    listen_timeout_us: int = 300 * SECOND
     """How long a process may take to become ready."""
     reload_parallel: int = 1
     """How many processes a reload replaces at a time, after the first new one is ready."""

@@ -335,7 +335,8 @@ class Slot:
             return process.escalate(now)
         if not process.program.reports_readiness:
             return self._on_ready(process, now)
-        return process.stop(f"not ready within {process.program.listen_timeout_us // SECOND} s", now)
+        seconds = process.program.listen_timeout_us // SECOND
+        return process.stop(f"not ready within {seconds} s, its listen_timeout", now)
 
     def _finish_replacement(self, error: str = "") -> list[Action]:
         """End this instance's reload, and return an action that reports its success or its `error`.

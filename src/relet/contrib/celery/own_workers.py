@@ -15,7 +15,7 @@ class OwnWorkers:
         self._celery = celery
         self.is_testing = False
         """True while a test runs a worker through `celery.contrib.testing`. That worker reads only the broker."""
-        key = f"relet-{id(self)}"  # Otherwise Celery takes the methods of two instances for the same receiver.
+        key = f"relet-{id(self)}"  # Older Celery versions take the methods of two instances for one receiver.
         testing_worker.test_worker_starting.connect(self._on_test_worker, dispatch_uid=key)
         testing_worker.test_worker_stopped.connect(self._on_test_worker, dispatch_uid=key)
         signals.worker_ready.connect(self._on_worker_ready, dispatch_uid=key)

@@ -24,8 +24,11 @@ from relet.work.system.task_lookup import current_main_module
 
 GUARD = Path(__file__).with_name("guard.py")
 
-IMPORT_TIMEOUT_US = 60 * SECOND
-"""How long a child or a fork server may take to import its tasks."""
+IMPORT_TIMEOUT_US = 600 * SECOND
+"""How long a child or a fork server may take to import its tasks.
+
+It only has to end an import that hangs. A large application can need minutes under a container's processor limit.
+"""
 
 
 class ChildBounds(NamedTuple):
