@@ -128,6 +128,21 @@ def test_beat_schedule_follows_the_code(shop):
     assert len(shop.relet.jobs.list(args={"label": "old"})) == before
 
 
+LOCKING_SCHEDULER = """
+from celery.beat import Scheduler
+class Locking(Scheduler):
+    lock_key = "redbeat::lock"
+signals.beat_init.connect(lambda sender, **_: record("lock", sender.scheduler.lock_key), weak=False)
+"""
+
+
+def test_scheduler_takes_no_lock_of_its_own(shop):
+    shop.extend(LOCKING_SCHEDULER)
+
+    with shop.worker(beat_scheduler="shop:Locking"):
+        shop.await_event("lock None")
+
+
 def test_app_is_finalized_only_after_its_tasks_are_imported(shop):
     shop.extend("import celery; app.set_current(); shared = celery.shared_task(record)")
     (shop.path / "later.py").write_text(

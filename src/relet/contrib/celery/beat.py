@@ -57,6 +57,8 @@ class HostedBeat:
         if self._service is None:
             service = beat.Service(self._bridge.celery, scheduler_cls=self._scheduler_class)
             service.scheduler.sync_every_tasks = 1  # Otherwise a successor would repeat the last minutes.
+            if hasattr(service.scheduler, "lock_key"):  # RedBeat's own lock would outlive a kill by 25 minutes.
+                service.scheduler.lock_key = None
             self._service = service
             signals.beat_init.send(sender=service)
         return self._service.scheduler

@@ -56,7 +56,7 @@ def _problems(bridge: Bridge) -> Iterator[tuple[str, str]]:
     if steps := sorted(getattr(step, "__name__", str(step)) for group in celery.steps.values() for step in group):
         yield (
             f"boot steps do not run: {', '.join(steps)}",
-            "move their code to the signals worker_ready and worker_shutdown",
+            "move what tasks need to the signal worker_init, and the rest to worker_ready and worker_shutdown",
         )
     if queues := sorted(queue.alias or queue.name for queue in celery.amqp.queues.values() if is_broadcast(queue)):
         yield (
