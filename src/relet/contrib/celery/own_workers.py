@@ -21,10 +21,10 @@ class OwnWorkers:
         signals.worker_ready.connect(self._on_worker_ready, dispatch_uid=key)
         signals.beat_init.connect(self._on_beat_init, dispatch_uid=key)
 
-    def _on_test_worker(self, sender: Any, signal: Any, **_details: object) -> None:
-        if sender is self._celery:
-            self.is_testing = signal is testing_worker.test_worker_starting
-            drop_connections(self._celery)
+    def _on_test_worker(self, signal: Any, **_details: object) -> None:
+        # The worker may belong to another application on the same broker, as that of Celery's pytest fixture does.
+        self.is_testing = signal is testing_worker.test_worker_starting
+        drop_connections(self._celery)
 
     def _on_worker_ready(self, sender: Any, **_details: object) -> None:
         if self._is_own(sender) and not self.is_testing:
