@@ -37,7 +37,8 @@ EXTRA_NOTES = {
     "move": " The command copies Relet's own tables from one database to the other, but not your application's tables. "
     "[The guide](../how-to/move.md) lists the steps.",
     "worker": " You can pass any [setting](settings.md) as a flag, for example `log_level` as `--log-level`."
-    " `-q` and `-Q` are short for `--queues`, `-c` and `--concurrency` mean `--slots`, and `--help-all` lists all flags.",
+    " `-q` and `-Q` are short for `--queues`, `-c` and `--concurrency` mean `--slots`, and `-l` and `--loglevel` mean"
+    " `--log-level`. `--help-all` lists all flags.",
 }
 _EXIT_MEANINGS = {
     Exit.OK: "The command succeeded. For a worker, all its jobs had finished when it exited.",
