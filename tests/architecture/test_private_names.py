@@ -28,6 +28,7 @@ INTERNAL = {
     "_binding",
     "_methods",
     "_pin_store",
+    "_queues_counting_calls",
     "_resolve_transaction",
     "_write_jobs",
 }

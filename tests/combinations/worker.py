@@ -71,7 +71,7 @@ class SteppedHarness(Harness):
     def claim(self) -> Sequence[Claim]:
         """Claim the next job, together with the jobs that may share its chunk."""
         first = self._worker.claim(list(self.app.tasks))
-        return () if first is None else self._worker.fill_chunks(first, 3)
+        return () if first is None else self._worker.fill_chunk(first, 3)
 
     def run(self, claims: Sequence[Claim]) -> list[OpenRun]:
         return [OpenRun(self._worker, *ended) for ended in self._worker.run_all(claims)]

@@ -10,8 +10,9 @@ from relet.app.inbox import InboxJobs
 from relet.clock import DAY, HOUR, SECOND
 from relet.formats.ids import id_text
 from relet.job.job import After, NewBatch, Options
+from relet.job.lateness import StartLimits
 from relet.job.settlement import SettleAnswer
-from relet.maintain import admin, due_times, flows, inbox, notifications, schedules, tasks
+from relet.maintain import admin, due_times, flows, inbox, late_jobs, notifications, schedules, tasks
 from relet.maintain.metrics import WriteMetrics
 from relet.operations.bulk_changes import BulkRequest
 from relet.operations.matching import JobQuery
@@ -24,7 +25,7 @@ from relet.rules.monitoring.health import Rules
 from relet.rules.schedules.schedule import Mode
 from relet.rules.webhooks.webhook import webhook_of
 from relet.store.dependencies.consequences import MAX_CHILDREN_NOTIFIED
-from relet.store.port.values import JobUpdates, JobUsage, Passes
+from relet.store.port.values import Backlog, JobUpdates, JobUsage, Passes
 from relet.web.remote.maintenance import ReclaimWhenReachable
 from relet.work.runs.stats import WorkerRunStats
 from tests.maintain.rig import DAMAGED, Rig
@@ -97,6 +98,17 @@ def job_of_lapsed_session(rig: Rig) -> Case:
     _, bad = claim_and_refuse_one(rig)
     rig.advance(LEASE_US)
     return Case(reclaim(rig), job(bad), "running")
+
+
+@scenario(late_jobs.EndLateJobs)
+def late_job(rig: Rig) -> Case:
+    job_ids = put(rig.store, *news(3))
+    rig.refuse("insert", "finished", "job_id", job_ids[1])
+    rig.advance(2 * SECOND)
+    worker = Worker(rig.store, lease_us=DAY)
+    backlogs = {Backlog("default", -1): None}
+    task = late_jobs.EndLateJobs(backlogs, {"t": StartLimits(SECOND)}, lambda: worker.id, len, rig.work, rig.clock)
+    return Case(task, job(job_ids[1]), "ready")
 
 
 @scenario(tasks.Reclaim)

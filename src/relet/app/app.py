@@ -33,7 +33,7 @@ from relet.app.tasks.routine_class import (
 from relet.app.tasks.routine_options import RoutineOptions, build_routine_definition, task_options, with_default_zone
 from relet.app.tasks.task import AnyTask, Call, Task
 from relet.app.wasm.declare import WasmMixin
-from relet.errors import DefinitionError
+from relet.errors import DefinitionError, UsageError
 from relet.formats.duration import Duration
 from relet.formats.ids import as_uuid
 from relet.operations.python import run_operation
@@ -170,6 +170,7 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         concurrency: int | None = None,
         rate: str | None = None,
         per_worker: int | None = None,
+        counts: Literal["jobs", "calls"] | None = None,
         shares: Mapping[str, int] | None = None,
         breaker: Breaker | None = None,
     ) -> Queue:
@@ -178,6 +179,8 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         - `concurrency`: how many of the queue's jobs may run at once, in all workers together.
         - `rate`: how often jobs may start, such as "50/min".
         - `per_worker`: how many of the queue's jobs may run at once in each worker.
+        - `counts`: what these three limits count. The default is "jobs". With "calls", the many jobs that a chunk task
+          handles in one call count as one.
         - `shares`: how the queue is divided among tenants (the customers that the task option `fair_by` names).
           `{"gold": 3}` gives the tenant "gold" three times the usual share.
         - `breaker`: a circuit breaker that stops the queue for a while when its jobs keep failing.
@@ -190,6 +193,12 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         """
         queue = self.queues[name]
         rule = rule_of(concurrency, rate, per_worker)
+        if counts == "calls":
+            self._queues_counting_calls.add(queue.name)
+        elif counts == "jobs":
+            self._queues_counting_calls.discard(queue.name)
+        elif counts is not None:
+            raise UsageError(f'queue {name!r}: counts={counts!r} is not valid. Give "jobs" or "calls".')
         if rule.active:
             self._declared_queue_limits[queue.name] = rule
         elif shares is None and breaker is None:

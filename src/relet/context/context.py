@@ -444,7 +444,7 @@ class Context:
 
         `ctx.pause_queue` does not wait for the database. The worker saves the pause in the background right away, and
         only then does it take effect. Running jobs continue. If the queue is already paused until a later time, this
-        call does not shorten that pause.
+        call does not shorten that pause. If this job is then snoozed or retried, it keeps its place at the front.
         """
         info = self._info
         delay_us, resume_at = span_or_at(until, name="until")

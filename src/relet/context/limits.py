@@ -37,7 +37,8 @@ class PassedLimit:
             ctx.limits["stripe"].pause(until=response.headers["Retry-After"])      # then raise RetryLater(…), or return
 
         If the limit is counted separately for each customer or other key, only jobs with the same key as the running
-        job are paused. Jobs that have already passed the limit still run.
+        job are paused. Jobs that have already passed the limit still run. If this job is then snoozed or retried, it
+        keeps its place at the front.
 
         `until` is a datetime, a duration from now (also a number of seconds), or an HTTP date. The pause applies to all
         workers, and takes effect when this worker next writes to the database. It never shortens an existing pause.

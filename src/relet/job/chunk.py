@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, cast
 
 from relet.errors import LeaseLost
 from relet.job.error_matching import is_outage, verdict_in
-from relet.job.job import Claim, options_of
+from relet.job.job import Options
 from relet.job.outcome import Reject, RetryLater, Snooze
 
 MAX_CHUNK_SIZE = 10_000
@@ -22,18 +22,55 @@ class ChunkSpec(NamedTuple):
     fn: Callable[..., Any]
     size: int
     wait_us: int
+    may_differ: frozenset[str] = frozenset()
+    """The names of the headers and tags that do not separate items."""
 
 
-def chunk_key(claim: Claim) -> Hashable | None:
-    """Return a value that is equal for jobs that may share a chunk, or None if this job must run alone.
+class ChunkKey(NamedTuple):
+    """What the items of one chunk have in common, besides their task and queue.
 
     Hooks wrap a chunk once, so its items must agree in everything from which a hook could choose a tenant.
     """
-    options = options_of(claim.options)
-    if claim.counters.suspicions or options.alone or options.order is not None:
+
+    tenant: str | None
+    tags: frozenset[tuple[str, str]]
+    headers: frozenset[tuple[str, str]]
+    timeout_us: int | None
+    size: int
+    """The most items that the chunk may have."""
+    is_suspect: bool
+    """Whether the items were in a crash or a timeout. They are kept apart, so that no others are in the next one."""
+
+
+def chunk_key(spec: ChunkSpec, options: Options, suspicions: int) -> ChunkKey | None:
+    """Return a value that is equal for jobs that may share a chunk, or None if this job must run alone.
+
+    `suspicions` is the number of workers that died while they had the job.
+    """
+    incidents = suspicions + options.shared_timeout
+    if incidents > 1 or options.alone or options.order is not None:
         return None
-    headers = frozenset(without_trace_headers(options.headers).items())
-    return claim.task, claim.queue, options.fair, frozenset(options.tags.items()), headers, options.timeout_us
+    size = min(spec.size, options.chunk_size or spec.size)
+    return ChunkKey(
+        options.fair,
+        _separating(options.tags, spec),
+        _separating(without_trace_headers(options.headers), spec),
+        options.timeout_us,
+        size_after_incident(size) if suspicions else size,
+        is_suspect=incidents > 0,
+    )
+
+
+def _separating(labels: Mapping[str, str], spec: ChunkSpec) -> frozenset[tuple[str, str]]:
+    return frozenset(label for label in labels.items() if label[0] not in spec.may_differ)
+
+
+def size_after_incident(size: int) -> int:
+    """Return the size of the chunks in which the items of a crashed or timed-out chunk are grouped again.
+
+    Smaller chunks cost more calls if no item was at fault. But if one was, fewer others have to run alone after it.
+    """
+    return min(size, max(2, size // 4))
 
 
 def without_trace_headers(headers: Mapping[str, str]) -> dict[str, str]:

@@ -76,6 +76,11 @@ class Flag(IntFlag):
     """
     REPORTS_END = 8192
     """The job has the option `reports_end`."""
+    KEEPS_PLACE = 16384
+    """The job's last run paused its queue or one of its limits, so the job returns ahead of the others of its priority.
+
+    The flag is set or cleared each time the job is rescheduled after a run.
+    """
 
 
 class ParentEnd(StrEnum):
@@ -245,7 +250,11 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     code_wait: CodeWait | None = None
     """The job's latest wait for a worker with newer code, which may have ended."""
     alone: bool = False
-    """True if the job shares no call with other jobs any more, because it was in a chunk that timed out."""
+    """True if the job shares no call with other jobs any more, because its chunk timed out after an earlier incident."""
+    shared_timeout: bool = False
+    """True if the job was in a chunk that timed out."""
+    chunk_size: int | None = None
+    """The size of the job's next chunks, if a timeout or an error has made it smaller than the task's."""
     external_id: str | None = None
     """The id that another task library has given the job. It is indexed, and several jobs may share it."""
     reports_end: bool = False

@@ -103,6 +103,8 @@ class Settle(msgspec.Struct, frozen=True, gc=False):
     """
     option_changes: dict[str, Any] | None = None
     """New values for fields of the job's stored `Options`."""
+    keeps_place: bool = False
+    """True if a rescheduled job returns to the front of its queue, because its run paused the queue or a limit."""
 
     @property
     def is_failure(self) -> bool:

@@ -95,6 +95,13 @@ MESSAGES: dict[str, tuple[int, str]] = {
             "them; add the key to RELET_KEYS and restart the worker"
         ),
     ),
+    "chunk.separated": (
+        logging.WARNING,
+        (
+            "the chunks of {task} have only one item each, because the items differ in the headers or tags {names}; "
+            "if they may share a call, pass may_differ={names} to @app.chunk_task"
+        ),
+    ),
     "job.held_up": (
         logging.WARNING,
         (

@@ -94,6 +94,8 @@ class MaintenanceRunner:
 
     def expedite(self, name: str, in_us: int) -> None:
         """Run the named maintenance task within `in_us` microseconds at the latest. Safe to call from any thread."""
+        if name not in self._tasks and name != _SWEEP:
+            return
         at = self._clock.steady() + in_us
         with self._changed:
             if at < self._due.get(name, FAR_FUTURE):

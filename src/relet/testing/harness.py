@@ -239,14 +239,15 @@ class Harness:
                 if runs:  # `app.status()` reads from the statistics whether a task still succeeds.
                     self._store.count_ends(MAX_RUNS)
                 return runs
-            claims = self._worker.fill_chunks(claim, most.get(claim.task, max_runs - runs))
+            claims = self._worker.fill_chunk(claim, most.get(claim.task, max_runs - runs))
             runs += len(claims)
             if claim.task in most:
                 most[claim.task] -= len(claims)
             worker = self._worker
             for run, outcome in worker.run_all(claims):
                 worker.settle(run, outcome)
-                self._call_dead_hooks(run.claim)
+                for job in (run.claim, *worker.end_late_jobs(run, outcome)):
+                    self._call_dead_hooks(job.job_id)
         raise AssertionError(
             f"The test harness stopped after {MAX_RUNS:,} runs, and there is still work. If jobs enqueue themselves, "
             f"use t.run_at_most({{task: 3}}). {describe_jobs(self._store)}"
@@ -264,7 +265,7 @@ class Harness:
             if claim is None or claim.hold is None:
                 return claim
             claimer.settle(*claimer.run(claim))
-            self._call_dead_hooks(claim)
+            self._call_dead_hooks(claim.job_id)
 
     def _declare(self) -> None:
         """Write the app's limits and scheduled tasks to the store, as a real worker does at startup."""
@@ -272,12 +273,12 @@ class Harness:
         declare(self._store, self.app, self.app.settings)
         self._declared = dict(self.app._declared_limits)
 
-    def _call_dead_hooks(self, claim: Claim) -> None:
+    def _call_dead_hooks(self, job_id: bytes) -> None:
         """Call the `app.on_dead` hooks if the job is dead.
 
         Unlike in a real worker, they run in the test's own thread.
         """
-        if self.app._dead_hooks and (row := self._store.insights.job(claim.job_id)) and row.state is State.DEAD:
+        if self.app._dead_hooks and (row := self._store.insights.job(job_id)) and row.state is State.DEAD:
             self.app._dead_hooks.call(uuid_of(row.id))
 
     def _run_maintenance(self) -> None:

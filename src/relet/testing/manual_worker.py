@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-from collections.abc import Callable, Coroutine, Hashable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from threading import Lock
@@ -17,11 +17,13 @@ from typing import Any
 from relet.app.tasks.awaitables import set_result_awaiter, with_awaited_result_async
 from relet.context.context import enter
 from relet.errors import UsageError
-from relet.job.chunk import chunk_key
-from relet.job.job import Claim, ClaimKey
+from relet.job.chunk import ChunkKey, chunk_key
+from relet.job.job import Claim, ClaimKey, options_of
 from relet.job.outcome import Outcome
-from relet.job.settlement import SettleAnswer
+from relet.job.settlement import Settle, SettleAnswer
 from relet.job.steps import StepRow
+from relet.maintain.late_jobs import backlogs_behind
+from relet.maintain.tasks import BATCH
 from relet.runtime.clock import Clock, Rng
 from relet.store.connections.caller import loop_runs_here
 from relet.store.external_tx.django import has_django
@@ -29,16 +31,15 @@ from relet.store.port.flows import StepRecord, WriteMode
 from relet.store.port.store import ClaimRequest, EffectsTransaction, JobUpdates, Lane, SessionInfo, SessionStats, Store
 from relet.store.port.values import JobUpdate, JobUsage, LogLine
 from relet.testing.crashes import RecordHook
+from relet.work.chunk_fill import fill_chunk
+from relet.work.claiming.actions import FillChunk
 from relet.work.claiming.update_buffer import group_updates, key_of
 from relet.work.cleanup.libraries import RunLibraries
-from relet.work.registry import RegisteredTask, Registry, fingerprints_of, timeouts_of
+from relet.work.registry import RegisteredTask, Registry, fingerprints_of, start_limits_of, timeouts_of
 from relet.work.runs.chunk_call import ChunkCall, ChunkItem
 from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.flow_acks import acknowledge
 from relet.work.runs.run import NullExecutor, Run, RunStop
-
-CHUNKS_AT_ONCE = 10
-"""A worker with the default number of slots claims items for this many chunks."""
 
 
 class Killed(BaseException):
@@ -116,47 +117,67 @@ class ManualWorker:
     # ── claim, run, settle ────────────────────────────────────────────────────────────────────────────────────────
     def claim(self, tasks: Sequence[str]) -> Claim | None:
         """Claim the next ready job of these tasks, or return None if there is none."""
-        return next(iter(self._claim(tasks, 1)), None)
-
-    def fill_chunks(self, first: Claim, most: int) -> Sequence[Claim]:
-        """Return `first` and, if its task runs in chunks, further jobs of that task, up to `most` jobs in all."""
-        chunk = self._registry[first.task]._spec.chunk
-        if chunk is None or most == 1:
-            return [first]
-        return [first, *self._claim([first.task], min(most, CHUNKS_AT_ONCE * chunk.size) - 1)]
-
-    def _claim(self, tasks: Sequence[str], limit: int) -> Sequence[Claim]:
-        lanes = tuple(Lane(queue, rank) for queue, rank in sorted(self._store.ranks(()), key=lambda pair: pair[::-1]))
+        lanes = self._lanes()
         queues = tuple(sorted({lane.queue for lane in lanes}))
-        request = ClaimRequest(limit, lanes, tuple(tasks), self._offers, limited=queues)
+        request = ClaimRequest(1, lanes, tuple(tasks), self._offers, limited=queues)
         turn = self._store.turn(self.session_id, (), JobUpdates(), request) if lanes and tasks else None
         next_starts = [limited.next_at for limited in (turn.limited if turn else ()) if limited.next_at is not None]
         self.opens_at = min(next_starts, default=None)
-        return turn.claims if turn else ()
+        return turn.claims[0] if turn and turn.claims else None
+
+    def _lanes(self) -> tuple[Lane, ...]:
+        return tuple(Lane(queue, rank) for queue, rank in sorted(self._store.ranks(()), key=lambda pair: pair[::-1]))
+
+    def fill_chunk(self, first: Claim, most: int) -> Sequence[Claim]:
+        """Return `first` and, if its task runs in chunks, the jobs that share its call, up to `most` jobs in all."""
+        spec = self._registry[first.task]._spec.chunk
+        key = spec and chunk_key(spec, options_of(first.options), first.counters.suspicions)
+        lanes = tuple(lane for lane in self._lanes() if lane.queue == first.queue) if key else ()
+        if spec is None or key is None or not lanes or min(most, key.size) == 1:
+            return [first]
+        is_counted = not self._counts_calls(first)
+        limited = (first.queue,) if is_counted else ()
+        wanted = min(most, key.size) - 1
+        request = ClaimRequest(wanted, lanes, (first.task,), self._offers, limited=limited, is_counted=is_counted)
+        answer = fill_chunk(self._store, FillChunk(self.session_id, request, spec, key)).answer
+        return [first, *(answer.claims if answer else ())]
+
+    def _counts_calls(self, claim: Claim) -> bool:
+        return claim.queue in self._registry[claim.task].app._queues_counting_calls
 
     def run_all(self, claims: Sequence[Claim]) -> Iterator[tuple[Run, Outcome]]:
-        """Run the jobs that `fill_chunks` has returned, and yield their outcomes without storing them."""
+        """Run the jobs that `fill_chunk` has returned, and yield their outcomes without storing them."""
         task = self._registry[claims[0].task]
         if task._spec.chunk is None:
             yield from map(self.run, claims)
             return
         self._libraries.detect()
         registered = RegisteredTask(task, self._libraries, lent=True)
-        groups: dict[Hashable, list[ChunkItem]] = {}
+        chunks: dict[ChunkKey | bytes, list[ChunkItem]] = {}
         for claim in claims:
-            item = ChunkItem(claim, registered, self.session_id, self, NullExecutor())
-            groups.setdefault(chunk_key(claim) or claim.job_id, []).append(item)
-        size = task._spec.chunk.size
-        for items in groups.values():
-            for start in range(0, len(items), size):
-                yield from self._run_chunk(items[start : start + size])
+            key = chunk_key(task._spec.chunk, options_of(claim.options), claim.counters.suspicions) or claim.job_id
+            chunks.setdefault(key, []).append(ChunkItem(claim, registered, self.session_id, self, NullExecutor()))
+        for items in chunks.values():
+            yield from self._run_chunk(items)
 
     def _run_chunk(self, items: Sequence[ChunkItem]) -> Iterator[tuple[Run, Outcome]]:
-        call = ChunkCall(items, NullExecutor(), lambda item: item.admit() or item.decode())
+        is_counted = self._counts_calls(items[0].claim)
+        call = ChunkCall(items, NullExecutor(), lambda item: item.admit() or item.decode(), is_counted=is_counted)
         outcomes, halves = call.conclusion(call.decode() or self._execute(call, call.items))
         yield from outcomes.items()
         for half in halves:
             yield from self._run_chunk(half)
+
+    def end_late_jobs(self, run: Run, outcome: Outcome) -> list[Settle]:
+        """If this run was too late to start, end the other late jobs that the same limits hold up, and return them."""
+        ended: list[Settle] = []
+        for backlog in backlogs_behind(run.claim, run.options, outcome):
+            tasks = {name: start_limits_of(task) for name, task in self._registry.items()}
+            has_more = True
+            while has_more:
+                settles, has_more = self._store.end_late_jobs(self.session_id, backlog, tasks, BATCH, overtake=False)
+                ended += settles
+        return ended
 
     def run(self, claim: Claim) -> tuple[Run, Outcome]:
         """Run a claimed job and return its outcome, without storing that outcome.

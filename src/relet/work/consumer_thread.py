@@ -23,16 +23,21 @@ from relet.store.connections.connectivity import Connectivity
 from relet.store.port.store import Notifier, Store
 from relet.store.port.values import TurnResult
 from relet.work.activity_log import ActivityLog
+from relet.work.chunk_fill import fill_chunk
 from relet.work.claiming.actions import (
     AuxiliaryCall,
+    CheckPauses,
+    ChunkRequest,
     ClaimAwaited,
+    CountCall,
     Failure,
     FetchClaims,
     FetchLanes,
-    FillChunks,
+    FillChunk,
     ListClaims,
     Probe,
     ReportOutcomes,
+    ReturnItems,
     Sleep,
     StartChunks,
     Turn,
@@ -190,6 +195,8 @@ class ConsumerThread:
             case StartChunks(chunks):
                 for keys in chunks:
                     self._runner.chunks.start_chunk(keys)
+            case ReturnItems(keys, reason):
+                self._runner.chunks.give_back(keys, reason)
             case other:
                 self._auxiliary_call(other)
 
@@ -414,8 +421,8 @@ class ConsumerThread:
                     self.consumer.breakers.report_succeeded(store.report_outcomes(reports), self._clock.steady())
                 case ClaimAwaited(session_id, job_ids):
                     self._claim_awaited(store, session_id, job_ids)
-                case FillChunks() as fill:
-                    self._fill_chunks(store, fill)
+                case FillChunk() | CountCall() | CheckPauses():
+                    self._call_for_chunks(store, action)
                 case Probe() as probe:
                     probed = store.claim_probe(probe.session_id, probe.request, probe.breakers)
                     now = self._clock.steady()
@@ -441,15 +448,21 @@ class ConsumerThread:
         for job in blocked_jobs:
             self._emit("job.held_up", job=str(UUID(bytes=job.job_id)), task=job.task, queue=job.queue)
 
-    def _fill_chunks(self, store: Store, fill: FillChunks) -> None:
-        started = self._clock.steady()
-        answer = store.turn(fill.session_id, (), NO_UPDATES, fill.request)
-        now = self._clock.steady()
-        took_us = now - started if answer.walk_us is None else answer.walk_us
-        self.consumer.chunks.record_fill(fill, len(answer.claims), now, took_us)
-        self._runner.stats.count(CLAIMED, len(answer.claims))
-        claims = self.consumer.handle_extra_claims(fill.session_id, fill.request, answer, now)
-        self._start_claims(fill.session_id, claims)
+    def _call_for_chunks(self, store: Store, request: ChunkRequest) -> None:
+        match request:
+            case FillChunk():
+                started = self._clock.steady()
+                result = fill_chunk(store, request)
+                now = self._clock.steady()
+                items = self.consumer.handle_fill_result(request, result, now, now - started)
+                self._runner.stats.count(CLAIMED, len(items))
+                self._start_claims(request.session_id, items)
+            case CountCall(session_id, queue, claims, starts):
+                has_room = store.count_call(session_id, queue, claims, starts=starts)
+                self.consumer.chunks.record_count(request, has_room=has_room)
+                self.consumer.notify_work()  # The reservations that the chunk gave back may let other jobs start.
+            case CheckPauses():
+                self.consumer.chunks.record_pauses(store.paused_queues(), self._clock.steady())
 
     def _start_claims(self, session_id: bytes, claims: list[Claim]) -> None:
         if claims:

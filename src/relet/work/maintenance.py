@@ -13,6 +13,7 @@ from relet.maintain.downtime import DowntimeTracker
 from relet.maintain.due_times import CorrectRetries, CorrectSchedules
 from relet.maintain.flows import DeliverToFlows, SweepFlows
 from relet.maintain.inbox import ProcessInbox
+from relet.maintain.late_jobs import EndLateJobs
 from relet.maintain.metrics import PublishCounts, WriteMetrics
 from relet.maintain.missing_keys import ReportMissingKeys
 from relet.maintain.node_health import node_health_tasks
@@ -45,7 +46,7 @@ from relet.store.connections.connectivity import Connectivity
 from relet.store.port.store import Store
 from relet.store.port.values import SessionStats
 from relet.work.heartbeat_thread import HeartbeatThread
-from relet.work.registry import Registry
+from relet.work.registry import Registry, local_tasks, start_limits_of
 from relet.work.runs.runner import Runner
 from relet.work.system.host import cpu_us
 from relet.work.system.liveness_locks import LivenessLocks
@@ -113,6 +114,7 @@ def maintenance_tasks(parts: WorkerParts) -> list[MaintenanceTask]:
             fired_once=parts.fired_once,
         ),
         ProcessInbox(InboxJobs(parts.declared_tasks, Ids(parts.clock), parts.clock), notify_work, emit),
+        _late_jobs_task(parts),
         RecordPasses(parts.runner.unreported_passes, parts.runner.mark_passes_reported),
         _metrics_task(parts, settings.health_rules, pending_check),
         ReportMissingKeys(tuple(settings.queues), emit),
@@ -180,6 +182,17 @@ def sessionless_tasks(
 def downtime_tracker(worker: str, connectivity: Connectivity, clock: Clock) -> DowntimeTracker:
     """Create the object that records this process's downtime, such as store outages."""
     return DowntimeTracker(worker, connectivity, clock, slept, cpu_us)
+
+
+def _late_jobs_task(parts: WorkerParts) -> EndLateJobs:
+    return EndLateJobs(
+        parts.runner.late_backlogs,
+        {name: start_limits_of(task) for name, task in local_tasks(parts.declared_tasks).items()},
+        lambda: None if parts.is_leaving() else parts.heartbeat_thread.session_id,
+        parts.runner.report_late_jobs,
+        parts.notify_work,
+        parts.clock,
+    )
 
 
 def _seat_task(parts: WorkerParts) -> AcquireSeat:

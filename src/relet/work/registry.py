@@ -9,6 +9,7 @@ from typing import Any
 from relet.app.tasks.awaitables import with_awaited_result
 from relet.app.tasks.hooks import wrap_in_hooks
 from relet.app.tasks.task import AnyTask
+from relet.job.lateness import StartLimits
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy
 from relet.work.cleanup.libraries import RunLibraries
@@ -37,6 +38,11 @@ def timeouts_of(registry: Registry) -> dict[str, int]:
 def fingerprints_of(registry: Registry) -> dict[str, str]:
     """Return the fingerprint of each task whose parameters contain classes, by task name."""
     return {name: fingerprint for name, task in registry.items() if (fingerprint := task._codec.fingerprint)}
+
+
+def start_limits_of(task: AnyTask) -> StartLimits:
+    """Return the expiry and the deadline that a task declares for its jobs."""
+    return StartLimits(task._spec.expires_us, task._spec.deadline_us)
 
 
 class RegisteredTask:

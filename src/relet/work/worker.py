@@ -10,7 +10,7 @@ or uses up one of its attempts.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from threading import Event, Thread
 from typing import Protocol
 from uuid import UUID
@@ -21,11 +21,12 @@ from relet.formats.duration import Duration, to_us
 from relet.job.job import Flag
 from relet.job.outcome import Ended, Outcome
 from relet.maintain.declarations import DeclaringApp, declare
+from relet.maintain.late_jobs import EndLateJobs
 from relet.maintain.metrics import WriteMetrics
 from relet.maintain.runner import MaintenanceRunner
 from relet.maintain.schedules import RecordPasses, report_declaration_conflicts
 from relet.maintain.standby import AcquireSeat
-from relet.maintain.tasks import ReclaimLocal
+from relet.maintain.tasks import BATCH_PAUSE_US, ReclaimLocal
 from relet.rules.monitoring.run_stats import RunResult
 from relet.rules.schedules.schedule import check_references
 from relet.runtime.clock import MS, SECOND, Clock, Ids, SystemClock, jitter
@@ -82,6 +83,8 @@ class WorkerApp(DeclaringApp, Protocol):
     def tasks(self) -> Registry: ...
     @property
     def _hooks(self) -> Around: ...
+    @property
+    def _queues_counting_calls(self) -> Collection[str]: ...
 
     def open_store(self) -> Store:
         """Open a new connection to the store."""
@@ -199,7 +202,9 @@ class Worker(WorkerContextManager):
         settings = self.settings
         rng = jitter()
         tasks = local_tasks(app.tasks, continuous=self._burst is None)
-        config = worker_config(settings, tasks, app._declared_breakers, is_burst=self._burst is not None)
+        config = worker_config(
+            settings, tasks, app._declared_breakers, app._queues_counting_calls, is_burst=self._burst is not None
+        )
         self._locks = LivenessLocks(settings.lock_dir, clock.boot())
         self._runner = runner = Runner(
             tasks, clock, rng, emit, worker=settings.worker, cancel_grace_us=settings.cancel_grace_us
@@ -209,6 +214,7 @@ class Worker(WorkerContextManager):
         self._process_pool = ProcessPool(runner, settings, app.tasks, clock, emit, keeps_warm=self._burst is None)
         self._lifespans = Lifespans(app._hooks.workers, self._loop)
         runner.stats = self._stats
+        runner.chunks.queues_counting_calls = config.queues_counting_calls
         runner.executors = Executors(self._loop, self._threads, self._process_pool)
         self._effect_connections = EffectConnections(app.open_store)
         heartbeat = Heartbeat(config, rng)
@@ -263,6 +269,7 @@ class Worker(WorkerContextManager):
         consumer_thread = self._consumer_thread
         self._runner.open_effects = self._effect_connections.begin
         self._runner.lease_deadline = lambda: self._heartbeat_thread.heartbeat.deadline
+        self._runner.on_late_backlog = lambda: self._maintenance.expedite(EndLateJobs.name, BATCH_PAUSE_US)
         consumer_thread.on_session_doubt = self._heartbeat_thread.check_session
         consumer_thread.on_job_rescheduled = lambda in_us: self._maintenance.expedite("promote", in_us)
         consumer_thread.on_routine_succeeded = lambda: self._maintenance.expedite("fire", 0)

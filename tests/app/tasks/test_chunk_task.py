@@ -9,6 +9,8 @@ import pytest
 
 from relet import App, Context, Flow, Reject, RetryLater, Snooze, State, chain, current
 from relet.errors import DefinitionError, PayloadError, UsageError
+from relet.job.chunk import ChunkSpec, chunk_key
+from relet.job.job import Options
 from relet.testing import relet_test
 
 
@@ -151,26 +153,95 @@ def test_results_that_do_not_match_the_items_are_given_to_none_of_them(app, t, r
     assert all("one result for each item" in job.info().error for job in jobs)
 
 
-def test_items_run_alone_after_a_timeout_that_costs_them_no_attempt(app, t):
+def test_items_get_smaller_chunks_after_a_timeout_and_run_alone_after_another(app, t):
     def behave(numbers):
         t.advance(6 if 1 in numbers else 0)
         return numbers
 
-    task, calls = declare(app, behave, timeout=5, max_attempts=1)
-    jobs = [task.enqueue(n) for n in range(3)]
+    task, calls = declare(app, behave, size=16, timeout=5, max_attempts=1)
+    jobs = [task.enqueue(n) for n in range(16)]
     t.run_until_idle()
 
-    assert sorted(calls) == [[0], [0, 1, 2], [1], [2]]
-    assert [job.info().state for job in jobs] == ["succeeded", "dead", "succeeded"]
+    assert sorted(map(len, calls)) == [1, 1, 1, 1, 4, 4, 4, 4, 16]
+    assert jobs.pop(1).info().state is State.DEAD
+    assert {job.info().state for job in jobs} == {State.SUCCEEDED}
 
 
-def test_item_runs_alone_after_a_crash(app, t):
+def test_item_of_a_crashed_worker_is_kept_apart_from_other_items(app, t):
     task, calls = declare(app)
     app.enqueue_many(task.call(n) for n in range(3))
     t.crash(task, at="claim")
     t.run_until_idle()
 
     assert sorted(calls) == [[0], [1, 2]]
+
+
+@pytest.mark.parametrize(("suspicions", "size"), [(0, 100), (1, 25), (2, None)])
+def test_crashes_make_chunks_smaller_and_then_single(suspicions, size):
+    key = chunk_key(ChunkSpec(print, 100, 0), Options(), suspicions)
+
+    assert (key and key.size) == size
+
+
+def test_named_headers_and_tags_do_not_separate_items(app, t):
+    task, calls = declare(app, may_differ=["request_id", "row"])
+    requests = iter(range(4))
+    seen = []
+
+    @app.around_enqueue
+    def send(enqueue):
+        enqueue.headers["request_id"] = str(next(requests))
+        yield
+
+    @app.around_run
+    def receive(ctx):
+        seen.append(ctx.headers["request_id"])
+        yield
+
+    for n in range(4):
+        task.options(tags={"row": str(n), "tenant": "ab"[n % 2]}).enqueue(n)
+    t.run_until_idle()
+
+    assert calls == [[0, 2], [1, 3]]
+    assert seen == ["0", "1"]
+
+
+def test_tenants_take_turns_with_full_chunks(app, t):
+    task, calls = declare(app)
+    app.enqueue_many(task.options(fair_by=f"tenant-{n // 8}").call(n) for n in range(24))
+    t.run_until_idle()
+
+    assert list(map(len, calls)) == [4] * 6
+    assert {call[0] // 8 for call in calls[:3]} == {0, 1, 2}
+
+
+@pytest.mark.parametrize(("counts", "sizes"), [("jobs", [2]), ("calls", [4, 4])])
+def test_queue_rate_counts_jobs_or_calls(app, counts, sizes):
+    app.queue("default", rate="2/min", counts=counts)
+    task, calls = declare(app)
+    with relet_test(app) as t:
+        app.enqueue_many(task.call(n) for n in range(20))
+        t.run_until_idle()
+
+    assert list(map(len, calls)) == sizes
+
+
+def test_halves_of_a_failed_call_pass_a_limit_that_counts_calls(app):
+    app.queue("default", rate="2/min", counts="calls")
+    task, calls = declare(app, raising(ValueError("bad"), 2), max_attempts=1)
+    with relet_test(app) as t:
+        jobs = app.enqueue_many(task.call(n) for n in range(4))
+        t.run_until_idle()
+        assert calls == [[0, 1, 2, 3], [0, 1]]
+        t.run_until_idle(skip_ahead=True)
+
+        assert calls[2:] == [[2, 3], [2], [3]]
+        assert [job.info().state for job in jobs] == ["succeeded", "succeeded", "dead", "succeeded"]
+
+
+def test_unknown_unit_of_a_queue_limit_is_refused(app):
+    with pytest.raises(UsageError, match='"jobs" or "calls"'):
+        app.queue("default", rate="2/min", counts="items")
 
 
 def test_expired_item_is_left_out(app, t):
@@ -277,6 +348,7 @@ def is_fine(rows: list[int]) -> None: ...
         (is_fine, {"executor": "remote"}, "remote worker"),
         (is_fine, {"size": 0}, "size=0"),
         (is_fine, {"wait": "soon"}, "wait"),
+        (is_fine, {"may_differ": True}, "may_differ"),
     ],
 )
 def test_what_does_not_combine_with_chunks_is_refused(app, function, options, message):

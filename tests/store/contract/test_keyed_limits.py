@@ -266,21 +266,48 @@ def test_waiting_jobs_get_a_free_concurrency_slot_in_order_of_priority(store: St
     assert order == [first.id, high.id, low.id]
 
 
-def test_a_job_that_has_waited_long_enough_goes_before_a_newer_job_with_higher_priority(store: Store, bed: Bed):
-    limit(store, concurrency=1)
-    put(store, limited_job())
-    low = limited_job(priority=1)
-    put(store, low)
-    bed.advance(10 * MINUTE)
-    put(store, late := limited_job(priority=2))
-    worker = Worker(store, queues=("default",))
+def run_one_by_one(store: Store, count: int) -> list[bytes]:
+    worker = Worker(store)
     order: list[bytes] = []
-    for _ in range(3):
-        worker.renew()
-        claim = worker.claim(1)[0]
+    for _ in range(count):
+        claim = worker.take()
         order.append(claim.job_id)
         worker.end(claim)
-    assert order[1:] == [low.id, late.id], "a step of priority is worth ten minutes"
+    return order
+
+
+def test_urgent_job_goes_before_a_backlog_of_any_age(store: Store, bed: Bed):
+    limit(store, concurrency=1)
+    put(store, *(backlog := limited_jobs(3)))
+    bed.advance(30 * DAY)
+    put(store, urgent := limited_job(priority=2))
+
+    assert run_one_by_one(store, 3) == [backlog[0].id, urgent.id, backlog[1].id]
+
+
+def test_every_sixteenth_start_goes_to_the_longest_waiting_job_of_a_lower_priority(store: Store, bed: Bed):
+    limit(store, concurrency=1)
+    put(store, *limited_jobs(50, priority=3))
+    lower = []
+    for priority in (1, 0, 2):
+        bed.advance(SECOND)
+        lower += put(store, limited_job(priority=priority))
+    order = run_one_by_one(store, 53)
+
+    assert [order.index(job_id) for job_id in lower] == [16, 31, 47], "the first of them overtakes the second too"
+
+
+def test_lower_priority_gets_its_share_of_a_rate_that_admits_many_jobs_at_once(store: Store, bed: Bed):
+    limit(store, rate="60/min")
+    store.pause_limit("stripe", None, None, "ann")
+    put(store, *limited_jobs(130, priority=3), *(low := limited_jobs(9, priority=0)))
+    store.resume_limit("stripe", None, "ann")
+    worker = Worker(store, lease_us=DAY)
+    worker.settle(*(decide(claim, Ended.SUCCESS) for claim in worker.claim(100)))
+    bed.advance(2 * MINUTE)
+    store.promote(100)
+
+    assert states(store, low) == "rrrrwwwww"
 
 
 def test_new_job_does_not_overtake_jobs_that_are_waiting_for_the_same_limit(store: Store):

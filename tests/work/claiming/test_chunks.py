@@ -1,13 +1,24 @@
 """Test how the consumer gathers claimed jobs into chunks."""
 
+import pytest
 from msgspec.structs import replace
 
 from relet.clock import MS, SECOND
-from relet.job.chunk import ChunkSpec
-from relet.store.port.values import TurnResult
-from relet.work.claiming.actions import FillChunks, Sleep, StartChunks, Turn
+from relet.job.chunk import ChunkSpec, chunk_key
+from relet.job.job import Flag, options_of
+from relet.store.port.values import LimitedQueue, TurnResult
+from relet.work.claiming.actions import (
+    CheckPauses,
+    CountCall,
+    FillChunk,
+    FillResult,
+    ReturnItems,
+    Sleep,
+    StartChunks,
+    Turn,
+)
 from tests.work.claiming.test_consumer import SESSION, action, make_consumer
-from tests.work.factories import answer, claim, ended
+from tests.work.factories import answer, claim, ended, released
 
 
 class Backlog:
@@ -19,6 +30,11 @@ class Backlog:
         self.now = 0
         self.fills = 0
         self.started = []
+        self.returned = []
+        self.paused = set()
+        self.limited = ()
+        self.counts = []
+        self.has_room = True
 
     def run(self, for_us=100 * MS):
         """Let this time pass, and return the sizes of all chunks that have started."""
@@ -29,18 +45,32 @@ class Backlog:
                     self.now = min(until or end, end)
                 case StartChunks(chunks):
                     self.started += chunks
+                case ReturnItems(keys):
+                    self.returned += keys
+                    self.consumer.finish(SESSION, [released(int.from_bytes(job)) for job, _ in keys], self.now)
                 case Turn() as turn:
                     found = self._take(self.ready, turn.request.limit) if turn.request else ()
-                    self.consumer.handle_turn_result(turn, answer(turn, *found), self.now, 100)
-                case FillChunks() as fill:
-                    self.fills += 1
-                    found = self._take([job for job in self.ready if job.task == "t"], fill.request.limit)
-                    self.consumer.chunks.record_fill(fill, len(found), self.now, 50 * MS)
-                    self.consumer.handle_extra_claims(SESSION, fill.request, TurnResult(True, 0, (), found), self.now)
+                    reply = replace(answer(turn, *found), limited=self.limited, now=self.now)
+                    self.consumer.handle_turn_result(turn, reply, self.now, 100)
+                case FillChunk() as fill:
+                    self._fill(fill)
+                case CountCall() as count:
+                    self.counts.append((len(count.items), count.starts))
+                    self.consumer.chunks.record_count(count, has_room=count.starts and self.has_room)
+                case CheckPauses():
+                    self.consumer.chunks.record_pauses(self.paused, self.now)
         return [len(chunk) for chunk in self.started]
 
+    def _fill(self, fill):
+        self.fills += 1
+        of_task = [job for job in self.ready if job.task == "t"]
+        matches = [job for job in of_task if chunk_key(fill.spec, options_of(job.options), 0) == fill.key]
+        found = self._take(matches, fill.request.limit)
+        result = FillResult(len(matches), TurnResult(True, 0, (), found))
+        self.consumer.handle_fill_result(fill, result, self.now, 50 * MS)
+
     def _take(self, jobs, limit):
-        taken = tuple(jobs[:limit])
+        taken = () if self.paused else tuple(jobs[:limit])
         ids = {job.job_id for job in taken}
         self.ready = [job for job in self.ready if job.job_id not in ids]
         return taken
@@ -103,15 +133,70 @@ def test_tenants_that_take_turns_still_get_full_chunks():
     assert Backlog(items(2_000, tenants=5), slots=10).run() == [100] * 10
 
 
-def test_many_tenants_divide_the_items_that_a_worker_may_hold():
-    assert min(Backlog(items(2_000, tenants=120), slots=10).run()) >= 1_000 // 120
+def test_worker_holds_one_full_chunk_for_each_slot_however_many_tenants_take_turns():
+    backlog = Backlog(items(5_000, tenants=50), slots=10)
+
+    assert backlog.run(2 * SECOND) == [100] * 10
+    assert len(backlog.ready) == 4_000
 
 
-def test_worker_leaves_most_items_to_others_if_none_can_share_a_chunk():
+def test_urgent_job_gets_a_slot_within_one_round_of_calls_if_no_items_can_share_a_chunk():
     backlog = Backlog(items(1_000, tenants=1_000), slots=10)
-
     assert backlog.run(2 * SECOND) == [1] * 10
-    assert len(backlog.ready) > 600
+    assert len(backlog.ready) >= 980
+
+    backlog.ready[:0] = others(1)
+    backlog.finish([key for chunk in backlog.started for key in chunk])
+    backlog.run()
+
+    assert others(1)[0] not in backlog.ready
+
+
+def test_gathering_and_due_chunks_go_back_at_a_pause():
+    backlog = Backlog([*items(3), *others(1)], slots=1, wait_us=60 * SECOND)
+    backlog.run()
+    backlog.paused = {"default"}
+
+    assert backlog.run(2 * SECOND) == []
+    assert len(backlog.returned) == 3
+
+
+def test_chunk_that_has_waited_for_a_slot_asks_about_pauses_before_it_starts():
+    (other,) = others(1)
+    backlog = Backlog([*items(3), other], slots=1, wait_us=100 * MS)
+    backlog.run(300 * MS)
+    backlog.paused = {"default"}
+    backlog.finish([(other.job_id, 1)])
+
+    assert backlog.run() == []
+    assert len(backlog.returned) == 3
+
+
+@pytest.mark.parametrize(("next_at", "started"), [(None, [1]), (5 * SECOND, [1]), (500 * MS, [])])
+def test_chunk_waits_only_if_its_queues_limit_lets_it_grow_in_time(next_at, started):
+    backlog = Backlog(items(1))
+    backlog.limited = (LimitedQueue("default", True, 0, next_at),)
+
+    assert backlog.run() == started
+
+
+def counted(jobs):
+    return [replace(job, flags=int(Flag.COUNTED)) for job in jobs]
+
+
+def test_chunk_gives_back_its_reservation_while_it_waits_and_counts_one_call_when_it_starts():
+    backlog = Backlog(counted(items(3)), queues_counting_calls=frozenset({"default"}))
+
+    assert backlog.run(2 * SECOND) == [3]
+    assert backlog.counts == [(3, False), (3, True)]
+
+
+def test_items_go_back_if_the_limit_has_no_room_for_their_call():
+    backlog = Backlog(counted(items(3)), queues_counting_calls=frozenset({"default"}))
+    backlog.has_room = False
+
+    assert backlog.run(2 * SECOND) == []
+    assert len(backlog.returned) == 3
 
 
 def test_slow_search_for_more_items_is_not_repeated_at_once():

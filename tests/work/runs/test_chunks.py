@@ -3,11 +3,12 @@
 import asyncio
 import random
 from contextlib import closing
-from threading import Event
+from dataclasses import dataclass
+from threading import Event, Lock
 
 import pytest
 
-from relet import App, Breaker, State, current
+from relet import App, Breaker, Limit, State, current
 from relet.settings import Settings
 from tests.crash.harness import RawDatabase
 from tests.store.invariants import check_invariants
@@ -21,6 +22,12 @@ def app(shared_url, tmp_path):
     with closing(App()) as app:
         app.settings = Settings.load(code=code, env={}, cwd=tmp_path)
         yield app
+
+
+@dataclass
+class Row:
+    id: int
+    customer: int
 
 
 class Doubler:
@@ -61,6 +68,10 @@ def final_states(jobs):
     return [job.info().state for job in jobs]
 
 
+def count_running(jobs):
+    return sum(job.info().state is State.RUNNING for job in jobs)
+
+
 both_kinds = pytest.mark.parametrize("is_async", [False, True])
 
 
@@ -84,7 +95,8 @@ def test_only_the_hanging_item_fails_after_a_timeout(app, is_async):
         assert final_states(jobs) == ["succeeded", "dead", "succeeded"]
         doubler.release.set()
 
-    assert sorted(doubler.calls[1:]) == [[-1], [1], [2]]
+    assert sorted(map(len, doubler.calls)) in ([1, 1, 1, 2, 3], [1, 2, 3])
+    assert [-1] in doubler.calls
 
 
 @both_kinds
@@ -129,14 +141,110 @@ def test_shutdown_returns_waiting_and_interrupted_items_which_then_share_chunks_
     assert list(map(len, doubler.calls)) == [3, 3, 3]
 
 
-def test_queue_limit_counts_items(app):
-    app.queue("default", concurrency=2)
-    doubler = Doubler(app, False, wait=0)
+@pytest.mark.parametrize("limit", ["queue", "per worker", "keyed"])
+def test_limit_counts_items_and_ends_the_wait_of_a_chunk_that_cannot_grow(app, limit):
+    app.queue("default", concurrency=2 if limit == "queue" else None, per_worker=2 if limit == "per worker" else None)
+    doubler = Doubler(app, False, limits=[Limit("api", concurrency=2)] if limit == "keyed" else [])
     jobs = doubler.enqueue(*range(6))
     with app.worker():
         assert final_states(jobs) == ["succeeded"] * 6
 
     assert max(map(len, doubler.calls)) == 2
+
+
+@pytest.mark.parametrize("limit", ["queue", "keyed"])
+def test_used_up_rate_ends_the_wait_of_a_chunk(app, limit):
+    app.queue("default", rate="2/day" if limit == "queue" else None)
+    doubler = Doubler(app, False, limits=[Limit("api", rate="2/day")] if limit == "keyed" else [])
+    jobs = doubler.enqueue(*range(3))
+    with app.worker():
+        assert final_states(jobs[:2]) == ["succeeded"] * 2
+
+
+def test_two_workers_share_a_limit_on_running_calls(app):
+    app.queue("default", concurrency=2, counts="calls")
+    lock = Lock()
+    release = Event()
+    running = []
+    most = []
+
+    @app.chunk_task(size=10, wait="1h", fair_by="{rows.customer}")
+    def send(rows: list[Row]) -> None:
+        with lock:
+            running.append(rows)
+            most.append(len(running))
+        release.wait(WAIT_SECONDS)
+        with lock:
+            running.remove(rows)
+
+    jobs = app.enqueue_many(send.call(Row(n, n % 4)) for n in range(120))
+    with app.worker(), app.worker():
+        until(lambda: len(running) == 2 and count_running(jobs) == 20)
+        release.set()
+        until(lambda: len(most) >= 8)
+
+    assert max(most) == 2
+    assert [job.info().state for job in jobs].count(State.SUCCEEDED) >= 60
+
+
+def test_rate_counts_each_call_once_including_the_halves_of_a_failed_one(app):
+    app.queue("default", rate="4/day", counts="calls")
+    doubler = Doubler(app, False, size=4)
+    jobs = doubler.enqueue(1, 2, 13, 3, *range(20, 40))
+    with app.worker(slots=1):
+        assert final_states(jobs[:3]) == ["succeeded", "succeeded", "dead"]
+        until(lambda: not count_running(jobs))
+
+    assert doubler.calls == [[1, 2, 13, 3], [1, 2], [13, 3], [13]]
+
+
+def test_items_that_trickle_in_share_one_counted_call(app):
+    app.queue("default", rate="2/day", concurrency=1, counts="calls")
+    doubler = Doubler(app, False, size=5)
+    jobs = []
+    with app.worker():
+        for n in range(10):
+            jobs.extend(doubler.enqueue(n))
+            until(lambda: jobs[-1].info().state is not State.READY)
+        assert final_states(jobs) == ["succeeded"] * 10
+
+    assert list(map(len, doubler.calls)) == [5, 5]
+
+
+def test_waiting_items_return_to_a_paused_queue_and_run_after_it_resumes(app):
+    doubler = Doubler(app, False)
+    jobs = doubler.enqueue(1, 2)
+    with app.worker():
+        until(lambda: jobs[1].info().state is State.RUNNING)
+        app.queues["default"].pause()
+        until(lambda: [job.info().state for job in jobs] == ["ready", "ready"])
+        assert doubler.calls == []
+        app.queues["default"].resume()
+        assert final_states(jobs) == ["succeeded"] * 2
+
+    assert doubler.calls == [[1, 2]]
+
+
+@pytest.mark.parametrize(("may_differ", "warnings"), [([], ["['request_id']"]), (["request_id"], [])])
+def test_worker_warns_once_if_a_header_keeps_chunks_at_one_item(app, may_differ, warnings):
+    requests = iter(range(30))
+    seen = []
+
+    @app.around_enqueue
+    def send(enqueue):
+        enqueue.headers["request_id"] = str(next(requests))
+        yield
+
+    def emit(event, **fields):
+        if event == "chunk.separated":
+            seen.append(fields["names"])
+
+    doubler = Doubler(app, False, wait=0, may_differ=may_differ)
+    jobs = [doubler.task.enqueue(n) for n in range(20, 50)]
+    with app.worker(emit=emit):
+        assert final_states(jobs) == ["succeeded"] * 30
+
+    assert seen == warnings
 
 
 def test_breaker_counts_calls_and_not_items(app):
@@ -211,3 +319,30 @@ def test_no_item_is_lost_or_settled_twice_while_workers_are_killed(app, shared_u
     assert db.rows("select count(*) from relet.finished where outcome = 'succeeded'") == [(999,)]
     assert db.rows("select 1 from relet.attempt where outcome = 'lost'"), "no worker was killed during a chunk"
     check_invariants(db)
+
+
+POISON = """
+import os
+from relet import App
+app = App()
+
+@app.chunk_task(name="double", size=8, wait=0, max_attempts=1, max_crashes=1)
+def double(numbers: list[int]) -> list[int]:
+    with open(os.environ["LEDGER"], "a") as ledger:
+        ledger.write(f"{os.getpid()} {len(numbers)}\\n")
+    if 13 in numbers:
+        os._exit(9)
+    return [2 * n for n in numbers]
+"""
+
+
+@pytest.mark.slow
+def test_item_that_kills_its_worker_becomes_a_dead_letter_and_the_others_use_no_attempt(app, shared_url, tmp_path):
+    pair = Pair(tmp_path, "doubling", POISON, shared_url)
+    jobs = Doubler(app, False, name="double").enqueue(*range(10, 18))
+    command = ("-m", "relet", "worker", "-A", "doubling", "--burst", "--slots", "1")
+
+    assert [pair.run(*command).wait(WAIT_SECONDS) == 9 for _ in range(3)] == [True, True, False]
+    assert jobs.pop(3).info().state is State.DEAD
+    assert [job.result(0) for job in jobs] == [20, 22, 24, 28, 30, 32, 34]
+    assert sorted(size for _, size in calls_of(pair))[-3:] == [2, 2, 8]

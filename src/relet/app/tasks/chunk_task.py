@@ -65,7 +65,9 @@ class ChunkDecorator(Protocol):
     def __call__(self, fn: Callable[[list[Item]], Results[R]], /) -> ChunkTask[Item, R, Results[R]]: ...
 
 
-def parse_chunk_options(task: str, fn: Callable[..., Any], size: int, wait: Duration, given: TaskOptions) -> ChunkSpec:
+def parse_chunk_options(
+    task: str, fn: Callable[..., Any], size: int, wait: Duration, may_differ: Collection[str], given: TaskOptions
+) -> ChunkSpec:
     """Validate the arguments of `@app.chunk_task`. Raises DefinitionError."""
     if type(size) is not int or not 1 <= size <= MAX_CHUNK_SIZE:
         raise DefinitionError(f"task {task!r}: size={size!r} is not valid. Give a number from 1 to {MAX_CHUNK_SIZE:,}.")
@@ -76,8 +78,11 @@ def parse_chunk_options(task: str, fn: Callable[..., Any], size: int, wait: Dura
             f"task {task!r}: a chunk cannot run in a child process or on a remote worker. Leave out executor=, "
             "memory= and cpu=, or use @app.task."
         )
+    names: object = [may_differ] if isinstance(may_differ, str) else may_differ
+    if not isinstance(names, Collection) or not all(isinstance(name, str) for name in names):  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
+        raise DefinitionError(f"task {task!r}: may_differ must list names of headers or tags, such as ['request_id'].")
     try:
-        return ChunkSpec(fn, size, to_us(wait, name="wait"))
+        return ChunkSpec(fn, size, to_us(wait, name="wait"), frozenset(names))
     except UsageError as error:
         raise DefinitionError(f"Task {task!r} has an invalid option: {error}") from None
 

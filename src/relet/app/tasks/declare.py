@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
@@ -65,6 +65,7 @@ class TaskMixin(Producer):
         self.tasks: dict[str, Task[..., Any]] = {}
         """The app's tasks, by name."""
         self._declared_queue_limits: dict[str, QueueRule] = {}
+        self._queues_counting_calls: set[str] = set()
         """The queue limits that are declared in code, by queue name. See `App.queue`."""
         self._declared_limits: dict[str, QueueRule] = {}
         """The concurrency and rate of each `Limit` that the app's tasks use, by the limit's name.
@@ -147,7 +148,14 @@ class TaskMixin(Producer):
     def chunk_task(self, fn: Callable[[list[Item]], Results[R]], /) -> ChunkTask[Item, R, Results[R]]: ...
     @overload
     def chunk_task(
-        self, /, *, size: int = 100, wait: Duration = "1s", name: str | None = None, **given: Unpack[TaskOptions]
+        self,
+        /,
+        *,
+        size: int = 100,
+        wait: Duration = "1s",
+        may_differ: Collection[str] = (),
+        name: str | None = None,
+        **given: Unpack[TaskOptions],
     ) -> ChunkDecorator: ...
     def chunk_task(
         self,
@@ -156,6 +164,7 @@ class TaskMixin(Producer):
         *,
         size: int = 100,
         wait: Duration = "1s",
+        may_differ: Collection[str] = (),
         name: str | None = None,
         **given: Unpack[TaskOptions],
     ) -> Any:
@@ -166,12 +175,18 @@ class TaskMixin(Producer):
 
             embed.enqueue("one text")                   # Job[Vector]
 
-        A worker calls the function when it has `size` items, or `wait` after it has claimed the first. The function
-        returns None, or a list with one result for each item. An exception in that list fails only its item.
+        A worker calls the function when it has `size` items, or `wait` after it has claimed the first, or as soon as a
+        limit keeps the chunk from growing. The function returns None, or a list with one result for each item. An
+        exception in that list fails only its item.
 
-        If the function raises, the worker calls it again with each half of the items, without using an attempt.
-        `RetryLater`, `Snooze` and errors that show an outage apply to all items instead. After a crash or a timeout,
-        the items run alone. Items share a chunk only if their queue, tenant, tags, headers and timeout are equal.
+        If the function raises, it is called again with each half of the items, without using an attempt. `RetryLater`,
+        `Snooze` and errors that show an outage apply to all items instead. After a crash or a timeout, the items run
+        in smaller chunks, and after another one, alone.
+
+        Items share a chunk only if their queue, tenant, tags, headers and timeout are equal. `may_differ` names the
+        headers and tags that need not be equal, such as `["request_id"]`. The call sees the first item's values.
+
+        Limits count items. To limit the calls, use a queue with `app.queue(…, counts="calls")`.
 
         The other options are those of `app.task`. In a template such as `unique="{rows.id}"`, the parameter's name
         stands for one item. Raises DefinitionError for a `Context` parameter, `order`, and the executors "process"
@@ -186,7 +201,7 @@ class TaskMixin(Producer):
                     f"task {full_name!r}: a chunk task cannot take a Context or be a flow, because its call belongs to "
                     "many jobs. Remove that parameter, or use @app.task."
                 )
-            chunk = parse_chunk_options(full_name, fn, size, wait, given)
+            chunk = parse_chunk_options(full_name, fn, size, wait, may_differ, given)
             return self._declare(for_one_item(full_name, fn), full_name, given, chunk)
 
         return declare if fn is None else declare(fn)

@@ -37,11 +37,8 @@ class Limit:
       argument: `"{n_tokens}"`.
 
     When a limit is reached, further jobs that use it wait, while other jobs keep running. As soon as the limit has room
-    again, the job that has waited longest starts.
-
-    A higher priority moves a job forward among those that wait for a limit. Each priority level counts as ten minutes
-    of waiting. For example, a new "high" job goes before a "normal" job that has waited nine minutes, but after one
-    that has waited eleven.
+    again, the job with the highest priority starts, and among equals the one that has waited longest. As in a queue,
+    about one start in sixteen goes to a lower priority, so that none starves.
 
     A job counts towards `concurrency` as soon as the limit has room for it, even if the job must still wait for a free
     worker.

@@ -122,6 +122,8 @@ class Producer(Protocol):
 
     _declared_breakers: dict[str, Breaker]
     """The circuit breakers that the app declares in code, by name."""
+    _queues_counting_calls: set[str]
+    """The queues that are declared with `counts="calls"`."""
     prices: Prices
     """The token prices of language models, from which `ctx.llm` computes a job's cost."""
     _hooks: Around

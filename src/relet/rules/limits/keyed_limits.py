@@ -4,7 +4,8 @@ Such a limit is counted separately for each key, for example for each customer i
 The store locks the limits and passes their current usage to this module.
 
 A job may start if all of its limits have room for it. Otherwise it waits for the first limit that is full. Waiting jobs
-are let through strictly oldest first, and a job with a higher priority is treated as older. This module does no I/O.
+are let through strictly in the order of their positions: by priority, and then oldest first. So that no priority
+starves, a job of a lower priority is regularly moved to the front. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from collections.abc import Iterable, Mapping, Sequence
 import msgspec
 from msgspec.structs import replace
 
+from relet.job.priority import NORMAL
 from relet.rules.limits.limits import MAX_LIMIT, LimitTally, QueueRule, Rate, next_at, used
 from relet.runtime.clock import DAY, FAR_FUTURE, MS, SECOND
 
@@ -23,17 +25,25 @@ GateKey = tuple[str, str]
 LimitRequest = tuple[str, str, int]
 """How much of a concurrency or rate limit a job needs, as (limit name, key such as a customer id, units)."""
 
-PRIORITY_HEAD_START_US = 600 * SECOND
-"""The advantage that each priority level gives a job that waits for a concurrency or rate limit.
+PRIORITY_LEVEL_US = 365 * DAY
+"""The distance between the positions of two priority levels. It is far longer than any job waits for a limit."""
 
-Such jobs start oldest first. A job whose priority is one level higher is treated as if it had waited this much longer.
-"""
+NORMAL_HEAD_START_US = 600 * SECOND
+"""Gives jobs of normal priority the same positions as in older versions, whose jobs may wait for the same limit."""
 
-RESUMING_HEAD_START_US = 3_650 * DAY
-"""The head start that puts a resuming flow ahead of all other jobs that wait for the same rate limit.
+KEPT_PLACE_HEAD_START_US = PRIORITY_LEVEL_US // 4
+"""The head start that puts a job ahead of the other jobs of its priority."""
 
-The job that has waited longest starts first, so Relet pretends that the flow has waited ten years.
-"""
+TURN_HEAD_START_US = 2**61
+"""The head start that puts a job ahead of all priorities, when its lower priority gets a turn."""
+
+RESUMING_HEAD_START_US = 2**62
+"""The head start that puts a resuming flow ahead of all other jobs that wait for the same rate limit."""
+
+OVERTAKES_PER_TURN = 15
+"""How many jobs may start ahead of a lower priority before that gets a turn. A queue has the same ratio."""
+
+MAX_LEVELS_COMPARED = 8
 
 BUSY_US = 50 * MS
 """How long to wait before trying again to make a job ready, if another transaction has locked the job's row.
@@ -50,7 +60,7 @@ class Candidate(msgspec.Struct, frozen=True):
     """A job that cannot start until all of its concurrency and rate limits have room for it."""
 
     order: tuple[int, bytes]
-    """The job's sort key while it waits for a limit: when it began waiting (adjusted for priority), then its id."""
+    """The job's sort key while it waits for a limit: its `waiting_position`, then its id."""
     queue: str
     asked: tuple[LimitRequest, ...]
     epoch: int
@@ -65,6 +75,8 @@ class Candidate(msgspec.Struct, frozen=True):
 
     Rate limits do not apply to such a job, but concurrency limits do.
     """
+    rank: int = 0
+    """The negated priority."""
 
     @property
     def job_id(self) -> bytes:
@@ -78,10 +90,19 @@ class Candidate(msgspec.Struct, frozen=True):
 def waiting_position(rank: int, since: int) -> int:
     """Return the sort key of a job that waits for a concurrency or rate limit. The lowest key starts first.
 
-    Jobs are sorted by when they began to wait (`since`). Each priority level counts as a fixed amount of extra waiting
-    time, so low-priority jobs do not starve. `rank` is the negated priority.
+    Jobs are sorted by `rank`, the negated priority, and then by the time `since` at which they began to wait.
     """
-    return since + rank * PRIORITY_HEAD_START_US
+    return since - NORMAL_HEAD_START_US + (rank + NORMAL) * PRIORITY_LEVEL_US
+
+
+def level_starts(overtaking_rank: int, last_rank: int, now: int) -> list[int]:
+    """Return the positions at which the priority levels begin that compete for a turn.
+
+    These are the levels below `overtaking_rank`, down to `last_rank`. If there are many, only the next level and the
+    lowest few compete.
+    """
+    lowest = range(max(overtaking_rank, last_rank - MAX_LEVELS_COMPARED) + 1, last_rank + 1)
+    return [waiting_position(rank, now - PRIORITY_LEVEL_US // 2) for rank in sorted({overtaking_rank + 1, *lowest})]
 
 
 def in_lock_order(gates: Iterable[LimitRequest]) -> tuple[LimitRequest, ...]:
@@ -244,7 +265,7 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 def decide(candidates: Iterable[Candidate], gates: Mapping[GateKey, KeyedLimit]) -> Decision:
-    """Let waiting jobs through their concurrency and rate limits, oldest first, as long as the limits have room.
+    """Let waiting jobs through their concurrency and rate limits, in order, as long as the limits have room.
 
     `gates` holds the current usage of each limit, and is updated in place.
     """

@@ -13,7 +13,7 @@ import msgspec
 
 from relet.job.job import Flag, NewBatch, NewJob
 from relet.job.unique_conflict import is_plain_duplicate
-from relet.rules.limits.keyed_limits import PRIORITY_HEAD_START_US, in_lock_order
+from relet.rules.limits.keyed_limits import in_lock_order, waiting_position
 from relet.rules.limits.limits import default_rule
 from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep
@@ -52,7 +52,7 @@ def enqueue_single(job: NewJob, *, external: bool, hold_notifications: bool = Fa
     params = job_params(job) | {
         "key": job.options.unique,
         "limits": _encode_limits(job) if job.options.gates else None,
-        "head_start_us": job.priority * PRIORITY_HEAD_START_US,
+        "head_start_us": -waiting_position(-job.priority, since=0),
         "admit": int(not external),
         "hold": int(hold_notifications),
     }

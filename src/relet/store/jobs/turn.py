@@ -21,7 +21,13 @@ from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import CONSEQUENCE_FLAGS, Moved, consequences
 from relet.store.flows.undo import release_needed_undos
 from relet.store.flows.undo_conflicts import wait_for_undos
-from relet.store.limits.refunds import refund_keyed_rates, refund_queue_rates
+from relet.store.limits.refunds import (
+    is_refunded,
+    read_counted_claims,
+    refund_keyed_rates,
+    refund_queue_rates,
+    used_queue_rate,
+)
 from relet.store.port.values import JobUpdates, JobUsage, LimitPause
 
 _INSERT_STATEMENTS = {
@@ -39,6 +45,7 @@ The job's row in `running` is deleted after them.
 _UNIQUE = int(Flag.UNIQUE)
 """`Flag.UNIQUE` as a plain int, because operations on enum flags are too slow for code that runs once per job."""
 
+_KEEPS_PLACE = int(Flag.KEEPS_PLACE)
 _RESUMES = int(Flag.RESUMES)
 _REJECTED = (Ended.REJECT, SettleAnswer.ACCEPTED)
 _TAKEN_BACK = (Ended.LOST, Ended.RELEASE)
@@ -89,16 +96,21 @@ def write_settles(
     - `pauses`: concurrency or rate limits to pause, because an external service asked a job to slow down. They are
       paused before any waiting job can start, and even if that job's outcome is rejected.
     """
+    counted = _read_unused_starts(tx, session_id, settles)
     answers, moves = _write_outcomes(tx, session_id, settles)
-    postponed = [
-        settle
-        for settle, answer in zip(settles, answers, strict=True)
-        if not settle.started and settle.ended is Ended.SNOOZE and answer is SettleAnswer.ACCEPTED
-    ]
-    refund_keyed_rates(tx, postponed)
+    accepted = [settle for settle, answer in zip(settles, answers, strict=True) if answer is SettleAnswer.ACCEPTED]
+    refund_keyed_rates(tx, list(filter(is_refunded, accepted)))
     run_script(tx, consequences([*before, *moves], pauses=pauses))
-    refund_queue_rates(tx, postponed)
+    refund_queue_rates(tx, counted)
     return answers
+
+
+def _read_unused_starts(tx: Tx, session_id: bytes, settles: Sequence[Settle]) -> list[Row]:
+    """Return the claims that have used a start of their queue's rate, although their jobs did not start."""
+    unused = [(one.job_id, one.epoch) for one in settles if is_refunded(one) and used_queue_rate(one.flags)]
+    if unused:  # Without the locks, a repeated request that is still running could refund them too.
+        lock_claims(tx, session_id, settles)
+    return read_counted_claims(tx, session_id, unused)
 
 
 def _write_outcomes(
@@ -232,5 +244,5 @@ def _settle_params(session_id: bytes, settle: Settle) -> dict[str, Any]:
         "reason": settle.dead_reason.value if settle.dead_reason else "",
         "breaker": settle.breaker,
         "defect": int(settle.defect),
-        "flags": _RESUMES if settle.resumes else 0,
+        "flags": (_RESUMES if settle.resumes else 0) | (_KEEPS_PLACE if settle.keeps_place else 0),
     }

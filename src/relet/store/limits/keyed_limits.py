@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from relet.job.job import Flag
 from relet.rules.limits.keyed_limits import (
     FOREVER,
+    KEPT_PLACE_HEAD_START_US,
     Candidate,
     Decision,
     GateKey,
@@ -34,10 +35,12 @@ from relet.rules.limits.limits import STEPS, LimitTally, QueueRule, Rate, decode
 from relet.store.db.db_connection import Row
 from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep
+from relet.store.limits.priority_turns import count_overtakes
 from relet.store.limits.shares import free_shared, newly_shared
 from relet.store.port.values import LimitPause
 
 _FAIR = int(Flag.FAIR)
+_KEEPS_PLACE = int(Flag.KEEPS_PLACE)
 _RESUMES = int(Flag.RESUMES)
 MAX_WAITERS_CHECKED = 100
 """The most waiting jobs that one transaction checks for each key of a limit, such as one customer.
@@ -122,6 +125,7 @@ def pass_gates(
     candidates = {candidate.job_id: candidate for candidate in (*new_candidates, *locked_waiters)}
     decision = decide(list(candidates.values()), gates)
     admitted = yield from _write_decision(decision)
+    yield from count_overtakes(decision.passed, gates)
     yield from _write_next_checks(gates, locked)
     return admitted
 
@@ -191,10 +195,11 @@ def _candidate_from_row(row: Row) -> Candidate:
     resumes = bool(flags & _RESUMES)
     if resumes:
         required = tuple((limit_name, limit_key, 0) for limit_name, limit_key, _ in required)
-    if name is None:
-        order = waiting_position(rank, at_or_since), job_id
-        return Candidate(order, queue, required, epoch, bool(flags & _FAIR), bool(due), resumes=resumes)
-    return Candidate((at_or_since, job_id), queue, required, epoch, bool(flags & _FAIR), bool(due), (name, key))
+    fair = bool(flags & _FAIR)
+    if name is not None:
+        return Candidate((at_or_since, job_id), queue, required, epoch, fair, bool(due), (name, key), rank=rank)
+    position = waiting_position(rank, at_or_since) - (KEPT_PLACE_HEAD_START_US if flags & _KEEPS_PLACE else 0)
+    return Candidate((position, job_id), queue, required, epoch, fair, bool(due), resumes=resumes, rank=rank)
 
 
 def _required_keys(candidate: Candidate) -> list[GateKey]:

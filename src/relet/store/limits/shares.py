@@ -25,12 +25,14 @@ from zlib import crc32
 from msgspec.structs import replace
 
 from relet.formats.textsafe import storable
-from relet.job.job import NewJob
+from relet.job.job import Flag, NewJob
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx
 from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.limits.queue_limits import CODE, PERSON
+
+_KEEPS_PLACE = int(Flag.KEEPS_PLACE)
 
 MAX_SALT = 8192
 """The upper bound of a small offset in each tenant's queue positions, which keeps different tenants from colliding.
@@ -137,16 +139,21 @@ def free_shared(children: Iterable[bytes]) -> SqlScript[None]:
     """Move unblocked jobs out of the state `waiting`, in queues where tenants take turns.
 
     A job that is not due yet becomes `scheduled`. The others become `ready`, oldest first. Each is placed after the
-    existing jobs of its tenant.
+    existing jobs of its tenant, unless it keeps its place at the front.
     """
     rows = [{"job_id": child} for child in sorted(set(children))]
     if not rows:
         return
     yield SqlStep("free_scheduled", rows)
     waiting = sorted((yield SqlStep("share_waiting", rows, fetch=True)))
-    jobs = [
-        TenantJob(job_id, queue, rank, options_of(options).fair or "") for _, job_id, queue, rank, options in waiting
-    ]
+    jobs: list[TenantJob] = []
+    at_front: list[dict[str, bytes]] = []
+    for _, job_id, queue, rank, flags, options in waiting:
+        if flags & _KEEPS_PLACE:
+            at_front.append({"job_id": job_id})
+        else:
+            jobs.append(TenantJob(job_id, queue, rank, options_of(options).fair or ""))
+    yield SqlStep("free_ready", at_front)
     positions = yield from assign_positions(jobs)
     yield SqlStep("share_free", [{**job._asdict(), "seq": positions[job.job_id]} for job in jobs])
     yield SqlStep("free_waiting", rows)

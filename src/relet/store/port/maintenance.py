@@ -5,11 +5,12 @@ The rules for all store methods are in `store.py`.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
+from relet.job.lateness import StartLimits
 from relet.store.port.pending_work import PendingWork
-from relet.store.port.values import Pruned
+from relet.store.port.values import Backlog, EndedLateJobs, Pruned
 
 
 class MaintenancePort(Protocol):
@@ -20,6 +21,19 @@ class MaintenancePort(Protocol):
 
         If a circuit breaker has closed, up to `limit` of the jobs that it had postponed are also rescheduled to run
         soon.
+        """
+        ...
+
+    def end_late_jobs(
+        self, session_id: bytes, backlog: Backlog, tasks: Mapping[str, StartLimits], limit: int, *, overtake: bool
+    ) -> EndedLateJobs:
+        """End those of the first `limit` jobs of a backlog that have expired or passed their deadline.
+
+        They end as if this worker had claimed them, but use nothing of any limit. `tasks` holds the worker's tasks, with
+        their expiries and deadlines. Jobs of other tasks and of paused queues are left alone.
+
+        With `overtake`, if the whole batch was late, the first jobs that are too young to be late move to the front.
+        Finding them reads the whole backlog.
         """
         ...
 

@@ -26,6 +26,7 @@ from relet.store.port.access import AccessPort
 from relet.store.port.adapters import AdapterPort
 from relet.store.port.admin import AdminPort
 from relet.store.port.alerts import AlertPort
+from relet.store.port.chunks import ChunkPort
 from relet.store.port.encryption import EncryptionPort
 from relet.store.port.fingerprints import FingerprintPort
 from relet.store.port.flows import FlowPort
@@ -161,6 +162,7 @@ class Store(
     EncryptionPort,
     OrderPort,
     LimitPort,
+    ChunkPort,
     SchedulePort,
     LeadershipPort,
     WebhookPort,

@@ -7,7 +7,7 @@ from uuid import UUID
 import msgspec
 
 from relet.job.job import Claim
-from relet.job.settlement import SettleAnswer
+from relet.job.settlement import Settle, SettleAnswer
 from relet.store.port.flows import Recorded, StepRecord
 from relet.store.port.rows import BreakerRow
 
@@ -98,6 +98,19 @@ class ClaimRequest(msgspec.Struct, frozen=True):
     """
     durable: bool = True
     """If False, a transaction that only claims jobs may return before its commit has reached the disk."""
+    positions: tuple[int, ...] = ()
+    """If not empty, only the jobs at these positions of the lanes are claimed."""
+    is_counted: bool = True
+    """If False, the queues' limits are ignored. That is for further items of a chunk whose call the limits count."""
+
+
+class ReadyItem(NamedTuple):
+    """A ready job of a chunk task, with the fields that decide which chunks it may join."""
+
+    rank: int
+    seq: int
+    suspicions: int
+    options: str | None
 
 
 class ReadyPosition(NamedTuple):
@@ -108,6 +121,22 @@ class ReadyPosition(NamedTuple):
     rank: int
     seq: int
     task: str
+
+
+class Backlog(NamedTuple):
+    """Jobs that a limit holds up: the ready jobs of one queue and priority, or the jobs that wait for a key of a limit."""
+
+    queue: str = ""
+    rank: int = 0
+    limit_name: str = ""
+    key: str = ""
+
+
+class EndedLateJobs(NamedTuple):
+    """The result of ending one batch of jobs that were too late to start."""
+
+    settles: Sequence[Settle]
+    has_more: bool
 
 
 class JobProgress(NamedTuple):

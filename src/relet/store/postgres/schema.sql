@@ -132,7 +132,7 @@ create table relet.waiting (
     needs text check (jsonb_typeof(needs::jsonb) = 'array'),
     limit_name text collate "C",        -- With `limit_key`, the `gate` at which the job waits.
     limit_key text collate "C",
-    line_place bigint,                  -- The position at that gate: the job's age, adjusted for its priority.
+    line_place bigint,                  -- The position at that gate, which sorts by priority and then by age.
     order_key text collate "C",
     order_place bigint,                 -- The position among the jobs of `order_key`.
     resolve_from integer                -- The lowest `edge.place` that is still to be resolved. Null means all.
@@ -163,7 +163,7 @@ create table relet.running (
     releases integer not null,
     queue text collate "C" not null,
     message text,
-    counted integer,                    -- Set if the claim counts against its queue's limit.
+    counted integer,                    -- Set if the claim counts against its queue's limit: 1 as a job, 2 for a chunk.
     ready_at bigint,                    -- When the job became ready for this attempt.
     progress_at bigint                  -- When the run last reported progress.
 ) with (
@@ -698,6 +698,7 @@ create table relet.gate (
     paused_until bigint,
     next_at bigint,                     -- When to check the waiting jobs again, unless a holder leaves earlier.
     pause_reason text,
+    overtakes integer,                  -- The jobs admitted ahead of a lower priority, since that had its last turn.
     primary key (limit_name, key)
 ) with (
     fillfactor = 50,

@@ -35,7 +35,7 @@ SET_STATEMENTS = frozenset(
         *("erase_control", "erase_edges", "erase_steps", "erase_flow"),
         *("enqueue_job", "enqueue_scheduled", "enqueue_ready", "unique_key_of", "unique_later_runs", "needed_parents"),
         *("dependents_of", "dependent_edges", "dependent_waiting", "dependent_log", "fan_out_lock"),
-        "inbox_content",
+        *("late_claim", "late_keep_place", "counted_claim", "item_uncount", "gate_blocks", "inbox_content"),
         *backup_statements(),
     )
 )

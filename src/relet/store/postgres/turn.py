@@ -86,22 +86,37 @@ class TurnStatementResult(msgspec.Struct, frozen=True):
 
 
 @cache
-def _statement(schema: str, settles: bool, unique: bool, claims: str, limited: bool, effect: str) -> Prepared:
+def _statement(
+    schema: str,
+    settles: bool,
+    unique: bool,
+    claims: str,
+    limited: bool,
+    effect: str,
+    chosen: bool = False,
+    counted: bool = True,
+) -> Prepared:
     """Build the SQL statement that saves job results and claims new jobs, leaving out the parts that are not needed.
 
     - `claims`: how many jobs to claim: "few", "many", or "" for none.
     - `effect`: the name of an extra piece of SQL to run, for example to wake other workers, or "" for none.
+    - `chosen`: whether only the jobs at given positions are claimed.
+    - `counted`: whether the limits of queues apply.
     """
     part = load_parts()
     middle = [part["part_settle"], part["part_ran"]] * settles + [part["part_unique"]] * unique
     middle += [part["part_settle_none"]] * (limited and not settles)
     if claims:
-        claim = part["part_claim_limited"] if limited else part["part_claim"].format(mine=part[f"part_mine_{claims}"])
+        claim = part["part_claim_limited" if limited else "part_claim"].format(
+            mine=part[f"part_mine_{claims}"],
+            chosen=part["part_chosen"] if chosen else "",
+            unlimited=part["part_unlimited"] if counted else "true",
+        )
         middle += [part["part_limited"], claim]
     answer = part["part_answer"].format(
         accepted=part["part_accepted"] if settles else "null",
         effect=part[f"part_{effect}"] if effect else "null",
-        limits=part["part_limits"] if claims else "null",
+        limits=part["part_limits"] if claims and counted else "null",
         left=part["part_left"] if limited else "null",
         walk=part["part_walk"] if claims else "null",
         holds=part["part_holds"] if claims else "null",
@@ -109,7 +124,7 @@ def _statement(schema: str, settles: bool, unique: bool, claims: str, limited: b
     )
     text = "with " + ",\n".join([part["part_me"], *middle]) + "\n" + answer
     text += f"\n{part['part_claimed']}\n{part[f'part_jobs_{claims}']}" if claims else ""
-    return prepare(f"turn_{settles:d}{unique:d}{claims}{limited:d}{effect}", text, schema)
+    return prepare(f"turn_{settles:d}{unique:d}{claims}{limited:d}{effect}{chosen:d}{counted:d}", text, schema)
 
 
 @cache
@@ -191,16 +206,20 @@ def compose_turn(
         effect = "wake_limited" if limited else "wake"
     unique = any(flags & _UNIQUE for flags in flag_sets)
     claims = "" if request is None else "many" if request.limit >= MANY_CLAIMS else "few"
-    return _statement(schema, bool(settles), unique, claims, limited, effect), params
+    chosen = request is not None and bool(request.positions)
+    counted = request is None or request.is_counted
+    return _statement(schema, bool(settles), unique, claims, limited, effect, chosen, counted), params
 
 
 def _claim_params(request: ClaimRequest) -> dict[str, object]:
     queues, ranks, afters = zip(*request.lanes, strict=True) if request.lanes else ((), (), ())
-    limited: dict[str, object] = {}
+    optional: dict[str, object] = {}
     if request.limited:
-        limited["line_texts"] = texts(tuple(dict.fromkeys(queues)))
-        limited["rule_texts"] = texts([rule_name(queue) for queue in request.limited])
-    return limited | {
+        optional["line_texts"] = texts(tuple(dict.fromkeys(queues)))
+        optional["rule_texts"] = texts([rule_name(queue) for queue in request.limited])
+    if request.positions:
+        optional["seq_integers"] = integers(request.positions)
+    return optional | {
         "queue_texts": texts(queues),
         "rank_integers": integers(ranks),
         "after_integers": integers(afters),

@@ -21,11 +21,13 @@ from relet.store.dependencies.order_key_methods import OrderKeyMethods
 from relet.store.dependencies.resolve import DependencyMethods
 from relet.store.flows.recording import write_records
 from relet.store.jobs.adapters import AdapterMethods
+from relet.store.jobs.chunks import ChunkMethods
 from relet.store.jobs.deadlocks import DeadlockMethods
 from relet.store.jobs.effects import RelationalEffects
 from relet.store.jobs.enqueue import enqueue_script
 from relet.store.jobs.fingerprints import FingerprintMethods
 from relet.store.jobs.inbox import InboxMethods
+from relet.store.jobs.late_jobs import LateJobMethods
 from relet.store.jobs.maintenance import MaintenanceMethods
 from relet.store.jobs.recovery import SessionMethods
 from relet.store.jobs.turn import write_job_updates, write_settles
@@ -61,6 +63,8 @@ class RelationalStore(
     SessionMethods,
     LeadershipMethods,
     MaintenanceMethods,
+    LateJobMethods,
+    ChunkMethods,
     DependencyMethods,
     DeadlockMethods,
     ContinuousScheduleMethods,

@@ -146,9 +146,10 @@ from relet.waiting w where w.job_id = :job_id and w.run_at > relet.now_us();
 
 -- name: free_ready
 -- Copy an unblocked job from `waiting` to `ready`, unless `free_scheduled` has scheduled it. A flow that resumes after a
--- wait goes to the front.
+-- wait goes to the front, and so does a job that keeps its place.
 insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
-select w.queue, w.rank, relet.next_seq() * case when w.flags & 2048 = 0 then 1 else -1 end, w.job_id, w.task, w.needs, w.flags, w.epoch,
+select w.queue, w.rank, relet.next_seq() * case when w.flags & (2048 | 16384) = 0 then 1 else -1 end,
+       w.job_id, w.task, w.needs, w.flags, w.epoch,
        w.attempt, w.crashes, w.suspicions, w.releases, relet.now_us()
 from (values (:job_id)) e cross join relet.waiting w
 where w.job_id = e.column1 and not exists (select 1 from relet.scheduled s where s.job_id = w.job_id);

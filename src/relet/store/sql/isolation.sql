@@ -8,7 +8,7 @@ for update skip locked;
 -- name: isolated_promote_ready
 -- Do the same as `promote_due` for one locked job.
 insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
-select d.queue, d.rank, relet.next_seq() * case when d.flags & (512 | 2048) = 0 then 1 else -1 end,
+select d.queue, d.rank, relet.next_seq() * case when d.flags & (512 | 2048 | 16384) = 0 then 1 else -1 end,
        d.job_id, d.task, d.needs, d.flags, d.epoch,
        d.attempt, d.crashes, d.suspicions, d.releases, relet.now_us()
 from relet.scheduled d

@@ -31,7 +31,7 @@ returning limit_name, key, job_id, units,
 -- Return the first waiters of a key, as many as slots were just freed, and whether each can simply take over a freed
 -- slot. That requires that the key was full and is not paused, that its rates have capacity even if every stored
 -- counter still counts, and that the job is due and needs exactly one unit of this one key. A flow that
--- resumes (flag 2048) needs none.
+-- resumes (flag 2048) needs none. The job must not overtake a lower priority either, because that has to be counted.
 select w.limit_name, w.limit_key, w.job_id, w.epoch,
        (select r.concurrency = :most + (select count(*) from relet.slot s where s.limit_name = :limit_name and s.key = :key)
                and max(coalesce(r.paused_until, 0), coalesce(g.paused_until, 0)) <= relet.now_us()
@@ -42,7 +42,9 @@ select w.limit_name, w.limit_key, w.job_id, w.epoch,
                        + (select total(t.units) from relet.tally t
                           where t.limit_name = :limit_name and t.key = :key and t.window_us = json_extract(e.value, '$[1]'))))
         from relet.limit_rule r cross join relet.gate g where r.name = :limit_name and g.limit_name = :limit_name and g.key = :key)
-       and w.flags & (64 | 2048) = 0 and coalesce(w.run_at, 0) <= relet.now_us()
+       and w.flags & (64 | 2048 | 16384) = 0 and coalesce(w.run_at, 0) <= relet.now_us()
+       and w.rank >= (select l.rank from relet.waiting l where l.limit_name = :limit_name and l.limit_key = :key
+                      order by l.line_place desc, l.job_id desc limit 1)
        and not exists (select 1 from relet.queue q where q.name = w.queue and q.fair = 1)
        and instr(j.options, '"gates":[' || json_array(:limit_name, :key, 1) || ']') > 0
 from relet.waiting w cross join relet.job j
@@ -134,6 +136,22 @@ for update skip locked;
 -- name: gate_waiter_set
 -- Record which limit key a job waits for, and its position among that key's waiters.
 update relet.waiting set limit_name = :limit_name, limit_key = :key, line_place = :line_place where job_id = :job_id;
+
+-- name: gate_last_rank
+-- Return the rank of a key's last waiter, and the key's count of overtakes. Return nothing if no job waits.
+select g.limit_name, g.key, l.rank, coalesce(g.overtakes, 0)
+from (select w.rank from relet.waiting w where w.limit_name = :limit_name and w.limit_key = :key
+      order by w.line_place desc, w.job_id desc limit 1) l
+cross join relet.gate g where g.limit_name = :limit_name and g.key = :key;
+
+-- name: gate_overtakes_set
+update relet.gate set overtakes = :n where limit_name = :limit_name and key = :key;
+
+-- name: gate_level_front
+-- Return the first waiters of a key from a position on, with the time at which each began to wait.
+select w.since, w.job_id from relet.waiting w
+where w.limit_name = :limit_name and w.limit_key = :key and w.line_place >= :place
+order by w.line_place, w.job_id limit :most;
 
 -- name: slot_take
 insert into relet.slot (limit_name, key, job_id, units, epoch)

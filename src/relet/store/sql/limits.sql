@@ -37,10 +37,10 @@ select t.window_us, t.step, t.units from relet.tally t where t.limit_name = :rul
 -- Delete the counters of a rate window that the rule no longer has.
 delete from relet.tally where limit_name = :rule and key = '' and window_us = :window_us;
 
--- name: postponed_claim
--- Return the queue and the claim time of a job that this transaction has postponed.
-select s.queue, a.started_at from relet.scheduled s join relet.attempt a on a.job_id = s.job_id
-where s.job_id = :job_id and a.epoch = :epoch;
+-- name: counted_claim
+-- Return the queue and the time of a valid claim that counts against its queue's limit as one job.
+select r.queue, r.claimed_at from relet.running r
+where r.job_id = :job_id and r.session_id = :session_id and r.epoch = :epoch and r.counted = 1;
 
 -- name: tally_refund
 -- Subtract claims that did not start their jobs from a rate counter of a queue.

@@ -4,8 +4,8 @@
 -- Copy due jobs from `scheduled` to `ready`, earliest due time first. Jobs with keyed limits or fair share (flags 68)
 -- are left to `promote_special`. Both statements see the same rows, because SQLite has a single writer.
 insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
--- A flow that resumes has already waited, so it goes to the front.
-select d.queue, d.rank, relet.next_seq() * case when d.flags & (512 | 2048) = 0 then 1 else -1 end,
+-- A flow that resumes has already waited, so it goes to the front. So does a job that keeps its place.
+select d.queue, d.rank, relet.next_seq() * case when d.flags & (512 | 2048 | 16384) = 0 then 1 else -1 end,
        d.job_id, d.task, d.needs, d.flags, d.epoch,
        d.attempt, d.crashes, d.suspicions, d.releases, relet.now_us()
 from (select * from relet.scheduled where run_at <= relet.now_us() order by run_at, job_id limit :limit) d

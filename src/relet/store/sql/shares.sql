@@ -47,7 +47,7 @@ returning :line,
 
 -- name: share_waiting
 -- Return the job if it is still waiting and becomes ready now, which means that it was not moved to `scheduled`.
-select w.since, w.job_id, w.queue, w.rank, j.options from relet.waiting w join relet.job j on j.id = w.job_id
+select w.since, w.job_id, w.queue, w.rank, w.flags, j.options from relet.waiting w join relet.job j on j.id = w.job_id
 where w.job_id = :job_id and not exists (select 1 from relet.scheduled s where s.job_id = w.job_id);
 
 -- name: share_mark

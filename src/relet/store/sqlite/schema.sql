@@ -107,7 +107,7 @@ create table relet_waiting (
     since integer not null,
     limit_name text,                    -- With `limit_key`, the `gate` at which the job waits.
     limit_key text,
-    line_place integer,                 -- The position at that gate: the job's age, adjusted for its priority.
+    line_place integer,                 -- The position at that gate, which sorts by priority and then by age.
     order_key text,
     order_place integer,                -- The position among the jobs of `order_key`.
     resolve_from integer                -- The lowest `edge.place` that is still to be resolved. Null means all.
@@ -133,7 +133,7 @@ create table relet_running (
     claimed_at integer not null,
     percent real,                       -- With `message`, the progress that the task has reported.
     message text,
-    counted integer,                    -- Set if the claim counts against its queue's limit.
+    counted integer,                    -- Set if the claim counts against its queue's limit: 1 as a job, 2 for a chunk.
     ready_at integer,                   -- When the job became ready for this attempt.
     progress_at integer                 -- When the run last reported progress.
 ) without rowid, strict;
@@ -642,6 +642,7 @@ create table relet_gate (
     paused_until integer,
     next_at integer,                    -- When to check the waiting jobs again, unless a holder leaves earlier.
     pause_reason text,
+    overtakes integer,                  -- The jobs admitted ahead of a lower priority, since that had its last turn.
     primary key (limit_name, key)
 ) without rowid, strict;
 create index relet_gate_due on relet_gate (next_at) where next_at is not null;

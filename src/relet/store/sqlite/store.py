@@ -192,8 +192,9 @@ class SqliteStore(RelationalStore):
         assert isinstance(tx, SqliteTx)
         if tx.cipher is not None:
             request = replace(request, offers=(*request.offers, *tx.cipher.offers))
-        limits = ClaimLimits(tx, session_id, request, now) if tx.driver.execute(tx.sql("limit_any"), ()) else None
-        if len(request.lanes) > MAX_SEPARATE_LANES and not (limits and limits.has_limits):
+        has_limits = request.is_counted and tx.driver.execute(tx.sql("limit_any"), ())
+        limits = ClaimLimits(tx, session_id, request, now) if has_limits else None
+        if len(request.lanes) > MAX_SEPARATE_LANES and not (request.positions or (limits and limits.has_limits)):
             claims = claim_from_many_lanes(tx, session_id, request, now)
         else:
             claims = _claim_by_lane(tx, session_id, request, now, limits)

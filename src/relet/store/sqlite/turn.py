@@ -75,7 +75,8 @@ def claim_filters(request: ClaimRequest, now: int) -> dict[str, Any]:
         "tasks": json.dumps(request.tasks),
         "offers": json.dumps((*request.offers, *VERSION_NEEDS)),
         "ready_before": now - request.younger_than_us if request.younger_than_us is not None else FAR_FUTURE,
-        "until_seq": _END_OF_LANE,
+        "until_seq": max(request.positions) + 1 if request.positions else _END_OF_LANE,
+        "positions": json.dumps(request.positions) if request.positions else None,
         "flags": 0,
     }
 

@@ -10,9 +10,11 @@ from typing import NamedTuple
 
 import msgspec
 
+from relet.job.chunk import ChunkKey, ChunkSpec
 from relet.job.job import Claim, ClaimKey
 from relet.job.settlement import Settle, SettleAnswer
-from relet.store.port.values import BreakerReport, ClaimRequest, JobUpdates, Lane
+from relet.rules.limits.keyed_limits import GateKey
+from relet.store.port.values import BreakerReport, ClaimRequest, JobUpdates, Lane, TurnResult
 from relet.work.claiming.bisection import Part
 from relet.work.claiming.lanes import LanePlan
 
@@ -101,18 +103,54 @@ class ClaimAwaited(NamedTuple):
     job_ids: tuple[bytes, ...]
 
 
-class FillChunks(NamedTuple):
-    """A request to claim more jobs of one chunk task. `wanted` is how many are needed, which may take several requests."""
+class FillChunk(NamedTuple):
+    """A request to claim more items for one chunk. `chunk_fill.py` performs it."""
 
     session_id: bytes
     request: ClaimRequest
-    wanted: int
+    """The chunk's task and lanes, and the number of items that it wants."""
+    spec: ChunkSpec
+    key: ChunkKey
+    gates: tuple[GateKey, ...] = ()
+    """The keys of the limits that the chunk's items have passed."""
+
+
+class FillResult(NamedTuple):
+    """The result of a `FillChunk`."""
+
+    matches: int
+    """How many ready items would fit the chunk. A limit or another worker may have kept some from being claimed."""
+    answer: TurnResult | None = None
+    """The store's reply to the claim, or None if there was nothing to claim."""
+    blocked_us: int = 0
+    """For how long the limits in `FillChunk.gates` let no further item through."""
+
+
+class CountCall(NamedTuple):
+    """A request to stop counting a chunk's items against their queue's limit, and with `starts`, to count its call."""
+
+    session_id: bytes
+    queue: str
+    items: dict[ClaimKey, int]
+    """The flags of each item's claim."""
+    starts: bool
+
+
+class CheckPauses(msgspec.Struct, frozen=True):
+    """A request to ask the store which queues are paused, so that their waiting chunks do not start."""
 
 
 class StartChunks(NamedTuple):
     """Tells the worker to start these chunks of claimed jobs, each in one slot."""
 
     chunks: list[tuple[ClaimKey, ...]]
+
+
+class ReturnItems(NamedTuple):
+    """Tells the worker to return claimed items to their queue without starting them."""
+
+    items: list[ClaimKey]
+    reason: str
 
 
 class ReportOutcomes(NamedTuple):
@@ -151,8 +189,9 @@ class Sleep(NamedTuple):
     ended: int
 
 
-AuxiliaryCall = FetchLanes | ListClaims | FetchClaims | ReportOutcomes | Probe | ClaimAwaited | FillChunks
-Action = Turn | AuxiliaryCall | StartChunks | Sleep
+ChunkRequest = FillChunk | CountCall | CheckPauses
+AuxiliaryCall = FetchLanes | ListClaims | FetchClaims | ReportOutcomes | Probe | ClaimAwaited | ChunkRequest
+Action = Turn | AuxiliaryCall | StartChunks | ReturnItems | Sleep
 
 
 class TurnSummary(NamedTuple):

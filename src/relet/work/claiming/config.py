@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 import msgspec
 
@@ -53,6 +53,8 @@ class WorkerConfig(msgspec.Struct, frozen=True):
     chunks: Mapping[str, ChunkSpec] = msgspec.field(default_factory=dict[str, ChunkSpec])
     """The size and the wait of each task whose jobs run in chunks, by task name."""
     is_burst: bool = False
+    queues_counting_calls: frozenset[str] = frozenset()
+    """The queues whose limits count a chunk as one call, instead of counting its items."""
 
     @property
     def max_claims_per_turn(self) -> int:
@@ -99,7 +101,12 @@ class WorkerConfig(msgspec.Struct, frozen=True):
 
 
 def worker_config(
-    settings: Settings, tasks: Registry, breakers: Mapping[str, Breaker], *, is_burst: bool = False
+    settings: Settings,
+    tasks: Registry,
+    breakers: Mapping[str, Breaker],
+    queues_counting_calls: Collection[str],
+    *,
+    is_burst: bool = False,
 ) -> WorkerConfig:
     """Build the configuration that a worker uses to claim jobs and renew its lease."""
     return WorkerConfig(
@@ -119,6 +126,7 @@ def worker_config(
         settings.claims == "durable",
         {name: task._spec.chunk for name, task in tasks.items() if task._spec.chunk is not None},
         is_burst,
+        frozenset(queues_counting_calls),
     )
 
 

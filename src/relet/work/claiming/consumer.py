@@ -40,10 +40,13 @@ from relet.store.port.values import ClaimRequest, ProbeClaim, TurnResult
 from relet.work.claiming.actions import (
     Action,
     AuxiliaryCall,
+    CheckPauses,
     ClaimAwaited,
+    CountCall,
     Failure,
     FetchLanes,
-    FillChunks,
+    FillChunk,
+    FillResult,
     Probe,
     ReportOutcomes,
     Sleep,
@@ -153,6 +156,8 @@ class Consumer:
     # ── Events from the runner and the notifier ──
     def finish(self, session_id: bytes, settles: Sequence[Settle], now: int) -> None:
         """Queue the results of finished jobs for saving. `session_id` is the id under which the worker claimed them."""
+        if self.config.chunks:
+            self.chunks.leave(settles)
         if session_id != self.session_id:
             self._old_session_settles.setdefault(session_id, deque()).extend(settles)
             return
@@ -235,14 +240,14 @@ class Consumer:
             self._next_query(now)
             or self.breakers.next(self.session_id, self.config, self.lanes, self.limits, now, may_claim=may_claim)
             or self.lending.next(self.session_id, self._lendable_slots(), now)
-            or (self._next_for_chunks(self.session_id, now) if self.chunks.by_item else None)
+            or (self._next_for_chunks(self.session_id, now) if self.chunks.by_item or self.chunks.returns else None)
         )
 
     def _next_for_chunks(self, session_id: bytes, now: int) -> Action | None:
         # A chunk may take the slot of a waiting run, which could be waiting for one of its items.
         spare_slots = self.lending.lendable_slots(self.config.slots - self._free_slots())
-        start = self.chunks.next_start(spare_slots, now, exhausted=self.poll_timer.exhausted)
-        return start or self.chunks.next_fill(session_id, may_claim=self._is_claiming())
+        exhausted = self.poll_timer.exhausted
+        return self.chunks.next(session_id, spare_slots, now, exhausted=exhausted, may_claim=self._is_claiming())
 
     def _next_query(self, now: int) -> Action | None:
         assert self.session_id is not None
@@ -353,7 +358,7 @@ class Consumer:
         if self.session_id is not None:
             times += [] if self._unconfirmed.check_at is None else [self._unconfirmed.check_at]
             times += [self.lending.check_at()] if self._lendable_slots() > 0 else []
-            times += self.chunks.due_times() if self.chunks.by_item else []
+            times += self.chunks.wake_times() if self.chunks.by_item else []
             times += [self._settle_at()] if self._ended else []
             times += [self.updates.since + MAX_UPDATE_DELAY_US] if self.updates.since is not None else []
             times += [self._claim_at(), self._next_query_at()] if self._may_claim() else []
@@ -389,6 +394,8 @@ class Consumer:
                 self.poll_timer.postpone(now + LINGER_US)
         soonest = min((one.delay_us for one in unsuccessful if one.to is State.SCHEDULED), default=None)
         start = self._accept_claims(turn.session_id, answer.claims, now, may_fill=not self.poll_timer.exhausted)
+        if answer.limited and self.chunks.by_item:
+            self.chunks.record_limits(answer, now)
         return TurnSummary(start, refused, unsuccessful, soonest, answer.live)
 
     def _acknowledge(self, turn: Turn, answer: TurnResult) -> tuple[list[tuple[Settle, SettleAnswer]], list[Settle]]:
@@ -497,9 +504,9 @@ class Consumer:
         elif isinstance(action, Probe):
             self.breakers.probe_failed(action.breaker, now)
             self._unconfirmed.reserve(1, now)
-        elif isinstance(action, (ClaimAwaited, FillChunks)):
+        elif isinstance(action, (ClaimAwaited, FillChunk)):
             self._unconfirmed.reserve(1, now)
-        else:
+        elif not isinstance(action, (CountCall, CheckPauses)):
             self._unconfirmed.check_failed(now)
         self._back_off(now)
 
@@ -570,8 +577,18 @@ class Consumer:
         for a chunk.
         """
         self._session_in_doubt = self._session_in_doubt or (not answer.live and session_id == self.session_id)
-        self.limits.handle_claim_result(request.lanes, answer.limited, answer.claims, now, answer.now)
-        return self._accept_claims(session_id, answer.claims, now)
+        if request.is_counted:
+            self.limits.handle_claim_result(request.lanes, answer.limited, answer.claims, now, answer.now)
+        start = self._accept_claims(session_id, answer.claims, now)
+        self.chunks.record_limits(answer, now)
+        return start
+
+    def handle_fill_result(self, fill: FillChunk, result: FillResult, now: int, took_us: int) -> list[Claim]:
+        """Handle the result of a search for more items of a chunk, and return the claimed items."""
+        answer = result.answer
+        items = [] if answer is None else self.handle_extra_claims(fill.session_id, fill.request, answer, now)
+        self.chunks.record_fill(fill, result, now, took_us)
+        return items
 
 
 _RELEASED = Outcome(

@@ -245,7 +245,9 @@ class ProcessPool:
             case Logged() as line:
                 relay(line, run)
             case UpdateMessage() as update if run is not None:
-                self._runner.note(update.note())
+                note = update.note()
+                run.record_pause(note)
+                self._runner.note(note)
             case _:
                 pass
 

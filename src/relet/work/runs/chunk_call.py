@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from relet.context import Context
 from relet.context.run_info import ParentResult, RunInfo
 from relet.errors import UsageError
-from relet.job.chunk import concerns_all_items, results_of_items, without_trace_headers
+from relet.job.chunk import concerns_all_items, results_of_items, size_after_incident, without_trace_headers
 from relet.job.job import Claim
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import RunTiming, Settle
@@ -39,7 +39,15 @@ class ChunkItem(Run):
 
     def settle(self, outcome: Outcome, rng: Rng) -> Settle:
         """Decide the job's next state. A shared timeout uses no attempt, because another item may have caused it."""
-        return super().settle(_RUN_ALONE if outcome.ended is Ended.TIMEOUT and self.call_size > 1 else outcome, rng)
+        is_shared_timeout = outcome.ended is Ended.TIMEOUT and self.call_size > 1
+        return super().settle(self._after_shared_timeout() if is_shared_timeout else outcome, rng)
+
+    def _after_shared_timeout(self) -> Outcome:
+        if self.options.shared_timeout or self.claim.counters.suspicions:
+            return _RUN_ALONE
+        changes = {"shared_timeout": True, "chunk_size": size_after_incident(self.call_size)}
+        error = "its chunk ran into its timeout, so it now runs in a smaller one"
+        return Outcome(Ended.RELEASE, error=error, option_changes=changes)
 
     @property
     def ran(self) -> RunTiming:
@@ -55,9 +63,17 @@ class ChunkCall(Run):
     """
 
     def __init__(
-        self, items: Sequence[ChunkItem], executor: Executor, prepare: Callable[[Run], Outcome | None]
+        self,
+        items: Sequence[ChunkItem],
+        executor: Executor,
+        prepare: Callable[[Run], Outcome | None],
+        *,
+        is_counted: bool,
     ) -> None:
-        """`prepare` gets one item ready, and returns its outcome if it must be left out of the call."""
+        """`prepare` gets one item ready, and returns its outcome if it must be left out of the call.
+
+        `is_counted` says that the queue's limit counts calls. Further calls then have to pass that limit too.
+        """
         first = items[0]
         registered = copy(first.registered)
         registered.fn = registered.chunk_fn
@@ -69,6 +85,7 @@ class ChunkCall(Run):
         """The items that are passed to the function."""
         self.on_end: Callable[[ChunkCall, Outcome], None] = ignore
         self._prepare = prepare
+        self._is_counted = is_counted
         self._outcomes: dict[ChunkItem, Outcome] = {}
 
     def conclusion(self, outcome: Outcome) -> tuple[dict[ChunkItem, Outcome], list[Sequence[ChunkItem]]]:
@@ -79,7 +96,18 @@ class ChunkCall(Run):
             left = []
         self._choose_representative()
         middle = len(left) // 2
+        if self._is_counted:
+            return self._outcomes | self._return_as_halves(left), []
         return self._outcomes, [half for half in (left[:middle], left[middle:]) if half]
+
+    def _return_as_halves(self, items: Sequence[ChunkItem]) -> dict[ChunkItem, Outcome]:
+        """Return the outcomes that send the items of a failed call back to their queue, for chunks of half the size."""
+        error = "the call for its chunk failed, so it now runs in a smaller one"
+        halved = Outcome(Ended.RELEASE, error=error, option_changes={"chunk_size": (len(self.items) + 1) // 2})
+        for item in items:
+            item.represents_call = False
+        # Each returned job goes ahead of the previous one.
+        return dict.fromkeys(reversed(items), halved)
 
     def _choose_representative(self) -> None:
         """Let the call count as one success if any item has succeeded, and otherwise as at most one failure."""
@@ -142,6 +170,8 @@ class ChunkCall(Run):
         return not self._splits(error) and all(item.is_final(error) for item in self.items)
 
     def note(self, note: JobUpdate) -> None:
+        for item in self.items:
+            item.record_pause(note)
         self.items[0].note(note)
 
     def stopping(self) -> str | None:

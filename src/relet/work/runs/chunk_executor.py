@@ -7,7 +7,7 @@ The calls themselves run on the event loop or in the thread pool.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import partial
 from threading import Lock
 from typing import Protocol, cast
@@ -17,8 +17,10 @@ from msgspec.structs import replace
 from relet.job.job import ClaimKey, Counters
 from relet.job.outcome import Ended, Outcome
 from relet.runtime.clock import Clock
+from relet.runtime.events import Emitter
 from relet.work.registry import RegisteredTask
 from relet.work.runs.chunk_call import ChunkCall, ChunkItem
+from relet.work.runs.chunk_warning import SeparationWarning
 from relet.work.runs.run import Executor, Run, RunTimer
 
 
@@ -35,9 +37,11 @@ class ItemRunner(Protocol):
 class ChunkExecutor:
     """Holds the items whose chunk has not started. The thread that pops an item from `_waiting` decides its fate."""
 
-    def __init__(self, runner: ItemRunner, clock: Clock) -> None:
+    def __init__(self, runner: ItemRunner, clock: Clock, emit: Emitter) -> None:
+        self.queues_counting_calls: Collection[str] = ()
         self._runner = runner
         self._clock = clock
+        self._warning = SeparationWarning(emit)
         self._waiting: dict[ClaimKey, tuple[ChunkItem, int]] = {}
 
     def start(self, runs: Sequence[Run]) -> None:
@@ -61,6 +65,12 @@ class ChunkExecutor:
         """Return False, because a waiting item has nothing to kill."""
         return False
 
+    def give_back(self, keys: Sequence[ClaimKey], reason: str) -> None:
+        """Return those of these items to their queue that are still waiting. The first ends up at the front."""
+        for item, _ in filter(None, [self._waiting.pop(key, None) for key in reversed(keys)]):
+            self._runner.end(item, Outcome(Ended.RELEASE, error=reason, started=False))
+            item.drop_references()
+
     def start_chunk(self, keys: Iterable[ClaimKey]) -> None:
         """Start those of these items that are still waiting. A single item runs like the job of any other task."""
         now = self._clock.steady()
@@ -72,8 +82,10 @@ class ChunkExecutor:
         if not items:
             return
         executor = self._runner.executor_for(items[0].registered, items[0].claim.counters)
+        self._warning.record(items)
         if len(items) > 1:
-            executor = _RunningChunk(self._runner, executor)
+            is_counted = items[0].claim.queue in self.queues_counting_calls
+            executor = _RunningChunk(self._runner, executor, is_counted=is_counted)
         for item in items:
             item.executor = executor
         executor.start(items)
@@ -82,8 +94,9 @@ class ChunkExecutor:
 class _RunningChunk:
     """The executor of the items of one chunk. It calls the halves of a failed call one by one, in the chunk's slot."""
 
-    def __init__(self, runner: ItemRunner, executor: Executor) -> None:
+    def __init__(self, runner: ItemRunner, executor: Executor, *, is_counted: bool) -> None:
         self._runner = runner
+        self._is_counted = is_counted
         self._executor = executor
         self._parts: deque[Sequence[ChunkItem]] = deque()
         self._call: ChunkCall | None = None
@@ -102,7 +115,7 @@ class _RunningChunk:
                 else:
                     self._end(item, Outcome(stop.ended, error=stop.reason, started=item.begun))
             if items:
-                self._call = call = ChunkCall(items, self._executor, self._runner.prepare)
+                self._call = call = ChunkCall(items, self._executor, self._runner.prepare, is_counted=self._is_counted)
                 call.on_end = self._conclude
                 self._executor.start([call])
                 return

@@ -26,7 +26,7 @@ from relet.store.db.db_connection import EventLoopDeadlock
 from relet.store.open import store_location
 from relet.store.port.flows import Recorded
 from relet.store.port.store import EffectsTransaction
-from relet.store.port.values import JobUpdate, JobUsage, LogLine
+from relet.store.port.values import JobUpdate, JobUsage, LimitPause, LogLine, QueuePause
 from relet.work.claiming.update_buffer import Line, LineKey, key_of
 from relet.work.registry import RegisteredTask
 from relet.work.runs.field_check import FieldCheck
@@ -124,6 +124,8 @@ class RunContextBackend(ABC):
     While it is open, Relet's own calls inside the task, such as an enqueue, use this connection too (see
     `relet.store.connections.current.Running`).
     """
+    has_paused = False
+    """True if the task has paused its queue or one of its limits during this run."""
     _context: Context | None = None
     _info: RunInfo | None
     _on_lost: list[Callable[[], object]] | None = None
@@ -198,7 +200,13 @@ class RunContextBackend(ABC):
             if self._unwritten is None:
                 self._unwritten = {}
             self._unwritten[key_of(note)] = note
+        self.record_pause(note)
         self.host.note(note)
+
+    def record_pause(self, note: JobUpdate) -> None:
+        """Remember if this update pauses the job's queue or one of its limits."""
+        if isinstance(note, (QueuePause, LimitPause)):
+            self.has_paused = True
 
     def forget_written(self, line: Line) -> None:
         """Stop tracking a log line or cost entry as unsaved, now that the store has processed it."""

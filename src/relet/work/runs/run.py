@@ -25,6 +25,7 @@ from relet.job.error_matching import (
     verdict_in,
 )
 from relet.job.job import Claim, Counters, decode_options, options_of
+from relet.job.lateness import StartLimits
 from relet.job.newer_code import OtherCode, has_waited_in_vain, unknown_in_arguments, wait_for_newer_code
 from relet.job.outcome import Ended, Outcome
 from relet.job.retry import Retry
@@ -36,7 +37,7 @@ from relet.runtime.clock import SECOND, Rng, ticks
 from relet.store.port.store import EffectsTransaction
 from relet.work.claiming.update_buffer import LineKey, group_updates
 from relet.work.connection import UNAVAILABLE_ERRORS
-from relet.work.registry import RegisteredTask
+from relet.work.registry import RegisteredTask, start_limits_of
 from relet.work.runs.context_backend import RunContextBackend, RunHost, RunStop
 from relet.work.runs.outcomes import REASON_CHARS, failure, flow_failure, is_retryable, unserialisable_result, verdict
 from relet.work.runs.pace import Pace
@@ -128,21 +129,15 @@ class Run(RunContextBackend):
             self.pace = Pace(idle_us)
 
     def _outcome_if_too_late(self) -> Outcome | None:
-        age = self.claim.claimed_at - self.claim.created_at
-        expires = self._expires_us
-        if expires is not None and age > expires:
-            return Outcome(Ended.EXPIRE, error="it was not started before it expired", started=False)
-        deadline = self.deadline_us
-        if deadline is not None and age > deadline:
-            return Outcome(Ended.DEADLINE, error="its deadline had passed before this attempt", started=False)
-        return None
+        spec = self.registered.spec
+        options = self.options
+        if spec.expires_us is spec.deadline_us is options.expires_us is options.deadline_us is None:
+            return None
+        return self._start_limits.outcome_if_exceeded(self.claim)
 
     @property
-    def _expires_us(self) -> int | None:
-        """The age in microseconds at which the job expires, or None if it has no expiry or has already started once."""
-        if self.options.starts(self.claim.epoch - 1):
-            return None
-        return self.options.bound(self.options.expires_us, self.registered.spec.expires_us)
+    def _start_limits(self) -> StartLimits:
+        return start_limits_of(self.task).for_job(self.claim, self.options)
 
     @property
     def deadline_us(self) -> int | None:
@@ -287,8 +282,7 @@ class Run(RunContextBackend):
 
     def _wait_for_newer_code(self, unknown: str) -> Outcome | None:
         """Return an outcome that leaves the job to a newer worker without starting it, or None if that wait is over."""
-        limits = [limit for limit in (self._expires_us, self.deadline_us) if limit is not None]
-        return wait_for_newer_code(self.claim, self.options, unknown, min(limits, default=None))
+        return wait_for_newer_code(self.claim, self.options, unknown, self._start_limits.earliest_us)
 
     def _wait_before_running_anyway(self, unknown: str) -> Outcome | None:
         return None if has_waited_in_vain(self.options) else self._wait_for_newer_code(unknown)
@@ -388,11 +382,12 @@ class Run(RunContextBackend):
             return success(self.claim, outcome.result, self.ran)
         policy = self.registered.policy if self.claim.options is None else self._policy()
         try:
-            return settle(self.claim, outcome, policy, rng, self.ran)
+            decided = settle(self.claim, outcome, policy, rng, self.ran)
         except Exception as error:  # noqa: BLE001  if the user's back-off function raises, the default is used
             default_policy = Policy(Retry(max=policy.attempts_for(outcome)), max_crashes=policy.max_crashes)
             message = f"{outcome.error} (the back-off function raised {describe(error)}, so the default delay is used)"
-            return settle(self.claim, replace(outcome, error=message), default_policy, rng, self.ran)
+            decided = settle(self.claim, replace(outcome, error=message), default_policy, rng, self.ran)
+        return replace(decided, keeps_place=True) if self.has_paused else decided
 
     @property
     def ran(self) -> RunTiming:

@@ -18,17 +18,18 @@ from relet.errors import UsageError
 from relet.job.job import SOLO_SUSPICIONS, Claim, ClaimKey, Counters
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import RunTiming, Settle, SettleAnswer
+from relet.maintain.late_jobs import backlogs_behind
 from relet.runtime.clock import FAR_FUTURE, SECOND, Clock, Rng, ticks
 from relet.runtime.events import Emitter, ignore
 from relet.store.port.flows import StepRecord, WriteMode
 from relet.store.port.store import EffectsTransaction
-from relet.store.port.values import JobUpdate, JobUsage, Passes
+from relet.store.port.values import Backlog, JobUpdate, JobUsage, Passes
 from relet.work.claiming.breakers import BLOCKED_BY_BREAKER, FAILED, GuardedOutcome, WorkerBreakers
 from relet.work.claiming.update_buffer import Line, LineKey
 from relet.work.registry import PreparedTasks, RegisteredTask, Registry
 from relet.work.runs.chunk_call import ChunkCall, ChunkItem
 from relet.work.runs.chunk_executor import ChunkExecutor
-from relet.work.runs.events import report_failed_step
+from relet.work.runs.events import report_failed_step, report_run_end
 from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.forked import ForkHandlers
 from relet.work.runs.run import Executor, NullExecutor, Run, RunStop, RunTimer
@@ -98,8 +99,11 @@ class Runner:
         """
         self.abandoned = 0
         """The number of runs that ignored a stop request and were abandoned. Their functions may still be running."""
+        self.late_backlogs: dict[Backlog, None] = {}
+        """The backlogs from which this worker has claimed late jobs. The maintenance task `EndLateJobs` takes them."""
+        self.on_late_backlog: Callable[[], None] = ignore
         self.executors: Executors
-        self.chunks = ChunkExecutor(self, clock)
+        self.chunks = ChunkExecutor(self, clock, emit)
         self.on_ended: Callable[[], None] = ignore
         self.on_note: Callable[[], None] = ignore
         self.on_record: Callable[[], None] = ignore
@@ -397,7 +401,16 @@ class Runner:
             self._record_for_breakers(run, outcome)
         self.ended.append((run.session_id, run.settle(outcome, self._rng)))
         self.on_ended()
+        if not outcome.started and (backlogs := backlogs_behind(run.claim, run.options, outcome)):
+            self.late_backlogs.update(dict.fromkeys(backlogs))
+            self.on_late_backlog()
         return True
+
+    def report_late_jobs(self, settles: Sequence[Settle]) -> None:
+        """Count and log late jobs that the store has ended on behalf of this worker."""
+        self.stats.settled(settles, [SettleAnswer.ACCEPTED] * len(settles), written=True)
+        for settle in settles:
+            report_run_end(settle, self._emit)
 
     def _close_accounts(self, run: Run) -> None:
         self.waits.pop(run.key, None)

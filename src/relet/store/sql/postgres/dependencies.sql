@@ -51,7 +51,8 @@ cross join lateral (select w.* from relet.waiting w where w.job_id = c.id and w.
 
 -- name: free_ready
 insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
-select w.queue, w.rank, relet.next_seq() * case when w.flags & 2048 = 0 then 1 else -1 end, w.job_id, w.task, w.needs, w.flags, w.epoch,
+select w.queue, w.rank, relet.next_seq() * case when w.flags & (2048 | 16384) = 0 then 1 else -1 end,
+       w.job_id, w.task, w.needs, w.flags, w.epoch,
        w.attempt, w.crashes, w.suspicions, w.releases, relet.now_us()
 from unnest(:job_ids) as c(id)
 cross join lateral (

@@ -48,7 +48,9 @@ with gate as materialized (
     select c.name, c.key, c.most, l.job_ids, l.n, l.n = c.most or l.n = (
                select count(*) from (
                    select 1 from relet.waiting w where w.limit_name = c.name and w.limit_key = c.key limit c.most) w) as whole,
-           l.n = 0 or l.plain and (
+           l.n = 0 or l.plain and l.rank >= (
+               select w.rank from relet.waiting w where w.limit_name = c.name and w.limit_key = c.key
+               order by w.line_place desc, w.job_id desc limit 1) and (
                select r.concurrency = c.most + s.slots
                       and greatest(r.paused_until, g.paused_until, 0) <= (select relet.now_us())
                       and (r.rates = '[]' or not exists (
@@ -63,11 +65,12 @@ with gate as materialized (
     from unnest(:limit_name_texts, :key_texts, :most_integers) as c(name, key, most)
     cross join lateral (select '"gates":[[' || to_json(c.name) || ',' || to_json(c.key) || ',1]]' as alone offset 0) a
     cross join lateral (
-        select array_agg(w.job_id) as job_ids, count(*) as n, bool_and(
-                   w.flags & (64 | 2048) = 0 and coalesce(w.run_at, 0) <= (select relet.now_us())
+        select array_agg(w.job_id) as job_ids, count(*) as n, min(w.rank) as rank, bool_and(
+                   w.flags & (64 | 2048 | 16384) = 0 and coalesce(w.run_at, 0) <= (select relet.now_us())
                    and w.queue <> all(array(select q.name from relet.queue q where q.fair = 1))
                    and coalesce((select strpos(j.options, a.alone) from relet.job j where j.id = w.job_id), 0) > 0) as plain
-        from (select w.job_id, w.flags, w.run_at, w.queue from relet.waiting w where w.limit_name = c.name and w.limit_key = c.key
+        from (select w.job_id, w.rank, w.flags, w.run_at, w.queue from relet.waiting w
+              where w.limit_name = c.name and w.limit_key = c.key
               order by w.line_place, w.job_id limit c.most for update skip locked) w) l),
 gone as (
     delete from relet.waiting w where w.job_id = any(array(select unnest(g.job_ids) from gate g where g.whole and g.fits))

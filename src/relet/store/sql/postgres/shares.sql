@@ -10,7 +10,7 @@ select t.line, t.first_place, t.step
 from relet.share_take(:queue_texts, :rank_integers, :tenant_texts, :count_integers, :salt_integers, :last_ids) t;
 
 -- name: share_waiting
-select w.since, w.job_id, w.queue, w.rank, j.options
+select w.since, w.job_id, w.queue, w.rank, w.flags, j.options
 from unnest(:job_ids) as c(id)
 cross join lateral (
     select w.* from relet.waiting w

@@ -72,7 +72,7 @@ lane as materialized (
     where me.live and me.claims and not exists (
         select 1 from relet.queue q where q.name = l.queue and q.paused_at is not null
         and (q.resume_at is null or q.resume_at > me.now))
-      and coalesce(l.queue <> all((select queues from limited)::text[]), true)),
+      and {unlimited}),
 taken as (
     delete from relet.ready r where r.ctid = any(array(
         select p.place from (
@@ -82,7 +82,7 @@ taken as (
                 -- are deleted and inserted, never updated, because one statement can return an updated row twice.
                 select r.ctid as place from relet.ready r
                 where r.queue = l.queue and r.rank = l.rank and r.seq > l.after
-                  and {mine}
+                  and {mine} {chosen}
                   and (r.needs is null or not exists (
                       select 1 from jsonb_array_elements_text(r.needs::jsonb) n where n.value <> all(:offer_texts)))
                   and (l.before is null or r.ready_at <= l.before)
@@ -99,6 +99,14 @@ held as (
     select t.job_id, me.id, t.epoch, t.queue, t.rank, t.flags, t.attempt, t.crashes, t.suspicions, t.releases, me.now,
            t.ready_at
     from me cross join taken t)
+
+-- name: part_unlimited
+-- The condition for the placeholder `unlimited` in `part_claim`, unless the request ignores limits.
+coalesce(l.queue <> all((select queues from limited)::text[]), true)
+
+-- name: part_chosen
+-- The placeholder `chosen`, if the request names the positions of its jobs.
+and r.seq = any(:seq_integers)
 
 -- name: part_mine_few
 -- The condition for the placeholder `mine` in `part_claim`: the worker knows the job's task.
@@ -172,7 +180,7 @@ taken as (
                     where r.queue = l.queue and r.rank = l.rank and r.seq > l.after
                       and r.seq < case when l.spent then 0 else 9223372036854775807 end
                       and (not l.spent or r.flags & 2048 <> 0)
-                      and r.task = any(:task_texts)
+                      and r.task = any(:task_texts) {chosen}
                       and (r.needs is null or not exists (
                           select 1 from jsonb_array_elements_text(r.needs::jsonb) n where n.value <> all(:offer_texts)))
                       and (l.before is null or r.ready_at <= l.before)

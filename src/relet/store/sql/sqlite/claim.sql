@@ -10,11 +10,12 @@ select 1 from relet.ready where queue = ? and rank = ? and seq > ? limit 1;
 -- name: claim_lane
 -- Return the jobs of one lane, after a position, that this worker knows and may take, with everything needed to run
 -- them. `created_at` is null if the job's row was deleted by hand. `:until_seq` and `:flags` can narrow the claim to
--- resuming flows.
+-- resuming flows, and `:positions` to the items of a chunk.
 select r.job_id, r.epoch + 1, r.task, r.seq, r.flags, r.attempt, r.crashes, r.suspicions, r.releases,
        j.args, j.options, j.created_at, r.ready_at
 from relet.ready r left join relet.job j on j.id = r.job_id
 where r.queue = :queue and r.rank = :rank and r.seq > :after and r.seq < :until_seq and r.flags & :flags = :flags
+  and (:positions is null or r.seq in (select value from json_each(:positions)))
   and r.task in (select value from json_each(:tasks))
   and (r.needs is null or not exists (
       select 1 from json_each(r.needs) n where n.value not in (select value from json_each(:offers))))

@@ -1,0 +1,74 @@
+"""End backlogs of jobs that have expired or passed their deadline behind a limit.
+
+Nothing polls for such backlogs. A worker learns of one when it claims a late job from it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+
+from relet.job.job import Claim, Flag, Options
+from relet.job.lateness import LATE_ENDS, StartLimits
+from relet.job.outcome import Outcome
+from relet.job.settlement import Settle
+from relet.maintain.tasks import BATCH, BATCH_PAUSE_US, NotifyWork
+from relet.runtime.clock import FAR_PAST, HOUR, MS, SECOND, Clock
+from relet.store.port.store import Store
+from relet.store.port.values import Backlog
+
+OVERTAKE_EVERY_US = SECOND // 2
+"""How often the fresh jobs of a backlog are searched, which reads all of its late jobs."""
+
+
+def backlogs_behind(claim: Claim, options: Options, outcome: Outcome) -> list[Backlog]:
+    """If this job was too late to start, return the backlogs in which its limits may hold up more late jobs."""
+    if outcome.started or outcome.ended not in LATE_ENDS:
+        return []
+    in_queue = [Backlog(claim.queue, claim.rank)] if claim.flags & Flag.COUNTED else []
+    return in_queue + [Backlog(limit_name=name, key=key) for name, key, _ in options.gates]
+
+
+class EndLateJobs:
+    """End the late jobs at the front of each reported backlog, one batch in each run."""
+
+    name = "end late jobs"
+    every_us = HOUR
+
+    def __init__(
+        self,
+        backlogs: dict[Backlog, None],
+        tasks: Mapping[str, StartLimits],
+        session: Callable[[], bytes | None],
+        report: Callable[[Sequence[Settle]], None],
+        notify_work: NotifyWork,
+        clock: Clock,
+    ) -> None:
+        """Other threads add to `backlogs`, and then expedite this task. `report` receives the saved outcomes."""
+        self._backlogs = backlogs
+        self._tasks = tasks
+        self._session = session
+        self._report = report
+        self._notify_work = notify_work
+        self._clock = clock
+        self._overtake_at = FAR_PAST
+
+    def run(self, store: Store) -> int | None:
+        session_id = self._session()
+        if session_id is None or not self._backlogs:
+            return None
+        backlog = list(self._backlogs)[0]  # noqa: RUF015  an iterator fails if another thread adds a backlog
+        now = self._clock.steady()
+        overtake = now >= self._overtake_at
+        ended = store.end_late_jobs(session_id, backlog, self._tasks, BATCH, overtake=overtake)
+        del self._backlogs[backlog]
+        if ended.has_more or store.isolation.has_skipped_items:
+            self._backlogs[backlog] = None
+            self._overtake_at = now + OVERTAKE_EVERY_US if overtake else self._overtake_at
+        if ended.settles:
+            self._report(ended.settles)
+            self._notify_work(again=True)
+        if not self._backlogs:
+            return None
+        if ended.has_more:
+            return BATCH_PAUSE_US
+        return SECOND if store.isolation.has_skipped_items else MS
