@@ -33,6 +33,8 @@ NOT_COPIED: Mapping[str, Any] = {
     "code_wait": None,
     "merged_reruns": 0,
     "alone": False,
+    "shared_timeout": False,
+    "chunk_size": None,
 }
 """The job options that are reset when a job is copied to run again, each with the value that the copy gets."""
 

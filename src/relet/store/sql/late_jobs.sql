@@ -1,11 +1,12 @@
 -- Ending the jobs that became too late while a limit held them up. See `jobs/late_jobs.py`.
 
 -- name: late_ready_front
--- Lock and return the first ready jobs of a lane, as their next claims would describe them.
+-- Lock and return the first ready jobs of a lane, as their next claims would describe them. The jobs that were moved to
+-- the front are left out, because claims would skip them while they are locked.
 select r.job_id, r.epoch + 1, r.task, r.queue, r.rank, r.flags, r.attempt, r.crashes, r.suspicions, r.releases, r.ready_at,
        j.options, j.created_at
 from (
-    select r.* from relet.ready r where r.queue = :queue and r.rank = :rank order by r.seq limit :limit
+    select r.* from relet.ready r where r.queue = :queue and r.rank = :rank and r.seq >= 0 order by r.seq limit :limit
     for update skip locked) r
 lookup join relet.job j on j.id = r.job_id
 where not exists (select 1 from relet.control c where c.job_id = r.job_id);
@@ -28,8 +29,10 @@ insert into relet.running (job_id, session_id, epoch, queue, rank, flags, attemp
 select :job_id, :session_id, :epoch, :queue, :rank, :flags, :attempt, :crashes, :suspicions, :releases, :claimed_at, :ready_at;
 
 -- name: late_ready_fresh
--- Lock and return the first jobs of a lane that have become ready since a time.
+-- Lock and return the first jobs of a lane that have become ready since a time. Return none while other jobs are at the
+-- front, which these must not pass.
 select r.job_id from relet.ready r where r.queue = :queue and r.rank = :rank and r.ready_at > :since_at
+  and not exists (select 1 from relet.ready f where f.queue = :queue and f.rank = :rank and f.seq < 0)
 order by r.seq limit :limit
 for update skip locked;
 
