@@ -17,7 +17,7 @@ from relet.contrib.celery.history import (
     stored_success,
 )
 from relet.contrib.celery.interrupts import soft_time_limit
-from relet.contrib.celery.jobs import build_job, limits_of
+from relet.contrib.celery.jobs import build_job
 from relet.contrib.celery.messages import NEW_ID, Message, pack, unpack
 from relet.contrib.celery.reporting import send_to_sentry
 from relet.contrib.celery.schedules import entry_options
@@ -101,8 +101,6 @@ class Run:
             return self._recover(self._new_request())
         if "id" not in self._message.headers and not self._send_through_celery():
             return self._forward_held()
-        if not self._options.gates and not self._earlier_starts and limits_of(self._task):
-            return self._forward_under_limit()
         request = self._new_request()
         if current_thread() is not main_thread():  # For a child process, the worker has sent this signal.
             signals.task_received.send(sender=None, request=request)
@@ -125,11 +123,6 @@ class Run:
             return False
         self._message = self._held.pop()
         return True
-
-    def _forward_under_limit(self) -> str | None:
-        """Enqueue the message again, because its sender did not know the task's `rate_limit`."""
-        self._held.append(self._message)
-        return self._forward_held()
 
     def _forward_held(self) -> str | None:
         for message in self._held:

@@ -45,6 +45,7 @@ The job's row in `running` is deleted after them.
 _UNIQUE = int(Flag.UNIQUE)
 """`Flag.UNIQUE` as a plain int, because operations on enum flags are too slow for code that runs once per job."""
 
+_GATED = int(Flag.GATED)
 _KEEPS_PLACE = int(Flag.KEEPS_PLACE)
 _RESUMES = int(Flag.RESUMES)
 _REJECTED = (Ended.REJECT, SettleAnswer.ACCEPTED)
@@ -244,5 +245,11 @@ def _settle_params(session_id: bytes, settle: Settle) -> dict[str, Any]:
         "reason": settle.dead_reason.value if settle.dead_reason else "",
         "breaker": settle.breaker,
         "defect": int(settle.defect),
-        "flags": (_RESUMES if settle.resumes else 0) | (_KEEPS_PLACE if settle.keeps_place else 0),
+        "flags": _flags_to_set(settle),
     }
+
+
+def _flags_to_set(settle: Settle) -> int:
+    """Return the flags that a job gets if it is rescheduled."""
+    gains_limits = settle.option_changes is not None and "gates" in settle.option_changes
+    return _RESUMES * settle.resumes | _KEEPS_PLACE * settle.keeps_place | _GATED * gains_limits

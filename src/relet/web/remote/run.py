@@ -61,8 +61,6 @@ class RemoteTask:
         self.registered = RegisteredTask(task, RunLibraries())
         self.codec = task._codec
         self.result_label = f"the result of task {task.name!r}"
-        self.can_expire = task._spec.expires_us is not None or task._spec.deadline_us is not None
-        """Whether the task has an expiry or a deadline, so that its jobs can be too late to start."""
         self._defaults: dict[str, Raw] = {}
         for name, parameter in task._codec.signature.parameters.items():
             if parameter.default is not parameter.empty and (default := _as_json(parameter.default)) is not None:
@@ -134,9 +132,8 @@ class RemoteRun(Run):
         if (key_id := key_of(self.claim.args)) is not None:
             postponed = Snooze(MISSING_KEY_DELAY_S, f"this server cannot decrypt its arguments (key {key_id})")
             return replace(verdict(postponed, self.now()), started=False)
-        plain = self.claim.cancel is None and self.claim.options is None and not self._task.can_expire
         try:
-            return (self.claim.hold if plain else self.admit()) or self._check_arguments() or self._to_remote_job()
+            return self.admit() or self._check_arguments() or self._to_remote_job()
         except PayloadError as error:  # The result of a job that this job depends on could not be decoded.
             return self.raised(error)
 

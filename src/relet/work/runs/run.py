@@ -39,6 +39,7 @@ from relet.work.claiming.update_buffer import LineKey, group_updates
 from relet.work.connection import UNAVAILABLE_ERRORS
 from relet.work.registry import RegisteredTask, start_limits_of
 from relet.work.runs.context_backend import RunContextBackend, RunHost, RunStop
+from relet.work.runs.missing_limits import outcome_if_limits_missing
 from relet.work.runs.outcomes import REASON_CHARS, failure, flow_failure, is_retryable, unserialisable_result, verdict
 from relet.work.runs.pace import Pace
 
@@ -107,10 +108,11 @@ class Run(RunContextBackend):
         A job does not start if:
         - it is cancelled, expired or past its deadline
         - its stored options cannot be decoded
+        - it has yet to pass a limit that its task declares
         - an operator has paused or throttled its customer
         """
         claim = self.claim
-        if claim.cancel is None and claim.options is None and not self.registered.has_time_limit:
+        if claim.cancel is None and claim.options is None and not self.registered.has_start_conditions:
             return claim.hold
         if claim.cancel is not None:
             return Outcome(Ended.CANCEL, error=storable(clip(claim.cancel, REASON_CHARS)), started=False)
@@ -120,7 +122,7 @@ class Run(RunContextBackend):
             except Exception as error:  # noqa: BLE001  corrupt stored options must fail only this job
                 return failure(error, retryable=False, spares=self._breaker_names)
             self._set_pace()
-        return self._outcome_if_too_late() or claim.hold
+        return self._outcome_if_too_late() or claim.hold or self._outcome_if_limits_missing()
 
     def _set_pace(self) -> None:
         idle_us = self.registered.spec.idle_us
@@ -134,6 +136,9 @@ class Run(RunContextBackend):
         if spec.expires_us is spec.deadline_us is options.expires_us is options.deadline_us is None:
             return None
         return self._start_limits.outcome_if_exceeded(self.claim)
+
+    def _outcome_if_limits_missing(self) -> Outcome | None:
+        return outcome_if_limits_missing(self.task, self.claim, self.options) if self.registered.spec.limits else None
 
     @property
     def _start_limits(self) -> StartLimits:
