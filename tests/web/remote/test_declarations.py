@@ -4,6 +4,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from relet import Limit
 from relet.clock import HOUR
 from relet.maintain.declarations import declare
 from relet.rules.limits.limits import ROUTINES
@@ -11,6 +12,7 @@ from relet.store.port.values import SessionInfo
 from relet.work.webhooks.worker import _sender_settings
 from tests.store.beds import Bed
 from tests.store.conftest import *  # noqa: F403  the store fixtures
+from tests.store.helpers import news, put
 from tests.web.remote.test_turns import Site
 
 pytestmark = pytest.mark.parametrize("engine", ["file", pytest.param("postgres", marks=pytest.mark.slow)])
@@ -44,3 +46,15 @@ def test_web_server_does_not_overwrite_queue_limits_set_by_a_worker(bed: Bed, se
         site.advance(101)
         site.open()
         assert store.insights.queue("images").limit.rule.concurrency == 9
+
+
+def test_job_that_was_enqueued_by_name_passes_its_limit_before_a_remote_worker_gets_it(bed: Bed):
+    with ExitStack() as stack:
+        site = Site(bed, stack)
+        site.task(name="convert", limits=[Limit("converter", rate="2/day")])
+        put(site.store, *news(5, task="convert", queue="images", args='{"path":"a"}'))
+        session = site.open("convert")
+        assert site.take(session) == []
+        site.store.promote(10)
+
+        assert [job["attempt"] for job in site.take(session)] == [1, 1]
