@@ -37,7 +37,7 @@ STORE = {
     "settings",
     "store",
 }
-APP = {*STORE, "app", "context"}
+APP = {*STORE, "app", "context", "integrations"}
 
 
 def loaded(code: str, folder: Path) -> set[str]:

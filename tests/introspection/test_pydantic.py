@@ -2,11 +2,12 @@
 
 from typing import Generic, TypeVar
 
-from pydantic import BaseModel, RootModel, field_validator
+from pydantic import BaseModel, RootModel, computed_field, field_validator
 from pydantic.dataclasses import dataclass
 
 from relet.introspection.pydantic import (
     FIELDS_ATTRIBUTE,
+    computed_fields,
     dataclass_config,
     has_validators_or_serializers,
     is_fully_defined,
@@ -25,6 +26,17 @@ def test_generic_and_root_models_are_recognized():
     assert without_type_arguments(Page[int]) is Page
     assert is_root_model(RootModel[int])
     assert not is_root_model(Page)
+
+
+def test_computed_fields_include_inherited_ones_and_their_aliases():
+    class Base(BaseModel):
+        @computed_field(alias="Total")
+        def total(self) -> int:
+            return 1
+
+    class Order(Base): ...
+
+    assert {name: field.alias for name, field in computed_fields(Order).items()} == {"total": "Total"}
 
 
 def test_model_with_a_forward_reference_is_not_fully_defined():

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, cast, get_args, get_origin
 import msgspec
 
 from relet.codec.pydantic_types import is_model
-from relet.introspection.pydantic import FIELDS_ATTRIBUTE, dataclass_config, is_fully_defined
+from relet.introspection.pydantic import FIELDS_ATTRIBUTE, computed_fields, dataclass_config, is_fully_defined
 
 _WRAPPERS = ("Annotated", "Final", "Required", "NotRequired", "ReadOnly")
 
@@ -103,7 +103,7 @@ def json_fields(cls: Any, settings: ModelSettings | None) -> Iterator[JsonField]
             # With pydantic 2.10, a model's fields include their generated aliases, but a dataclass's fields do not.
             aliases = [_declared_aliases(field)] if is_model(cls) else _possible_aliases(name, [field], settings)
             yield _json_field(name, field.annotation, aliases, settings)
-        for name, computed in getattr(cls, "model_computed_fields", {}).items():
+        for name, computed in computed_fields(cls).items() if is_model(cls) else ():
             yield JsonField([(computed.alias or name,)], Any)
         return
     hints = _field_hints(cls)

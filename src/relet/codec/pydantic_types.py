@@ -38,8 +38,10 @@ def adapt(hint: Any) -> AdaptedHint | None:
     parts = list(_parts(hint, into_models=False))
     if not any(map(_is_from_pydantic, parts)) or any(hasattr(part, "get_secret_value") for part in parts):
         return None
-    from pydantic import PydanticUserError, TypeAdapter
-
+    try:
+        from pydantic import PydanticUserError, TypeAdapter
+    except ImportError:  # Pydantic 1 is not supported.
+        return None
     try:
         adapter = TypeAdapter[Any](hint)
     except (PydanticUserError, ImportError):  # `EmailStr` needs another package.

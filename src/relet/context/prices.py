@@ -9,12 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from functools import cache
+from importlib import import_module
+from importlib.util import find_spec
 from types import ModuleType
 from typing import Any
 
 from relet.errors import UsageError
 from relet.formats.moment import from_at
 from relet.formats.textsafe import shown
+from relet.integrations import Integration
 from relet.rules.costs.prices import Price, Priced, Tokens, find_price
 
 
@@ -52,17 +55,20 @@ class Prices(MutableMapping[str, Price]):
         return len({**self.of_settings(), **self._from_code})
 
 
+_LIST_PRICES = Integration(
+    "look up the list prices of models",
+    requires="a version of genai-prices that works with the installed pydantic",
+    uses=("genai_prices:calc_price",),
+)
+
+
 @cache
 def _library() -> ModuleType | None:
     """Import the optional genai-prices package on first use, because it is slow to load.
 
-    Return None if it is missing.
+    Return None if it is missing or unusable.
     """
-    try:
-        import genai_prices
-    except ImportError:
-        return None
-    return genai_prices
+    return import_module("genai_prices") if find_spec("genai_prices") and _LIST_PRICES.fits() else None
 
 
 def list_price(model: str, provider: str, tokens: Tokens, now: int) -> Priced | None:

@@ -52,10 +52,12 @@ def instrument(app: App, *, when: Literal["dead", "failed"] = "dead") -> None:
     """Send a Sentry event for each job that fails permanently.
 
     With `when="failed"`, errors that will be retried are sent too. Call this before a worker starts. Calling it again
-    only changes `when`. Raises UsageError if `when` is invalid.
+    only changes `when`. Raises UsageError if `when` is invalid, or if sentry-sdk is older than version 2.
     """
     if when not in ("dead", "failed"):
         raise UsageError(f"instrument(when={when!r}) is not valid. Use 'dead' or 'failed'.")
+    if sentry_sdk.VERSION.startswith(("0.", "1.")):
+        raise UsageError(f"relet.contrib.sentry needs sentry-sdk 2, but {sentry_sdk.VERSION} is installed. Upgrade it.")
 
     if "sentry" not in app._hooks.steps:
         app.on_dead()(partial(_report_dead, app))

@@ -27,6 +27,12 @@ def without_type_arguments(cls: type) -> type:
     return getattr(cls, "__pydantic_generic_metadata__", {}).get("origin") or cls
 
 
+def computed_fields(cls: object) -> dict[str, Any]:
+    """Return a model's computed fields by name. Before pydantic 2.6, only an instance has `model_computed_fields`."""
+    decorators = getattr(getattr(cls, "__pydantic_decorators__", None), "computed_fields", {})
+    return {name: decorator.info for name, decorator in decorators.items()}
+
+
 def has_validators_or_serializers(model: Any) -> bool:
     hooks = model.__pydantic_decorators__
     return any((hooks.field_validators, hooks.model_validators, hooks.field_serializers, hooks.model_serializers))

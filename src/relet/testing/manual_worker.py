@@ -26,7 +26,7 @@ from relet.maintain.late_jobs import backlogs_behind
 from relet.maintain.tasks import BATCH
 from relet.runtime.clock import Clock, Rng
 from relet.store.connections.caller import loop_runs_here
-from relet.store.external_tx.django import has_django
+from relet.store.external_tx.django import ASYNC_ORM, has_django
 from relet.store.port.flows import StepRecord, WriteMode
 from relet.store.port.store import ClaimRequest, EffectsTransaction, JobUpdates, Lane, SessionInfo, SessionStats, Store
 from relet.store.port.values import JobUpdate, JobUsage, LogLine
@@ -331,7 +331,8 @@ class HarnessLoop:
         """Run the coroutine until it finishes, and return its result."""
         context = contextvars.copy_context()
         if not loop_runs_here():
-            return self._runner.run(body, context=context) if not has_django() else _run_with_django_orm(body)
+            uses_orm = has_django() and ASYNC_ORM.fits()
+            return _run_with_django_orm(body) if uses_orm else self._runner.run(body, context=context)
         if self._helper_thread is None:
             self._helper_thread = ThreadPoolExecutor(1, "relet-test"), asyncio.Runner()
         pool, runner = self._helper_thread

@@ -244,6 +244,16 @@ def test_sentry_gets_one_event_for_each_failure(shop, more):
     assert events == ["sentry OSError", "sentry TimeLimitExceeded", "sentry WorkerLostError"]
 
 
+def test_worker_runs_beside_sentry_1(shop):
+    shop.extend("import sys, types; sys.modules['sentry_sdk'] = types.SimpleNamespace(flush=bool)")
+    died = shop.tasks.die.delay("died")
+
+    with shop.worker():
+        assert value(shop.tasks.add.delay(1, 2)) == 3
+        with pytest.raises(WorkerLostError):
+            value(died)
+
+
 UNTIDY_IMPORT = """
 import atexit, logging.handlers, socket, tempfile, threading
 importer = os.getpid()

@@ -6,8 +6,15 @@ import logging
 import sys
 from typing import Any
 
+from relet.integrations import Integration
 from relet.introspection.celery import REQUEST_LOGGER, TRACE_LOGGER, signals
 from relet.work.executors.log_relay import RelayedRecord, RelayHandler
+
+_SENTRY = Integration(
+    "complete or deduplicate Sentry's reports about Celery tasks",
+    requires="sentry-sdk 2 or newer",
+    uses=("sentry_sdk:get_client", "sentry_sdk:get_global_scope"),
+)
 
 
 def set_up_logging(celery: Any, level: int | str) -> None:
@@ -27,7 +34,7 @@ def set_up_logging(celery: Any, level: int | str) -> None:
 def avoid_duplicates_in_sentry(celery: Any) -> None:
     """Drop Relet's events about Celery tasks while Sentry's Celery integration reports them."""
     sentry: Any = sys.modules.get("sentry_sdk")
-    if sentry is None:
+    if sentry is None or not _SENTRY.fits():
         return
 
     def drop_duplicate(event: dict[str, Any], hint: dict[str, Any]) -> dict[str, Any] | None:
@@ -45,7 +52,7 @@ def avoid_duplicates_in_sentry(celery: Any) -> None:
 def send_to_sentry(task: str, task_id: str, error: Exception) -> None:
     """Report a failure outside the task's code, which Sentry's Celery integration cannot see."""
     sentry: Any = sys.modules.get("sentry_sdk")
-    if sentry is not None and sentry.get_client().get_integration("celery"):
+    if sentry is not None and _SENTRY.fits() and sentry.get_client().get_integration("celery"):
         tags = {"relet.task": task, "celery_task_id": task_id}
         sentry.capture_exception(error, tags=tags, fingerprint=["relet", task, type(error).__name__])
 

@@ -11,6 +11,7 @@ from typing import Any, TypeVar, cast
 from weakref import WeakSet
 
 from relet.errors import UsageError
+from relet.integrations import Integration
 from relet.introspection.asgiref import is_called_by_sync_code, orm_is_blocked, orm_threads
 from relet.introspection.django import is_test_case_block
 from relet.logs import get_logger
@@ -30,12 +31,28 @@ _BLOCKED_POLL_S = 0.01
 """Async code runs Django ORM calls in another thread. While it waits, it checks this often whether that thread is
 blocked.
 """
+ASYNC_ORM = Integration(
+    "give async jobs their own Django connections, or join Django's transactions from async code",
+    requires="Django 3.2 and asgiref 3.5.2 or newer",
+    uses=(
+        "django.db:connections.settings",
+        "asgiref.sync:ThreadSensitiveContext",
+        "asgiref.sync:SyncToAsync.context_to_thread_executor",
+        "asgiref.sync:AsyncToSync.loop_thread_executors",
+    ),
+)
 
 
 def has_django() -> bool:
     """Return whether a Django project is configured in this process."""
     conf = sys.modules.get("django.conf")
     return conf is not None and "django.db" in sys.modules and conf.settings.configured
+
+
+def _used_connections() -> list[Any]:
+    """Return the Django connections that this thread has used. Before Django 4.1, return all of them."""
+    connections = sys.modules["django.db"].connections
+    return connections.all(initialized_only=True) if sys.modules["django"].VERSION >= (4, 1) else connections.all()
 
 
 def driver_connection(wrapper: Any) -> object:
@@ -78,12 +95,12 @@ def find_django_transaction(
 def open_atomic_block() -> str | None:
     """Return the alias of a Django database on which this thread is in `atomic()`, or None.
 
-    The block in which Django's `TestCase` wraps each test does not count.
+    The block in which Django's `TestCase` wraps each test does not count. Before Django 4.1, no block is found.
     """
     if not has_django():
         return None
-    for wrapper in sys.modules["django.db"].connections.all(initialized_only=True):
-        if any(not is_test_case_block(block) for block in wrapper.atomic_blocks):
+    for wrapper in _used_connections():
+        if any(not is_test_case_block(block) for block in getattr(wrapper, "atomic_blocks", ())):
             return wrapper.alias
     return None
 
@@ -113,7 +130,7 @@ class OrmConnections:
 
     def add_current_thread(self) -> None:
         """Record the connections of the calling thread."""
-        for wrapper in sys.modules["django.db"].connections.all(initialized_only=True):
+        for wrapper in _used_connections():
             self._add(wrapper)
         self._unknown_threads.discard(current_thread())
 
@@ -148,7 +165,7 @@ async def has_orm_transaction(
     import asyncio
 
     loop = asyncio.get_running_loop()
-    if not known.may_have_transaction(loop):
+    if not (ASYNC_ORM.fits() and known.may_have_transaction(loop)):
         return False
     anywhere = anywhere and is_called_by_sync_code()  # Only synchronous code opens atomic() blocks.
 

@@ -55,18 +55,20 @@ def _driver_connection(ref: weakref.ref[Any]) -> Any:
     pool.
     """
     proxy = ref()
-    connection = None if proxy is None or not proxy.is_valid else proxy.driver_connection
-    return unwrap_aiosqlite(connection)
+    if proxy is None or not proxy.is_valid:
+        return None
+    # SQLAlchemy has `driver_connection` since 1.4.24.
+    return unwrap_aiosqlite(getattr(proxy, "driver_connection", None) or proxy.connection)
 
 
 def _django_write_lock_holders() -> list[object]:
     """Return this thread's Django connections that are certain to hold SQLite's write lock.
 
     They are inside an `atomic()` block with the transaction mode IMMEDIATE or EXCLUSIVE. In other modes, the
-    transaction may only have read.
+    transaction may only have read. Django has these modes since version 5.1.
     """
     db: Any = sys.modules.get("django.db")
-    if db is None or not sys.modules["django.conf"].settings.configured:
+    if db is None or not sys.modules["django.conf"].settings.configured or sys.modules["django"].VERSION < (5, 1):
         return []
     return [
         wrapper.connection

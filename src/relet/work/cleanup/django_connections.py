@@ -6,7 +6,6 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Any, cast
 
-from asgiref.sync import ThreadSensitiveContext
 from django.db import connections
 
 from relet.introspection.asgiref import executors_by_context
@@ -37,6 +36,8 @@ async def in_own_thread() -> AsyncGenerator[None]:
     first uses the ORM, and closes its connections after the last ORM call. A job that is stopped does not wait for the
     thread to finish.
     """
+    from asgiref.sync import ThreadSensitiveContext  # Django 2 comes without asgiref.
+
     context: Any = ThreadSensitiveContext()
     threads = executors_by_context()
     await context.__aenter__()

@@ -1,6 +1,6 @@
 """Hooks that clean up Django connections and SQLAlchemy sessions, so that one job cannot break the next.
 
-These hooks wrap all of the app's own hooks. Each is used only if its library has been imported.
+These hooks wrap all of the app's own hooks. Each is used only if its library has been imported, and its version fits.
 """
 
 from __future__ import annotations
@@ -11,12 +11,18 @@ from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING
 
 from relet.app.tasks.hooks import Hook
-from relet.store.external_tx.django import close_connections, has_django
+from relet.integrations import Integration
+from relet.store.external_tx.django import ASYNC_ORM, close_connections, has_django
 
 if TYPE_CHECKING:
     from relet.work.cleanup.sqlalchemy_sessions import SessionTracker
 
 _NO_SESSIONS = nullcontext()
+_SESSION_CLEANUP = Integration(
+    "roll back the SQLAlchemy sessions that a job leaves open",
+    requires="SQLAlchemy 1.4 or newer",
+    uses=("sqlalchemy.orm:Session.get_transaction", "relet.work.cleanup.sqlalchemy_sessions:SessionTracker"),
+)
 
 
 class RunLibraries:
@@ -75,13 +81,12 @@ def close_thread_connections() -> None:
 
 # The functions below import their dependencies lazily.
 # Before the first job runs, the application may still be in the middle of importing Django or SQLAlchemy.
-def step_session_cleanup() -> SessionTracker | nullcontext[None]:
-    """Return a sync or async context manager that rolls back SQLAlchemy sessions left open by one attempt of a flow
-    step.
+def session_cleanup() -> SessionTracker | nullcontext[None]:
+    """Return a sync or async context manager that rolls back the SQLAlchemy sessions that a job or a step leaves open.
 
-    Otherwise the next step could commit this step's changes.
+    Otherwise the next job or step could commit those changes.
     """
-    if not has_sqlalchemy():
+    if not (has_sqlalchemy() and _SESSION_CLEANUP.fits()):
         return _NO_SESSIONS
     from relet.work.cleanup.sqlalchemy_sessions import SessionTracker
 
@@ -103,23 +108,19 @@ async def clean_django_connections_async() -> AsyncGenerator[None]:
     """Give an async task its own thread, and so its own connections, for Django's ORM."""
     from relet.work.cleanup.django_connections import in_own_thread
 
-    async with in_own_thread():
+    async with in_own_thread() if ASYNC_ORM.fits() else nullcontext():
         yield
 
 
 def roll_back_sessions() -> Generator[None]:
     """Roll back the SQLAlchemy sessions that a synchronous task leaves in a transaction."""
-    from relet.work.cleanup.sqlalchemy_sessions import SessionTracker
-
-    with SessionTracker():
+    with session_cleanup():
         yield
 
 
 async def roll_back_sessions_async() -> AsyncGenerator[None]:
     """Roll back the SQLAlchemy sessions that an async task leaves in a transaction."""
-    from relet.work.cleanup.sqlalchemy_sessions import SessionTracker
-
-    async with SessionTracker():
+    async with session_cleanup():
         yield
 
 

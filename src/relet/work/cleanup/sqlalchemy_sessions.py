@@ -14,7 +14,8 @@ from threading import get_ident
 from typing import Any, NamedTuple, Self
 from weakref import WeakKeyDictionary
 
-from sqlalchemy import Connection, event
+from sqlalchemy import event
+from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session, SessionTransaction
 
 from relet.logs import get_logger
@@ -125,8 +126,8 @@ def _roll_back(session: Session) -> None:
 
 async def _roll_back_async(session: Session, *, is_here: bool) -> None:
     """Roll back a session, without blocking the event loop if possible."""
-    asyncio_part: Any = sys.modules.get("sqlalchemy.ext.asyncio")
-    proxy = asyncio_part.async_session(session) if asyncio_part else None
+    find_proxy: Any = getattr(sys.modules.get("sqlalchemy.ext.asyncio"), "async_session", None)  # Since 1.4.18.
+    proxy = find_proxy(session) if find_proxy else None
     if proxy is None:
         await asyncio.to_thread(_roll_back, session) if not is_here else _roll_back(session)
         return

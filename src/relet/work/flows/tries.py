@@ -34,7 +34,7 @@ from relet.store.connections.current import RUNNING
 from relet.store.port.flows import Recorded, StepRecord
 from relet.store.port.store import EffectsTransaction
 from relet.store.port.values import JobUpdate
-from relet.work.cleanup.libraries import close_thread_connections, step_session_cleanup
+from relet.work.cleanup.libraries import close_thread_connections, session_cleanup
 from relet.work.flows.journal import Journal
 from relet.work.flows.prepare import StepWork, own_arguments
 from relet.work.runs.run import Run, RunStop
@@ -104,7 +104,7 @@ class StepTry(Run):
         """Run a synchronous step function in this thread, and commit or roll back its `ctx.transaction()`."""
         token = RUNNING.set(self)
         try:
-            with step_session_cleanup(), self._step_hooks():
+            with session_cleanup(), self._step_hooks():
                 value = self._invoke()
             outcome = self.returned(value)
         except (Exception, SystemExit) as error:  # noqa: BLE001  any error of a step becomes its outcome
@@ -142,7 +142,7 @@ class StepTry(Run):
         """Run an async step function within its timeout, and commit or roll back its transaction."""
         token = RUNNING.set(self)
         try:
-            async with step_session_cleanup():
+            async with session_cleanup():
                 with self._step_hooks():
                     value = await (self._invoke() if self._work.timeout_us is None else self._within_timeout())
                     value = value if type(value) in PLAIN_RESULT_TYPES else await await_result(value)
