@@ -472,3 +472,34 @@ def fail_with_pid(allocate: int) -> None:
         bytearray(allocate)
     finally:
         raise ValueError(os.getpid())
+
+
+def wait_until_stopped(ctx: Context, path: str) -> None:
+    """Write "began", and at the stop write whether the job will run again."""
+    try:
+        write(path, "began")
+        while True:
+            ctx.raise_if_cancelled()
+            time.sleep(0.01)
+    except BaseException as error:
+        write(path, f"again={ctx.will_run_again(error)}")
+        raise
+
+
+@app.task
+def cleans_up_plainly(ctx: Context, path: str) -> None:
+    wait_until_stopped(ctx, path)
+
+
+@app.task(executor="process")
+def cleans_up_apart(ctx: Context, path: str) -> None:
+    wait_until_stopped(ctx, path)
+
+
+@app.task
+async def cleans_up(ctx: Context, path: str) -> None:
+    try:
+        write(path, "began")
+        await asyncio.Event().wait()
+    finally:
+        write(path, f"again={ctx.will_run_again()}")

@@ -87,6 +87,10 @@ class ContextBackend(Protocol):
         """Return True if the job becomes a dead letter when this run fails with `error`."""
         ...
 
+    def will_run_again(self, error: BaseException | None) -> bool:
+        """Return True if the job is still unfinished after this run raises `error`, or returns if that is None."""
+        ...
+
     def drop_effects(self, error: BaseException) -> None:
         """Roll back what the task wrote in `ctx.transaction()`, because the task raised `error`.
 
@@ -342,6 +346,18 @@ class Context:
         retry will follow. Calling `is_final` has no effect on the job.
         """
         return self._backend.is_final(error)
+
+    def will_run_again(self, error: BaseException | None = None) -> bool:
+        """Return True if the job is due for another run after this one raises `error`, or returns if you omit it.
+
+        Ask before you delete something that another run would need, such as an uploaded file. The answer is True at a
+        deploy, after a lost lease, and before a retry or a snooze. It is False if the job was cancelled, succeeds or
+        fails permanently, although an operator can still retry a dead letter.
+
+        In a chunk, the answer is True if any item will run again. In a flow's step, it is True unless the flow has been
+        stopped for good and the step has no `undo`.
+        """
+        return self._backend.will_run_again(error)
 
     # ── reporting ─────────────────────────────────────────────────────────────────────────────────────────────────
     def progress(self, percent: float, message: str = "") -> None:

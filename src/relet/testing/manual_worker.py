@@ -12,8 +12,9 @@ from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from threading import Lock
-from typing import Any
+from typing import Any, cast
 
+from relet.app import App
 from relet.app.tasks.awaitables import set_result_awaiter, with_awaited_result_async
 from relet.context.context import enter
 from relet.errors import UsageError
@@ -47,6 +48,31 @@ class Killed(BaseException):
 
     Unlike a real kill, this exception still runs `finally` blocks.
     """
+
+
+class ManualRun(Run):
+    """A run in the harness, which sends no stop request to a running function."""
+
+    started_at = 0
+    """The test clock's steady time at which the function was called."""
+
+    def stop_if_overdue(self, now: int) -> None:
+        """Stop the run if its function has exceeded its time limit by advancing the test's clock."""
+        if (left := self.time_left()) is not None and now - self.started_at > left[0]:
+            self.stop = RunStop(left[1], "ran into its timeout")
+
+    def will_run_again(self, error: BaseException | None) -> bool:
+        app = cast("App", self.task.app)
+        with app._shared_store.use() as store:
+            job = store.insights.job(self.claim.job_id)
+        if job is not None and job.cancel_asked is not None:
+            return False
+        self.stop_if_overdue(app.clock.steady())
+        return isinstance(error, Killed) or super().will_run_again(error)
+
+
+class ManualChunkItem(ManualRun, ChunkItem):
+    """The run of one job of a chunk task in the harness."""
 
 
 class ManualWorker:
@@ -153,17 +179,20 @@ class ManualWorker:
             return
         self._libraries.detect()
         registered = RegisteredTask(task, self._libraries, lent=True)
-        chunks: dict[ChunkKey | bytes, list[ChunkItem]] = {}
+        chunks: dict[ChunkKey | bytes, list[ManualChunkItem]] = {}
         for claim in claims:
             key = chunk_key(task._spec.chunk, options_of(claim.options), claim.counters.suspicions) or claim.job_id
-            chunks.setdefault(key, []).append(ChunkItem(claim, registered, self.session_id, self, NullExecutor()))
+            item = ManualChunkItem(claim, registered, self.session_id, self, NullExecutor())
+            chunks.setdefault(key, []).append(item)
         for items in chunks.values():
             yield from self._run_chunk(items)
 
     def _run_chunk(self, items: Sequence[ChunkItem]) -> Iterator[tuple[Run, Outcome]]:
         is_counted = self._counts_calls(items[0].claim)
         call = ChunkCall(items, NullExecutor(), lambda item: item.admit() or item.decode(), is_counted=is_counted)
-        outcomes, halves = call.conclusion(call.decode() or self._execute(call, call.items))
+        outcomes, halves = call.conclusion(
+            call.decode() or self._execute(call, cast("Sequence[ManualRun]", call.items))
+        )
         yield from outcomes.items()
         for half in halves:
             yield from self._run_chunk(half)
@@ -186,7 +215,7 @@ class ManualWorker:
         """
         self._libraries.detect()
         registered = RegisteredTask(self._registry[claim.task], self._libraries, lent=True)
-        run = Run(claim, registered, self.session_id, self, NullExecutor())
+        run = ManualRun(claim, registered, self.session_id, self, NullExecutor())
         if registered.spec.flow:
             self._flows[run.key] = run
             run.record_hook = self._survives_record
@@ -244,16 +273,17 @@ class ManualWorker:
         turn = self._store.turn(self.session_id, settles, updates, None)
         return turn.answers[0] if answer is None else answer
 
-    def _execute(self, run: Run, jobs: Sequence[Run]) -> Outcome:
-        started_at = self._clock.steady()
+    def _execute(self, run: Run, jobs: Sequence[ManualRun]) -> Outcome:
+        for job in jobs:
+            job.started_at = self._clock.steady()
         try:
             returned = contextvars.Context().run(self._call, run)
         except Killed:
             raise
         except BaseException as error:  # noqa: BLE001  any exception of a task is its outcome
-            self._stop_overdue(jobs, started_at)
+            self._stop_overdue(jobs)
             return run.raised(error)
-        self._stop_overdue(jobs, started_at)
+        self._stop_overdue(jobs)
         return run.returned(returned)
 
     def _call(self, run: Run) -> Any:
@@ -268,11 +298,9 @@ class ManualWorker:
             else fn(*args, **kwargs)
         )
 
-    def _stop_overdue(self, runs: Sequence[Run], started_at: int) -> None:
-        """Stop the runs whose time limit the function has exceeded by advancing the test's clock."""
+    def _stop_overdue(self, runs: Sequence[ManualRun]) -> None:
         for run in runs:
-            if (left := run.time_left()) is not None and self._clock.steady() - started_at > left[0]:
-                run.stop = RunStop(left[1], "ran into its timeout")
+            run.stop_if_overdue(self._clock.steady())
 
     # ── lease ─────────────────────────────────────────────────────────────────────────────────────────────────────
     def renew(self) -> bool:

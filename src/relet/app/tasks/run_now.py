@@ -91,6 +91,9 @@ class RecordingBackend:
         """Return True, because a task that runs without a worker is never retried, so every error is final."""
         return True
 
+    def will_run_again(self, error: BaseException | None) -> bool:  # noqa: ARG002  the answer is the same for every error
+        return False
+
     def drop_effects(self, error: BaseException) -> None:
         """Do nothing, because a task that runs without a worker has no job transaction to roll back."""
 

@@ -7,9 +7,11 @@ from functools import partial
 from typing import Any, NoReturn
 
 from relet.errors import UsageError
+from relet.job.outcome import Ended, Outcome
 from relet.store.connections.current import RUNNING
 from relet.store.port.values import JobUpdate, JobUsage
 from relet.work.flows.journal import Journal
+from relet.work.flows.waiting import Waiter
 from relet.work.runs.run import Run
 
 
@@ -21,9 +23,12 @@ class BetweenSteps:
     step, the buffer holds duplicates and is dropped.
     """
 
-    def __init__(self, run: Run, journal: Journal, halt_with_error: Callable[[Exception], NoReturn]) -> None:
+    def __init__(
+        self, run: Run, journal: Journal, waiter: Waiter, halt_with_error: Callable[[Exception], NoReturn]
+    ) -> None:
         self._run = run
         self._journal = journal
+        self._waiter = waiter
         self._halt_with_error = halt_with_error
         self._warnings: set[str] = set()
 
@@ -61,6 +66,15 @@ class BetweenSteps:
                 self._run.warn(message)
 
         self._journal.unless_replayed(warn)
+
+    def will_run_again(self, error: BaseException | None) -> bool:
+        """Answer as for any job, except that the exception that suspends a flow is not a failure."""
+        waiter = self._waiter
+        if waiter.engine_error is not None:
+            return self._run.will_run_again(waiter.engine_error)
+        if waiter.halted is not None or waiter.awaited is not None:
+            return self._run.is_unfinished_after(waiter.halted or Outcome(Ended.WAIT))
+        return self._run.will_run_again(error)
 
     def begin_effects(self) -> NoReturn:
         """Stop the flow with an error, because it called `ctx.transaction()` outside a step.

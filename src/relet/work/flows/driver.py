@@ -122,7 +122,7 @@ class FlowDriver:
         if self._is_undo:
             return Undo(flow).run if task.is_async else lambda: run_synchronously(Undo(flow).run())
         flow_class = AsyncFlow if task.is_async else Flow
-        run.between_steps = BetweenSteps(run, flow.journal, flow.halt_with_error)
+        run.between_steps = BetweenSteps(run, flow.journal, flow.waiter, flow.halt_with_error)
         backend = cast("ContextBackend", run.between_steps)
         stored = flow.journal.flow
         if stored is None or stored.round_at is None:

@@ -274,6 +274,10 @@ class StepTry(Run):
     def stopping(self) -> str | None:
         return super().stopping() or self._flow.stopping()
 
+    def will_run_again(self, error: BaseException | None) -> bool:
+        """Answer for the flow, which goes on after this step. An undo may repeat the step to learn its result."""
+        return self._flow.stop is None or bool(self.row.undo) or self._flow.will_run_again(error)
+
     def lost(self) -> bool:
         return self._flow.lost()
 

@@ -169,6 +169,10 @@ class ChunkCall(Run):
     def is_final(self, error: BaseException) -> bool:
         return not self._splits(error) and all(item.is_final(error) for item in self.items)
 
+    def will_run_again(self, error: BaseException | None) -> bool:
+        splits = error is not None and self._splits(error)
+        return any((splits and item.stop is None) or item.will_run_again(error) for item in self.items)
+
     def note(self, note: JobUpdate) -> None:
         for item in self.items:
             item.record_pause(note)

@@ -287,6 +287,10 @@ class RunContextBackend(ABC):
     def is_final(self, error: BaseException) -> bool:
         """Return True if the job would not be retried after failing with this error."""
 
+    @abstractmethod
+    def will_run_again(self, error: BaseException | None) -> bool:
+        """Return True if the job is still unfinished after this run raises `error`, or returns if that is None."""
+
     def parents(self) -> list[ParentResult]:
         return self.task._parent_results(self.claim.job_id)
 

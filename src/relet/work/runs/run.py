@@ -30,6 +30,7 @@ from relet.job.newer_code import OtherCode, has_waited_in_vain, unknown_in_argum
 from relet.job.outcome import Ended, Outcome
 from relet.job.retry import Retry
 from relet.job.settlement import Policy, RunTiming, Settle, SettleAnswer, is_dead, settle, success
+from relet.job.state import State
 from relet.job.stored_texts import KEPT_UP
 from relet.logs import get_logger
 from relet.rules.limits.breaker import queue_breaker, task_breaker
@@ -412,6 +413,16 @@ class Run(RunContextBackend):
 
     def is_final(self, error: BaseException) -> bool:
         return is_dead(self.claim, self.raised(error), self._policy())
+
+    def will_run_again(self, error: BaseException | None) -> bool:
+        if error is None and self.stop is None:
+            return self.pace is not None  # A continuous task is called again.
+        return self.is_unfinished_after(Outcome(_SUCCESS) if error is None else self.raised(error))
+
+    def is_unfinished_after(self, outcome: Outcome) -> bool:
+        """Return whether the job goes back to its queue if the run ends with `outcome`. A stop request overrides that."""
+        outcome = outcome if self.stop is None else self._stop_outcome(self.stop)
+        return self.settle(outcome, Rng(0)).to in (State.READY, State.SCHEDULED)
 
     def conclude(self, outcome: Outcome, rng: Rng) -> tuple[Outcome, SettleAnswer | None]:
         """Commit the task's `ctx.transaction()` if the job succeeded, or else roll it back.
