@@ -148,6 +148,38 @@ def test_chain_with_one_key_goes_on(shop: Shop, keys: dict[str, Any]):
     assert shop.work() == ["bad", "b"]
 
 
+@pytest.mark.parametrize("line", ["R1 x", "x R1", "x R1 y", "R1 x R2 y R3", "x y R1 R2 z"])
+def test_restored_jobs_return_to_their_places_in_the_line(shop: Shop, line: str):
+    """Each job whose name starts with "R" depends on the failing job, and so is cancelled and restored."""
+    ordered = shop.step.options(order="k")
+    calls = [parent := ordered.call("bad")]
+    for name in line.split():
+        call = ordered.call(name)
+        if name.startswith("R"):
+            call = parent = call.after(parent)
+        calls.append(call)
+    first, *others = shop.app.enqueue_many(calls)
+    assert shop.work() == []
+    assert [job.state is State.CANCELLED for job in others] == [name.startswith("R") for name in line.split()]
+    ordered.enqueue("later")
+    first.retry(dependents=True)
+    ordered.enqueue("latest")
+    assert shop.work() == ["bad", *line.split(), "later", "latest"]
+
+
+def test_restored_job_stays_behind_its_parent_at_the_end_of_the_line(shop: Shop):
+    ordered = shop.step.options(order="k", order_on_dead="continue")
+    first, _ = shop.run_chain(ordered.call("bad"), ordered.call("child"))
+    ordered.options(delay="1h").enqueue("head")
+    ordered.enqueue("x")
+    shop.work()
+    first.retry()
+    first.retry(dependents=True)
+    shop.harness.advance("2h")
+    ran = shop.work()
+    assert ran.index("bad") < ran.index("child")
+
+
 def test_taken_unique_key_refuses_the_whole_retry_but_not_others(shop: Shop):
     unique = shop.step.options(unique="k")
     jobs = shop.run_chain("bad1", "b", unique.call("c"))

@@ -290,12 +290,26 @@ def test_two_dead_jobs_do_not_prevent_each_others_retry(stage: Stage):
         assert play.refusal is None
 
 
-def test_retry_is_refused_if_a_restored_job_would_queue_behind_its_own_descendant(stage: Stage):
+def test_restored_job_goes_ahead_of_its_own_descendant(stage: Stage):
     with stage.players() as (play,):
         play.enqueue(call("head", does="reject", order="line1"), call("child", order="line1", after=["head"]))
         play.enqueue(call("grandchild", after=["child"]))
         play.work()
         play.enqueue(call("late", order="line1", after=["grandchild"]))
+        play.retry("head", dependents=True)
+
+        assert play.refusal is None
+
+
+def test_retry_is_refused_if_a_restored_job_would_queue_behind_its_own_descendant(stage: Stage):
+    """The job `retried` is older than `child`, but has joined the end of the line, behind `late`."""
+    with stage.players() as (play,):
+        play.enqueue(call("retried", does="reject", order="line1", order_on_dead="continue"))
+        play.enqueue(call("head", does="reject", order="line1"), call("child", order="line1", after=["head"]))
+        play.enqueue(call("grandchild", after=["child"]))
+        play.work()
+        play.enqueue(call("late", order="line1", after=["grandchild"]))
+        play.retry("retried")
         play.retry("head", dependents=True)
 
         assert "would wait for a job that waits for it" in str(play.refusal)

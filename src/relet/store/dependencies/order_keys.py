@@ -9,7 +9,9 @@ The functions here are generators that yield SQL statements and do no I/O.
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import accumulate
 
 import msgspec
 
@@ -33,6 +35,9 @@ Heads = dict[bytes, int]
 These jobs are locked, and still in the state `waiting`. Pass them to `release_jobs` to unblock them. A job may then
 still have to wait for its due time, for a concurrency or rate limit, or for other tenants' jobs.
 """
+
+_Age = tuple[int, bytes]
+"""A job's enqueue time and id, which sort jobs from the oldest to the newest."""
 
 
 def keys_of(jobs: Iterable[NewJob]) -> list[tuple[bytes, str]]:
@@ -91,6 +96,46 @@ def rejoin(jobs: Mapping[bytes, str], awaited: Collection[bytes]) -> SqlScript[H
     yield SqlStep("order_step_back", back)
     yield SqlStep("order_jump", [*back, *reversed(first)])
     return (yield from _advance(sorted([*opened, *(key for key, *_ in heads)])))
+
+
+def restore(jobs: Sequence[tuple[bytes, str]]) -> SqlScript[list[bytes]]:
+    """Put restored jobs back in line, each directly behind the last waiting job that was enqueued before it.
+
+    `jobs` is as for `join`. The head of a line is never overtaken. Returns the jobs that went ahead of another job.
+    """
+    lines: dict[str, list[bytes]] = {}
+    for job_id, key in jobs:
+        lines.setdefault(key, []).append(job_id)
+    ahead: list[bytes] = []
+    jumps: list[dict[str, bytes | str]] = []
+    for key, restored in sorted(lines.items()):
+        waiting = yield SqlStep("order_ages", [{"key": key}], fetch=True)
+        ages = yield SqlStep("order_age", [{"job_id": job_id} for job_id in restored], fetch=True)
+        created_at = {job_id: at for at, job_id in ages}
+        front = _merged_front([tuple(row) for row in waiting], [(created_at[job_id], job_id) for job_id in restored])
+        ahead += [job_id for job_id in front if job_id in created_at]
+        # Positions have no gaps, so the jobs before a restored job move forward too, unless they have left the line.
+        others = [{"job_id": job_id} for job_id in sorted(front) if job_id not in created_at]
+        in_line = {job_id for (job_id,) in (yield SqlStep("order_lock_in_line", others, fetch=True))} | set(restored)
+        jumps += [{"job_id": job_id, "key": key} for job_id in reversed(front) if job_id in in_line]
+    yield from join(jobs)
+    yield SqlStep("order_jump", jumps)
+    return ahead
+
+
+def _merged_front(waiting: Sequence[_Age], restored: Sequence[_Age]) -> list[bytes]:
+    """Return the new front of a line, up to the last restored job that does not belong at its end."""
+    # The oldest job from each position on. A line is not sorted by age, because a retried job may join its end.
+    oldest = list(accumulate(reversed(waiting), min))[::-1]
+    front: list[_Age] = []
+    passed = 0
+    for job in restored:
+        position = bisect(oldest, job, lo=passed)
+        if position == len(waiting):
+            break
+        front += [*waiting[passed:position], job]
+        passed = position
+    return [job_id for _, job_id in front]
 
 
 def overtaken(parents: Collection[bytes]) -> SqlScript[dict[bytes, set[bytes]]]:

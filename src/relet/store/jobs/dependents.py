@@ -1,7 +1,7 @@
 """Restore the jobs that were cancelled because of a dead job, in the transaction that retries it or later.
 
-A restored job keeps its id, and is stored like a job that was just enqueued: it is `waiting`, its dependencies are
-unresolved, and it joins the end of its order key's line. `resolve_dependencies` does the rest after the commit.
+A restored job keeps its id, and is stored like a job that was just enqueued: it is `waiting`, and its dependencies are
+unresolved. It returns to its place in its order key's line. `resolve_dependencies` does the rest after the commit.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def restore_dependents(tx: Tx, retried: Retried, by: str) -> list[CancelledJob]:
     """Restore the skipped jobs that can run if the retried jobs succeed. Raises RetryRefused.
 
     Call this after locking the dead letters, and before requeuing them. Afterwards, pass the result to
-    `refuse_cycles`. It lists the restored jobs that other jobs were already waiting for.
+    `refuse_cycles`. It lists the restored jobs that other jobs are waiting for.
     """
     skipped, prospects = _lock_skipped(tx, retried)
     for job_id, options in retried.items():
@@ -77,7 +77,7 @@ def _restore(tx: Tx, jobs: Sequence[CancelledJob], retried: Retried, by: str) ->
     # Children that have not been told of the cancellation yet simply go on waiting.
     tx.many("fan_out_delete", [{"parent_id": node} for node in nodes])
     tx.many("batch_restore", [{"batch_id": batch, "cancelled": batches[batch]} for batch in sorted(batches)])
-    _move_to_waiting(tx, jobs, by)
+    awaited.update(_move_to_waiting(tx, jobs, by))
     return [job for job in jobs if job.id in awaited or batch_of(job.options) in awaited]
 
 
@@ -170,7 +170,8 @@ def _take_unique_keys(tx: Tx, jobs: Sequence[CancelledJob], retried: Retried) ->
                 raise _refusal(job, obstacle, "Wait until that job has ended")
 
 
-def _move_to_waiting(tx: Tx, jobs: Sequence[CancelledJob], by: str) -> None:
+def _move_to_waiting(tx: Tx, jobs: Sequence[CancelledJob], by: str) -> list[bytes]:
+    """Return the ids of the jobs that went ahead of another job with their order key."""
     rows = job_params([job.id for job in jobs])
     edges = [(job.id, edge.parent_id) for job in jobs for edge in job.edges if not edge.is_met]
     tx.many("dependent_reopen_edge", [{"child_id": child, "parent_id": parent} for child, parent in sorted(edges)])
@@ -187,7 +188,7 @@ def _move_to_waiting(tx: Tx, jobs: Sequence[CancelledJob], by: str) -> None:
     tx.many("retry_options", [{"job_id": job.id, "options": without_time_limits(job.options, MAX_US)} for job in jobs])
     message = storable(f"restored with the retry of a dependency by {by}")
     tx.many("dependent_log", [{**row, "message": message} for row in rows])
-    run_script(tx, order_keys.join(order_keys.keys_of(as_new)))
+    return run_script(tx, order_keys.restore(order_keys.keys_of(as_new)))
 
 
 def _refusal(job: CancelledJob, obstacle: str, remedy: str) -> RetryRefused:

@@ -23,10 +23,22 @@ returning job_id, flags, edges;
 update relet.waiting set edges = 1, told = 2 where job_id = :job_id;
 
 -- name: order_jump
--- Put a job ahead of all jobs that wait for its order key. The caller has locked the key.
+-- Put a job ahead of all jobs that wait for its order key. The caller has locked the job.
 update relet.waiting
 set order_key = :key, order_place = coalesce((select min(o.order_place) from relet.waiting o where o.order_key = :key), 2) - 1
 where job_id = :job_id;
+
+-- name: order_ages
+-- Return the enqueue time and id of the jobs that wait behind the head of an order key, in their order.
+select j.created_at, j.id from relet.waiting w lookup join relet.job j on j.id = w.job_id
+where w.order_key = :key order by w.order_place;
+
+-- name: order_age
+select j.created_at, j.id from relet.job j where j.id = :job_id;
+
+-- name: order_lock_in_line
+-- Lock a job if it still waits for its order key. The caller must not have locked an order key.
+select w.job_id from relet.waiting w where w.job_id = :job_id and w.order_key is not null for update;
 
 -- name: order_held_back
 -- Return the head of an order key if it is waiting for its parents, and try to lock it. The last column is null if
