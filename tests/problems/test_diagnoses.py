@@ -18,6 +18,7 @@ from relet.operations.python import run_operation
 from relet.rules.monitoring.health import HealthTally, Rules
 from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
+from relet.rules.webhooks import webhook
 from relet.rules.webhooks.webhook import breaker_of
 from relet.runtime.events import silent
 from relet.store.port.values import JobUpdates, JobUsage
@@ -163,11 +164,17 @@ def test_schedule_blocked_by_another_schedule_is_reported_as_overdue_after_a_day
 
 def test_doctor_reports_queued_jobs_only_if_their_arguments_are_certainly_invalid(shop: Shop):
     chain(shop.app.tasks["work"].call(), shop.app.tasks["refund"].partial()).enqueue()
-    shop.add("task_of_another_app")
     assert [finding.level for finding in check_waiting(shop.app.tasks, shop.store.insights)] == ["ok"]
     shop.add("refund")
     (finding,) = check_waiting(shop.app.tasks, shop.store.insights)
     assert finding.found.startswith("1 job would fail")
+
+
+def test_doctor_notes_queued_jobs_whose_task_the_code_lacks(shop: Shop):
+    for task in ("renamed", "of_another_app", "renamed", webhook.TASK):
+        shop.add(task)
+    (finding,) = check_waiting(shop.app.tasks, shop.store.insights)
+    assert (finding.level, finding.found) == ("note", "this code has no task renamed (2 jobs), of_another_app (1 job)")
 
 
 def test_doctor_reports_an_undo_action_that_no_live_worker_can_run(shop: Shop):

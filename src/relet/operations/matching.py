@@ -273,7 +273,7 @@ def _state_predicates(query: JobQuery) -> Iterator[RowPredicate]:
 
 def _content_predicates(store: Callable[[], Store], query: JobQuery) -> Iterator[RowPredicate]:
     if query.internal is not None:
-        yield lambda row: _is_internal(row) == query.internal
+        yield lambda row: is_internal(row) == query.internal
     if (error := query.error) is not None:
         yield lambda row: error_contains(row.error or "", error)
     if (causes := query.causes) is not None:
@@ -367,7 +367,8 @@ def _check_term(term: Term) -> None:
         raise UsageError(f"{term.value!r} is not a job id. Give the whole id, or its first or last digits.")
 
 
-def _is_internal(row: JobRow) -> bool:
+def is_internal(row: JobRow) -> bool:
+    """Return whether Relet has created this job for itself, to deliver a webhook or to undo a flow if it fails."""
     return row.task == webhook.TASK or (row.state is State.WAITING and row.task.endswith(UNDO_SUFFIX))
 
 

@@ -1,4 +1,4 @@
-"""Check the app's tasks: that they have timeouts, and that they still accept the arguments of pending jobs."""
+"""Check the app's tasks: that they have timeouts, and that they can still run the pending jobs."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from relet.job.job import options_of
 from relet.job.newer_code import unknown_in_arguments
 from relet.job.state import State
 from relet.operations.doctor.findings import Findings, note, ok, warning
+from relet.operations.matching import is_internal
 from relet.records.formatting import plural
 from relet.store.port.insights import Insights
 from relet.store.port.rows import JobFilter, JobRow
@@ -35,17 +36,23 @@ _ADVICE_FOR_UNKNOWN = (
     "such jobs wait up to an hour for a worker with newer code. If a deploy is under way, run this check with the new "
     "code. If you removed a parameter, field or value, restore it until these jobs have finished"
 )
+_ADVICE_FOR_MISSING_TASK = (
+    "nothing, if another service runs these jobs. If you renamed or moved a task, keep its old name: "
+    '@app.task(name="…")'
+)
 
 
 def check_waiting(tasks: Mapping[str, Any], insights: Insights) -> Findings:
-    """Report pending jobs that the loaded code cannot decode, or whose fields it would ignore."""
+    """Report pending jobs that the loaded code has no task for, cannot decode, or whose fields it would ignore."""
     ignored: defaultdict[tuple[str, str], list[JobRow]] = defaultdict(list)
     errors = Counter[tuple[str, bool]]()
+    unknown_tasks = Counter[str]()
     for state in _PENDING_STATES:
         for job in islice(_iterate_jobs(insights, JobFilter(state=state, limit=PAGE_SIZE)), MAX_JOBS_CHECKED):
             task = tasks.get(job.task)
             is_complete = not key_of(job.args) and options_of(job.options).input is None
             if task is None:
+                unknown_tasks[job.task] += not is_internal(job)
                 continue
             if is_complete and (error := _argument_error(task, job.args)):
                 errors[error, bool(unknown_in_arguments(task._codec, job.args))] += 1
@@ -59,7 +66,11 @@ def check_waiting(tasks: Mapping[str, Any], insights: Insights) -> Findings:
             _ADVICE_FOR_UNKNOWN if may_be_newer else _ADVICE_FOR_INVALID,
         )
     yield from _report_ignored_fields(ignored)
-    if not errors and not ignored:
+    if unknown_tasks.total():
+        # This is only a note, because another service may own these tasks.
+        names = [f"{task} ({plural(count, 'job')})" for task, count in (+unknown_tasks).most_common()]
+        yield note("waiting jobs", f"this code has no task {_list_first(names)}", _ADVICE_FOR_MISSING_TASK)
+    elif not errors and not ignored:
         yield ok("waiting jobs", "all checked jobs fit the current code")
 
 
