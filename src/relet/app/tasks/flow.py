@@ -346,7 +346,8 @@ class Flow(FlowContext):
         `turn.step(…)`, and Relet saves a separate result for each iteration, under the iteration's number.
 
         - `event`: the event's name. The loop gets every such event since the flow was enqueued, in order. A flow
-          that was enqueued with `rerun=True` continues where the loop of the run before it has stopped.
+          that was enqueued with `rerun=True` continues where the loop of the run before it has stopped, and so may
+          find no event.
         - `type_`: the expected type of the value. An event that does not fit is skipped, and noted in the job's log.
         - `idle`: end the loop when no event arrives for this long. By default it waits forever.
         - `key`: tells two `flow.each` loops in one flow apart.
