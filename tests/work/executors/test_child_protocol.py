@@ -3,7 +3,7 @@
 import msgspec
 
 from relet.job.outcome import Ended, Outcome
-from relet.work.executors.child_protocol import Done, from_child
+from relet.work.executors.child_protocol import RunFinished, from_child
 
 
 def test_job_outcome_sent_by_a_child_process_keeps_all_its_fields_when_decoded() -> None:
@@ -25,6 +25,6 @@ def test_job_outcome_sent_by_a_child_process_keeps_all_its_fields_when_decoded()
         7,
     )
     assert all(getattr(sent, name) != getattr(Outcome(Ended.SUCCESS), name) for name in Outcome.__struct_fields__)
-    done = from_child.decode(msgspec.json.encode(Done(sent, None, (), clean=True)))
-    assert isinstance(done, Done)
+    done = from_child.decode(msgspec.json.encode(RunFinished(sent, None, (), clean=True)))
+    assert isinstance(done, RunFinished)
     assert done.outcome == sent

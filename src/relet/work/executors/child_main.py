@@ -36,19 +36,19 @@ from relet.store.port.values import JobProgress, JobUpdate
 from relet.work.cleanup.libraries import RunLibraries, close_all_sessions, has_sqlalchemy
 from relet.work.cleanup.process_state import ProcessState
 from relet.work.executors.child_protocol import (
-    Begin,
-    Begun,
-    Concluding,
-    Done,
+    AwaitedJobs,
+    FlowProgressed,
     FromChild,
-    Halt,
-    Leave,
-    Pass,
+    PassBoundary,
     Preload,
     Preloaded,
-    Progressed,
-    Receipt,
-    Waits,
+    RunFinished,
+    RunStarted,
+    StartRun,
+    StepRecorded,
+    StopGracefully,
+    StopRun,
+    TransactionEnding,
     to_child,
     update_message,
 )
@@ -73,7 +73,7 @@ PROGRESS_INTERVAL_US = 50 * MS
 T = TypeVar("T")
 
 HALT_WAIT_US = 100_000
-"""How long the SIGTERM handler waits for the worker's stop message (`Halt`), which may arrive after the signal."""
+"""How long the SIGTERM handler waits for the worker's stop message (`StopRun`), which may arrive after the signal."""
 
 
 def _is_out_of_memory(error: BaseException) -> bool:
@@ -106,7 +106,7 @@ class ChildJobServer:
         self._find_task = cache(partial(find_task, main))
         self._clock = SystemClock()
         self._rng = jitter()
-        self._inbox: SimpleQueue[Begin | Preload | None] = SimpleQueue()
+        self._inbox: SimpleQueue[StartRun | Preload | None] = SimpleQueue()
         self._is_preloading = False
         self._preload_error: BaseException | None = None
         self._loop = PersistentLoop()
@@ -169,17 +169,17 @@ class ChildJobServer:
                         self._is_preloading = True
                         self._inbox.put(preload)
                         self._loop.notify()
-                    case Begin() as begin:
+                    case StartRun() as begin:
                         self._graceful_stop_reason = None
                         self._inbox.put(begin)
                         self._loop.notify()
-                    case Halt(ended, reason, lost):
+                    case StopRun(ended, reason, lost):
                         self._halt(RunStop(ended, reason, lost))
-                    case Leave(reason):
+                    case StopGracefully(reason):
                         self._graceful_stop_reason = reason
                         if self._run is not None:
                             self._run.stop_gracefully(reason)
-                    case Receipt() as receipt:
+                    case StepRecorded() as receipt:
                         self._acknowledge(receipt)
                     case other:
                         self._lease_until = self._clock.steady() + other.left_us
@@ -191,7 +191,7 @@ class ChildJobServer:
         self._inbox.put(None)
         self._loop.notify()
 
-    def _acknowledge(self, receipt: Receipt) -> None:
+    def _acknowledge(self, receipt: StepRecorded) -> None:
         run = self._run
         if run is not None and run.key == receipt.claim and (callback := run.on_recorded) is not None:
             callback(receipt.key, receipt.answer)
@@ -213,7 +213,7 @@ class ChildJobServer:
             signal.pthread_kill(self._job_thread, signal.SIGTERM)
 
     def _on_signal(self, _number: int, _frame: FrameType | None) -> None:
-        """Handle SIGTERM: interrupt the job, but only if the worker has also asked for that with a `Halt` message.
+        """Handle SIGTERM: interrupt the job, but only if the worker has also asked for that with a `StopRun` message.
 
         The signal alone is not enough, because Heroku and systemd can send it to all processes of a service. In that
         case the job must still get its grace period.
@@ -248,7 +248,7 @@ class ChildJobServer:
             self._preload_error = error
         self._send(Preloaded(failed=self._preload_error is not None))
 
-    def _serve_one(self, begin: Begin) -> None:
+    def _serve_one(self, begin: StartRun) -> None:
         self._lease_until = self._clock.steady() + begin.lease_left_us
         self.worker = begin.worker
         self._url = begin.url
@@ -264,11 +264,11 @@ class ChildJobServer:
             run = self._run = Run(begin.claim, self._prepare_task(task), begin.session_id, self, NullExecutor())
             if self._graceful_stop_reason is not None:
                 run.stop_gracefully(self._graceful_stop_reason)
-            run.on_progress = lambda: self._send(Progressed())
-            self._send(Begun())
+            run.on_progress = lambda: self._send(FlowProgressed())
+            self._send(RunStarted())
             outcome = Context().run(self._execute, run)
             if run.effects is not None:
-                self._send(Concluding())
+                self._send(TransactionEnding())
             outcome, answer = run.conclude(outcome, self._rng)
             committed = run.committed
             run.drop_references()
@@ -286,7 +286,7 @@ class ChildJobServer:
             gc.collect()
         self._flush_progress()
         flush_output()
-        self._send(Done(outcome, answer, committed, self._clean))
+        self._send(RunFinished(outcome, answer, committed, self._clean))
 
     def _prepare_process(self, task: AnyTask, url: str) -> None:
         """Apply the task's resource limits, and switch its app to the worker's store.
@@ -388,13 +388,13 @@ class ChildJobServer:
 
         The worker then starts the timeout for that call.
         """
-        self._send(Pass(begins=True))
+        self._send(PassBoundary(begins=True))
 
     def end_pass(self, run: Run) -> None:
         """Count one successful iteration of a task that runs in an endless loop, and report it to the worker."""
         if run.pace is not None:
             run.record_pass(run.pace)
-        self._send(Pass(begins=False))
+        self._send(PassBoundary(begins=False))
 
     def note(self, note: JobUpdate) -> None:
         if isinstance(note, JobProgress):
@@ -415,7 +415,7 @@ class ChildJobServer:
         return self._lease_until - self._clock.steady()
 
     def set_awaited_jobs(self, key: ClaimKey, job_ids: tuple[bytes, ...]) -> None:  # noqa: ARG002  a child has one run
-        self._send(Waits(job_ids))
+        self._send(AwaitedJobs(job_ids))
 
     def begin_effects(self, session_id: bytes) -> EffectsTransaction:
         """Open a transaction for `ctx.transaction()` on a connection that belongs to this child process."""

@@ -1,4 +1,7 @@
-"""The messages that a worker and its child processes exchange, each sent as one JSON frame."""
+"""The messages that a worker and its child processes exchange, each sent as one JSON frame.
+
+Do not change a tag. After an upgrade in place, a worker that is still running starts children with the new code.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from relet.store.port.values import JobProgress, JobUpdate, JobUsage, LimitPause
 from relet.work.claiming.update_buffer import LineKey
 
 
-class Begin(msgspec.Struct, tag="begin"):
+class StartRun(msgspec.Struct, tag="begin"):
     """Worker to child: run this claimed job."""
 
     claim: Claim
@@ -30,7 +33,7 @@ class Begin(msgspec.Struct, tag="begin"):
     keys: str = ""
 
 
-class Halt(msgspec.Struct, tag="halt"):
+class StopRun(msgspec.Struct, tag="halt"):
     """Worker to child: stop the current run. A signal follows to interrupt the function."""
 
     ended: Ended
@@ -44,13 +47,13 @@ class LeaseRenewed(msgspec.Struct, tag="lease"):
     left_us: int
 
 
-class Leave(msgspec.Struct, tag="leave"):
-    """A message that asks a child process's job to finish its current piece of work and then stop."""
+class StopGracefully(msgspec.Struct, tag="leave"):
+    """Worker to child: let the run finish its current piece of work, and then stop."""
 
     reason: str
 
 
-class Receipt(msgspec.Struct, tag="receipt"):
+class StepRecorded(msgspec.Struct, tag="receipt"):
     """Worker to child: the store's reply to a request to save the state of a flow step."""
 
     claim: ClaimKey
@@ -76,18 +79,15 @@ class Preload(msgspec.Struct, tag="preload"):
     """True for the fork server of `fork_children`, which closes connections to make its process safe to fork."""
 
 
-ToChild = Begin | Halt | LeaseRenewed | Leave | Preload | Receipt
+ToChild = StartRun | StopRun | LeaseRenewed | StopGracefully | Preload | StepRecorded
 
 
-class Begun(msgspec.Struct, tag="begun"):
+class RunStarted(msgspec.Struct, tag="begun"):
     """Child to worker: the task's module is imported and its function is about to start."""
 
 
-class Pass(msgspec.Struct, tag="pass"):
-    """A child process's message to the worker about a task that runs in an endless loop.
-
-    `begins` is True when an iteration starts, and False when the iteration has succeeded.
-    """
+class PassBoundary(msgspec.Struct, tag="pass"):
+    """Child to worker: a pass of a continuous task starts (`begins`), or has succeeded."""
 
     begins: bool
 
@@ -109,7 +109,7 @@ class UpdateMessage(msgspec.Struct, tag="said"):
         return note
 
 
-class Waits(msgspec.Struct, tag="waits"):
+class AwaitedJobs(msgspec.Struct, tag="waits"):
     """Child to worker: the task is waiting for these jobs and batches.
 
     An empty tuple means that it has stopped waiting.
@@ -118,7 +118,7 @@ class Waits(msgspec.Struct, tag="waits"):
     job_ids: tuple[bytes, ...]
 
 
-class Logged(msgspec.Struct, tag="logged"):
+class LogMessage(msgspec.Struct, tag="logged"):
     """Child to worker: a record of the standard `logging` module."""
 
     logger: str
@@ -135,7 +135,7 @@ class Logged(msgspec.Struct, tag="logged"):
     """The logger at which the worker continues. The child has already run the handlers of the loggers below it."""
 
 
-class Done(msgspec.Struct, tag="done"):
+class RunFinished(msgspec.Struct, tag="done"):
     """Child to worker: the run has finished with this outcome."""
 
     outcome: Outcome
@@ -152,14 +152,14 @@ class Done(msgspec.Struct, tag="done"):
     """True if the job left no state behind, so that the process can run another job."""
 
 
-class Progressed(msgspec.Struct, tag="progressed"):
-    """Tells the worker that the flow in its child process has saved a new step.
+class FlowProgressed(msgspec.Struct, tag="progressed"):
+    """Child to worker: the flow has saved a new step.
 
     That counts as progress, so the worker resets the flow's failure and crash counters.
     """
 
 
-class Concluding(msgspec.Struct, tag="concluding"):
+class TransactionEnding(msgspec.Struct, tag="concluding"):
     """Child to worker: the function has ended, and its `ctx.transaction()` is about to be committed or rolled back."""
 
 
@@ -171,7 +171,17 @@ class Preloaded(msgspec.Struct, tag="preloaded"):
     failed: bool = False
 
 
-FromChild = Preloaded | Begun | Concluding | Progressed | Pass | UpdateMessage | Waits | Logged | Done
+FromChild = (
+    Preloaded
+    | RunStarted
+    | TransactionEnding
+    | FlowProgressed
+    | PassBoundary
+    | UpdateMessage
+    | AwaitedJobs
+    | LogMessage
+    | RunFinished
+)
 
 to_child: msgspec.json.Decoder[ToChild] = msgspec.json.Decoder(ToChild)
 from_child: msgspec.json.Decoder[FromChild] = msgspec.json.Decoder(FromChild)

@@ -12,7 +12,7 @@ from operator import call
 from relet.context.context import Running, enter
 from relet.logs.output import is_own_record
 from relet.store.connections.current import unless_replayed
-from relet.work.executors.child_protocol import Logged
+from relet.work.executors.child_protocol import LogMessage
 
 _STANDARD_ATTRIBUTES = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 
@@ -25,7 +25,7 @@ class RelayHandler(logging.Handler):
 
     def __init__(self) -> None:
         super().__init__()
-        self.send: Callable[[Logged], None] = lambda _line: None
+        self.send: Callable[[LogMessage], None] = lambda _line: None
         """Sends a record to the worker. Records are dropped until the child has set this."""
         self._fallback: logging.Handler | None = None
 
@@ -49,15 +49,15 @@ class RelayHandler(logging.Handler):
         with suppress(Exception):
             (call if is_own_record(record) else unless_replayed)(partial(self._send_quietly, _to_message(record)))
 
-    def _send_quietly(self, line: Logged) -> None:
+    def _send_quietly(self, line: LogMessage) -> None:
         with suppress(Exception):
             self.send(line)
 
 
-def _to_message(record: logging.LogRecord) -> Logged:
+def _to_message(record: logging.LogRecord) -> LogMessage:
     extra = {name: str(value) for name, value in vars(record).items() if name not in _STANDARD_ATTRIBUTES}
     stack = record.exc_text or (logging.Formatter().formatException(record.exc_info) if record.exc_info else None)
-    return Logged(
+    return LogMessage(
         record.name,
         record.levelno,
         record.getMessage(),
@@ -85,12 +85,12 @@ class RelayedRecord(logging.LogRecord):
     """A log record that was created in a child process and is logged again in the worker."""
 
 
-def relay(line: Logged, run: Running | None) -> None:
+def relay(line: LogMessage, run: Running | None) -> None:
     """Log a record from a child process, as if the task were running in the worker's process."""
     Context().run(_log, line, run)
 
 
-def _log(line: Logged, run: Running | None) -> None:
+def _log(line: LogMessage, run: Running | None) -> None:
     if run is not None:
         enter(run)
     record = RelayedRecord(line.logger, line.level, line.path, line.line, line.text, None, None, line.function)

@@ -25,22 +25,22 @@ from relet.settings import Settings
 from relet.store.open import working_folder
 from relet.work.executors.child_process import IMPORT_TIMEOUT_US, ChildBounds, ChildProcess, spawn
 from relet.work.executors.child_protocol import (
-    Begin,
-    Begun,
-    Concluding,
-    Done,
-    Halt,
+    AwaitedJobs,
+    FlowProgressed,
     LeaseRenewed,
-    Leave,
-    Logged,
-    Pass,
+    LogMessage,
+    PassBoundary,
     Preload,
     Preloaded,
-    Progressed,
-    Receipt,
+    RunFinished,
+    RunStarted,
+    StartRun,
+    StepRecorded,
+    StopGracefully,
+    StopRun,
     TaskAddress,
+    TransactionEnding,
     UpdateMessage,
-    Waits,
     from_child,
 )
 from relet.work.executors.fork_servers import ForkServers
@@ -230,19 +230,19 @@ class ProcessPool:
         match from_child.decode(body):
             case Preloaded() as preloaded if child.is_idle:
                 self._handle_preloaded(child, preloaded)
-            case Begun() if run is not None:
+            case RunStarted() if run is not None:
                 self._handle_begun(child, run)
-            case Pass(begins) if run is not None:
+            case PassBoundary(begins) if run is not None:
                 (self._runner.begin_pass if begins else self._runner.end_pass)(run)
-            case Concluding() if run is not None:
+            case TransactionEnding() if run is not None:
                 run.is_concluding = True
-            case Progressed() if run is not None:
+            case FlowProgressed() if run is not None:
                 run.reset_failures()
-            case Waits(job_ids) if run is not None:
+            case AwaitedJobs(job_ids) if run is not None:
                 self._runner.set_awaited_jobs(run.key, job_ids)
-            case Done() as done:
+            case RunFinished() as done:
                 self._handle_done(child, done)
-            case Logged() as line:
+            case LogMessage() as line:
                 relay(line, run)
             case UpdateMessage() as update if run is not None:
                 note = update.note()
@@ -276,10 +276,10 @@ class ProcessPool:
         left_us = self._runner.lease_left_us(run.session_id)
         level = root_logger.getEffectiveLevel()
         child.send(
-            Begin(run.claim, *location, self._runner.worker, run.session_id, left_us, self._url, level, self._keys)
+            StartRun(run.claim, *location, self._runner.worker, run.session_id, left_us, self._url, level, self._keys)
         )
         run.on_recorded = lambda key, answer: self._post(
-            lambda: child.run is run and child.send(Receipt(run.key, key, answer))
+            lambda: child.run is run and child.send(StepRecorded(run.key, key, answer))
         )
         run.on_graceful_stop = lambda: self._post(lambda: self._send_graceful_stop(run))
         self._send_graceful_stop(run)
@@ -313,20 +313,20 @@ class ProcessPool:
     def _send_graceful_stop(self, run: Run) -> None:
         child = run.handle
         if isinstance(child, ChildProcess) and child.run is run and run.graceful_stop_reason is not None:
-            child.send(Leave(run.graceful_stop_reason))
+            child.send(StopGracefully(run.graceful_stop_reason))
 
     def _interrupt(self, run: Run) -> None:
         child = run.handle
         stop = run.stop
         if not isinstance(child, ChildProcess) or child.run is not run or stop is None:
             return
-        child.send(Halt(stop.ended, stop.reason, stop.lost))
+        child.send(StopRun(stop.ended, stop.reason, stop.lost))
         if stop.lost or not run.begun:
             child.kill()
         else:
             child.terminate()
 
-    def _handle_done(self, child: ChildProcess, done: Done) -> None:
+    def _handle_done(self, child: ChildProcess, done: RunFinished) -> None:
         run, child.run = child.run, None
         if run is not None:
             run.drop_references()
