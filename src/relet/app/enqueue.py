@@ -416,11 +416,16 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             return given
         # With autocommit off, an enqueue normally joins Django's transaction even outside atomic().
         # Relet's own CLI and HTTP handlers must not join it, because they would never commit it.
-        # Those handlers bring their own database connection, so `is_brought` identifies them.
+        # Those handlers bring their own database connection, so `has_own_connection` identifies them.
         joined = find_django_transaction(
-            lambda: self._transaction_writer.location, manual=not self._shared_store.is_brought
+            lambda: self._transaction_writer.location, manual=not self._shared_store.has_own_connection
         )
-        if joined is None and store_tx is None and not self._warned_in_atomic and not self._shared_store.is_brought:
+        if (
+            joined is None
+            and store_tx is None
+            and not self._warned_in_atomic
+            and not self._shared_store.has_own_connection
+        ):
             self._warn_in_atomic_block()
         return joined
 
@@ -452,7 +457,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         if not self._is_overridden and is_test_running():
             self._switch_to_test_store()
         binding = self._binding.get()
-        if (binding is not None and binding.is_active) or self._shared_store.is_brought:
+        if (binding is not None and binding.is_active) or self._shared_store.has_own_connection:
             return False
         location = (
             StoreLocation(self._program_url or self.url) if self._is_overridden else self._transaction_writer.location

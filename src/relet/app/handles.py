@@ -279,7 +279,7 @@ class Job(JobAdvice, Generic[R_co]):
             if watcher.over:
                 return
             if watcher.pause_us:
-                self._app._shared_store.refuse_vain_wait(f"Job {self.id}", self._id_bytes)
+                self._app._shared_store.refuse_endless_wait(f"Job {self.id}", self._id_bytes)
                 with waiting_for(self._id_bytes):
                     await sleep(watcher.pause_us / SECOND)
 
@@ -436,7 +436,7 @@ def poll_until_ended(
         polled = yield Pause()
     if has_ended(polled):
         return polled
-    app._shared_store.refuse_vain_wait(label, waited_for)
+    app._shared_store.refuse_endless_wait(label, waited_for)
     with waiting_for(waited_for):
         while not has_ended(polled):
             now = clock.steady()
@@ -445,7 +445,7 @@ def poll_until_ended(
                 raise ResultTimeout(timeout_message(polled, format_us(deadline - began)) + hint)
             # If the caller supplied its own database connection, poll for the result on it.
             # The usual polling thread has another connection, and may not see the caller's writes.
-            if app._shared_store.is_brought:
+            if app._shared_store.has_own_connection:
                 polled = yield Pause(min(deadline - now, poll_interval_us(OWN_POLL_SLOWDOWN * (now - began))))
             else:
                 with app._shared_store.end_watcher.watch(waited_for, now - began) as ended:

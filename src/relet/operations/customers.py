@@ -6,7 +6,6 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from itertools import chain, starmap
-from operator import itemgetter
 
 from msgspec.structs import asdict, replace
 
@@ -29,6 +28,7 @@ from relet.rules.limits.customer import ARGS, CUSTOMER, TENANT, CustomerHold, ch
 from relet.rules.limits.limits import format_rates, parse_rates
 from relet.rules.monitoring.cause import cause_key
 from relet.runtime.clock import MS
+from relet.store.port.admin import CustomerJob
 from relet.store.port.insights import Insights
 from relet.store.port.page import MAX_PAGE_SIZE
 
@@ -142,7 +142,7 @@ def _count_jobs(insights: Insights, field: str, since: int) -> tuple[_JobGroups,
     which shows whether the counts are complete.
     """
     rows = insights.customer_jobs(since, MAX_COUNTED)
-    seen = Counter(map(itemgetter(0), rows))
+    seen = Counter(row.state for row in rows)
     groups = _group_jobs(field, rows)
     for state in (state for state in PENDING_STATES if seen[state] >= MAX_COUNTED):
         flood = next(group[0] for group, _ in groups.most_common() if group[1] == state)
@@ -154,7 +154,7 @@ def _count_jobs(insights: Insights, field: str, since: int) -> tuple[_JobGroups,
     return groups, seen
 
 
-def _group_jobs(field: str, rows: Sequence[tuple[str, str, str, str | None, str]]) -> _JobGroups:
+def _group_jobs(field: str, rows: Sequence[CustomerJob]) -> _JobGroups:
     if not rows:
         return Counter()
     states, tasks, args, options, errors = zip(*rows, strict=True)
@@ -209,10 +209,11 @@ def _read_costs(call: Invocation, params: ListCustomers, since: int) -> tuple[li
         sums = costs.add_up.run(call, costs.SumCosts([TENANT], params.since)).costs
         return [(cost.tenant or "", cost.unit, cost.amount) for cost in sums], 0
     rows = call.store.insights.customer_usage(since, MAX_COUNTED)
-    values = field_values(params.field, [row[0] for row in rows], [row[1] for row in rows])
-    return [(value, unit_of(row[2], row[3]), Decimal(row[4])) for value, row in zip(values, rows, strict=True)], len(
-        rows
-    )
+    values = field_values(params.field, [row.args for row in rows], [row.options for row in rows])
+    amounts = [
+        (value, unit_of(row.kind, row.unit), Decimal(row.amount)) for value, row in zip(values, rows, strict=True)
+    ]
+    return amounts, len(rows)
 
 
 @query("customers.holds", "/customers/holds")

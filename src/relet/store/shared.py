@@ -84,7 +84,7 @@ class SharedStore:
             yield
 
     @property
-    def is_brought(self) -> bool:
+    def has_own_connection(self) -> bool:
         """Whether the calling code has its own database connection instead of the one that all threads share.
 
         It has one inside a transaction on this store, or if it has supplied a connection with `self.through()`.
@@ -101,12 +101,12 @@ class SharedStore:
         """Remember that the caller's open transaction has written this job. Do nothing outside a transaction.
 
         The job cannot run before the commit, so waiting for its result inside the transaction would hang forever. This
-        record lets `refuse_vain_wait` raise an error for such a wait.
+        record lets `refuse_endless_wait` raise an error for such a wait.
         """
         if (connection := self.transaction) is not None:
             connection.uncommitted_ids.add(job_id)
 
-    def refuse_vain_wait(self, what: str, waited_for: bytes = b"") -> None:
+    def refuse_endless_wait(self, what: str, waited_for: bytes = b"") -> None:
         """Raise UsageError if the caller's open transaction blocks the job or batch that it is about to wait for.
 
         `what` describes the wait for the error message. `waited_for` is the id of the job or batch.
@@ -125,6 +125,10 @@ class SharedStore:
                 "ctx.transaction(), which commits only when the task returns. You can also enqueue a follow-up job "
                 "with task.options(after=job)."
             )
+
+    # Earlier releases exposed these names through `app.shared`.
+    is_brought = has_own_connection
+    refuse_vain_wait = refuse_endless_wait
 
     @property
     def end_watcher(self) -> EndWatcher:

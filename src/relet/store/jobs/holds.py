@@ -26,6 +26,7 @@ from relet.store.db.options import options_of
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import consequences
 from relet.store.jobs.reorder import job_params, lock_pending_jobs, postpone
+from relet.store.port.admin import CustomerJob, CustomerUsage
 from relet.store.port.isolation import NO_LIMIT, Selection
 from relet.store.port.page import LAST_ID, like_pattern
 
@@ -114,19 +115,17 @@ class HoldReading(StoreMethods):
     def holds(self) -> list[CustomerHold]:
         return [hold for *row, now, _ in self._read_rows("hold_rows") if (hold := CustomerHold(*row)).is_active(now)]
 
-    def customer_jobs(self, since_at: int, cap: int) -> list[tuple[str, str, str, str | None, str]]:
-        return self._read_rows("customer_jobs", since_at=since_at, cap=cap)
+    def customer_jobs(self, since_at: int, cap: int) -> list[CustomerJob]:
+        return list(map(CustomerJob._make, self._read_rows("customer_jobs", since_at=since_at, cap=cap)))
 
-    def older_customer_jobs(
-        self, state: State, skip: int, without: str, cap: int
-    ) -> list[tuple[str, str, str, str | None, str]]:
+    def older_customer_jobs(self, state: State, skip: int, without: str, cap: int) -> list[CustomerJob]:
         with self._db.read() as tx:
             newest = tx.all("insight_window", before=LAST_ID, n=skip, state=state.value)
             if not newest:
                 return []
             bounds = {"state": state.value, "job_id": newest[0][0], "n": 10 * cap, "cap": cap}
             rows = tx.all("customer_older_jobs", text_like=like_pattern(storable(without)), **bounds)
-        return [(state.value, task, args, options, "") for task, args, options in rows]
+        return [CustomerJob(state.value, task, args, options) for task, args, options in rows]
 
-    def customer_usage(self, since_at: int, cap: int) -> list[tuple[str, str | None, str, str, str]]:
-        return self._read_rows("customer_usage", since_at=since_at, cap=cap)
+    def customer_usage(self, since_at: int, cap: int) -> list[CustomerUsage]:
+        return list(map(CustomerUsage._make, self._read_rows("customer_usage", since_at=since_at, cap=cap)))

@@ -34,6 +34,27 @@ class BulkRow(NamedTuple):
     ended_at: int | None
 
 
+class CustomerJob(NamedTuple):
+    """A job that is counted for its customer, who is named in its arguments or options."""
+
+    state: str
+    task: str
+    args: str
+    options: str | None
+    error: str = ""
+    """The error of a dead job."""
+
+
+class CustomerUsage(NamedTuple):
+    """An entry of usage or cost, with the arguments and options of the job that reported it."""
+
+    args: str
+    options: str | None
+    kind: str
+    unit: str
+    amount: str
+
+
 class BulkItem(NamedTuple):
     """A job that a bulk action has selected."""
 
@@ -276,31 +297,27 @@ class AdminInsights(Protocol):
         """Return the customer pauses and throttles that are in force."""
         ...
 
-    def customer_jobs(self, since_at: int, cap: int) -> list[tuple[str, str, str, str | None, str]]:
-        """Return (state, task, args, options, error) of recent jobs, so that they can be grouped by customer.
+    def customer_jobs(self, since_at: int, cap: int) -> list[CustomerJob]:
+        """Return recent jobs, so that they can be grouped by customer.
 
         Covers the newest `cap` jobs of each unfinished state, and up to `cap` unresolved dead letters that failed since
         `since_at`.
         """
         ...
 
-    def older_customer_jobs(
-        self, state: State, skip: int, without: str, cap: int
-    ) -> list[tuple[str, str, str, str | None, str]]:
+    def older_customer_jobs(self, state: State, skip: int, without: str, cap: int) -> list[CustomerJob]:
         """Sample the oldest jobs in `state`, to find more customers when one customer has most of the newest jobs.
 
         - `skip`: how many of the newest jobs to ignore, because the caller has already read them with `customer_jobs`.
         - `without`: the id of that busy customer. A job is ignored if its arguments or options contain this id.
         - `cap`: the maximum number of jobs to return. At most ten times as many are examined.
-
-        Each returned row is (state, task, args, options, error).
         """
         ...
 
-    def customer_usage(self, since_at: int, cap: int) -> list[tuple[str, str | None, str, str, str]]:
+    def customer_usage(self, since_at: int, cap: int) -> list[CustomerUsage]:
         """Return the resource usage, such as tokens, that jobs have reported since `since_at`, for totals by customer.
 
-        Each row is (job arguments, job options, kind, unit, amount). Only the newest `cap` reports are read.
+        Only the newest `cap` reports are read.
         """
         ...
 
