@@ -28,7 +28,7 @@ from relet.work.registry import RegisteredTask
 
 _PLAIN_TASK = TaskSpec()
 _PLAIN_CALL = CallSpec()
-_STEP_OPTIONS = (
+STEP_OPTIONS = (
     "retry",
     "timeout_us",
     "priority",
@@ -41,7 +41,8 @@ _STEP_OPTIONS = (
 """The options that a task may have if a flow runs it with `flow.step`.
 
 `flow.step` calls the task directly instead of enqueueing it. Some of these options, such as `priority`, are then simply
-ignored. A task with an option that is not listed here must run as a job of its own.
+ignored. A task with an option that is not listed here must run as a job of its own. A test fails for a new field of
+`TaskSpec` or `CallSpec` until it is listed here, or is named there as one that needs a job.
 """
 
 
@@ -244,7 +245,7 @@ def queue_option(task: AnyTask) -> str:
         for field in spec.__struct_fields__:
             value = getattr(spec, field)
             if (
-                field not in _STEP_OPTIONS
+                field not in STEP_OPTIONS
                 and value != getattr(default, field)
                 and (field, value) != ("executor", "thread")
             ):

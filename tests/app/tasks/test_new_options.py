@@ -1,0 +1,35 @@
+"""A new option fails these tests until it is decided whether flow steps and routines support it."""
+
+from relet.app.tasks.options import CallSpec, TaskOptions, TaskSpec
+from relet.app.tasks.routine_options import RoutineOptions
+from relet.work.flows.prepare import STEP_OPTIONS
+
+NEEDS_A_JOB = {
+    *("queue", "needs", "limits", "fair_by", "breaker"),
+    *("unique", "on_conflict", "debounce_us", "max_wait_us", "rerun", "order", "order_on_dead"),
+    *("delay_us", "run_at", "after", "on_dep_failure", "tx"),
+    *("executor", "memory_bytes", "cpu_us"),
+    *("flow", "idle_us", "chunk", "is_adapted"),
+}
+"""The fields whose promise `flow.step` cannot keep, because it calls the function directly."""
+
+NOT_FOR_ROUTINES = {
+    *("unique", "on_conflict", "debounce", "max_wait", "rerun", "order", "order_on_dead"),
+    *("fair_by", "searchable", "expires"),
+}
+
+
+def test_each_option_is_either_allowed_or_refused_in_a_flow_step():
+    fields = {*TaskSpec.__struct_fields__, *CallSpec.__struct_fields__}
+
+    assert fields - set(STEP_OPTIONS) == NEEDS_A_JOB, (
+        "flow.step refuses a task that has the new option. If a step can obey or ignore it, add it to STEP_OPTIONS in "
+        "work/flows/prepare.py. Otherwise add it to NEEDS_A_JOB."
+    )
+    assert fields >= set(STEP_OPTIONS)
+
+
+def test_each_task_option_is_either_offered_to_routines_or_left_out():
+    assert TaskOptions.__annotations__.keys() - RoutineOptions.__annotations__.keys() == NOT_FOR_ROUTINES, (
+        "@app.routine lacks the new option. Add it to RoutineOptions and Routine, or else to NOT_FOR_ROUTINES."
+    )
