@@ -8,6 +8,7 @@ secrets have been redacted. A secret therefore never matches a filter. Otherwise
 
 from __future__ import annotations
 
+import inspect
 import re
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -133,6 +134,14 @@ class JobQuery(TaskFilter):
     """Match jobs that were enqueued with this unique key, such as `order:7`, including finished ones."""
     tags: Annotated[list[SearchText], msgspec.Meta(max_length=10)] | None = None
     """Match jobs by their tags, each written as `name=value`, or as `name` for any value."""
+
+    def __init_subclass__(cls) -> None:
+        """Refuse an input that has a field named like a filter. Its one value would serve as both."""
+        if clashes := sorted(inspect.get_annotations(cls).keys() & JobQuery.__struct_fields__):
+            raise TypeError(
+                f"{cls.__name__}.{clashes[0]} has the name of a filter in JobQuery, so its value would also select the "
+                "jobs. Rename whichever of the two is new."
+            )
 
 
 class Matcher(NamedTuple):

@@ -72,7 +72,8 @@ def add_dead_filter(group: FlagGroup) -> None:
 def job_filter_values(args: Namespace, *more: str) -> dict[str, Any]:
     """Return the values of the job filter flags that the user gave, by name. `more` names further flags to include."""
     names = (*JobQuery.__struct_fields__, *more)
-    return {name: value for name in names if (value := getattr(args, name, None)) not in (None, False)}
+    values = {name: getattr(args, name, None) for name in names}
+    return {name: value for name, value in values.items() if value is not None and value is not False}  # 0 is a value.
 
 
 def add_selection_arguments(parser: Parser, add_filter: Callable[[FlagGroup], None]) -> Parser:
