@@ -6,7 +6,7 @@ This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from heapq import heappop, heappush
 from uuid import UUID
 
@@ -49,10 +49,14 @@ def _mark_parent(job: NewJob, *, is_parent: bool) -> NewJob:
 def topological_order(jobs: Sequence[NewJob]) -> list[NewJob]:
     """Sort the jobs so that each comes after all jobs that it waits for, and otherwise keep their order.
 
+    Jobs with the same unique key keep their order too, because the first one gets the key. The exception is a later one
+    that the earlier one waits for.
+
     Raises UsageError with the cycle if there is one, for example if a job depends on its own batch.
     """
     known = {job.id: job for job in jobs}
     open_parents = _dependency_graph(jobs)
+    duplicates = _order_duplicates(known.values(), open_parents)
     nodes = list(open_parents)
     children: dict[bytes, list[int]] = {}
     for index, parents in enumerate(open_parents.values()):
@@ -60,16 +64,37 @@ def topological_order(jobs: Sequence[NewJob]) -> list[NewJob]:
             children.setdefault(parent, []).append(index)
     ready = [index for index, node in enumerate(nodes) if not open_parents[node]]
     ordered: list[bytes] = []
-    while ready:
-        node = nodes[heappop(ready)]
+    while len(ordered) < len(nodes):
+        if ready:
+            node = nodes[heappop(ready)]
+        elif node := next((later for later, earlier in duplicates.items() if open_parents[later] == {earlier}), b""):
+            open_parents[node].clear()
+        else:
+            for later, earlier in duplicates.items():
+                open_parents[later].discard(earlier)
+            raise UsageError(_cycle_message(known, open_parents))
         ordered.append(node)
         for index in children.get(node, ()):
-            open_parents[nodes[index]].discard(node)
-            if not open_parents[nodes[index]]:
-                heappush(ready, index)
-    if len(ordered) < len(nodes):
-        raise UsageError(_cycle_message(known, open_parents))
+            parents = open_parents[nodes[index]]
+            if node in parents:
+                parents.remove(node)
+                if not parents:
+                    heappush(ready, index)
     return [known[node] for node in ordered if node in known]
+
+
+def _order_duplicates(jobs: Iterable[NewJob], graph: dict[bytes, set[bytes]]) -> dict[bytes, bytes]:
+    """Make each job in the graph wait for the previous job with its unique key. Return the added {later: earlier}."""
+    added: dict[bytes, bytes] = {}
+    last_by_key: dict[tuple[str, str], bytes] = {}
+    for job in jobs:
+        if (key := job.options.unique) is not None:
+            earlier = last_by_key.get((job.task, key))
+            if earlier is not None and earlier not in graph[job.id]:
+                graph[job.id].add(earlier)
+                added[job.id] = earlier
+            last_by_key[job.task, key] = job.id
+    return added
 
 
 def _dependency_graph(jobs: Sequence[NewJob]) -> dict[bytes, set[bytes]]:

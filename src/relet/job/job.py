@@ -83,6 +83,18 @@ class Flag(IntFlag):
     """
 
 
+# These masks are plain integers, because each operation on an `IntFlag` creates an object.
+ENQUEUE_FLAGS = int(Flag.UNIQUE | Flag.PARENT | Flag.GATED | Flag.BATCH | Flag.FAIR | Flag.ORDERED)
+"""The flags of features that an enqueue must act on. Every route of an enqueue merely stores any other flag."""
+
+FAST_SUCCESS_FLAGS = int(Flag.UNIQUE | Flag.COUNTED | Flag.FAIR | Flag.FLOW | Flag.RESUMES | Flag.REPORTS_END)
+"""The flags with which each engine's fast statements can save a job's success.
+
+Such a success changes no other job. It only frees the job's unique key and its place under the queue's limit. A job with
+any other flag, including one from a newer version, takes the general path.
+"""
+
+
 class ParentEnd(StrEnum):
     """The outcome that a parent must have for its child job to run."""
 
@@ -292,6 +304,28 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
         return None if self.lifted_us is not None and bound_us <= self.lifted_us else bound_us
 
     @property
+    def flags(self) -> int:
+        """The `Flag` bits that follow from these options. Every new or retried job gets its flags from here."""
+        flags = 0
+        if self.unique is not None:
+            flags |= int(Flag.UNIQUE)
+        if self.gates:
+            flags |= int(Flag.GATED)
+        if self.batch is not None:
+            flags |= int(Flag.BATCH)
+        if self.fire is not None:
+            flags |= int(Flag.FIRED)
+        if self.fair is not None:
+            flags |= int(Flag.FAIR)
+        if self.notify is not None:
+            flags |= int(Flag.NOTIFY)
+        if self.order is not None:
+            flags |= int(Flag.ORDERED)
+        if self.reports_end:
+            flags |= int(Flag.REPORTS_END)
+        return flags
+
+    @property
     def time_limits(self) -> "TimeLimits":
         """The job's expiry and deadline options, which may change when the job is postponed."""
         return TimeLimits(self.expires_us, self.deadline_us, self.lifted_us)
@@ -349,25 +383,19 @@ class NewJob(msgspec.Struct, frozen=True, gc=False):
     """
 
     @property
-    def flags(self) -> Flag:
-        """The bit flags to store with the job, which record the features that it uses."""
-        options = self.options
-        flags = Flag.PARENT if self.is_parent else Flag.NONE
-        if options.unique is not None:
-            flags |= Flag.UNIQUE
-        if options.gates:
-            flags |= Flag.GATED
-        if options.batch is not None:
-            flags |= Flag.BATCH
-        if self.is_shared or options.fair is not None:
-            flags |= Flag.FAIR
-        if options.order is not None:
-            flags |= Flag.ORDERED
-        if options.notify is not None:
-            flags |= Flag.NOTIFY
-        if options.reports_end:
-            flags |= Flag.REPORTS_END
-        return flags if options.fire is None else flags | Flag.FIRED
+    def flags(self) -> int:
+        """The `Flag` bits to store with the job, which record the features that it uses."""
+        flags = self.options.flags
+        if self.is_parent:
+            flags |= int(Flag.PARENT)
+        if self.is_shared:
+            flags |= int(Flag.FAIR)
+        return flags
+
+    @property
+    def is_timed(self) -> bool:
+        """Whether the job has a delay or a due time, and so may not be due yet."""
+        return self.delay_us > 0 or self.run_at is not None
 
     @property
     def waits(self) -> bool:

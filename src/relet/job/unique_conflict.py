@@ -4,7 +4,7 @@ The functions here decide whether the existing job will still do the work, and w
 the new call.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -82,6 +82,11 @@ class ConflictAction(Enum):
     """Enqueue the new job to run after the existing one."""
 
 
+def key_of(job: NewJob) -> tuple[str, str]:
+    """Return (task name, unique key), the pair by which duplicates of this job are recognized."""
+    return job.task, job.options.unique or ""
+
+
 def choose_action(job: NewJob, holder: KeyHolder) -> ConflictAction:
     """Decide what to do with a new job whose unique key is already held by the existing job `holder`.
 
@@ -114,6 +119,28 @@ def is_plain_duplicate(job: NewJob, holder_options: Options) -> bool:
     Use it only if the existing job is not being cancelled and is not waiting for a parent job.
     """
     return job.on_conflict == "existing" and not (job.rerun or job.after or _has_time_limit(job, holder_options))
+
+
+def only_drops_duplicates(jobs: Sequence[NewJob]) -> bool:
+    """Return whether no job of this enqueue call asks to change a duplicate, or conflicts with another job of the call.
+
+    If several of the jobs then have the same free unique key, the first is created and the others are simply dropped.
+    """
+    first_by_key: dict[tuple[str, str], NewJob] = {}
+    for job in jobs:
+        if (key := job.options.unique) is None:
+            continue
+        if job.rerun or job.on_conflict not in ("existing", "raise"):
+            return False
+        first = first_by_key.setdefault((job.task, key), job)
+        if first is not job and (
+            job.on_conflict == "raise"
+            or job.after
+            or first.after
+            or job.options.time_limits != first.options.time_limits
+        ):
+            return False
+    return True
 
 
 def _has_time_limit(job: NewJob, holder_options: Options) -> bool:
@@ -225,7 +252,7 @@ def merged_flags(job: NewJob, holder: KeyHolder) -> int:
     if not takes_arguments(job):
         return holder.flags
     # A duplicate can add or replace the `notify` URL, but it never removes it.
-    return holder.flags & ~_OPTION_FLAGS | int(job.flags) & (_OPTION_FLAGS | int(Flag.NOTIFY))
+    return holder.flags & ~_OPTION_FLAGS | job.flags & (_OPTION_FLAGS | int(Flag.NOTIFY))
 
 
 def next_due(job: NewJob, holder: KeyHolder) -> int | None:

@@ -91,7 +91,7 @@ def build(store: Store, bed: Bed) -> DependentJobs:
 def enqueue_unresolved(store: Store, jobs: list[NewJob]) -> object:
     """Store the jobs without resolving their dependencies, as if the producer had crashed in between."""
     any_store: Any = store
-    return any_store._commit_jobs(jobs, ())
+    return any_store._commit_general(jobs, ())
 
 
 def _after(*parents: NewJob | NewBatch, need: ParentEnd = ParentEnd.SUCCESS, hold: bool = False) -> NewJob:

@@ -9,6 +9,7 @@ import pytest
 from relet.clock import SECOND
 from relet.job.job import After, NewJob, Options
 from relet.job.outcome import Ended
+from relet.store.jobs.enqueue_routes import Route
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates
 from tests.store.beds import PostgresBed
@@ -50,10 +51,10 @@ class ShareScenario:
 
     def enqueue(self, store: Store) -> object:
         jobs = [job_of("b"), job_of("a", unique="k"), job_of("a"), new(options=Options(unique="j"))]
-        return without_retry(store, "_commit_jobs")(store, jobs, ())
+        return without_retry(store, "_write_fast")(store, Route.BULK, jobs, ())
 
     def enqueue_with_a_key(self, store: Store) -> object:
-        return without_retry(store, "_commit_jobs")(store, [job_of("b", unique="j")], ())
+        return without_retry(store, "_write_fast")(store, Route.BULK, [job_of("b", unique="j")], ())
 
     def promote(self, store: Store) -> object:
         return store.promote(10)

@@ -6,29 +6,26 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, cast
 from uuid import UUID
 
-from relet.job.dependencies import mark_parents
 from relet.job.job import NewBatch, NewJob
 from relet.runtime.clock import Clock
 from relet.store.db.db_connection import Params, Row
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.db.statements import LazyStatements, for_postgres, for_sqlite, load, parameters, rename
 from relet.store.dependencies import order_keys
-from relet.store.jobs.enqueue import EnqueueScript, check_queues_open, enqueue_script, queue_closed_error, write_batches
-from relet.store.jobs.insert_params import CHUNK, Arrays, group_by_flags, is_timed
+from relet.store.jobs.enqueue import EnqueueScript, check_queues_open, queue_closed_error, write_batches
+from relet.store.jobs.insert_params import CHUNK, Arrays, group_by_flags
 from relet.store.limits.shares import has_share, mark_shared
 from relet.store.port.values import Enqueued
 
-PARTS = {
-    "bulk_ready": ("part_fresh", "part_inserted", "part_ready", "part_closed"),
-    "bulk_waiting": ("part_fresh", "part_inserted", "part_waiting", "part_closed"),
-    "bulk_due": ("part_fresh", "part_inserted", "part_due", "part_closed"),
-}
-"""Maps each bulk insert statement to the names of the SQL fragments that make it up.
+PARTS = {"bulk_ready": "part_ready", "bulk_waiting": "part_waiting", "bulk_due": "part_due"}
+"""Maps each bulk insert statement to the SQL fragment that writes its state rows.
 
 - `bulk_ready` inserts jobs that are due now.
 - `bulk_due` inserts delayed jobs.
 - `bulk_waiting` inserts jobs that must wait for a check after the commit. These jobs use a named concurrency or rate
   limit, or a queue in which tenants take turns.
+
+Each also has a variant, such as `bulk_ready_repeatable`, that skips jobs which already exist.
 """
 
 _LISTS = Arrays(list, list, list)
@@ -39,8 +36,6 @@ class Dialect(NamedTuple):
 
     texts: Mapping[str, str]
     bind: Callable[[Params], Params]
-    script: Callable[[Sequence[NewJob], Sequence[NewBatch]], EnqueueScript]
-    """A generator function that yields the SQL statements of an enqueue and does no I/O itself."""
     pack: Callable[[SqlStep], Sequence[Params]] = lambda step: step.rows
 
     def prepared(self, step: SqlStep) -> tuple[str, Sequence[Params]]:
@@ -54,7 +49,7 @@ def sqlite_dialect(clock: Clock) -> Dialect:
     def bind(params: Params) -> Params:
         return {**params, "now_us": clock.now(), "steady_us": clock.steady(), "boot": clock.boot()}
 
-    return Dialect(LazyStatements(load("sqlite"), lambda _name, text: for_sqlite(text)), bind, enqueue_script)
+    return Dialect(LazyStatements(load("sqlite"), lambda _name, text: for_sqlite(text)), bind)
 
 
 def postgres_dialect(schema: str) -> Dialect:
@@ -74,14 +69,17 @@ def postgres_dialect(schema: str) -> Dialect:
         }
 
     texts = load("postgres")
-    texts.update((name, "\n".join(texts[part] for part in parts)) for name, parts in PARTS.items())
+    for name, state_part in PARTS.items():
+        rest = [texts["part_inserted"], texts[state_part], texts["part_closed"]]
+        texts[name] = "\n".join([texts["part_fresh"], *rest])
+        texts[f"{name}_repeatable"] = "\n".join([texts["part_fresh"], texts["part_repeatable"], *rest])
     names = {name: tuple(parameters(text)) for name, text in texts.items()}
 
     def pack(step: SqlStep) -> Sequence[Params]:
         param_names = names[step.name]
         return [columns(param_names, step.rows)] if step.rows and takes_arrays(param_names) else step.rows
 
-    return Dialect({name: typed(text) for name, text in texts.items()}, bind, bulk_script, pack)
+    return Dialect({name: typed(text) for name, text in texts.items()}, bind, pack)
 
 
 def _ids_as_text(value: Any) -> Any:
@@ -95,29 +93,23 @@ def normalize_rows(rows: Iterable[Iterable[Any]]) -> list[Row]:
     return [tuple(value.bytes if isinstance(value, UUID) else value for value in row) for row in rows]
 
 
-def bulk_script(jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> EnqueueScript:
-    """Yield the SQL statements that enqueue these jobs on PostgreSQL.
+def keyless_script(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> EnqueueScript:
+    """Yield the SQL statements of the route `KEYLESS`, for jobs without unique keys and parents on PostgreSQL.
 
-    If no job has a unique key or depends on another job, a bulk insert is used. It passes each column as a Python list,
-    which the driver sends as an array.
+    Its bulk inserts pass each column as a Python list, which the driver sends as an array.
     """
-    jobs = mark_parents(jobs)
-    simple = [job for job in jobs if job.options.unique is None and not job.after]
-    if len(simple) < len(jobs):
-        # For a duplicate, the enqueue writes nothing and returns the existing job, which may not be replicated yet.
-        # Make the commit wait for the synchronous standby anyway, so that a failover cannot lose that job.
-        yield SqlStep("standby_await", [{}], fetch=True)
-        return (yield from enqueue_script(jobs, batches, external=True))
-    for group in group_by_flags(simple):
+    # A caller can choose the id of a single job, and may then repeat the call. Larger calls always have new ids.
+    repeatable = len(jobs) == 1
+    for group in group_by_flags(jobs):
         for start in range(0, len(group), CHUNK):
-            yield from _insert_chunk(group[start : start + CHUNK])
+            yield from _insert_chunk(group[start : start + CHUNK], repeatable=repeatable)
     answers = {job.id: Enqueued(job.id, True) for job in jobs}
     yield from write_batches(jobs, batches, answers)
     yield from order_keys.join(order_keys.keys_of(jobs))
     return list(answers.values())
 
 
-def _insert_chunk(jobs: Sequence[NewJob]) -> SqlScript[None]:
+def _insert_chunk(jobs: Sequence[NewJob], *, repeatable: bool) -> SqlScript[None]:
     name = "bulk_ready"
     params = _LISTS.columns(jobs)
     # Some jobs must wait for their turn, because of a concurrency or rate limit, or fair sharing between tenants.
@@ -126,13 +118,13 @@ def _insert_chunk(jobs: Sequence[NewJob]) -> SqlScript[None]:
         name = "bulk_waiting"
         zeros = [0] * len(jobs)
         params |= _LISTS.due(jobs) | {"edge_integers": zeros, "told_integers": zeros}
-    elif any(map(is_timed, jobs)):
+    elif any(job.is_timed for job in jobs):
         name = "bulk_due"
         params = params | _LISTS.due(jobs)
-    closed = yield SqlStep(name, [params], fetch=True)
+    closed = yield SqlStep(f"{name}_repeatable" if repeatable else name, [params], fetch=True)
     # The plain insert does not work for a queue where tenants take turns. Mark that queue's jobs, and insert again.
     if closed and closed[0][1] is None:
         for group in group_by_flags(mark_shared(jobs, (yield from check_queues_open(jobs)))):
-            yield from _insert_chunk(group)
+            yield from _insert_chunk(group, repeatable=repeatable)
     elif closed:
         raise queue_closed_error(*closed[0])

@@ -26,11 +26,12 @@ from relet.store.external_tx.connection import (
     AsyncExternalConnection,
     ExternalConnection,
 )
-from relet.store.external_tx.dialect import Dialect, normalize_rows, postgres_dialect, sqlite_dialect
+from relet.store.external_tx.dialect import Dialect, keyless_script, normalize_rows, postgres_dialect, sqlite_dialect
 from relet.store.external_tx.identity import IDENTITY_SQL
 from relet.store.external_tx.location import StoreLocation
-from relet.store.jobs.enqueue import EnqueueScript, starts_waiting
-from relet.store.jobs.single_enqueue import enqueue_single, single_job
+from relet.store.jobs.enqueue import EnqueueScript, enqueue_script, starts_waiting
+from relet.store.jobs.enqueue_routes import POSTGRES_CALLER_ROUTES, Route, choose_route
+from relet.store.jobs.single_enqueue import enqueue_single
 from relet.store.open import is_cluster, store_location
 from relet.store.port.values import Enqueued
 
@@ -249,23 +250,26 @@ class Transactions:
         self, jobs: Sequence[NewJob], batches: Sequence[NewBatch], after_commit: AfterCommit | None
     ) -> ExternalScript[list[Enqueued]]:
         jobs = jobs if self._cipher is None else self._cipher.encrypt_jobs(jobs)
-        general = self._dialect.script(jobs, batches)
         if self.location.engine == "sqlite":
-            return (yield from _in_savepoint(general))
+            return (yield from _in_savepoint(enqueue_script(jobs, batches)))
         # Check that the SQL function `enqueue_single` exists, as calling a missing one aborts the caller's transaction.
         # Without `enqueue_single`, jobs are inserted by slower plain SQL, which also reports any missing tables.
         if not self._has_functions:
             ((self._has_functions,),) = yield SqlStep("enqueue_single_exists", [{"schema": self._schema}], fetch=True)
-        if self._has_functions and (job := single_job(jobs, batches)) is not None:
-            single = yield from enqueue_single(job, external=True, hold_notifications=after_commit is not None)
+        route = choose_route(jobs, batches, POSTGRES_CALLER_ROUTES)
+        if route is Route.SINGLE and self._has_functions:
+            single = yield from enqueue_single(jobs[0], external=True, hold_notifications=after_commit is not None)
             if single.answer is not None:
                 self._notify_later(after_commit, single.notifications)
                 return [single.answer]
             if single.was_cancelled:
                 yield from _in_savepoint(_raise_cancellation())
+        if route is Route.SINGLE:
+            route = choose_route(jobs, batches, POSTGRES_CALLER_ROUTES - {route})
+        script = keyless_script(jobs, batches) if route is Route.KEYLESS else _general_script(jobs, batches)
         if self._has_functions and after_commit is not None and not all(map(starts_waiting, jobs)):
-            general = self._holding_notifications(general, after_commit)
-        return (yield from _in_savepoint(general))
+            script = self._holding_notifications(script, after_commit)
+        return (yield from _in_savepoint(script))
 
     def _holding_notifications(self, script: EnqueueScript, after_commit: AfterCommit) -> EnqueueScript:
         """Run an enqueue, but postpone the NOTIFY that wakes the workers until after the caller's commit.
@@ -361,6 +365,14 @@ class Transactions:
                 "own sqlite3. Two SQLite libraries in one process must not open the same file, because that can "
                 "corrupt it. Nothing was written. Use the same library for all connections."
             )
+
+
+def _general_script(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> EnqueueScript:
+    """Yield the SQL statements of the general route in a caller's PostgreSQL transaction."""
+    # For a duplicate, the enqueue writes nothing and returns the existing job, which may not be replicated yet.
+    # Make the commit wait for the synchronous standby anyway, so that a failover cannot lose that job.
+    yield SqlStep("standby_await", [{}], fetch=True)
+    return (yield from enqueue_script(jobs, batches, external=True))
 
 
 def _raise_cancellation() -> ExternalScript[None]:

@@ -361,17 +361,11 @@ def _reopen_related(tx: Tx, letters: Sequence[_LockedLetter]) -> dict[bytes, int
             fired.append({"job_id": letter.job_id})
             schedules.add(options.fire.schedule)
         batches += [] if options.batch is None else [options.batch]
-        applies = {
-            Flag.PARENT: letter.job_id in awaited,
-            Flag.FAIR: letter.job_id in shared or options.fair is not None,
-            Flag.GATED: bool(options.gates),
-            Flag.ORDERED: options.order is not None,
-            Flag.NOTIFY: options.notify is not None,
-            Flag.REPORTS_END: options.reports_end,
-            Flag.FIRED: options.fire is not None,
-            Flag.BATCH: options.batch is not None,
-        }
-        flags[letter.job_id] = sum(int(flag) for flag, is_set in applies.items() if is_set)
+        flags[letter.job_id] = options.flags
+        if letter.job_id in awaited:
+            flags[letter.job_id] |= int(Flag.PARENT)
+        if letter.job_id in shared:
+            flags[letter.job_id] |= int(Flag.FAIR)
     if batches:
         tx.many("batch_reopen", [{"batch_id": bytes.fromhex(batch)} for batch in sorted(batches)])
     if fired:

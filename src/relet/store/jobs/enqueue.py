@@ -1,6 +1,7 @@
-"""The logic of an enqueue, as generators that yield SQL statements and do no I/O themselves.
+"""The general route of an enqueue, which handles every call. `enqueue_routes.py` chooses between it and the fast ones.
 
-The same code therefore runs on the store's own connection and on a sync or async connection of the caller.
+The functions are generators that yield SQL statements and do no I/O themselves. The same code therefore runs on the
+store's own connection and on a sync or async connection of the caller.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from msgspec.structs import replace
 from relet.errors import NotFound, Refused
 from relet.job.dependencies import mark_parents, parents_of, topological_order
 from relet.job.job import After, NewBatch, NewJob, ParentEnd
+from relet.job.unique_conflict import key_of
 from relet.rules.costs.budget import resume_advice
 from relet.store.db.db_connection import Tx
 from relet.store.db.script import SqlScript, SqlStep, run_script
@@ -40,18 +42,18 @@ def enqueue_script(
     Raises Refused for a closed queue, NotFound for a missing dependency, UsageError for a dependency cycle, or
     UniqueConflict. The transaction must then be rolled back.
     """
-    jobs = mark_shared(mark_parents(jobs), (yield from check_queues_open(jobs, flow_id)))
+    jobs = mark_parents(jobs)
     yield from check_parents_exist(jobs, batches)
-    immediate = [job for job in jobs if not starts_waiting(job)]
-    plain = [job for job in immediate if job.options.unique is None]
-    unique = [job for job in immediate if job.options.unique is not None]
+    jobs = mark_shared(jobs, (yield from check_queues_open(jobs, flow_id)))
+    ordered = topological_order(jobs) if any(map(starts_waiting, jobs)) else jobs
+    plain = [job for job in jobs if job.options.unique is None and not starts_waiting(job)]
+    unique = _unique_jobs_to_write_first(ordered)
     if plain:
         yield from _write_plain_jobs(plain)
     answers = {job.id: Enqueued(job.id, True) for job in plain}
-    unique.sort(key=lambda job: (job.task, job.options.unique or ""))
     for job in unique:
         answers[job.id] = yield from enqueue_unique(job)
-    yield from write_waiting_jobs_and_batches(jobs, batches, answers, replaced_within_call(unique), external=external)
+    yield from _write_remaining(ordered, batches, answers, _replaced_within_call(unique), external=external)
     return [answers[job.id] for job in jobs]
 
 
@@ -63,16 +65,32 @@ def enqueue_in(
     return run_script(tx, enqueue_script(stored, batches, flow_id=flow_id))
 
 
-def replaced_within_call(jobs: Sequence[NewJob]) -> dict[bytes, Enqueued]:
+def _unique_jobs_to_write_first(jobs: Sequence[NewJob]) -> list[NewJob]:
+    """Return the unique jobs that need not wait, sorted by key so that two enqueues cannot deadlock.
+
+    Jobs that must wait are written later. So is a duplicate that follows such a job, or it would take the key first.
+    """
+    later_keys: set[tuple[str, str]] = set()
+    first: list[NewJob] = []
+    for job in jobs:
+        if job.options.unique is not None:
+            if starts_waiting(job):
+                later_keys.add(key_of(job))
+            elif key_of(job) not in later_keys:
+                first.append(job)
+    return sorted(first, key=key_of)
+
+
+def _replaced_within_call(jobs: Sequence[NewJob]) -> dict[bytes, Enqueued]:
     """Find the jobs that need not be stored, because a later job in `jobs` has the same unique key and replaces them.
 
     Returns an `Enqueued` result for each replaced job, by job id. The result holds the id of the later job. `jobs` must
     be sorted by unique key.
     """
-    newest: dict[tuple[str, str | None], bytes] = {}
+    newest: dict[tuple[str, str], bytes] = {}
     replacements: dict[bytes, Enqueued] = {}
     for job in reversed(jobs):
-        key = job.task, job.options.unique
+        key = key_of(job)
         if key in newest:
             replacements[job.id] = Enqueued(newest[key], False)
         elif job.on_conflict == "replace":
@@ -80,18 +98,18 @@ def replaced_within_call(jobs: Sequence[NewJob]) -> dict[bytes, Enqueued]:
     return replacements
 
 
-def write_waiting_jobs_and_batches(
+def _write_remaining(
     jobs: Sequence[NewJob],
     batches: Sequence[NewBatch],
     answers: dict[bytes, Enqueued],
-    replaced: Mapping[bytes, Enqueued],
+    replaced: dict[bytes, Enqueued],
     *,
-    external: bool = False,
+    external: bool,
 ) -> SqlScript[None]:
     """Finish an enqueue by inserting its blocked jobs and then its batches.
 
     A job is blocked if it must wait for another job, or for a concurrency or rate limit. The caller has already
-    inserted all other jobs.
+    inserted the jobs in `answers`, and has sorted `jobs` so that parents come first.
 
     If tenants take turns in a queue, this also assigns the new jobs their positions in that queue. In the application's
     own transaction (`external=True`), the positions are assigned only after the commit.
@@ -101,16 +119,21 @@ def write_waiting_jobs_and_batches(
     yield SqlStep("enqueue_job", rows)
     yield SqlStep("enqueue_waiting", rows)
     answers |= {job.id: Enqueued(job.id, True) for job in gated}
-    key_owners = KeyOwners(jobs, ChainMap(dict(replaced), answers))
+    key_owners = KeyOwners(jobs, ChainMap(replaced, answers))
+    parents_by_key: dict[tuple[str, str], list[bytes]] = {}
     unlinked: list[NewJob] = []
-    for job in topological_order(jobs) if any(map(starts_waiting, jobs)) else ():
-        if starts_waiting(job) and job.id not in answers:
+    for job in jobs:
+        if job.id not in answers:
             # Writing a job with a unique key may include a search for dependency cycles.
             # That search must see the batches and order keys of this call's earlier jobs, so save them first.
             if job.options.unique is not None and (job.after or job.options.order is not None):
                 yield from _link_to_batches_and_lines(unlinked, answers)
                 unlinked = []
             answers[job.id] = yield from _write_waiting_job(key_owners.with_actual_parents(job))
+            if job.on_conflict == "replace" and answers[job.id].created:
+                replaced |= yield from _parents_replaced_by(job, parents_by_key.get(key_of(job), ()), answers)
+        if job.is_parent and job.options.unique is not None:
+            parents_by_key.setdefault(key_of(job), []).append(job.id)
         unlinked.append(job)
     yield from write_batches(jobs, batches, answers)
     yield from order_keys.join(order_keys.keys_of(unlinked))
@@ -121,6 +144,14 @@ def write_waiting_jobs_and_batches(
         # Keep such a job waiting until those dependencies have been checked after the commit.
         unresolved = {answer.job_id for answer in answers.values() if needs_resolving(answer)}
         yield from free_shared(job.id for job in tenant_jobs if answers[job.id].created and job.id not in unresolved)
+
+
+def _parents_replaced_by(
+    job: NewJob, parents: Sequence[bytes], answers: Mapping[bytes, Enqueued]
+) -> SqlScript[dict[bytes, Enqueued]]:
+    """Find the `parents` that `job` has just replaced. Their children that are not written yet must wait for `job`."""
+    ended = yield SqlStep("job_ended", [{"job_id": answers[parent].job_id} for parent in parents], fetch=True)
+    return {parent: Enqueued(job.id, False) for parent in parents if (answers[parent].job_id,) in ended}
 
 
 def _link_to_batches_and_lines(jobs: Sequence[NewJob], answers: Mapping[bytes, Enqueued]) -> SqlScript[None]:

@@ -30,7 +30,7 @@ def job_params(job: NewJob) -> dict[str, Any]:
         "options": encode_options(job.options),
         "needs": msgspec.json.encode(job.needs).decode() if job.needs else None,
         "trace": job.trace,
-        "flags": int(job.flags),
+        "flags": job.flags,
         "run_at": job.run_at,
         "delay_us": max(job.delay_us, debounce_us),
     }
@@ -52,11 +52,6 @@ def edge_params_of(job: NewJob) -> list[dict[str, Any]]:
 def batch_params(batch: NewBatch, total: int, cancelled: int = 0) -> dict[str, Any]:
     """Return the SQL parameters for inserting a new batch of jobs."""
     return {"batch_id": batch.id, "label": batch.label, "total": total, "cancelled": cancelled}
-
-
-def is_timed(job: NewJob) -> bool:
-    """Return whether the job has a delay or a due time, and so may not be due yet."""
-    return job.delay_us > 0 or job.run_at is not None
 
 
 def group_by_flags(jobs: Iterable[NewJob]) -> list[list[NewJob]]:
@@ -104,7 +99,7 @@ class Arrays(NamedTuple):
                 _empty_if_all_none([msgspec.json.encode(job.needs).decode() if job.needs else None for job in jobs])
             ),
             "trace_texts": texts(_empty_if_all_none([job.trace for job in jobs])),
-            "flags": int(first.flags),
+            "flags": first.flags,
         }
 
     def due(self, jobs: Sequence[NewJob]) -> dict[str, object]:

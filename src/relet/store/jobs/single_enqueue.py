@@ -6,12 +6,11 @@ function writes nothing, and the caller falls back to the general enqueue.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import NamedTuple
 
 import msgspec
 
-from relet.job.job import Flag, NewBatch, NewJob
+from relet.job.job import NewJob
 from relet.job.unique_conflict import is_plain_duplicate
 from relet.rules.limits.keyed_limits import in_lock_order, waiting_position
 from relet.rules.limits.limits import default_rule
@@ -20,8 +19,6 @@ from relet.store.db.script import SqlScript, SqlStep
 from relet.store.jobs.insert_params import job_params
 from relet.store.jobs.unique import NeedsResolving
 from relet.store.port.values import Enqueued
-
-_SUPPORTED_FLAGS = int(Flag.UNIQUE | Flag.GATED | Flag.NOTIFY | Flag.REPORTS_END)
 
 
 class SingleResult(NamedTuple):
@@ -33,14 +30,6 @@ class SingleResult(NamedTuple):
     """The PostgreSQL notifications that wake workers for the new job, if the caller must send them after its commit."""
     was_cancelled: bool = False
     """Whether the server has cancelled the statement, on request or because of its `statement_timeout`."""
-
-
-def single_job(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> NewJob | None:
-    """Return the job if exactly one is being enqueued and the fast path supports its options. Otherwise return None."""
-    if len(jobs) != 1 or batches:
-        return None
-    job = jobs[0]
-    return None if job.after or job.options.flow is not None or int(job.flags) & ~_SUPPORTED_FLAGS else job
 
 
 def enqueue_single(job: NewJob, *, external: bool, hold_notifications: bool = False) -> SqlScript[SingleResult]:

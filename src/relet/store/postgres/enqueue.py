@@ -1,4 +1,4 @@
-"""Enqueue all jobs of a call on PostgreSQL with as few statements as possible, usually one."""
+"""Write the routes `PLAIN`, `TENANTS`, `ORDERED` and `BULK` of an enqueue on PostgreSQL, usually with one statement."""
 
 from __future__ import annotations
 
@@ -9,22 +9,29 @@ import msgspec
 
 from relet.job.dependencies import has_all_parents_in, topological_order
 from relet.job.job import Flag, NewBatch, NewJob
-from relet.job.unique_conflict import ConflictAction, choose_action
+from relet.job.unique_conflict import ConflictAction, choose_action, key_of
 from relet.store.db.db_connection import Row
 from relet.store.db.script import run_script
 from relet.store.db.statements import load
 from relet.store.dependencies import order_keys
-from relet.store.jobs.enqueue import KeyOwners, batch_members, check_parents_exist, queue_closed_error, starts_waiting
+from relet.store.jobs.enqueue import (
+    KeyOwners,
+    batch_members,
+    check_parents_exist,
+    check_queues_open,
+    queue_closed_error,
+    starts_waiting,
+)
+from relet.store.jobs.enqueue_routes import NeedsGeneralRoute
 from relet.store.jobs.insert_params import (
     CHUNK,
     Arrays,
     batch_params,
     edge_params_of,
     group_by_flags,
-    is_timed,
     job_params,
 )
-from relet.store.jobs.unique import NeedsResolving, holder_of, unique_conflict_error, unique_key_params
+from relet.store.jobs.unique import NeedsResolving, holder_of, unique_key_params
 from relet.store.jobs.unique import enqueue_unique as script
 from relet.store.limits.shares import group_by_tenant, has_share, mark_shared, tenant_job_of
 from relet.store.port.values import Enqueued
@@ -48,7 +55,7 @@ def insert_jobs(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], *, repeatab
     Set `repeatable` when retrying an enqueue, so that jobs that already exist are skipped. Otherwise they raise
     AlreadyThere.
     """
-    delayed = any(map(is_timed, jobs))
+    delayed = any(job.is_timed for job in jobs)
     if len(jobs) == 1 and not delayed and not repeatable:
         _raise_refusal(tx.all("enqueue_one", **job_params(jobs[0])))
     else:
@@ -88,7 +95,7 @@ ExtraColumns = Callable[[Sequence[NewJob]], dict[str, object]]
 
 def compose_insert(schema: str, jobs: Sequence[NewJob], *, repeatable: bool) -> tuple[Prepared, Iterator[Values]]:
     """Return the insert statement for these jobs, and a lazy iterator over its values for each chunk of jobs."""
-    delayed = any(map(is_timed, jobs))
+    delayed = any(job.is_timed for job in jobs)
     statement = _statement(schema, "part_due" if delayed else "part_ready", repeatable)
     return statement, _chunk_values(statement, jobs, _ARRAYS.due if delayed else None)
 
@@ -114,7 +121,7 @@ def _chunk_values(statement: Prepared, jobs: Sequence[NewJob], extra: ExtraColum
         yield statement.values(params if extra is None else params | extra(chunk))
 
 
-def insert_with_dependencies(
+def insert_in_bulk(
     tx: PostgresTx, schema: str, jobs: Sequence[NewJob], batches: Sequence[NewBatch], *, repeatable: bool
 ) -> dict[bytes, Enqueued]:
     """Insert jobs that may have a unique key, depend on other jobs, or belong to a batch.
@@ -172,9 +179,9 @@ def insert_fair_share_jobs(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], 
 
     A delayed job gets its place in the queue only when it becomes due.
     """
-    due_now = sorted((job for job in jobs if not is_timed(job)), key=lambda job: tenant_job_of(job)[1:])
+    due_now = sorted((job for job in jobs if not job.is_timed), key=lambda job: tenant_job_of(job)[1:])
     variants: tuple[tuple[str, ExtraColumns, list[list[NewJob]]], ...] = (
-        ("part_later", _ARRAYS.due, group_by_flags(job for job in jobs if is_timed(job))),
+        ("part_later", _ARRAYS.due, group_by_flags(job for job in jobs if job.is_timed)),
         ("part_placed", _tenant_columns, [due_now] if due_now else []),
     )
     for part, extra, groups in variants:
@@ -208,7 +215,7 @@ def _tenant_columns(jobs: Sequence[NewJob]) -> dict[str, object]:
     return {
         "flags": int(Flag.FAIR),
         "sorted_ids": ids([job.id for job in ordered]),
-        "flag_integers": integers([int(job.flags) for job in ordered]),
+        "flag_integers": integers([job.flags for job in ordered]),
         "line_integers": integers([indexes[job.id][0] for job in ordered]),
         "nth_integers": integers([indexes[job.id][1] for job in ordered]),
         "line_queue_texts": texts([row["queue"] for row in rows]),
@@ -244,7 +251,9 @@ def _write_waiting_jobs(
         return
     known: set[bytes] = set()
     if not repeatable:  # This enqueue is not a retry, so the jobs that it creates cannot have finished yet.
-        known = {job.id for job in jobs if job.id not in answers or answers[job.id].created} - set(already_written)
+        # A job that stands in for a dropped parent is left out, because it does not have the flag `PARENT` yet.
+        parents = [job.id for job in jobs if job.is_parent and job.id not in already_written]
+        known = {parent for parent in parents if parent not in answers or answers[parent].created}
         known |= {batch for batch, job_ids in batch_members(jobs, batches, answers).items() if job_ids}
     key_owners = KeyOwners(jobs, answers)
     placed_children = [key_owners.with_actual_parents(job) for job in children]
@@ -279,7 +288,8 @@ def take_unique_keys(tx: PostgresTx, schema: str, jobs: Sequence[NewJob]) -> tup
     """Reserve the unique keys of many new jobs at once, and detect the duplicates.
 
     - A job whose key is free is inserted, unless it must start in the state `waiting`.
-    - A duplicate is dropped or raises UniqueConflict. Only these two `on_conflict` modes are supported here.
+    - A duplicate of another of these jobs is dropped. `choose_route` has checked that this is all it needs.
+    - A duplicate of a stored job is handled as on the general route, and may raise UniqueConflict.
     - A job is left alone if an earlier attempt at this enqueue has already stored it.
 
     Returns the enqueue results by job id, and the ids of the jobs that the caller must not insert. May raise Refused.
@@ -298,40 +308,35 @@ def take_unique_keys(tx: PostgresTx, schema: str, jobs: Sequence[NewJob]) -> tup
     taker_ids = {job.id for job in takers}
     for job in sorted(jobs, key=key_of):
         holder = job.id if job.id in known else holders.get(key_of(job))
-        if holder is not None and (holder == job.id or (holder in taker_ids and not job.after)):
-            if holder != job.id and job.on_conflict == "raise":
-                raise unique_conflict_error(job, holder)
+        if holder is not None and (holder == job.id or holder in taker_ids):
             answers[job.id] = Enqueued(holder, holder == job.id)
         else:
             conflicting.append(job)
-    for winners in group_by_flags(
-        job for job in takers if job.id in answers and answers[job.id].created and not starts_waiting(job)
-    ):
+    winners = [job for job in takers if job.id in answers and answers[job.id].created and not starts_waiting(job)]
+    for group in group_by_flags(winners):
         # An earlier attempt at this enqueue may have committed just now, and its jobs may even have finished.
         # A key reserved for a finished job would never be released, so fail if a job exists instead of skipping it.
-        insert_jobs(tx, schema, winners, repeatable=False)
-    return (
-        (answers | _resolve_key_conflicts(tx, conflicting), known | {job.id for job in conflicting})
-        if conflicting
-        else (answers, known)
-    )
-
-
-class NeedsGeneralEnqueue(Exception):
-    """Raised internally when the fast bulk enqueue cannot handle the jobs. The caller then writes them one by one.
-
-    This happens when a job's unique key is already taken, and the job has dependencies or an order key. Handling such a
-    duplicate can create a dependency cycle, and the fast path does not check for cycles.
-    """
+        insert_jobs(tx, schema, group, repeatable=False)
+    if len(takers) == len(jobs) and not conflicting:
+        return answers, known
+    # An insert checks the queues of its own jobs, but a duplicate is not inserted.
+    checked = {job.queue for job in winners}
+    fair_queues = run_script(tx, check_queues_open([job for job in jobs if job.queue not in checked]))
+    if conflicting:
+        answers |= _resolve_key_conflicts(tx, mark_shared(conflicting, fair_queues))
+    return answers, known | {job.id for job in conflicting}
 
 
 def _resolve_key_conflicts(tx: PostgresTx, jobs: Sequence[NewJob]) -> dict[bytes, Enqueued]:
     """Return the enqueue results for jobs whose unique keys are already held by other jobs.
 
     Usually no new job is created, and the result refers to the existing job.
+
+    Raises NeedsGeneralRoute for a duplicate with dependencies, or for one with an order key that is not simply dropped.
+    Handling those can create a dependency cycle, for which only the general route checks.
     """
     if any(job.after for job in jobs):
-        raise NeedsGeneralEnqueue
+        raise NeedsGeneralRoute
     holders = {
         row[0]: holder_of(row) for row in tx.each("unique_holder_state", [unique_key_params(job) for job in jobs])
     }
@@ -342,7 +347,7 @@ def _resolve_key_conflicts(tx: PostgresTx, jobs: Sequence[NewJob]) -> dict[bytes
             answers[job.id] = Enqueued(holder.job_id, False)
             continue
         if job.options.order is not None:
-            raise NeedsGeneralEnqueue
+            raise NeedsGeneralRoute
         answer = run_script(tx, script(job))
         answers[job.id] = NeedsResolving(*answer) if answer.created and has_share(job) else answer
     return answers
@@ -354,8 +359,3 @@ def _first_of_each_key(jobs: Iterable[NewJob]) -> list[NewJob]:
     for job in jobs:
         first_by_key.setdefault(key_of(job), job)
     return [first_by_key[key] for key in sorted(first_by_key)]
-
-
-def key_of(job: NewJob) -> tuple[str, str]:
-    """Return (task name, unique key), the pair by which duplicates of this job are recognized."""
-    return job.task, job.options.unique or ""

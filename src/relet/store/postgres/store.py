@@ -6,7 +6,7 @@ writing their outcomes.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import cast
@@ -14,7 +14,7 @@ from typing import cast
 from msgspec.structs import asdict, replace
 
 from relet.errors import Contended, OutcomeUnknown, StoreError
-from relet.job.job import Claim, Flag, NewBatch, NewJob
+from relet.job.job import Claim, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.rules.monitoring.health import Rules
 from relet.runtime.clock import SECOND
@@ -24,10 +24,10 @@ from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import ADMISSION_FLAGS
 from relet.store.flows.recording import write_records
-from relet.store.jobs.insert_params import CHUNK, is_timed
-from relet.store.jobs.single_enqueue import enqueue_single, single_job
+from relet.store.jobs.enqueue_routes import POSTGRES_ROUTES, POSTGRES_TRANSACTION_ROUTES, NeedsGeneralRoute, Route
+from relet.store.jobs.insert_params import CHUNK
+from relet.store.jobs.single_enqueue import enqueue_single
 from relet.store.jobs.turn import lock_claims, write_job_updates
-from relet.store.jobs.unique import needs_resolving
 from relet.store.metrics.costs import write_spend
 from relet.store.metrics.health import confirm_last_check
 from relet.store.metrics.run_stats import count_runs
@@ -50,12 +50,11 @@ from relet.store.postgres.arrays import ids, integers, texts
 from relet.store.postgres.db_connection import PostgresDbConnection, PostgresTx
 from relet.store.postgres.effects import PostgresEffects
 from relet.store.postgres.enqueue import (
-    NeedsGeneralEnqueue,
     SharedQueue,
     insert_fair_share_jobs,
+    insert_in_bulk,
     insert_jobs,
     insert_ordered_jobs,
-    insert_with_dependencies,
     with_shares,
 )
 from relet.store.postgres.failures import AlreadyThere
@@ -74,9 +73,8 @@ from relet.store.postgres.turn import (
 from relet.store.postgres.turn_updates import bind_updates, fits_one_round_trip, run_turn_with_updates
 from relet.store.relational.store import RelationalStore
 
-_FAIR = int(Flag.FAIR)
-_ORDERED = int(Flag.ORDERED)
-
+_INSERTS = {Route.PLAIN: insert_jobs, Route.TENANTS: insert_fair_share_jobs, Route.ORDERED: insert_ordered_jobs}
+"""The routes of an enqueue that need only one statement for each chunk of jobs."""
 
 SWEEP_ROWS = 10_000
 """How many rows of a dropped day one transaction deletes from each table.
@@ -192,73 +190,52 @@ class PostgresStore(RelationalStore):
     def insights(self) -> Insights:
         return cast("Insights", Reconnecting(PostgresInsights(self._db), self.real_clock))
 
-    def _enqueue_encrypted(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
-        external = self._db.in_long_transaction
-        # Use the SQL function `enqueue_single` if a plain INSERT cannot do the job, for example with a unique key.
-        # Use it in a user's transaction too, where a failed INSERT would abort the whole transaction.
-        job = single_job(jobs, batches) if external or (jobs and jobs[0].flags) else None
-        # That function has a lock timeout of its own, which only suits the first wait for a unique key.
-        is_probe = current_timer().lock_wait_us not in (None, UNIQUE_KEY_WAIT_US)
-        answer = None if job is None or is_probe else self._enqueue_single(job)
-        if answer is None:
-            return super()._enqueue_encrypted(jobs, batches)
-        if needs_resolving(answer) and not external:
-            self._resolve_after_commit(jobs)
-        return [answer]
+    @property
+    def _enqueue_routes(self) -> frozenset[Route]:
+        routes = POSTGRES_TRANSACTION_ROUTES if self._db.in_long_transaction else POSTGRES_ROUTES
+        # The SQL function has a lock timeout of its own, which only suits the first wait for a unique key.
+        return routes if current_timer().lock_wait_us in (None, UNIQUE_KEY_WAIT_US) else routes - {Route.SINGLE}
 
     @retry_transient
-    def _enqueue_single(self, job: NewJob) -> Enqueued | None:
+    def _write_fast(self, route: Route, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued] | None:
+        if route is Route.SINGLE:
+            return self._write_single(jobs[0])
+        # The first attempt assumes that the jobs are new and that no queue is shared between tenants.
+        repeatable = maybe_shared = False
+        while True:
+            insert = None if maybe_shared else _INSERTS.get(route)
+            # A repeat may write nothing, because the first call has stored the jobs but not yet replicated them.
+            # It then needs an explicit transaction, whose commit waits for the standby server even without a write.
+            is_one_write = insert is not None and len(jobs) <= CHUNK and not repeatable
+            answers: dict[bytes, Enqueued] = {}
+            try:
+                with self._db.single_write() if is_one_write else self._db.write() as tx:
+                    if insert is not None:
+                        insert(tx, self._schema, jobs, repeatable=repeatable)
+                    else:
+                        marked = with_shares(tx, jobs) if maybe_shared else jobs
+                        answers = insert_in_bulk(tx, self._schema, marked, batches, repeatable=repeatable)
+            except NeedsGeneralRoute:
+                return None
+            except SharedQueue:
+                if maybe_shared:  # Another queue has just become shared.
+                    return None
+                maybe_shared = True
+            except AlreadyThere as error:
+                if repeatable:
+                    raise Contended(
+                        f"PostgreSQL store {self.url}: the same jobs are being enqueued by another call right now. "
+                        "Nothing was written by this call. Try again."
+                    ) from error
+                repeatable = True
+            else:
+                return [answers.get(job.id) or Enqueued(job.id, True) for job in jobs]
+
+    def _write_single(self, job: NewJob) -> list[Enqueued] | None:
         external = self._db.in_long_transaction
         with self._db.without_savepoint() if external else self._db.single_write() as tx:
-            return run_script(tx, enqueue_single(job, external=external)).answer
-
-    @retry_transient
-    def _commit_jobs(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
-        if any(
-            job.on_conflict in ("replace", "debounce") or job.rerun for job in jobs if job.options.unique is not None
-        ):
-            return super()._commit_jobs(jobs, batches)
-        try:
-            return self._write_jobs(jobs, batches, repeatable=False)
-        except NeedsGeneralEnqueue:
-            return super()._commit_jobs(jobs, batches)
-        except AlreadyThere:
-            return self._enqueue_again(jobs, batches)
-
-    def _enqueue_again(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
-        """Repeat an enqueue that failed because another call had already inserted some of the same jobs.
-
-        This time, existing jobs are tolerated. Raises Contended if the other call is still writing them.
-        """
-        try:
-            return self._write_jobs(jobs, batches, repeatable=True)
-        except AlreadyThere as error:
-            raise Contended(
-                f"PostgreSQL store {self.url}: the same jobs are being enqueued by another call right now. Nothing was "
-                "written by this call. Try again."
-            ) from error
-
-    def _write_jobs(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch], *, repeatable: bool) -> list[Enqueued]:
-        try:
-            return self._try_write_jobs(jobs, batches, repeatable=repeatable)
-        except SharedQueue:
-            return self._try_write_jobs(jobs, batches, repeatable=repeatable, maybe_shared=True)
-
-    def _try_write_jobs(
-        self, jobs: Sequence[NewJob], batches: Sequence[NewBatch], *, repeatable: bool, maybe_shared: bool = False
-    ) -> list[Enqueued]:
-        write = _single_statement_writer(jobs) if not batches and not maybe_shared else None
-        answers: dict[bytes, Enqueued] = {}
-        # A retry may write nothing, because the first attempt has stored the jobs but not yet replicated them.
-        # It then needs an explicit transaction, whose commit waits for the standby server even without a write.
-        is_one_write = write and len(jobs) <= CHUNK and not repeatable
-        with self._db.single_write() if is_one_write else self._db.write() as tx:
-            if write:
-                write(tx, self._schema, jobs, repeatable=repeatable)
-            else:
-                jobs = with_shares(tx, jobs) if maybe_shared else jobs
-                answers = insert_with_dependencies(tx, self._schema, jobs, batches, repeatable=repeatable)
-        return [answers.get(job.id) or Enqueued(job.id, True) for job in jobs]
+            answer = run_script(tx, enqueue_single(job, external=external)).answer
+        return None if answer is None else [answer]
 
     def turn(
         self,
@@ -389,20 +366,6 @@ class PostgresStore(RelationalStore):
         assert isinstance(tx, PostgresTx)
         result = run_turn_statement(tx, self._schema, session_id, (), request)
         return result.claims, result.limited
-
-
-def _single_statement_writer(jobs: Sequence[NewJob]) -> Callable[..., None] | None:
-    """Choose a fast bulk-insert function for these jobs, which needs only one SQL statement per chunk of jobs.
-
-    Returns None if no single function fits all jobs, for example if one has dependencies, or only some have an order
-    key.
-    """
-    if any(job.after for job in jobs):
-        return None
-    kinds = {int(job.flags) for job in jobs}
-    if kinds in ({_FAIR}, {_ORDERED}) and not any(map(is_timed, jobs)):
-        return insert_fair_share_jobs if _FAIR in kinds else insert_ordered_jobs
-    return insert_jobs if kinds <= {0} else None
 
 
 def _create_partitions(db: PostgresDbConnection, older_us: int) -> None:

@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.errors import OutcomeUnknown, StoreError
-from relet.job.job import Claim, Counters, Flag
+from relet.job.job import FAST_SUCCESS_FLAGS, Claim, Counters, Flag
 from relet.job.requirements import VERSION_NEEDS
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
@@ -58,12 +58,6 @@ _SEQ = attrgetter("seq")
 _SUCCEEDED = State.SUCCEEDED
 _UNIQUE = int(Flag.UNIQUE)
 _COUNTED = int(Flag.COUNTED)
-_SLOW_PATH_FLAGS = ~(_UNIQUE | _COUNTED | int(Flag.FAIR | Flag.FLOW | Flag.RESUMES | Flag.REPORTS_END))
-"""A bit mask of the job features that need extra work when the job ends, such as having dependent jobs.
-
-The outcome of such a job cannot be saved with one fast SQL statement. The mask is a plain integer, because enum
-operations are slow.
-"""
 
 
 class TurnStatementResult(msgspec.Struct, frozen=True):
@@ -139,7 +133,7 @@ def all_plain(settles: Sequence[Settle], ignoring: int = 0) -> bool:
     Each job must have succeeded, and must appear only once. It must not have a flag that requires extra work, such as
     unblocking a dependent job. A caller that does this work itself can pass the flag in `ignoring`.
     """
-    special = _SLOW_PATH_FLAGS & ~ignoring
+    special = ~(FAST_SUCCESS_FLAGS | ignoring)
     jobs = {settle.job_id for settle in settles if settle.to is _SUCCEEDED and not settle.flags & special}
     return len(jobs) == len(settles)
 
@@ -191,7 +185,7 @@ def compose_turn(
     if settles:
         settles = sorted(settles, key=_JOB)
         params["settle_ids"] = ids([settle.job_id for settle in settles])
-        params["flags"] = ~_SLOW_PATH_FLAGS | admission_flags_of(flag_sets)
+        params["flags"] = FAST_SUCCESS_FLAGS | admission_flags_of(flag_sets)
         params["epoch"], params["epoch_integers"] = once_or_each([settle.epoch for settle in settles], integers)
         params["result"], params["result_texts"] = once_or_each([settle.result for settle in settles], texts)
         ran = count_by_outcome(settles)

@@ -25,6 +25,7 @@ from relet.store.jobs.chunks import ChunkMethods
 from relet.store.jobs.deadlocks import DeadlockMethods
 from relet.store.jobs.effects import RelationalEffects
 from relet.store.jobs.enqueue import enqueue_script
+from relet.store.jobs.enqueue_routes import Route, choose_route
 from relet.store.jobs.fingerprints import FingerprintMethods
 from relet.store.jobs.inbox import InboxMethods
 from relet.store.jobs.late_jobs import LateJobMethods
@@ -128,16 +129,38 @@ class RelationalStore(
         if not (jobs or batches):
             return []
         jobs = mark_parents(jobs if self._db.cipher is None else self._db.cipher.encrypt_jobs(jobs))
-        return self._enqueue_encrypted(jobs, batches)
-
-    def _enqueue_encrypted(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
-        # The application's transaction may stay open for long, so avoid locks that would block other writers.
-        if self._db.in_long_transaction:
-            with self._db.write() as tx:
-                return run_script(tx, enqueue_script(jobs, batches, external=True))
-        answers = self._commit_jobs(jobs, batches)
-        self._resolve_after_commit(jobs, answers)
+        routes = self._enqueue_routes
+        while (route := choose_route(jobs, batches, routes)) is not Route.GENERAL:
+            if (answers := self._write_fast(route, jobs, batches)) is not None:
+                break
+            routes = routes - {route}
+        else:
+            answers = self._write_general(jobs, batches)
+        if not self._db.in_long_transaction:
+            # The SQL function checks a job's limits itself, and its answer says if it could not.
+            self._resolve_after_commit(() if route is Route.SINGLE else jobs, answers)
         return answers
+
+    @property
+    @abstractmethod
+    def _enqueue_routes(self) -> frozenset[Route]:
+        """The fast routes that this connection can take at the moment."""
+
+    @abstractmethod
+    def _write_fast(self, route: Route, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued] | None:
+        """Write the jobs on a fast route. Return None, with nothing written, if the stored jobs need another route."""
+
+    def _write_general(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
+        if not self._db.in_long_transaction:
+            return self._commit_general(jobs, batches)
+        # The application's transaction may stay open for long, so avoid locks that would block other writers.
+        with self._db.write() as tx:
+            return run_script(tx, enqueue_script(jobs, batches, external=True))
+
+    @retry_transient
+    def _commit_general(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
+        with self._db.write() as tx:
+            return run_script(tx, enqueue_script(jobs, batches))
 
     def _resolve_after_commit(self, jobs: Sequence[NewJob], answers: Sequence[Enqueued] = ()) -> None:
         unresolved = sum(1 for job in jobs if job.waits) + sum(map(needs_resolving, answers))
@@ -148,12 +171,6 @@ class RelationalStore(
         with suppress(Exception):
             while unresolved > 0 and self.resolve_dependencies(RESOLVE_BATCH_SIZE) == RESOLVE_BATCH_SIZE:
                 unresolved -= RESOLVE_BATCH_SIZE
-
-    @retry_transient
-    def _commit_jobs(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
-        """Write the jobs in one transaction. Engines may override this with a fast path for common cases."""
-        with self._db.write() as tx:
-            return run_script(tx, enqueue_script(jobs, batches))
 
     @abstractmethod
     def turn(

@@ -13,16 +13,15 @@ from functools import partial
 from msgspec.structs import replace
 
 from relet.errors import StoreUnavailable
-from relet.job.job import Claim, Flag, NewBatch, NewJob
+from relet.job.job import FAST_SUCCESS_FLAGS, Claim, Flag, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.store.db.db_connection import Tx
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import ADMISSION_FLAGS, admission_flags_of, admit_successors
-from relet.store.jobs.enqueue import check_queues_open, write_batches
+from relet.store.jobs.enqueue_routes import SQLITE_ROUTES, NeedsGeneralRoute, Route
 from relet.store.jobs.holds import mark_held
 from relet.store.jobs.turn import delete_claims, fence_of, write_settles
-from relet.store.limits.shares import mark_shared
 from relet.store.port.insights import Insights
 from relet.store.port.store import Notifier
 from relet.store.port.values import (
@@ -36,12 +35,11 @@ from relet.store.port.values import (
 )
 from relet.store.relational.store import RelationalStore
 from relet.store.sqlite.db_connection import SqliteDbConnection
-from relet.store.sqlite.enqueue import fits_fast_path, write_new_jobs
+from relet.store.sqlite.enqueue import write_due_jobs
 from relet.store.sqlite.insights import SqliteInsights
 from relet.store.sqlite.limits import ClaimLimits, record_freed_slots
 from relet.store.sqlite.notifier import SqliteNotifier, notify_workers
 from relet.store.sqlite.turn import (
-    FAST_PATH_FLAGS,
     MAX_SEPARATE_LANES,
     ONLY_RESUMING,
     claim_filters,
@@ -54,11 +52,8 @@ from relet.store.sqlite.tx import ConstraintViolated, SqliteTx
 
 _UNIQUE = int(Flag.UNIQUE)
 _COUNTED = int(Flag.COUNTED)
-_SLOW_PATH_FLAGS = ~(FAST_PATH_FLAGS | _COUNTED | ADMISSION_FLAGS)
-"""A job with any of these flags needs extra work when it succeeds. Other jobs are finished by one fast bulk statement.
-
-The mask is a plain integer, because `enum.Flag` is slow: it creates an object for each operation.
-"""
+_SLOW_PATH_FLAGS = ~(FAST_SUCCESS_FLAGS | ADMISSION_FLAGS)
+"""A job with any of these flags needs extra work when it succeeds. Other jobs are finished by one fast bulk statement."""
 
 _WEBHOOK_SOURCES = ("finished", "dead", "attempt", "pause", "queue", "schedule", "breaker", "health")
 """The sources of webhook events. Each has a database trigger, which exists only while a webhook is active."""
@@ -134,20 +129,21 @@ class SqliteStore(RelationalStore):
                 "Use PostgreSQL for several hosts, or stop that worker and wait for its lease to lapse."
             )
 
-    def _commit_jobs(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
-        if not all(map(fits_fast_path, jobs)):
-            return super()._commit_jobs(jobs, batches)
+    @property
+    def _enqueue_routes(self) -> frozenset[Route]:
+        return frozenset() if self._db.in_long_transaction else SQLITE_ROUTES
+
+    def _write_fast(
+        self,
+        route: Route,  # noqa: ARG002  SQLite has only one fast route.
+        jobs: Sequence[NewJob],
+        batches: Sequence[NewBatch],
+    ) -> list[Enqueued] | None:
         try:
             with self._db.write() as tx:
-                jobs = mark_shared(jobs, run_script(tx, check_queues_open(jobs)))
-                written = write_new_jobs(tx, jobs)
-                if batches:
-                    run_script(
-                        tx, write_batches(jobs, batches, dict(zip([job.id for job in jobs], written, strict=True)))
-                    )
-                return written
-        except ConstraintViolated:
-            return super()._commit_jobs(jobs, batches)
+                return write_due_jobs(tx, jobs, batches)
+        except (ConstraintViolated, NeedsGeneralRoute):
+            return None
 
     @property
     def insights(self) -> Insights:
@@ -230,7 +226,7 @@ def _settle_successes(tx: SqliteTx, session_id: bytes, settles: Sequence[Settle]
     admission_flags = admission_flags_of(flag_sets)
     if any(flags & (_UNIQUE | _COUNTED) for flags in flag_sets):
         _release_slots_and_keys(tx, session_id, settles)
-    answers = _mark_succeeded(tx, session_id, settles, FAST_PATH_FLAGS | admission_flags)
+    answers = _mark_succeeded(tx, session_id, settles, FAST_SUCCESS_FLAGS | admission_flags)
     if admission_flags:
         accepted = SettleAnswer.ACCEPTED
         run_script(

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from relet.job.job import Claim, Counters, Flag
+from relet.job.job import FAST_SUCCESS_FLAGS, Claim, Counters, Flag
 from relet.job.requirements import VERSION_NEEDS
 from relet.runtime.clock import FAR_FUTURE
 from relet.store.db.db_connection import Row
@@ -21,11 +21,6 @@ from relet.store.port.values import ClaimRequest, Lane
 from relet.store.sqlite.tx import SqliteTx
 
 _ZERO_COUNTERS = Counters()
-FAST_PATH_FLAGS = int(Flag.UNIQUE | Flag.FAIR | Flag.FLOW | Flag.RESUMES | Flag.REPORTS_END)
-"""A successful job can be saved by the fast bulk statements if it has no flags other than these.
-
-Such a job needs no extra work when it ends, except that its unique key is released.
-"""
 
 ONLY_RESUMING = {"until_seq": 0, "flags": int(Flag.RESUMES)}
 """SQL parameters that make a worker take only flows that are resuming after a wait, and no other jobs.
@@ -53,7 +48,7 @@ Success = tuple[bytes, int, str | None]
 
 
 def move_to_succeeded(
-    tx: SqliteTx, session_id: bytes, endings: Sequence[Success], flags: int = FAST_PATH_FLAGS
+    tx: SqliteTx, session_id: bytes, endings: Sequence[Success], flags: int = FAST_SUCCESS_FLAGS
 ) -> bool:
     """Copy succeeded jobs to the table `finished`, and then delete them from `running`. Return True on success.
 
