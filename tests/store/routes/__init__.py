@@ -1,0 +1,1 @@
+"""Tests that every route of an enqueue and of a settlement gives the same result."""
