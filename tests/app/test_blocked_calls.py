@@ -41,8 +41,8 @@ def with_timeout(app: App) -> App:
 
 
 def submit(app: App, key: str | None = None, *, waited_us: int = 0) -> PendingEnqueue:
-    pending = app._shared_store.leave([NewJob(app.ids.job(), "t", "default", options=Options(unique=key))])
-    pending.ticket.timer.began_at -= waited_us
+    pending = app._shared_store.submit([NewJob(app.ids.job(), "t", "default", options=Options(unique=key))])
+    pending.request.timer.began_at -= waited_us
     return pending
 
 
@@ -145,9 +145,9 @@ def test_call_waits_for_the_shared_connection_if_the_server_refuses_another(
 def test_enqueue_passes_a_stuck_commit(migrated_pg_url: str, threads: ThreadPoolExecutor) -> None:
     with App(migrated_pg_url) as app, psycopg.connect(migrated_pg_url) as other:
         first = submit(app)
-        app._transaction_writer.enqueue(other, first.ticket.jobs, ())
+        app._transaction_writer.enqueue(other, first.request.jobs, ())
         stuck = threads.submit(first.wait_for_commit)
-        wait_until(lambda: first.ticket.is_taken)
+        wait_until(lambda: first.request.is_taken)
         assert app.enqueue_by_name("t", {}).created
         assert not stuck.done()
         other.rollback()

@@ -145,7 +145,7 @@ def test_async_enqueue_that_is_cancelled_before_its_write_starts_creates_no_job(
 
     async def main() -> None:
         waiting = asyncio.create_task(note.aenqueue("cancelled"))
-        while not app._shared_store._process_connection().commit_queue.tickets:  # noqa: ASYNC110  no event to await
+        while not app._shared_store._process_connection().commit_queue.requests:  # noqa: ASYNC110  no event to await
             await asyncio.sleep(0.001)
         waiting.cancel()
         with pytest.raises(asyncio.CancelledError):

@@ -77,7 +77,7 @@ def together(shared: SharedStore, batches: Sequence[Sequence[NewJob]]) -> list:
     with ThreadPoolExecutor(len(batches)) as pool:
         with shared.use():
             calls = [pool.submit(shared.enqueue, batch) for batch in batches]
-            commit_queue = shared._process_connection().commit_queue.tickets
+            commit_queue = shared._process_connection().commit_queue.requests
             while len(commit_queue) < len(batches):
                 threading.Event().wait(0.001)
         return [call.exception() or call.result() for call in calls]
@@ -133,7 +133,7 @@ def test_enqueue_reports_an_unknown_outcome_when_every_database_reply_is_lost(
     faulty.lost_answers = 3
     with pytest.raises(OutcomeUnknown):
         shared.enqueue([job()])
-    assert not shared._process_connection().commit_queue.tickets
+    assert not shared._process_connection().commit_queue.requests
 
 
 @pytest.mark.slow

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import ContextVar
 from functools import partial
 from itertools import takewhile
@@ -298,54 +298,59 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
     def _write_jobs(
         self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch] = ()
     ) -> list[Enqueued]:
-        """Write the jobs to the store, and run any `around_enqueue` hooks around the write."""
-        jobs = after_running_job(jobs, self.tasks)
-        if not self._hooks.enqueues:
-            return self._store_jobs(jobs, tx, batches)
-        with run_enqueue_hooks(self._hooks.enqueues, jobs) as (jobs, created):
-            answers = self._store_jobs(jobs, tx, batches)
-            created.update(job_id for job_id, is_new in answers if is_new)
+        """Write the jobs in the caller's transaction `tx`, or through the app's shared connection if `tx` is None."""
+        with self._around_write(jobs) as (jobs, created):
+            try:
+                if tx is not None:
+                    answers = self._transaction_writer.enqueue(tx, jobs, batches)
+                else:
+                    answers = self._after_write(self._shared_store.submit(jobs, batches).wait_for_commit())
+            except UniqueConflict as error:
+                raise add_call_position(error, jobs) from None
+            if created is not None:
+                created.update(job_id for job_id, is_new in answers if is_new)
             return answers
 
     async def _awrite_jobs(
         self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch]
     ) -> list[Enqueued]:
-        jobs = after_running_job(jobs, self.tasks)
-        if not self._hooks.enqueues:
-            return await self._astore_jobs(jobs, tx, batches)
-        with run_enqueue_hooks(self._hooks.enqueues, jobs) as (jobs, created):
-            answers = await self._astore_jobs(jobs, tx, batches)
-            created.update(job_id for job_id, is_new in answers if is_new)
+        with self._around_write(jobs) as (jobs, created):
+            try:
+                if tx is not None:
+                    answers = await self._transaction_writer.aenqueue(tx, jobs, batches)
+                else:
+                    answers = await self._acommit(jobs, batches)
+            except UniqueConflict as error:
+                raise add_call_position(error, jobs) from None
+            if created is not None:
+                created.update(job_id for job_id, is_new in answers if is_new)
             return answers
 
-    def _store_jobs(self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch]) -> list[Enqueued]:
-        """Write the jobs in the caller's transaction `tx`, or through the app's shared connection if `tx` is None."""
-        try:
-            if tx is not None:
-                return self._transaction_writer.enqueue(tx, jobs, batches)
-            return self._after_write(self._shared_store.enqueue(jobs, batches))
-        except UniqueConflict as error:
-            raise add_call_position(error, jobs) from None
+    def _around_write(
+        self, jobs: Sequence[NewJob]
+    ) -> AbstractContextManager[tuple[Sequence[NewJob], set[bytes] | None]]:
+        """Return a block that runs the `around_enqueue` hooks, if there are any.
 
-    async def _astore_jobs(
-        self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch]
-    ) -> list[Enqueued]:
+        It yields the jobs to write, and the set from which the hooks learn which jobs were created, or None.
+        """
+        jobs = after_running_job(jobs, self.tasks)
+        return run_enqueue_hooks(self._hooks.enqueues, jobs) if self._hooks.enqueues else nullcontext((jobs, None))
+
+    async def _acommit(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
+        # Buffer the jobs first, so that one pool thread can write all concurrent callers' jobs in one commit.
+        pending = self._shared_store.submit(jobs, batches)
+        connection, request = pending
         try:
-            if tx is not None:
-                return await self._transaction_writer.aenqueue(tx, jobs, batches)
-            # Buffer the jobs first, so that one pool thread can write all concurrent callers' jobs in one commit.
-            pending = self._shared_store.leave(jobs, batches)
-            try:
-                while True:
-                    kind = pending.ticket.kind
-                    if (answers := await self._threads.run(partial(pending.try_commit, kind), kind)) is not None:
-                        return self._after_write(answers)
-            except BaseException:
-                # The caller was cancelled. Take its jobs out of the write buffer, unless their write has already begun.
-                pending.withdraw()
-                raise
-        except UniqueConflict as error:
-            raise add_call_position(error, jobs) from None
+            while True:
+                kind = request.kind
+                if (
+                    answers := await self._threads.run(partial(connection.try_commit, request, kind), kind)
+                ) is not None:
+                    return self._after_write(answers)
+        except BaseException:
+            # The caller was cancelled. Take its jobs out of the write buffer, unless their write has already begun.
+            pending.withdraw()
+            raise
 
     def _after_write(self, answers: list[Enqueued]) -> list[Enqueued]:
         """Apply Relet's testing features to newly enqueued jobs, and return `answers` unchanged.

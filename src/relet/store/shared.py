@@ -22,7 +22,7 @@ from relet.runtime.clock import SystemClock
 from relet.store.connections.connection_pool import ConnectionPool
 from relet.store.connections.current import scoped_connection, using_connection
 from relet.store.connections.end_watcher import EndWatcher
-from relet.store.connections.group_commit import EnqueueTicket
+from relet.store.connections.group_commit import EnqueueRequest
 from relet.store.connections.shared_connection import SharedConnection
 from relet.store.db.call_timer import CallKind, start_timer
 from relet.store.open import store_location
@@ -34,24 +34,20 @@ class PendingEnqueue(NamedTuple):
     """A handle for jobs that wait in memory to be committed together with the jobs of other threads."""
 
     connection: SharedConnection
-    ticket: EnqueueTicket
+    request: EnqueueRequest
 
     def wait_for_commit(self) -> list[Enqueued]:
         """Block until this thread or another one has committed the jobs, and return one result per job."""
-        while (results := self.try_commit(self.ticket.kind)) is None:
+        while (results := self.connection.try_commit(self.request, self.request.kind)) is None:
             pass
         return results
-
-    def try_commit(self, kind: CallKind) -> list[Enqueued] | None:
-        """Wait like `wait_for_commit`, but return None after a short wait for a unique key, to free the thread."""
-        return self.connection.try_commit(self.ticket, kind)
 
     def withdraw(self) -> bool:
         """Try to cancel this enqueue while its jobs are still buffered in memory.
 
         Returns True if the jobs will not be written, and False if they are already written or being written.
         """
-        return self.connection.commit_queue.withdraw(self.ticket)
+        return self.connection.commit_queue.withdraw(self.request)
 
 
 class SharedStore:
@@ -156,28 +152,26 @@ class SharedStore:
         """Lend a pooled connection, so that a long transaction does not block the one that all threads share."""
         return self._pool_by_pid.setdefault(os.getpid(), ConnectionPool(self._open)).borrow()
 
-    def enqueue(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
-        """Write the jobs, possibly in one commit with the jobs of other threads.
-
-        An invalid job from another thread does not make this call fail.
-        """
-        return self.leave(jobs, batches).wait_for_commit()
-
-    def leave(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> PendingEnqueue:
+    def submit(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> PendingEnqueue:
         """Buffer jobs in memory, so that they can be committed together with other threads' jobs. Does not block.
 
-        The jobs are written at the latest when the caller calls `wait_for_commit` on the result.
+        The jobs are written at the latest when the caller calls `wait_for_commit` on the result. An invalid job from
+        another thread does not make that call fail.
         """
         connection, timeout_us = self._connection_and_timeout()
-        ticket = EnqueueTicket(jobs, batches, start_timer(timeout_us))
-        return PendingEnqueue(connection, connection.commit_queue.submit(ticket))
+        request = EnqueueRequest(jobs, batches, start_timer(timeout_us))
+        return PendingEnqueue(connection, connection.commit_queue.submit(request))
+
+    # Earlier releases exposed the next three names through `app.shared`. Relet itself does not use them.
+    leave = submit
 
     def collect(self, ticket: PendingEnqueue) -> list[Enqueued]:
-        """Block until a buffered enqueue is committed, and return one result per job.
-
-        `ticket` comes from `leave()`, the method that buffers the jobs.
-        """
+        """Wait for the commit of the jobs that `leave` has buffered."""
         return ticket.wait_for_commit()
+
+    def enqueue(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
+        """Submit the jobs, and wait for their commit."""
+        return self.submit(jobs, batches).wait_for_commit()
 
     def close(self, *, patience: float = -1) -> None:
         """Close the connection. The next use opens a new one.

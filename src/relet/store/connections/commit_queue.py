@@ -16,7 +16,7 @@ from threading import Lock
 
 from relet.errors import Contended, StoreError, UsageError
 from relet.runtime.clock import FAR_FUTURE, FAR_PAST, MS, SECOND, pause
-from relet.store.connections.group_commit import KEY_PROBE_US, EnqueueTicket, GroupCommit, enqueue_with_retries
+from relet.store.connections.group_commit import KEY_PROBE_US, EnqueueRequest, GroupCommit, enqueue_with_retries
 from relet.store.connections.lender import CHECK_INTERVAL_US, MAX_CONNECTIONS, ConnectionLender
 from relet.store.db.call_timer import UNIQUE_KEY_WAIT_US, CallKind, steady
 from relet.store.db.db_connection import EnqueueGaveWay
@@ -39,112 +39,108 @@ class Withdrawn(Exception):
 class CommitQueue:
     """The enqueue requests that wait to be written. Thread-safe.
 
-    A request belongs to the thread that has removed it from `tickets`. Leadership is only an optimization, so it does
+    A request belongs to the thread that has removed it from `requests`. Leadership is only an optimization, so it does
     no harm if two threads take it at once.
     """
 
     def __init__(self, lender: ConnectionLender) -> None:
-        self.tickets: deque[EnqueueTicket] = deque()
+        self.requests: deque[EnqueueRequest] = deque()
         self._lender = lender
-        self._leaders: dict[EnqueueTicket, int] = {}
+        self._leaders: dict[EnqueueRequest, int] = {}
         """The own request of each leader, and the time from which that leader counts as stuck."""
-        self._asleep: deque[EnqueueTicket] = deque()
-        self._blocked: set[EnqueueTicket] = set()
+        self._asleep: deque[EnqueueRequest] = deque()
+        self._blocked: set[EnqueueRequest] = set()
         self._probe_keys_until = FAR_PAST
         """While an open transaction is known to hold unique keys, a group commit does not wait for any key."""
         self._give_way = False
         """Tells the leader to stop waiting for SQLite's write lock, because one of its followers holds that lock."""
 
-    def submit(self, ticket: EnqueueTicket) -> EnqueueTicket:
-        """Accept a request without blocking. The caller must then call `advance` until it is done, or withdraw it."""
-        if len(ticket.jobs) > MAX_JOBS_PER_COMMIT and self._lender.allows_spares():
-            ticket.kind = "write"
+    def submit(self, request: EnqueueRequest) -> EnqueueRequest:
+        """Accept a request without blocking. The caller must then call `process` until it is done, or withdraw it."""
+        if len(request.jobs) > MAX_JOBS_PER_COMMIT and self._lender.allows_spares():
+            request.kind = "write"
         else:
-            self.tickets.append(ticket)
-        return ticket
+            self.requests.append(request)
+        return request
 
-    def withdraw(self, ticket: EnqueueTicket) -> bool:
+    def withdraw(self, request: EnqueueRequest) -> bool:
         """Cancel a request, and return whether it was still queued. A write that has begun may still succeed."""
-        ticket.is_withdrawn = True
-        self._blocked.discard(ticket)
-        return self._fail_if_queued(ticket, Withdrawn())
+        request.is_withdrawn = True
+        self._blocked.discard(request)
+        return self._fail_if_queued(request, Withdrawn())
 
-    def _fail_if_queued(self, ticket: EnqueueTicket, error: Exception) -> bool:
+    def _fail_if_queued(self, request: EnqueueRequest, error: Exception) -> bool:
         try:
-            self.tickets.remove(ticket)
+            self.requests.remove(request)
         except ValueError:
             return False
-        ticket.fail(error)
+        request.fail(error)
         return True
 
-    def advance(self, ticket: EnqueueTicket, kind: CallKind) -> None:
+    def process(self, request: EnqueueRequest, kind: CallKind) -> None:
         """Block until the request is done, or has tried in vain to take a unique key.
 
         `kind` is the request's kind at the time when this thread was chosen for it.
         """
         try:
-            if kind == "enqueue":
-                self._lead_or_follow(ticket)
-            elif not ticket.done:
-                self._write_alone(ticket)
+            while kind == "enqueue" and request.awaits_group:
+                try:
+                    if self._may_lead(request):
+                        self._lead(request)
+                    else:
+                        self._lender.wait("enqueue", request.timer, partial(self._sleep, request))
+                except (StoreError, UsageError) as error:
+                    self._fail_or_wait(request, error)
+            if kind != "enqueue" and not request.done:
+                self._write_alone(request)
         except BaseException:
-            self.withdraw(ticket)  # Otherwise its jobs could be written after this error.
+            self.withdraw(request)  # Otherwise its jobs could be written after this error.
             raise
         finally:
-            if ticket.kind == "blocked enqueue":
-                self._blocked.add(ticket)
-                if ticket.done or ticket.is_withdrawn:
-                    self._blocked.discard(ticket)
+            if request.kind == "blocked enqueue":
+                self._blocked.add(request)
+                if request.done or request.is_withdrawn:
+                    self._blocked.discard(request)
             self._wake_next_leader()
 
-    def _lead_or_follow(self, ticket: EnqueueTicket) -> None:
-        while ticket.awaits_group:
-            try:
-                if self._may_lead(ticket):
-                    self._lead(ticket)
-                else:
-                    self._lender.wait("enqueue", ticket.timer, partial(self._sleep, ticket))
-            except (StoreError, UsageError) as error:
-                self._give_up(ticket, error)
-
-    def _give_up(self, ticket: EnqueueTicket, error: Exception) -> None:
+    def _fail_or_wait(self, request: EnqueueRequest, error: Exception) -> None:
         """Fail the request. If another thread is writing it, wait for that thread, which alone knows the outcome."""
-        while ticket.awaits_group and not self._fail_if_queued(ticket, error):
+        while request.awaits_group and not self._fail_if_queued(request, error):
             if isinstance(error, UsageError):
                 self._give_way = True
                 pause(MS)
             else:
-                self._sleep(ticket, CHECK_INTERVAL_US / SECOND)
+                self._sleep(request, CHECK_INTERVAL_US / SECOND)
 
-    def _may_lead(self, ticket: EnqueueTicket) -> bool:
-        return not ticket.is_taken and (not self._leaders or self._needs_leader())
+    def _may_lead(self, request: EnqueueRequest) -> bool:
+        return not request.is_taken and (not self._leaders or self._needs_leader())
 
     def _needs_leader(self) -> bool:
         stuck_at = list(self._leaders.values())
         return not stuck_at or (len(stuck_at) < MAX_CONNECTIONS["enqueue"] and max(stuck_at) < steady())
 
-    def _sleep(self, ticket: EnqueueTicket, seconds: float) -> bool:
+    def _sleep(self, request: EnqueueRequest, seconds: float) -> bool:
         """Sleep until the request has a result or its thread may lead. Return False if `seconds` pass first."""
         waiter = Lock()
         waiter.acquire()
-        ticket.waiter = waiter
-        self._asleep.append(ticket)
+        request.waiter = waiter
+        self._asleep.append(request)
         # Check again before sleeping. If the leader has just finished, nothing would wake this thread.
         try:
-            return not ticket.awaits_group or self._may_lead(ticket) or waiter.acquire(timeout=seconds)
+            return not request.awaits_group or self._may_lead(request) or waiter.acquire(timeout=seconds)
         finally:
-            ticket.waiter = None
+            request.waiter = None
 
     def _wake_next_leader(self) -> None:
         if not (self._asleep and self._needs_leader()):
             return
         with suppress(IndexError):  # Another thread may have just emptied the deque.
             while self._asleep:
-                ticket = self._asleep.popleft()
-                if not ticket.is_taken and ticket.wake():
+                request = self._asleep.popleft()
+                if not request.is_taken and request.wake():
                     return
 
-    def _lead(self, own: EnqueueTicket) -> None:
+    def _lead(self, own: EnqueueRequest) -> None:
         """Commit the oldest requests, in groups, until this thread's own request has left the queue."""
         try:
             self._leaders[own] = FAR_FUTURE
@@ -154,7 +150,7 @@ class CommitQueue:
         finally:
             self._leaders.pop(own, None)
 
-    def _commit_next_group(self, store: Store, own: EnqueueTicket) -> None:
+    def _commit_next_group(self, store: Store, own: EnqueueRequest) -> None:
         """Commit the oldest requests. Unfinished ones go back into the queue, because writing them again is safe."""
         group, job_count = self._take_next_group()
         if not group:
@@ -166,57 +162,63 @@ class CommitQueue:
             else:
                 self._leaders[own] = steady() + SECOND_LEADER_AFTER_US + MS * job_count
             key_wait_us = KEY_PROBE_US if steady() < self._probe_keys_until else UNIQUE_KEY_WAIT_US
-            GroupCommit(store, group, self._lender).write(key_wait_us)
+            commit = GroupCommit(store, group, self._lender)
+            try:
+                with commit.timer:
+                    commit.write(group, key_wait_us)
+            except StoreError as error:
+                self._lender.record_stall("enqueue")
+                commit.fail(error)
         except EnqueueGaveWay:
             self._lender.record_stall("enqueue")
         finally:
             store.set_give_way_check(None)
-            for ticket in reversed(group):
-                if ticket.awaits_group:
-                    self._put_back(ticket)
+            for request in reversed(group):
+                if request.awaits_group:
+                    self._requeue(request)
         if self._give_way:
             pause(2 * MS)  # Let the follower remove its request.
 
-    def _put_back(self, ticket: EnqueueTicket) -> None:
-        ticket.is_taken = False
-        self.tickets.appendleft(ticket)
-        if ticket.is_withdrawn:
-            self.withdraw(ticket)
-        ticket.wake()
+    def _requeue(self, request: EnqueueRequest) -> None:
+        request.is_taken = False
+        self.requests.appendleft(request)
+        if request.is_withdrawn:
+            self.withdraw(request)
+        request.wake()
 
-    def _take_next_group(self) -> tuple[list[EnqueueTicket], int]:
+    def _take_next_group(self) -> tuple[list[EnqueueRequest], int]:
         """Remove the oldest requests, as many as fit into one commit. Return them and the number of their jobs."""
-        group: list[EnqueueTicket] = []
+        group: list[EnqueueRequest] = []
         count = 0
-        while self.tickets:
+        while self.requests:
             try:
-                ticket = self.tickets.popleft()
+                request = self.requests.popleft()
             except IndexError:  # Another thread has removed the last request since the `while` check.
                 break
-            if group and count + len(ticket.jobs) > MAX_JOBS_PER_COMMIT:
-                self.tickets.appendleft(ticket)
+            if group and count + len(request.jobs) > MAX_JOBS_PER_COMMIT:
+                self.requests.appendleft(request)
                 break
-            ticket.is_taken = True
-            group.append(ticket)
-            count += len(ticket.jobs)
+            request.is_taken = True
+            group.append(request)
+            count += len(request.jobs)
         return group, count
 
-    def _write_alone(self, ticket: EnqueueTicket) -> None:
+    def _write_alone(self, request: EnqueueRequest) -> None:
         """Try once to write a request that is not part of a group."""
         try:
-            with self._lender.lend(ticket.kind, ticket.timer) as store, ticket.timer:
-                if ticket.is_withdrawn:
+            with self._lender.lend(request.kind, request.timer) as store, request.timer:
+                if request.is_withdrawn:
                     raise Withdrawn
-                if ticket.kind == "blocked enqueue":
+                if request.kind == "blocked enqueue":
                     share_us = BLOCKED_ROUND_US // max(1, len(self._blocked))
-                    ticket.timer.lock_wait_us = max(KEY_PROBE_US, min(share_us, ticket.blocked_until - steady()))
-                ticket.succeed(enqueue_with_retries(store, ticket.jobs, ticket.batches))
+                    request.timer.lock_wait_us = max(KEY_PROBE_US, min(share_us, request.blocked_until - steady()))
+                request.succeed(enqueue_with_retries(store, request.jobs, request.batches))
         except Contended as error:
-            if steady() - ticket.timer.began_at > BLOCKED_ROUND_US:
+            if steady() - request.timer.began_at > BLOCKED_ROUND_US:
                 self._probe_keys_until = steady() + 2 * BLOCKED_ROUND_US
-            if steady() >= ticket.blocked_until:
-                ticket.fail(error)
+            if steady() >= request.blocked_until:
+                request.fail(error)
             else:
                 pause(KEY_PROBE_US)
-        except Exception as error:  # noqa: BLE001  The ticket passes it to the caller.
-            ticket.fail(error)
+        except Exception as error:  # noqa: BLE001  The request passes it to the caller.
+            request.fail(error)

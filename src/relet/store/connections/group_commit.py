@@ -52,7 +52,7 @@ KEY_PROBE_US = 2 * MS
 _UNIQUE_KEY = attrgetter("options.unique")
 
 
-class EnqueueTicket:
+class EnqueueRequest:
     """One caller's enqueue request while it waits to be committed together with others.
 
     It later holds the result or error.
@@ -141,81 +141,76 @@ class EnqueueTicket:
 class GroupCommit:
     """One attempt to write several requests. It waits only as long as the oldest of them may."""
 
-    def __init__(self, store: Store, tickets: Sequence[EnqueueTicket], lender: ConnectionLender) -> None:
+    def __init__(self, store: Store, requests: Sequence[EnqueueRequest], lender: ConnectionLender) -> None:
         self._store = store
-        self._tickets = tickets
+        self._requests = requests
         self._lender = lender
         self._began_at = steady()
-        oldest = tickets[0].timer
-        for ticket in tickets:
-            lender.count_queued_time("enqueue", ticket.timer)
-            if ticket.timer.began_at < oldest.began_at:
-                oldest = ticket.timer
-        self._timer = oldest.copy()
+        oldest = requests[0].timer
+        for request in requests:
+            lender.count_queued_time("enqueue", request.timer)
+            if request.timer.began_at < oldest.began_at:
+                oldest = request.timer
+        self.timer = oldest.copy()
 
-    def write(self, key_wait_us: int) -> None:
-        """Give each request its result, unless it is blocked or has time left for another attempt."""
-        try:
-            with self._timer:
-                self._write(self._tickets, key_wait_us)
-        except StoreError as error:
-            self._lender.record_stall("enqueue")
-            self._fail(error)
+    def write(self, requests: Sequence[EnqueueRequest], key_wait_us: int) -> None:
+        """Write the requests in one transaction. If one of them is invalid, write them one by one instead.
 
-    def _write(self, tickets: Sequence[EnqueueTicket], key_wait_us: int) -> None:
-        """Write the requests in one transaction. If one of them is invalid, write them one by one instead."""
+        Each request gets its result, unless its unique key is blocked. Call this inside `with self.timer`, and pass a
+        StoreError to `fail`.
+        """
         jobs: list[NewJob] = []
         batches: list[NewBatch] = []
-        for ticket in tickets:
-            jobs += ticket.jobs
-            batches += ticket.batches
+        for request in requests:
+            jobs += request.jobs
+            batches += request.batches
         may_block = not self._store.has_single_writer and any(map(_UNIQUE_KEY, jobs)) and self._lender.allows_spares()
-        self._timer.lock_wait_us = key_wait_us if may_block else None
+        self.timer.lock_wait_us = key_wait_us if may_block else None
         try:
             written = enqueue_with_retries(self._store, jobs, batches)
         except SelfDeadlock:
             raise
         except StoreError as error:
             if not (may_block and isinstance(error, Contended)):
-                for ticket in tickets:
-                    ticket.may_be_written |= isinstance(error, OutcomeUnknown)
+                for request in requests:
+                    request.may_be_written |= isinstance(error, OutcomeUnknown)
                 raise
-            self._separate_blocked(tickets)
+            self._separate_blocked(requests)
         except Exception as error:  # noqa: BLE001  It is raised to the caller whose request is at fault.
-            self._separate_invalid(tickets, error, key_wait_us)
+            self._separate_invalid(requests, error, key_wait_us)
         else:
             results = iter(written)
-            for ticket in tickets:
-                ticket.succeed(list(islice(results, len(ticket.jobs))))
+            for request in requests:
+                request.succeed(list(islice(results, len(request.jobs))))
 
-    def _separate_invalid(self, tickets: Sequence[EnqueueTicket], error: Exception, key_wait_us: int) -> None:
-        if len(tickets) == 1:
-            tickets[0].fail(error)
+    def _separate_invalid(self, requests: Sequence[EnqueueRequest], error: Exception, key_wait_us: int) -> None:
+        if len(requests) == 1:
+            requests[0].fail(error)
             return
-        for ticket in tickets:
-            self._write([ticket], max(KEY_PROBE_US, key_wait_us // len(tickets)))
+        for request in requests:
+            self.write([request], max(KEY_PROBE_US, key_wait_us // len(requests)))
 
-    def _separate_blocked(self, tickets: Sequence[EnqueueTicket]) -> None:
+    def _separate_blocked(self, requests: Sequence[EnqueueRequest]) -> None:
         """Find the requests whose unique keys belong to an open transaction, and write the others."""
-        by_keys: dict[frozenset[tuple[str, str]], list[EnqueueTicket]] = {}
-        for ticket in tickets:
-            by_keys.setdefault(ticket.unique_keys(), []).append(ticket)
+        by_keys: dict[frozenset[tuple[str, str]], list[EnqueueRequest]] = {}
+        for request in requests:
+            by_keys.setdefault(request.unique_keys(), []).append(request)
         if len(by_keys) == 1:
-            for ticket in tickets:
-                ticket.block(self._deadline(ticket.timer, LOCK_TIMEOUT_US))
+            for request in requests:
+                request.block(self._deadline(request.timer, LOCK_TIMEOUT_US))
         else:
             for keys in sorted(by_keys, key=bool):  # Requests without a key go first.
-                self._write(by_keys[keys], KEY_PROBE_US)
+                self.write(by_keys[keys], KEY_PROBE_US)
 
-    def _fail(self, error: StoreError) -> None:
+    def fail(self, error: StoreError) -> None:
         """Fail the unfinished requests. If the oldest has run out of time, spare those that have not."""
         limit_us = self._limit_us(error)
         now = steady()
-        has_timed_out = now >= self._deadline(self._timer, limit_us)
-        unfinished = [ticket for ticket in self._tickets if ticket.awaits_group]
-        for ticket in unfinished:
-            if not has_timed_out or now >= self._deadline(ticket.timer, limit_us):
-                ticket.fail(_copy_error(error) if len(unfinished) > 1 else error)
+        has_timed_out = now >= self._deadline(self.timer, limit_us)
+        unfinished = [request for request in self._requests if request.awaits_group]
+        for request in unfinished:
+            if not has_timed_out or now >= self._deadline(request.timer, limit_us):
+                request.fail(_copy_error(error) if len(unfinished) > 1 else error)
 
     def _limit_us(self, error: StoreError) -> int:
         """Return the usual limit of the wait that can end with this error."""

@@ -11,7 +11,7 @@ from uuid import UUID
 from relet.errors import Contended, OutcomeUnknown, StoreFull, StoreUnavailable, UsageError
 from relet.logs import get_logger
 from relet.store.connections.commit_queue import CommitQueue
-from relet.store.connections.group_commit import EnqueueTicket
+from relet.store.connections.group_commit import EnqueueRequest
 from relet.store.connections.lender import ConnectionLender
 from relet.store.db.call_timer import CallKind, start_timer
 from relet.store.port.store import Store
@@ -50,9 +50,9 @@ class SharedConnection:
         self._open = open_store
         self.lender = ConnectionLender(open_store, store, allows_spares)
         self.commit_queue = CommitQueue(self.lender)
-        self._deferred: dict[int, deque[EnqueueTicket]] = {}
+        self._deferred: dict[int, deque[EnqueueRequest]] = {}
         """For each thread that is in a call, the enqueues that have interrupted it. They are written when it ends."""
-        self._failed_deferred: deque[EnqueueTicket] = deque()
+        self._failed_deferred: deque[EnqueueRequest] = deque()
         """Deferred enqueues that met a temporary error. They are tried again after the next call."""
 
     @property
@@ -76,7 +76,7 @@ class SharedConnection:
         finally:
             self._write_deferred(self._deferred.pop(thread))
 
-    def try_commit(self, ticket: EnqueueTicket, kind: CallKind) -> list[Enqueued] | None:
+    def try_commit(self, request: EnqueueRequest, kind: CallKind) -> list[Enqueued] | None:
         """Wait for the commit of a request, and return one result per job, or None if its unique key is still blocked.
 
         Waiting is impossible if this thread is already inside a store call, as can happen in a signal handler. This
@@ -84,19 +84,19 @@ class SharedConnection:
         """
         thread = get_ident()
         if thread in self._deferred:
-            self._deferred[thread].append(ticket)
-            return [Enqueued(job.id, True) for job in ticket.jobs]
+            self._deferred[thread].append(request)
+            return [Enqueued(job.id, True) for job in request.jobs]
         self._deferred[thread] = deque()
         try:
-            self.commit_queue.advance(ticket, kind)
+            self.commit_queue.process(request, kind)
         finally:
             self._write_deferred(self._deferred.pop(thread))
-        if not ticket.done:
+        if not request.done:
             return None
-        results = ticket.result()
+        results = request.result()
         if self.is_transaction:
             self.uncommitted_ids.update(
-                [result.job_id for result in results if result.created], [batch.id for batch in ticket.batches]
+                [result.job_id for result in results if result.created], [batch.id for batch in request.batches]
             )
         return results
 
@@ -110,32 +110,32 @@ class SharedConnection:
             self.lender.store = None
             self.lender.end_savepoint()
 
-    def _write_deferred(self, deferred: deque[EnqueueTicket]) -> None:
+    def _write_deferred(self, deferred: deque[EnqueueRequest]) -> None:
         """Write the jobs whose enqueue has interrupted this thread's call, or interrupts this method."""
         while self._failed_deferred:
             with suppress(IndexError):  # Another thread may have just emptied the deque.
                 deferred.append(self._failed_deferred.popleft())
         while deferred:
-            ticket = deferred.popleft()
-            ticket.timer = start_timer(0)  # Its caller has been told that it succeeded, so it gets the full time.
+            request = deferred.popleft()
+            request.timer = start_timer(0)  # Its caller has been told that it succeeded, so it gets the full time.
             try:
                 self._deferred[get_ident()] = deferred
-                while not ticket.done:
-                    self.commit_queue.advance(ticket, ticket.kind)
+                while not request.done:
+                    self.commit_queue.process(request, request.kind)
             finally:
                 del self._deferred[get_ident()]
-            if ticket.error is not None:
-                self._handle_deferred_failure(ticket, ticket.error)
+            if request.error is not None:
+                self._handle_deferred_failure(request, request.error)
 
-    def _handle_deferred_failure(self, ticket: EnqueueTicket, error: Exception) -> None:
+    def _handle_deferred_failure(self, request: EnqueueRequest, error: Exception) -> None:
         """Log the failure of a postponed enqueue, and retry it later if the error is temporary.
 
         An enqueue is postponed if it interrupts another store call, for example from a signal handler. Its caller has
         moved on by now, and cannot receive an exception.
         """
-        jobs = ", ".join(f"{job.task} ({UUID(bytes=job.id)})" for job in ticket.jobs[:10])
+        jobs = ", ".join(f"{job.task} ({UUID(bytes=job.id)})" for job in request.jobs[:10])
         if isinstance(error, (StoreUnavailable, StoreFull, Contended, OutcomeUnknown)):
-            again = EnqueueTicket(ticket.jobs, ticket.batches, start_timer(0))
+            again = EnqueueRequest(request.jobs, request.batches, start_timer(0))
             self._failed_deferred.append(self.commit_queue.submit(again))
             get_logger("relet.enqueue").warning(
                 "Could not write %s yet, and will retry on the next store call. The enqueue came from code that "
