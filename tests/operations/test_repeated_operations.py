@@ -8,7 +8,7 @@ from typing import Literal
 import pytest
 
 from relet import App
-from relet.store.db.options import options_of
+from relet.job.job import options_of
 from tests.operations.shop import make_shop
 
 

@@ -12,9 +12,9 @@ from relet.codec import Codec, encode_by_name, parse_argument_text, stored_argum
 from relet.errors import PayloadError, Refused, UsageError
 from relet.formats.envelope import require_decrypted
 from relet.formats.hidden_argument import HIDDEN_ARGUMENT, refuse_edited_preview
+from relet.job.job import options_of
 from relet.operations.operation import Invocation, Name
 from relet.records.record import decode_object
-from relet.store.db.options import options_of
 
 _KEY_OPTIONS = ("unique", "order", "gates", "fair")
 """The options that are computed from a job's arguments: its unique key, order key, keys of limits, and tenant."""

@@ -14,13 +14,12 @@ from msgspec.structs import replace
 from relet.errors import NotFound, Refused, UsageError
 from relet.formats.envelope import key_of
 from relet.formats.ids import id_text
-from relet.job.job import NewJob, ParentEnd, TimeLimits
+from relet.job.job import NewJob, ParentEnd, TimeLimits, options_of
 from relet.job.state import State
 from relet.job.stored_texts import KEPT_UP
 from relet.operations.job_copy import copy_of, restored_copy_of
 from relet.operations.matching import PENDING_STATES, JobQuery
 from relet.runtime.clock import Ids
-from relet.store.db.options import options_of
 from relet.store.port.admin import DeadLetterFacts, JobTies
 from relet.store.port.dependencies import EdgeRow
 from relet.store.port.rows import JobRow

@@ -10,12 +10,11 @@ import pytest
 
 from relet.clock import DAY, HOUR, SECOND
 from relet.errors import NotFound, Refused, UsageError
-from relet.job.job import Options
+from relet.job.job import Options, options_of
 from relet.job.outcome import Ended
 from relet.job.state import State
 from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
-from relet.store.db.options import options_of
 from relet.store.port.rows import ScheduleRow
 from relet.store.port.store import Store
 from relet.store.port.values import DeclareResult, FiringRound, ReassignedRoutine

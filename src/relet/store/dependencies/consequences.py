@@ -23,14 +23,13 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from relet.job.dependencies import satisfied
-from relet.job.job import Flag
+from relet.job.job import Flag, options_of
 from relet.job.settlement import Settle
 from relet.job.state import State
 from relet.job.stored_texts import DEPENDENCY_IS_DEAD, DEPENDENCY_SKIPPED
 from relet.rules.monitoring.run_stats import RunResult
 from relet.rules.schedules.firing import RECHECK_DELAY_US
 from relet.store.db.db_connection import Row
-from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.dependencies import order_keys, undo_keys
 from relet.store.dependencies.next_runs import keep_behind_duplicates

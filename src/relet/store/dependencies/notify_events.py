@@ -9,8 +9,8 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 
+from relet.job.job import options_of
 from relet.job.state import State
-from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep
 
 _URL_FIELD = "notify_secret"

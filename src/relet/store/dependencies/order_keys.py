@@ -16,8 +16,7 @@ from itertools import accumulate
 import msgspec
 
 from relet.errors import Contended
-from relet.job.job import NewJob
-from relet.store.db.options import options_of
+from relet.job.job import NewJob, options_of
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.limits.keyed_limits import make_ready
 

@@ -27,10 +27,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from math import inf
 
-from relet.job.job import Options
+from relet.job.job import Options, options_of
 from relet.job.steps import awaited_key_holder
 from relet.store.db.db_connection import Row
-from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.dependencies.stored_keys import base_key, key_range
 

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from msgspec.structs import asdict, replace
 
 from relet.formats.ids import id_text
+from relet.job.job import options_of
 from relet.job.steps import StepRow, StepState
 from relet.store.db.db_connection import Tx
-from relet.store.db.options import options_of
 from relet.store.flows.reading import step_of
 from relet.store.jobs.control import find_and_cancel
 from relet.store.jobs.reorder import PENDING_STATES

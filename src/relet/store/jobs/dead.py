@@ -15,14 +15,14 @@ from relet.errors import Refused, UniqueConflict
 from relet.formats.duration import MAX_US
 from relet.formats.redact import redact
 from relet.formats.textsafe import storable
-from relet.job.job import Flag, encode_options
+from relet.job.job import Flag, encode_options, options_of
 from relet.job.state import State
 from relet.job.steps import StepRow
 from relet.rules.monitoring.cause import cause_key
 from relet.store.db.arguments import set_arguments
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Params, Tx
-from relet.store.db.options import options_of, with_changes, without_time_limits
+from relet.store.db.options import with_changes, without_time_limits
 from relet.store.db.script import run_script
 from relet.store.dependencies import order_keys
 from relet.store.dependencies.consequences import (

@@ -14,10 +14,10 @@ from relet.formats.duration import MAX_US
 from relet.formats.ids import id_text
 from relet.formats.textsafe import storable
 from relet.job.dependencies import topological_order
-from relet.job.job import After, Flag, NewJob, Options, ParentEnd
+from relet.job.job import After, Flag, NewJob, Options, ParentEnd, options_of
 from relet.job.state import State
 from relet.store.db.db_connection import Tx
-from relet.store.db.options import options_of, without_time_limits
+from relet.store.db.options import without_time_limits
 from relet.store.db.script import run_script
 from relet.store.dependencies import order_keys
 from relet.store.dependencies.skipped import CancelledJob, ClosedEdge, batch_of, find_skipped

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from relet.job.job import NewJob
+from relet.job.job import NewJob, options_of
 from relet.job.steps import StepRow
 from relet.store.db.db_connection import Tx
-from relet.store.db.options import options_of, with_changes
+from relet.store.db.options import with_changes
 from relet.store.flows.waits import wait_params
 from relet.store.jobs.enqueue import enqueue_in
 from relet.store.port.values import Enqueued

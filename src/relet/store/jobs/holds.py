@@ -15,14 +15,13 @@ from itertools import starmap
 from msgspec.structs import replace
 
 from relet.formats.textsafe import storable
-from relet.job.job import Claim, encode_options
+from relet.job.job import Claim, encode_options, options_of
 from relet.job.state import State
 from relet.rules.limits.customer import PARKED_US, CustomerHold, apply_holds, hold_name
 from relet.rules.limits.limits import parse_rates
 from relet.runtime.clock import SECOND
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx, now_in
-from relet.store.db.options import options_of
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import consequences
 from relet.store.jobs.reorder import job_params, lock_pending_jobs, postpone

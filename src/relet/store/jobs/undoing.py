@@ -12,13 +12,12 @@ from typing import Any
 
 import msgspec
 
-from relet.job.job import Flag
+from relet.job.job import Flag, options_of
 from relet.job.state import State
 from relet.store.db.arguments import set_arguments
 from relet.store.db.backup_rows import BATCH_COLUMNS, COLUMNS
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Tx
-from relet.store.db.options import options_of
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import Moved, consequences
 from relet.store.jobs.reorder import CANCEL_STATEMENTS, PENDING_STATES, job_params

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from relet.errors import Contended, UniqueConflict, UsageError
 from relet.job.dependencies import satisfied
-from relet.job.job import After, Flag, NewJob, Options, ParentEnd, encode_options
+from relet.job.job import After, Flag, NewJob, Options, ParentEnd, encode_options, options_of
 from relet.job.requirements import EVENT_CURSORS
 from relet.job.state import State
 from relet.job.unique_conflict import (
@@ -41,7 +41,6 @@ from relet.rules.limits.customer import field_value, hold_name
 from relet.rules.monitoring.run_stats import RunResult
 from relet.store.db.arguments import set_arguments
 from relet.store.db.db_connection import Row
-from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.dependencies.consequences import Moved, consequences, record_uncounted
 from relet.store.dependencies.next_runs import edge_params

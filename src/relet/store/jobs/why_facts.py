@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 from uuid import UUID
 
+from relet.job.job import options_of
 from relet.job.state import State
 from relet.rules.limits.breaker import queue_breaker, task_breaker
 from relet.rules.monitoring.run_conditions import ClaimLease, Closed, Pause
@@ -18,7 +19,6 @@ from relet.rules.why.limited import LimitWait, Share, TrippedBreaker
 from relet.rules.why.ordered import Dependency, OrderPosition
 from relet.rules.why.words import MAX_LISTED
 from relet.store.db.db_connection import Tx, now_in
-from relet.store.db.options import options_of
 from relet.store.dependencies.reading import edges_of, parents_of
 from relet.store.jobs.listing import ORDER_KEY_COUNT_CAP, line_row, read_job
 from relet.store.limits.breakers import read_breaker

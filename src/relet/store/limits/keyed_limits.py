@@ -17,7 +17,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from relet.job.job import Flag
+from relet.job.job import Flag, options_of
 from relet.rules.limits.keyed_limits import (
     FOREVER,
     KEPT_PLACE_HEAD_START_US,
@@ -33,7 +33,6 @@ from relet.rules.limits.keyed_limits import (
 )
 from relet.rules.limits.limits import STEPS, LimitTally, QueueRule, Rate, decode_rates, default_rule
 from relet.store.db.db_connection import Row
-from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.limits.priority_turns import count_overtakes
 from relet.store.limits.shares import free_shared, newly_shared

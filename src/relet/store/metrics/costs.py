@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
+from relet.job.job import options_of
 from relet.rules.costs.costs import ONE, STEPS, Spent, label_of, model_of, start_of, tenant_of, total_of, unit_of
 from relet.runtime.clock import DAY, HOUR
 from relet.store.db.contention import BatchWork, StoreMethods, one_statement
 from relet.store.db.db_connection import Row, Tx
-from relet.store.db.options import options_of
 from relet.store.limits.budgets import charge, prune_budget_usage
 from relet.store.port.costs import CostFilter, CostRow
 from relet.store.port.values import JobUsage, LimitPause

@@ -17,7 +17,7 @@ import msgspec
 
 from relet.errors import Refused
 from relet.formats.textsafe import storable, storable_text
-from relet.job.job import NewJob, Options
+from relet.job.job import NewJob, Options, options_of
 from relet.rules.webhooks.webhook import (
     ALL,
     GIVE_UP_US,
@@ -32,7 +32,6 @@ from relet.rules.webhooks.webhook import (
 )
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
-from relet.store.db.options import options_of
 from relet.store.db.retention import retention_params
 from relet.store.dependencies.notify_events import recorded_notify_url
 from relet.store.jobs.enqueue import enqueue_in

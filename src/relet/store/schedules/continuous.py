@@ -12,11 +12,11 @@ from itertools import groupby
 from typing import NamedTuple
 
 from relet.formats.ids import id_text
+from relet.job.job import options_of
 from relet.job.stored_texts import AUTOMATIC
 from relet.rules.schedules.schedule import Mode, Schedule
 from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Tx
-from relet.store.db.options import options_of
 from relet.store.jobs.control import ControlMethods
 from relet.store.limits.budgets import budget_stopping_limits, budget_stopping_queue
 from relet.store.port.isolation import Selection

@@ -14,6 +14,7 @@ from uuid import UUID
 from msgspec.structs import asdict
 
 from relet.errors import NotFound
+from relet.job.job import options_of
 from relet.job.trace import decode_trace
 from relet.operations.jobs import ShownJob
 from relet.operations.retries import count_cancelled
@@ -22,7 +23,6 @@ from relet.records.output import RedactedText, to_output
 from relet.records.record import Record
 from relet.rules.costs.costs import spent_text
 from relet.rules.monitoring.cause import cause_key
-from relet.store.db.options import options_of
 from relet.web.filters import is_step_failure, line, seconds
 from relet.web.pages.edited_arguments import editable_text
 from relet.web.pages.flows import flow_variables, load_steps_panel

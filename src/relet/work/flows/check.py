@@ -20,11 +20,11 @@ from relet.context.context import enter
 from relet.errors import PayloadError, StoreUnavailable, UsageError
 from relet.formats.textsafe import describe
 from relet.job.error_matching import is_final_flow_error, verdict_in
-from relet.job.job import Claim, ClaimKey, Counters, NewBatch, NewJob
+from relet.job.job import Claim, ClaimKey, Counters, NewBatch, NewJob, options_of
 from relet.job.outcome import Ended, FlowSuspended
 from relet.job.state import State
 from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState
-from relet.store.db.options import options_of, with_changes
+from relet.store.db.options import with_changes
 from relet.store.port.flows import FlowFilter, FlowRow, StepRecord, WriteMode
 from relet.store.port.rows import JobRow
 from relet.store.port.values import JobUpdate
