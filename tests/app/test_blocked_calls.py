@@ -55,23 +55,27 @@ def wait_until(condition: Callable[[], object]) -> None:
         pause(MS)
 
 
+@pytest.mark.parametrize("key", ["unique", pytest.param("idempotency_key", marks=pytest.mark.slow)])
 @pytest.mark.parametrize("caller", ["coroutine", pytest.param("thread", marks=pytest.mark.slow)])
 def test_other_calls_pass_many_blocked_duplicates(
-    migrated_pg_url: str, threads: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch, caller: str
+    migrated_pg_url: str, threads: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch, caller: str, key: str
 ) -> None:
     monkeypatch.setattr(group_commit, "LOCK_TIMEOUT_US", 60 * SECOND)
     app = App(migrated_pg_url)
 
-    @app.task(name="reindex", unique="{shop}")
+    @app.task(name="reindex")
     def reindex(shop: int) -> None: ...
+
+    def keyed(shop: int):
+        return reindex.options(**{key: str(shop)})
 
     def enqueue(shop: int) -> asyncio.Future:
         if caller == "thread":
-            return asyncio.wrap_future(threads.submit(reindex.enqueue, shop))
-        return asyncio.ensure_future(reindex.aenqueue(shop))
+            return asyncio.wrap_future(threads.submit(keyed(shop).enqueue, shop))
+        return asyncio.ensure_future(keyed(shop).aenqueue(shop))
 
     async def main() -> None:
-        held = [reindex.options(tx=importer).enqueue(shop).id for shop in range(MANY)]
+        held = [keyed(shop).options(tx=importer).enqueue(shop).id for shop in range(MANY)]
         duplicates = [enqueue(shop) for shop in range(MANY)]
         for shop in (-1, -2):
             assert (await (await enqueue(shop)).ainfo()).state == "ready"

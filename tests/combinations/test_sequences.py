@@ -24,7 +24,8 @@ LEFT_OUT = {
 
 def test_sequence_generator_covers_every_task_and_enqueue_option():
     """If this fails for a new option, add it to `calls.OPTIONS`, and add its promise to the model."""
-    assert CallOptions.__annotations__.keys() == {*OPTIONS, "tx"}
+    # An idempotency key only decides whether a job is created. The sequences in `tests/store/routes` combine it.
+    assert CallOptions.__annotations__.keys() == {*OPTIONS, "tx", "idempotency_key"}
     assert TaskOptions.__annotations__.keys() - OPTIONS.keys() == {*DECLARED_BY_TASKS, *LEFT_OUT}
 
 

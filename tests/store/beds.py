@@ -200,6 +200,7 @@ class PostgresBed(Bed):
             "silence",
             "task_fingerprint",
             "end_notice",
+            "idempotency_key",
             "adapter_value",
             "bulk_action",
             "bulk_item",

@@ -55,7 +55,7 @@ class _Snapshot:
 
     def __init__(self, bed: Bed) -> None:
         selects = {"job": _JOB} | {name: _columns(name) for name in STATE_TABLES}
-        left = ("attempt", "log_line", "usage", "control", "unique_key")
+        left = ("attempt", "log_line", "usage", "control", "unique_key", "idempotency_key")
         (
             *tables,
             attempts,

@@ -6,8 +6,8 @@ from uuid import UUID
 
 from relet.app.enqueue import EnqueueMixin
 from relet.codec import encode_event
-from relet.errors import UsageError
-from relet.formats.textsafe import shown, storable_text
+from relet.formats.textsafe import storable_text
+from relet.job.idempotency import key_digest
 from relet.job.steps import checked_name
 from relet.store.external_tx.django import run_in_orm_thread
 from relet.store.flows.delivery import store_event
@@ -82,12 +82,5 @@ class EventMixin(EnqueueMixin):
 
 def _id_for_key(name: str, key: object) -> bytes:
     """Derive an event's id from its idempotency key, so that the store ignores a repetition."""
-    from hashlib import sha256
-
-    if not isinstance(key, str | int | UUID) or isinstance(key, bool) or key == "":
-        raise UsageError(
-            f"idempotency_key must be an integer, a UUID or a text that is not empty, not {shown(key)}. "
-            "Nothing was emitted."
-        )
     # The first byte sets these ids apart from those that begin with a time, which retention skips while they are recent.
-    return b"\xff" + sha256(f"{name}\0{key}".encode(errors="surrogatepass")).digest()[:15]
+    return b"\xff" + key_digest(name, key)[:15]

@@ -52,6 +52,7 @@ _OPTION_ADVICE = (
     ("queue_name _queue_name routing_key", "queue", "queue=…"),
     ("time_limit soft_time_limit job_timeout", "timeout", "timeout='30s'"),
     ("ttl max_age _expires", "expires", "expires='1h'"),
+    ("task_id job_id _job_id", "idempotency_key", "idempotency_key=…, or unique='…' to allow a new job after this one"),
     ("task_id job_id _job_id", "unique", "unique='…'"),
     ("depends_on link", "after", "after=…, on the job that comes later"),
     ("max_retries retries max_tries", "retry", "retry=N, which counts the first attempt too"),

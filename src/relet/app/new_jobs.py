@@ -87,18 +87,18 @@ def _with_input(job: NewJob, source: CallResults | None, by_call: Mapping[int, N
     first.
     """
     positions: dict[bytes, int] = {}
-    unique_keys: dict[tuple[str, str], bytes] = {}
+    job_by_key: dict[tuple[str, str, str], bytes] = {}
 
     def shape_of(results: CallResults | None) -> InputShape:
         if isinstance(results, list):
             return [shape_of(member) for member in results]
         parent = by_call[id(results)]
-        key = parent.options.unique
-        if key is not None and unique_keys.setdefault((parent.task, key), parent.id) != parent.id:
-            raise UsageError(
-                f"Two calls of {parent.task} in a group have the same unique key, so only one would run, and the next "
-                f"step ({job.task}) would get too few results. Nothing was enqueued. Remove the duplicate."
-            )
+        for kind, key in (("unique", parent.options.unique), ("idempotency", parent.idempotency_key)):
+            if key is not None and job_by_key.setdefault((kind, parent.task, key), parent.id) != parent.id:
+                raise UsageError(
+                    f"Two calls of {parent.task} in a group have the same {kind} key, so only one would run, and the "
+                    f"next step ({job.task}) would get too few results. Nothing was enqueued. Remove the duplicate."
+                )
         return positions.setdefault(parent.id, len(positions))
 
     options = replace(job.options, input=shape_of(source))

@@ -381,6 +381,8 @@ class NewJob(msgspec.Struct, frozen=True, gc=False):
 
     It is needed for comparisons, because equal arguments have different ciphertexts.
     """
+    idempotency_key: str | None = None
+    """A hash of the task's name and the caller's key. If a stored job was enqueued with it, nothing is enqueued."""
 
     @property
     def flags(self) -> int:

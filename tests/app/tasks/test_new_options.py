@@ -7,7 +7,7 @@ from relet.work.flows.prepare import STEP_OPTIONS
 NEEDS_A_JOB = {
     *("queue", "needs", "limits", "fair_by", "breaker"),
     *("unique", "on_conflict", "debounce_us", "max_wait_us", "rerun", "order", "order_on_dead"),
-    *("delay_us", "run_at", "after", "on_dep_failure", "tx"),
+    *("delay_us", "run_at", "after", "on_dep_failure", "tx", "idempotency_key"),
     *("executor", "memory_bytes", "cpu_us"),
     *("flow", "idle_us", "chunk", "is_adapted"),
 }

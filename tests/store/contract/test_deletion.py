@@ -37,6 +37,18 @@ def worker_of(store: Store, task: str = "t") -> Worker:
     return Worker(store, tasks=(task,), lease_us=100 * DAY)
 
 
+@pytest.mark.parametrize("outcome", ["succeeded", "dead"])
+def test_idempotency_key_lasts_as_long_as_its_job(store: Store, deletes: Delete, outcome: str):
+    first, worker = put_new(store, idempotency_key="k"), worker_of(store)
+    (worker.bury if outcome == "dead" else worker.end)(worker.take())
+    assert store.enqueue([new(idempotency_key="k")]) == [(first, False)]
+
+    assert deletes(first)
+
+    second = new(idempotency_key="k")
+    assert store.enqueue([second]) == [(second.id, True)]
+
+
 @pytest.mark.parametrize("state", ["waiting", "scheduled", "running", "dead"])
 def test_parent_job_cannot_be_deleted_while_its_child_is_unfinished_or_dead(store: Store, deletes: Delete, state: str):
     parent, worker, child_worker = put_new(store), worker_of(store), worker_of(store, "child")

@@ -48,6 +48,7 @@ _QUERIES = {
     "attempt": "select job_id, epoch, outcome, error from relet.attempt",
     "log_line": "select job_id, epoch, message from relet.log_line",
     "unique_key": "select job_id, scope, key from relet.unique_key",
+    "idempotency_key": "select job_id, key from relet.idempotency_key",
     "edge": "select child_id, parent_id, place, need, hold, outcome from relet.edge",
     "batch": "select id, total, open, succeeded, dead, cancelled, ended_at from relet.batch",
     "member": "select batch_id, job_id from relet.member",

@@ -16,7 +16,10 @@ QUEUES = ("default", "tenants", "closable")
 LIMIT = "api"
 STEPS = 12
 _ID_PREFIX = IDS.job()[:12]
-_FEATURES = ("unique", "conflict", "expiry", "delay", "parents", "order", "tenant", "limit", "batch", "stored")
+_FEATURES = (
+    *("unique", "conflict", "expiry", "delay", "parents", "order"),
+    *("tenant", "limit", "batch", "stored", "idempotent"),
+)
 
 
 @dataclass(frozen=True)
@@ -150,6 +153,8 @@ class _Builder:
             reports_end="stored" in used and rng.random() < 0.5,
         )
         fields: dict[str, Any] = {}
+        if "idempotent" in used:
+            fields["idempotency_key"] = rng.choice("pqrstu")
         if "delay" in used:
             fields |= rng.choice(({"delay_us": 5 * SECOND}, {"run_at": BEGINNING + 30 * SECOND}, {"run_at": BEGINNING}))
         if "unique" in used and "conflict" in used:

@@ -308,5 +308,10 @@ def _build_definition(name: str, job: NewJob, given: ScheduleOptions) -> Definit
             f"Schedule {name!r}: its call has its own start time (delay, at) or depends on jobs (after). "
             "Nothing was changed. Leave those options out, because every= or cron= decides when it runs."
         )
+    if job.idempotency_key is not None:
+        raise UsageError(
+            f"Schedule {name!r}: its call has an idempotency_key, which would allow only one run. Nothing was changed. "
+            "Leave the option out, because a schedule enqueues each of its runs only once."
+        )
     failures = given.get("max_consecutive_failures")
     return build_schedule(job, name, ScheduleKind.SCHEDULE, Mode.SCHEDULED, given, max_failures=failures)

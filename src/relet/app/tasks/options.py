@@ -24,6 +24,7 @@ from relet.formats.names import label_name, queue_name
 from relet.formats.suggest import nearest
 from relet.job.chunk import ChunkSpec
 from relet.job.error_matching import OUTAGE_ATTEMPTS
+from relet.job.idempotency import IdempotencyKey, key_digest
 from relet.job.job import MAX_CRASHES, OnConflict, Options
 from relet.job.keys import KeyTemplate
 from relet.job.priority import NORMAL, Priority, to_priority
@@ -240,6 +241,12 @@ class CallOptions(TypedDict, total=False):
 
     If the existing job has not started yet, it takes the new enqueue's arguments and runs only once.
     """
+    idempotency_key: IdempotencyKey | None
+    """Identifies this call, for example by a request's id. It is a plain value, not a template.
+
+    Another call of the task with this key returns the first job and changes nothing, for as long as the store keeps
+    that job.
+    """
     tx: object | None
     """Your database connection or session. The job is committed, or rolled back, with its transaction."""
     expires: Duration | None
@@ -298,6 +305,8 @@ class CallSpec(msgspec.Struct, frozen=True):
     on_dep_failure: OnDepFailure = "skip"
     order: KeyTemplate | Literal[False] | None = None
     order_on_dead: OrderOnDead | None = None
+    idempotency_key: str | None = None
+    """The hash of the caller's key."""
 
 
 def check_option_names(function: str, known: type[Any], given: Mapping[str, object]) -> None:
@@ -400,6 +409,7 @@ def apply_call_options(before: CallSpec, task: str, signature: inspect.Signature
     unique = given.get("unique")
     needs = given.get("requires")
     tx = given.get("tx")
+    key = given.get("idempotency_key")
     on_conflict, debounce_us = _parse_conflict_options(given.get("on_conflict"), given.get("debounce"))
     delay_us, run_at = _parse_start_time(before, given.get("delay"), given.get("at"))
     template = KeyTemplate.parse(unique, signature, task) if isinstance(unique, str) else unique
@@ -423,6 +433,7 @@ def apply_call_options(before: CallSpec, task: str, signature: inspect.Signature
         tx=before.tx if tx is None else tx,
         after=before.after if given.get("after") is None else _parent_ids(given.get("after")),
         on_dep_failure=_check_on_dep_failure(given.get("on_dep_failure")) or before.on_dep_failure,
+        idempotency_key=before.idempotency_key if key is None else key_digest(task, key).hex(),
     )
     return _apply_order_options(spec, task, signature, given)
 

@@ -550,6 +550,7 @@ def build_job(
         spec.debounce_us if call_options.debounce_us is None else call_options.debounce_us,
         None,
         build_dependencies(call_options.after, call_options) if call_options.after else (),
+        idempotency_key=call_options.idempotency_key,
     )
     if key is not None:
         job = _with_conflict_policy(job, spec, call_options)

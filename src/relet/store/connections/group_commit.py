@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import islice
-from operator import attrgetter
 from threading import Lock
 from uuid import UUID
 
@@ -48,8 +47,6 @@ RETRY_LIMIT_US = REPLY_TIMEOUT_US + RECONNECT_WINDOW_US
 
 KEY_PROBE_US = 2 * MS
 """The wait for a lock that only serves to find out whether a unique key is free."""
-
-_UNIQUE_KEY = attrgetter("options.unique")
 
 
 class EnqueueRequest:
@@ -128,8 +125,10 @@ class EnqueueRequest:
         self.wake()
 
     def unique_keys(self) -> frozenset[tuple[str, str]]:
-        """Return the task name and the key of each unique job."""
-        return frozenset((job.task, job.options.unique) for job in self.jobs if job.options.unique is not None)
+        """Return the jobs' unique keys and idempotency keys, each with its task's name."""
+        return frozenset(
+            (job.task, key) for job in self.jobs for key in (job.options.unique, job.idempotency_key) if key
+        )
 
     def result(self) -> list[Enqueued]:
         """Return one result per job, in order, or raise the recorded error."""
@@ -164,7 +163,8 @@ class GroupCommit:
         for request in requests:
             jobs += request.jobs
             batches += request.batches
-        may_block = not self._store.has_single_writer and any(map(_UNIQUE_KEY, jobs)) and self._lender.allows_spares()
+        has_keys = any(job.options.unique or job.idempotency_key for job in jobs)
+        may_block = has_keys and not self._store.has_single_writer and self._lender.allows_spares()
         self.timer.lock_wait_us = key_wait_us if may_block else None
         try:
             written = enqueue_with_retries(self._store, jobs, batches)
@@ -274,8 +274,8 @@ def _unknown_outcome_error(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) 
     subject = f"Job {first}" if len(jobs) == 1 else f"{len(jobs)} jobs ({first} and others, all or none)"
     return OutcomeUnknown(
         f"{subject} may or may not have been enqueued. The store's reply was lost, and retries did not determine the "
-        "outcome. Enqueueing again creates another job unless it has a unique key, so check first with: relet jobs "
-        f"show {first}"
+        "outcome. Enqueueing again creates another job unless it has an idempotency key or a unique key, so check "
+        f"first with: relet jobs show {first}"
     )
 
 

@@ -24,6 +24,7 @@ _ERASE_STATEMENTS = (
     "erase_edges",
     "erase_steps",
     "erase_flow",
+    "erase_idempotency_keys",
     "erase_job",
 )
 

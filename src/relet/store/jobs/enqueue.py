@@ -22,6 +22,7 @@ from relet.store.db.script import SqlScript, SqlStep, run_script
 from relet.store.dependencies import order_keys
 from relet.store.dependencies.waits import waits_for
 from relet.store.flows.admission import admits_flow
+from relet.store.jobs.idempotency_keys import pass_keys_on, take_keys
 from relet.store.jobs.insert_params import batch_params, edge_params_of, job_params, waiting_params
 from relet.store.jobs.unique import enqueue_unique, flow_deadlock_error, needs_resolving
 from relet.store.limits.shares import free_shared, has_share, mark_shared
@@ -42,6 +43,21 @@ def enqueue_script(
     Raises Refused for a closed queue, NotFound for a missing dependency, UsageError for a dependency cycle, or
     UniqueConflict. The transaction must then be rolled back.
     """
+    repeats = yield from take_keys(jobs)
+    new = jobs
+    if repeats:
+        key_owners = KeyOwners(jobs, repeats)
+        new = [key_owners.with_actual_parents(job) for job in jobs if job.id not in repeats]
+    answers = yield from _write_jobs(new, batches, external=external, flow_id=flow_id)
+    yield from pass_keys_on(new, answers)
+    for job_id, (first, _) in repeats.items():
+        answers[job_id] = Enqueued(answers[first].job_id if first in answers else first, False)
+    return [answers[job.id] for job in jobs]
+
+
+def _write_jobs(
+    jobs: Sequence[NewJob], batches: Sequence[NewBatch], *, external: bool, flow_id: bytes | None
+) -> SqlScript[dict[bytes, Enqueued]]:
     jobs = mark_parents(jobs)
     yield from check_parents_exist(jobs, batches)
     jobs = mark_shared(jobs, (yield from check_queues_open(jobs, flow_id)))
@@ -54,7 +70,7 @@ def enqueue_script(
     for job in unique:
         answers[job.id] = yield from enqueue_unique(job)
     yield from _write_remaining(ordered, batches, answers, _replaced_within_call(unique), external=external)
-    return [answers[job.id] for job in jobs]
+    return answers
 
 
 def enqueue_in(
@@ -220,8 +236,8 @@ def _count_replaced(jobs: Sequence[NewJob], totals: Mapping[bytes, Sequence[byte
 class KeyOwners:
     """Corrects the dependencies between jobs that are enqueued together, when some of the jobs are duplicates.
 
-    Suppose that job B depends on job A, but A is not created because an existing job has its unique key. B must then
-    wait for that existing job.
+    Suppose that job B depends on job A, but A is not created because an existing job has its unique key or
+    idempotency key. B must then wait for that existing job.
     """
 
     def __init__(self, jobs: Sequence[NewJob], answers: Mapping[bytes, Enqueued]) -> None:

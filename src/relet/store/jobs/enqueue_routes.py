@@ -53,6 +53,8 @@ _ROUTE_BY_ONLY_FEATURE = {0: Route.PLAIN, int(Flag.FAIR): Route.TENANTS, int(Fla
 
 def choose_route(jobs: Sequence[NewJob], batches: Sequence[NewBatch], offered: frozenset[Route]) -> Route:
     """Return the best of the `offered` routes that can write this call, or else the general route."""
+    if any(job.idempotency_key for job in jobs):
+        return Route.GENERAL
     flag_sets = {job.flags for job in jobs}
     features = 0
     for flags in flag_sets:

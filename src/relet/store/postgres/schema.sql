@@ -395,6 +395,13 @@ create table relet.end_notice (
 );
 create index end_notice_due on relet.end_notice (task, due_at);
 
+-- The idempotency keys of enqueues. A row is deleted with its job.
+create table relet.idempotency_key (
+    key text collate "C" not null primary key,  -- A hash of the task's name and the caller's key.
+    job_id uuid not null
+);
+create index idempotency_key_job on relet.idempotency_key (job_id);
+
 -- The values and locks of adapters, such as the results of another library's tasks.
 create table relet.adapter_value (
     key text collate "C" not null,
@@ -1961,7 +1968,7 @@ begin
     if not found then
         return 0;
     end if;
-    foreach kind in array array['attempt', 'log_line', 'usage', 'control', 'edge', 'step', 'flow'] loop
+    foreach kind in array array['attempt', 'log_line', 'usage', 'control', 'edge', 'step', 'flow', 'idempotency_key'] loop
         owner := case kind when 'edge' then 'child_id' else 'job_id' end;
         execute format('delete from relet.%I where ctid = any(array(select h.ctid from relet.%I h where h.%I >= $1 and h.%I < $2
                         and not exists (select 1 from relet.job j where j.id = h.%I) limit $3))', kind, kind, owner, owner, owner)

@@ -44,6 +44,13 @@ where j.id = :id
   and not exists (select 1 from relet.finished f where f.job_id = j.id)
   and not exists (select 1 from relet.dead d where d.job_id = j.id);
 
+-- name: idempotency_take
+insert into relet.idempotency_key (key, job_id) values (:key, :job_id) on conflict do nothing;
+-- name: idempotency_owner
+select k.key, k.job_id from relet.idempotency_key k where k.key = :key;
+-- name: idempotency_pass_on
+update relet.idempotency_key set job_id = :job_id where key = :key;
+
 -- name: unique_take
 -- Take a unique key if no job holds it and no next run is queued for it. A conflicting row is not locked, so its holder
 -- can still end. A repeat of an enqueue that has already succeeded does not take the key again.

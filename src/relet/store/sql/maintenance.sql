@@ -96,6 +96,8 @@ delete from relet.attempt where job_id = :job_id;
 delete from relet.log_line where job_id = :job_id;
 -- name: erase_usage
 delete from relet.usage where job_id = :job_id;
+-- name: erase_idempotency_keys
+delete from relet.idempotency_key where job_id = :job_id;
 -- name: erase_control
 delete from relet.control where job_id = :job_id;
 

@@ -364,6 +364,13 @@ create table relet_end_notice (
 ) without rowid, strict;
 create index relet_end_notice_due on relet_end_notice (task, due_at);
 
+-- The idempotency keys of enqueues. A row is deleted with its job.
+create table relet_idempotency_key (
+    key text not null primary key,       -- A hash of the task's name and the caller's key.
+    job_id blob not null
+) without rowid, strict;
+create index relet_idempotency_key_job on relet_idempotency_key (job_id);
+
 -- The values and locks of adapters, such as the results of another library's tasks.
 create table relet_adapter_value (
     key text not null,

@@ -155,6 +155,11 @@ def _as_child(job: NewJob, batch: NewBatch, flow_id: bytes) -> NewJob:
     A flow may wait only for jobs that it created itself. So if the child's unique key is already taken, enqueuing it
     raises an error instead of returning the job that has the key.
     """
+    if job.idempotency_key is not None:
+        raise UsageError(
+            f"{job.task} cannot run as a child job with an idempotency_key, because a flow waits only for jobs that it "
+            "has created. Leave the option out, as a flow never enqueues a child twice, or use flow.start."
+        )
     options = replace(job.options, batch=batch.id.hex(), flow=flow_id.hex())
     return replace(job, options=options, on_conflict="raise", rerun=False)
 

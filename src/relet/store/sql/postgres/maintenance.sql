@@ -80,6 +80,7 @@ with finished as (delete from relet.finished where job_id = any(:gone_ids)),
      logs as (delete from relet.log_line where job_id = any(:gone_ids)),
      edges as (delete from relet.edge where child_id = any(:gone_ids)),
      usage as (delete from relet.usage where job_id = any(:gone_ids)),
+     keys as (delete from relet.idempotency_key where job_id = any(:gone_ids)),
      steps as (delete from relet.step where job_id = any(:gone_ids)),
      flows as (delete from relet.flow where job_id = any(:gone_ids) returning undoes),
      abandoned as (
