@@ -94,7 +94,7 @@ STATEMENTS = (
     # ── limits
     _postgres("part_claim_limited", "w.step - 60 and", "w.step - 59 and"),
     _postgres("part_claim_limited", " and u.session_id = me.id", ""),
-    _postgres("part_claim", "coalesce(l.queue <> all((select queues from limited)::text[]), true)", "true"),
+    _postgres("part_unlimited", "coalesce(l.queue <> all((select queues from limited)::text[]), true)", "true"),
     Mutant("limit_mark", "where queue = :queue and counted is null", "where queue = :queue and false"),
     Mutant("claim_running", ":counted\n", "null\n"),
     Mutant("tally_add", "units + excluded.units", "excluded.units"),

@@ -11,10 +11,13 @@ from relet.job.job import Claim, Flag, Options
 from relet.job.lateness import LATE_ENDS, StartLimits
 from relet.job.outcome import Outcome
 from relet.job.settlement import Settle
-from relet.maintain.tasks import BATCH, BATCH_PAUSE_US, NotifyWork
+from relet.maintain.tasks import BATCH_PAUSE_US, NotifyWork
 from relet.runtime.clock import FAR_PAST, HOUR, MS, SECOND, Clock
 from relet.store.port.store import Store
 from relet.store.port.values import Backlog
+
+LATE_BATCH = 200
+"""How many late jobs one transaction ends. Fresh jobs move ahead only between two batches, so it must be short."""
 
 OVERTAKE_EVERY_US = SECOND // 2
 """How often the fresh jobs of a backlog are searched, which reads all of its late jobs."""
@@ -59,7 +62,7 @@ class EndLateJobs:
         backlog = list(self._backlogs)[0]  # noqa: RUF015  an iterator fails if another thread adds a backlog
         now = self._clock.steady()
         overtake = now >= self._overtake_at
-        ended = store.end_late_jobs(session_id, backlog, self._tasks, BATCH, overtake=overtake)
+        ended = store.end_late_jobs(session_id, backlog, self._tasks, LATE_BATCH, overtake=overtake)
         del self._backlogs[backlog]
         if ended.has_more or store.isolation.has_skipped_items:
             self._backlogs[backlog] = None

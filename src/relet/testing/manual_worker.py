@@ -23,8 +23,7 @@ from relet.job.job import Claim, ClaimKey, options_of
 from relet.job.outcome import Outcome
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.steps import StepRow
-from relet.maintain.late_jobs import backlogs_behind
-from relet.maintain.tasks import BATCH
+from relet.maintain.late_jobs import LATE_BATCH, backlogs_behind
 from relet.runtime.clock import Clock, Rng
 from relet.store.connections.caller import loop_runs_here
 from relet.store.external_tx.django import ASYNC_ORM, has_django
@@ -204,7 +203,9 @@ class ManualWorker:
             tasks = {name: start_limits_of(task) for name, task in self._registry.items()}
             has_more = True
             while has_more:
-                settles, has_more = self._store.end_late_jobs(self.session_id, backlog, tasks, BATCH, overtake=False)
+                settles, has_more = self._store.end_late_jobs(
+                    self.session_id, backlog, tasks, LATE_BATCH, overtake=False
+                )
                 ended += settles
         return ended
 

@@ -337,7 +337,7 @@ def test_statements_that_save_results_and_claim_jobs_are_not_replanned_for_each_
         "select name, generic_plans, custom_plans from pg_prepared_statements where name like 'relet_turn%%'"
     ).fetchall()
 
-    assert {name: custom for name, _, custom in plans} == {"relet_turn_100": 0, "relet_turn_00few0": 0}
+    assert {name: custom for name, _, custom in plans} == {"relet_turn_10001": 0, "relet_turn_00few001": 0}
 
 
 @pytest.mark.slow

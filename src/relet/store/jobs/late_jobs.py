@@ -57,12 +57,13 @@ def _end_late_jobs(
     has_more = len(front) > selection.read_limit // 2
     tx.many("late_claim", [_claim_params(session_id, claim) for claim, _ in late.values()])
     tx.many(f"cancel_{table}", [{"job_id": job_id} for job_id in late])
+    settles = [decided for _, decided in late.values()]
+    count_runs(tx, settles, write_settles(tx, session_id, settles))
+    # This comes last, so that it also finds the jobs that have arrived during the transaction.
     if overtake and has_more and len(late) == len(claims):
         last = claims[-1]
         limits = tasks[last.task].for_job(last, options_of(last.options))
         _move_fresh_jobs_to_front(tx, backlog, since_at=now - (limits.earliest_us or 0))
-    settles = [decided for _, decided in late.values()]
-    count_runs(tx, settles, write_settles(tx, session_id, settles))
     return EndedLateJobs(settles, has_more)
 
 
