@@ -40,6 +40,8 @@ class JobRecord:
     ends: int = 0
     """Number of accepted final settles since the last manual retry."""
     settled: set[int] = field(default_factory=set[int])
+    start: Start | None = None
+    """The start that the current claim has taken from the queue's rate, until its function begins."""
     returned: set[int] = field(default_factory=set[int])
     """Claim numbers of the runs whose function returned."""
 
@@ -187,7 +189,7 @@ class InvariantChecker:
             self.refused += result is SettleAnswer.FENCED
         for claim in answer.claims:
             self._claimed(process, session, claim.job_id, claim.epoch)
-            self._check_queue_limits(session, claim.claimed_at)
+            self._check_queue_limits(session, claim.job_id, claim.claimed_at)
             self._check_keyed_limits(claim.job_id, claim.claimed_at)
         standing = (seen for seen in self.jobs.values() if not seen.late)
         held = sum(seen.standing is not None and seen.standing[0] == session for seen in standing)
@@ -210,6 +212,8 @@ class InvariantChecker:
         self._require(settle.epoch not in seen.settled, f"{name} was settled twice")
         if settle.ended is Ended.SUCCESS:
             self._require(settle.epoch in seen.returned, f"I5: {name} succeeded, but its body has not returned")
+        for starts in self.starts.values() if not settle.started else ():  # The claim gives its start back.
+            starts[:] = [start for start in starts if start is not seen.start]
         seen.standing = None
         seen.settled.add(settle.epoch)
         if settle.ended is Ended.SUCCESS:
@@ -241,7 +245,7 @@ class InvariantChecker:
         self.rule = rule
         self.starts = {rate.window_us: self.starts.get(rate.window_us, []) for rate in rule.rates}
 
-    def _check_queue_limits(self, session: bytes, now: int) -> None:
+    def _check_queue_limits(self, session: bytes, job_id: bytes, now: int) -> None:
         """Check the queue's concurrency and rate limits, using the store's clock."""
         sessions = [seen.standing[0] for seen in self.jobs.values() if seen.standing is not None]
         for limit, count in (
@@ -249,9 +253,10 @@ class InvariantChecker:
             (self.rule.per_worker, sessions.count(session)),
         ):
             self._require(limit is None or count <= limit, f"{count} run at once, and {limit} may")
+        start = self.jobs[job_id].start = Start(now, self._world.now)
         for rate in self.rule.rates:
             starts = self.starts[rate.window_us]
-            starts.append(Start(now, self._world.now))
+            starts.append(start)
             most = most_within(starts, rate.window_us, self._world)
             self._require(most <= rate.units, f"{most} have started within {rate.window_us} µs, and {rate.units} may")
 
@@ -290,6 +295,8 @@ class InvariantChecker:
         """Check that a job starts under a valid lease."""
         lapsed = self._world.now - self.leases.get(session, 0)
         self.note(f"{process.name} runs {_short(key[0])}/{key[1]}")
+        if (seen := self.jobs[key[0]]).epoch == key[1]:
+            seen.start = None
         self._require(
             lapsed < 0, f"{process.name} began {_short(key[0])}/{key[1]} {lapsed} µs after its lease had lapsed"
         )

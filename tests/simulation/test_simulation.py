@@ -3,7 +3,7 @@
 Each seed defines one scenario, and every test run uses the same seeds. RELET_TEST_SCALE=10 runs ten times as many, and
 different ones. To replay a failed seed with its log:
 
-    RELET_TEST_SEED=1234 python -m pytest tests/simulation -k one_seed
+    RELET_TEST_SEED=1234 python -m pytest tests/simulation -k seed_from
 """
 
 import os
@@ -21,7 +21,7 @@ from tests.support.tiers import SCALE
 
 CHUNK = 10
 CHUNKS = 10 * SCALE
-AGAIN = "play it again, with its log: RELET_TEST_SEED={seed} python -m pytest tests/simulation -k one_seed"
+AGAIN = "play it again, with its log: RELET_TEST_SEED={seed} python -m pytest tests/simulation -k seed_from"
 FIRST = 10_000 if SCALE > 1 else 0
 """The first seed. A scaled-up run uses different seeds than the default run."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
-from relet.job.job import ClaimKey
+from relet.job.job import ClaimKey, Flag
 from relet.rules.limits.keyed_limits import GateKey
 from relet.rules.limits.limits import remaining_capacity, rule_name
 from relet.runtime.clock import FAR_FUTURE
@@ -41,7 +41,9 @@ class ChunkMethods(StoreMethods):
             return frozenset(queue for (queue,) in tx.all("queues_paused"))
 
     def count_call(self, session_id: bytes, queue: str, items: Mapping[ClaimKey, int], *, starts: bool) -> bool:
-        fences = [{"job_id": job_id, "session_id": session_id, "epoch": epoch} for job_id, epoch in items]
+        # The first item stands for the call. Of the others, only those from a regular claim were counted.
+        keys = [key for n, (key, flags) in enumerate(items.items()) if n == 0 or flags & Flag.COUNTED]
+        fences = [{"job_id": job_id, "session_id": session_id, "epoch": epoch} for job_id, epoch in keys]
         with self._db.write() as tx:
             session = tx.all("session_lock_shared", session_id=session_id)
             counted = read_counted_claims(tx, session_id, [key for key in items if used_queue_rate(items[key])])

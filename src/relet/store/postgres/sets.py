@@ -36,7 +36,7 @@ SET_STATEMENTS = frozenset(
         *("idempotency_take", "idempotency_owner"),
         *("enqueue_job", "enqueue_scheduled", "enqueue_ready", "unique_key_of", "unique_later_runs", "needed_parents"),
         *("dependents_of", "dependent_edges", "dependent_waiting", "dependent_log", "fan_out_lock"),
-        *("late_claim", "late_keep_place", "counted_claim", "item_uncount", "gate_blocks", "inbox_content"),
+        *("late_claim", "late_keep_place", "counted_claim", "gate_blocks", "inbox_content"),
         *backup_statements(),
     )
 )
