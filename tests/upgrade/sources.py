@@ -5,7 +5,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 
-RELEASES = {11: "216eb93c", 16: "f7ab320", 21: "2ea93a75", 33: "dd11c244"}
+RELEASES = {11: "216eb93c", 16: "f7ab320", 21: "2ea93a75", 33: "dd11c244", 38: "bab6b5c0"}
 """The released commits, by the version of their schema."""
 
 
