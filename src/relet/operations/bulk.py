@@ -47,7 +47,7 @@ def require_selection(params: Input, query: type[Input]) -> None:
             f"{empty_filters[0]} is empty, which would select everything, so nothing was done. Omit it, or give it a "
             "value."
         )
-    filters = [name for name in (*conditions, "all") if _is_given(getattr(params, name))]
+    filters = [name for name in (*conditions, "all") if getattr(params, name) not in (None, False, "any", [])]
     ids = getattr(params, "ids", None)
     if ids is not None and filters not in ([], ["resolved"]):
         raise UsageError(
@@ -59,11 +59,6 @@ def require_selection(params: Input, query: type[Input]) -> None:
             f"Nothing was selected, so nothing was done. Select by {names}, or use the option 'all' to select "
             "everything."
         )
-
-
-def _is_given(value: object) -> bool:
-    """Return whether a filter has a value that selects items. 0 does, although it equals False."""
-    return value is not False and value not in (None, "any", [])
 
 
 def apply_to_each(
