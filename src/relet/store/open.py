@@ -76,6 +76,19 @@ def _open_engine(
     )
 
 
+def import_engine(url: str) -> None:
+    """Import what `open_store` needs for this URL, so that processes forked later need not. This never connects.
+
+    If the URL is not known yet, pass "" to import what all engines share.
+    """
+    import_module("relet.store.relational.store")
+    with suppress(ImportError, ValueError):  # `open_store` explains a missing driver or a malformed URL.
+        if is_postgres(url):
+            import_module("relet.store.postgres.open")
+        elif url.startswith("sqlite"):
+            import_module("relet.store.sqlite.open")
+
+
 def working_folder() -> Path | None:
     """Return the working directory, or None if it has been removed."""
     with suppress(OSError):

@@ -74,6 +74,11 @@ def routed(self):
 
 
 @task(bind=True)
+def own_options(self):
+    return {name: value for name, value in self.request.properties.items() if name.startswith("shop_")}
+
+
+@task(bind=True)
 def periodic(self, label):
     record("periodic", label, self.request.tenant)
 

@@ -3,6 +3,7 @@
 import math
 from datetime import UTC, datetime
 from decimal import Decimal
+from uuid import uuid4
 
 import pytest
 from celery import chord, group
@@ -36,6 +37,12 @@ def shop(request, tmp_path_factory):
 @pytest.mark.parametrize("options", [{}, {"compression": "gzip"}, {"serializer": "reversed"}, {"argsrepr": "()"}])
 def test_arguments_arrive_as_they_were_sent(shop, options):
     assert value(shop.tasks.echo.apply_async((1, 2, 3), {"x": 4}, **options)) == [1, 2, [3], {"x": 4}]
+
+
+def test_own_options_arrive_as_properties(shop):
+    options = {"shop_branch": "main", "shop_roles": ["admin"], "shop_user": uuid4()}
+
+    assert value(shop.tasks.own_options.apply_async(**options, shop_unserializable=object())) == options
 
 
 def test_values_that_native_tasks_refuse_arrive_too(shop):

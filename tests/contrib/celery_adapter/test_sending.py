@@ -140,3 +140,12 @@ def test_rate_limit_becomes_a_limit(shop, given, rate):
     (limit,) = limits_of(SimpleNamespace(name="shop.add", rate_limit=given, app=shop.celery))
 
     assert [str(each) for each in limit.rule.rates] == [rate]
+
+
+@pytest.mark.slow
+def test_first_send_imports_neither_relet_nor_a_driver(shop):
+    program = "import sys, shop; before = {*sys.modules}; shop.add.delay(1, 2); print(*sys.modules.keys() - before)"
+
+    imported = shop.folder().python("-c", program).split()
+
+    assert [name for name in imported if name.startswith(("relet", "psycopg", "apsw", "sqlite3"))] == []

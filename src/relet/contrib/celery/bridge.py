@@ -20,6 +20,7 @@ from relet.store.connections.current import RUNNING
 from relet.store.db.script import SqlScript
 from relet.store.external_tx.django import find_django_transaction
 from relet.store.jobs.adapters import delete_values, put_value
+from relet.store.open import import_engine
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
@@ -36,6 +37,8 @@ class Bridge:
     def __init__(self, celery: Any, store: App | str | None) -> None:
         self.celery = celery
         self._store = store
+        # Airflow, for one, sends each task from a newly forked process, and allows that a second.
+        import_engine(store if isinstance(store, str) else os.environ.get("RELET_URL", ""))
 
     @cached_property
     def app(self) -> App:

@@ -42,6 +42,15 @@ def save_last_run(bridge: Bridge, job_id: bytes, run: LastRun, keep_us: int = KE
     bridge.put(_last_run_key(job_id), msgspec.json.encode(run).decode(), keep_us)
 
 
+def mark_not_begun(bridge: Bridge, job_id: bytes, last: LastRun, starts: int) -> None:
+    """Record that a claimed task has not begun, so that it runs again if its worker is killed now.
+
+    `last` is the job's `LastRun` so far, and `starts` counts the job's starts including this claim. Save `last` again
+    to undo the mark when the task begins.
+    """
+    save_last_run(bridge, job_id, LastRun(starts, last.retry, may_have_sent=last.may_have_sent))
+
+
 def has_backend(owner: Any) -> bool:
     """Return whether a task or an application stores results."""
     return not isinstance(owner.backend, backends.DisabledBackend)

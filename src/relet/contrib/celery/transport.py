@@ -10,7 +10,7 @@ from relet.contrib.celery.messages import NEW_ID, SENDING, Call, Message, Sendin
 from relet.contrib.celery.routing import bound_queues
 from relet.contrib.celery.run import CURRENT_RUN
 from relet.errors import SchemaMismatch, StoreError, UsageError
-from relet.introspection.celery import exceptions, virtual
+from relet.introspection.celery import exceptions, kombu_json, virtual
 
 
 class RedisStandIn:
@@ -78,8 +78,7 @@ class Transport(virtual.Transport):
 
 def _to_message(message: dict[str, Any], queue: str, call: Call) -> Message:
     body = message["body"]
-    # Celery passes all its options as properties. A broker keeps only the simple ones.
-    properties = {name: value for name, value in message["properties"].items() if isinstance(value, str | int | float)}
+    properties = {name: value for name, value in message["properties"].items() if _is_kept(name, value)}
     return Message(
         queue,
         message["headers"],
@@ -89,6 +88,19 @@ def _to_message(message: dict[str, Any], queue: str, call: Call) -> Message:
         message["content-encoding"],
         call,
     )
+
+
+def _is_kept(name: str, value: object) -> bool:
+    """Return whether to store a property. Celery passes the options of `apply_async` as properties."""
+    if isinstance(value, str | int | float):
+        return True
+    if value is None or name == "delivery_info":
+        return False
+    try:
+        kombu_json.dumps(value)
+    except (TypeError, ValueError):
+        return False
+    return True
 
 
 def _refuse_unless_event(conf: Any, exchange: str) -> None:
