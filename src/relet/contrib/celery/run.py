@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextvars import ContextVar
 from threading import current_thread, main_thread
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 from relet.context import Context
 from relet.contrib.celery.backend import Backend
@@ -47,6 +47,12 @@ def run_job(bridge: Bridge, ctx: Context, stored: str) -> Any:
         return run.execute()
     finally:
         CURRENT_RUN.reset(token)
+
+
+class Skipped(NamedTuple):
+    """The result of a job whose task does not run now."""
+
+    result: Any
 
 
 class Run:
@@ -93,23 +99,35 @@ class Run:
         return any(job.created_at >= self._claim.created_at for job in self.bridge.jobs_of(task_id))
 
     def execute(self) -> Any:
+        request = self._prepare()
+        if isinstance(request, Skipped):
+            return request.result
+        return self._conclude(request, self._trace(request))
+
+    def _prepare(self) -> Any:
+        """Return Celery's request, or `Skipped` if the job succeeds without running its task."""
         if self._is_revived:
             save_last_run(self.bridge, self._claim.job_id, self._last)
             self._message.headers["expires"] = None
         if self._interruption is not None and not self._may_repeat():
             self._message = self._message.addressed(self._task.name, self._id)
-            return self._recover(self._new_request())
+            return Skipped(self._recover(self._new_request()))
         if "id" not in self._message.headers and not self._send_through_celery():
-            return self._forward_held()
+            return Skipped(self._forward_held())
         request = self._new_request()
-        if current_thread() is not main_thread():  # For a child process, the worker has sent this signal.
-            signals.task_received.send(sender=None, request=request)
+        self._announce(request)
         self._end_if_revoked(request)
         if self._is_revived and request.store_errors:
             self._task.backend.store_result(self._id, None, states.PENDING, request=internals.context_of(request))
+        return request
+
+    def _announce(self, request: Any) -> None:
+        if current_thread() is not main_thread():  # For a child process, the worker has sent this signal.
+            signals.task_received.send(sender=None, request=request)
+
+    def _trace(self, request: Any) -> Traced:
         with soft_time_limit(request):
-            traced = internals.trace(request)
-        return self._conclude(request, traced)
+            return internals.trace(request)
 
     def _send_through_celery(self) -> bool:
         """Make the message for a job of a schedule or an operator. Return whether this job can run it.
