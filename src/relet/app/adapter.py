@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from itertools import count
@@ -77,8 +79,15 @@ def has_adapters() -> bool:
     return bool(_ADAPTERS)
 
 
+def is_celery_app(value: object) -> bool:
+    """Return whether `value` is a Celery application, without importing Celery or evaluating a lazy proxy."""
+    return issubclass(type(value), getattr(sys.modules.get("celery.app.base"), "Celery", ()))
+
+
 def adapter_of(value: Any) -> Adapter | None:
     """Return the adapter if `value` is another library's application. A lazy proxy is not evaluated."""
+    if "CELERY_LOADER" in os.environ and is_celery_app(value):
+        value.loader  # noqa: B018  Celery creates its loader lazily, and Relet's loader adds the adapter
     kind: Any = type(value)  # pyright: ignore[reportUnknownVariableType]  the value may be anything
     return value.relet_adapter if hasattr(kind, "relet_adapter") else None
 

@@ -161,12 +161,19 @@ def _app_of(value: object) -> App | None:
 
 
 def _refuse_plain_celery(values: Iterable[object]) -> None:
-    if any(cls.__module__ == "celery.app.base" for value in values for cls in type(value).__mro__):
-        raise CommandError(
-            Exit.NOT_FOUND,
-            "this Celery app sends its tasks to a broker, not to Relet",
-            "Next: change its import to `from relet.contrib.celery import Celery`.",
-        )
+    from relet.app.adapter import is_celery_app
+
+    if (kind := next((type(value) for value in values if is_celery_app(value)), None)) is None:
+        return
+    change = "change its import to `from relet.contrib.celery import Celery`"
+    if kind.__module__ != "celery.app.base":  # Replacing a subclass would silently drop its behaviour.
+        change = f"create it from `class App({kind.__name__}, relet.contrib.celery.Celery)`"
+    raise CommandError(
+        Exit.NOT_FOUND,
+        "this Celery app sends its tasks to a broker, not to Relet",
+        "Next: set CELERY_LOADER=relet.contrib.celery:Loader and RELET_URL in all its processes.",
+        f"If you would rather change the code, or it passes loader=, {change}.",
+    )
 
 
 def _get_app_attribute(module: ModuleType, attribute: str, apps: dict[str, App]) -> App:

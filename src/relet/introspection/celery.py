@@ -5,7 +5,9 @@ Celery and kombu have no type hints, so their public modules are imported here t
 
 from __future__ import annotations
 
+import inspect
 import os
+import signal
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache
 from importlib import import_module
@@ -13,13 +15,16 @@ from typing import Any, NamedTuple
 
 beat: Any = import_module("celery.beat")
 backends: Any = import_module("celery.backends.base")
+bootsteps: Any = import_module("celery.bootsteps")
 control: Any = import_module("celery.app.control")
 exceptions: Any = import_module("celery.exceptions")
+loaders: Any = import_module("celery.loaders.app")
 results: Any = import_module("celery.result")
 schedules: Any = import_module("celery.schedules")
 signals: Any = import_module("celery.signals")
 states: Any = import_module("celery.states")
 testing_worker: Any = import_module("celery.contrib.testing.worker")
+worker_state: Any = import_module("celery.worker.state")
 kombu: Any = import_module("kombu")
 compression: Any = import_module("kombu.compression")
 kombu_common: Any = import_module("kombu.common")
@@ -32,7 +37,6 @@ _einfo: Any = import_module("billiard.einfo")
 _symbol_by_name: Any = cache(import_module("kombu.utils.imports").symbol_by_name)
 _state: Any = import_module("celery._state")
 _trace: Any = import_module("celery.app.trace")
-_worker_state: Any = import_module("celery.worker.state")
 
 TRACE_LOGGER: Any = _trace.logger
 """The logger to which Celery writes the result or the error of each task."""
@@ -117,7 +121,7 @@ def trace(request: Any) -> Traced:
         )
         request.on_success((True, value, seconds) if problem else (False, text, seconds))
     finally:
-        _worker_state.task_ready(request)
+        worker_state.task_ready(request)
     return Traced(problem.state, problem.retval) if problem else Traced(states.SUCCESS, value)
 
 
@@ -128,7 +132,7 @@ def report_if_expired(request: Any) -> bool:
     try:
         return request.revoked()
     finally:
-        _worker_state.revoked.discard(request.id)
+        worker_state.revoked.discard(request.id)
 
 
 def report_revoked(request: Any, *, terminated: bool) -> None:
@@ -152,3 +156,59 @@ def report_lost(request: Any, error: Exception, *, may_requeue: bool) -> None:
         request.on_failure(info)
     else:
         task.backend.mark_as_failure(request.id, error, request=request._context, store_result=request.store_errors)
+
+
+# ── Inside Celery's own worker ──
+def control_being_created(celery: Any) -> Any:
+    """Return the application's `Control` if its constructor is among the callers, or else None."""
+    frame = inspect.currentframe()
+    while frame is not None:
+        if frame.f_code is control.Control.__init__.__code__ and frame.f_locals["app"] is celery:
+            return frame.f_locals["self"]
+        frame = frame.f_back
+    return None
+
+
+def worker_app() -> Any:
+    """Return the application of the worker to which this process belongs. A task can change only the current one."""
+    return _state.default_app
+
+
+def send_to_pool(consumer: Any, task: Any, message: Any) -> None:
+    """Pass a message to the pool in the way of Celery's strategy, but without its log lines and signals."""
+    requests = import_module(REQUEST_LOGGER)
+    app = consumer.app
+    request_class = requests.create_request_cls(requests.Request, task, consumer.pool, consumer.hostname, None, app=app)
+    request_class(message, app=app, task=task).execute_using_pool(consumer.pool)
+
+
+def kill_task(pool: Any, request: Any) -> None:
+    """Kill a running task without announcing it. Raises NotImplementedError if the pool cannot do that."""
+    pool.terminate_job(request.worker_pid, getattr(signal, "SIGKILL", signal.SIGTERM))
+    worker_state.task_ready(request)
+
+
+def was_revoked(request: Any) -> bool:
+    """Return whether Celery has announced the task as revoked."""
+    return request._already_revoked
+
+
+def was_cancelled(request: Any) -> bool:
+    """Return whether Celery has stopped the task in a cold shutdown."""
+    return request._already_cancelled
+
+
+def exception_in(info: Any) -> BaseException:
+    """Return the exception of an `ExceptionInfo`, which is wrapped unless it has come from another process."""
+    return info.exception.exc if isinstance(info.exception, _einfo.ExceptionWithTraceback) else info.exception
+
+
+def encode_broadcast(channel: Any, message: dict[str, Any], exchange: str, routing_key: str) -> None:
+    """Make a message storable as JSON, and add its address."""
+    channel._inplace_augment_message(message, exchange, routing_key)
+
+
+def deliver_broadcast(transport: Any, queue: str, message: dict[str, Any]) -> None:
+    """Pass a stored message to the consumer of this queue, if it still has one."""
+    if callback := transport._callbacks.get(queue):
+        callback(message)

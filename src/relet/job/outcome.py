@@ -145,15 +145,19 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     """The wait that the `Retry-After` header of the job's error asks for."""
 
 
-class FlowSuspended(Verdict):
-    """Returned instead of a result by a flow (a resumable task) that has to wait.
-
-    The run then ends, so that the worker can run other jobs until the flow continues.
-    """
+class Concluded(Verdict):
+    """Ends a run with a given outcome, for example the one that another library's worker has reported."""
 
     def __init__(self, outcome: Outcome) -> None:
         super().__init__(outcome.error)
         self.outcome = outcome
+
+
+class FlowSuspended(Concluded):
+    """Returned instead of a result by a flow (a resumable task) that has to wait.
+
+    The run then ends, so that the worker can run other jobs until the flow continues.
+    """
 
 
 def success(result: str | None) -> Outcome:
@@ -164,7 +168,7 @@ def success(result: str | None) -> Outcome:
 def from_verdict(verdict: Verdict, now: int) -> Outcome:
     """Convert a `Snooze`, `RetryLater`, `Reject` or `Cancel` from a task into an outcome."""
     match verdict:
-        case FlowSuspended():
+        case Concluded():
             return verdict.outcome
         case Snooze():
             breaker = verdict.breaker if isinstance(verdict, BreakerOpen) else None

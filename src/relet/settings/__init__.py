@@ -46,6 +46,7 @@ class Settings(msgspec.Struct, frozen=True):
     slots: int
     jobs_per_child: int | None
     fork_children: bool
+    celery_join_transaction: bool
     turn_size: int
     claims: str
     lease_us: int

@@ -113,6 +113,13 @@ TABLE: tuple[Setting, ...] = (
         example=True,
     ),
     Setting(
+        "celery_join_transaction",
+        kinds.SWITCH,
+        False,
+        "Under Relet's loader for Celery, let `.delay()` inside Django's `atomic()` take effect only at the commit.",
+        example=True,
+    ),
+    Setting(
         "turn_size",
         kinds.COUNT,
         500,

@@ -112,6 +112,8 @@ class TaskSpec(msgspec.Struct, frozen=True):
     chunk: ChunkSpec | None = None
     is_adapted: bool = False
     """Whether this is a task of another library, which the app's adapter has declared."""
+    ignores_timeout: bool = False
+    """Whether that library's own worker enforces the job's timeout, so that Relet's worker must not."""
 
 
 class TaskOptions(TypedDict, total=False):

@@ -1,5 +1,6 @@
-"""Run a Celery application on Relet: `from relet.contrib.celery import Celery`. See `DESIGN.md`."""
+"""Run a Celery application on Relet, through `Loader` or with the class `Celery`. See `DESIGN.md`."""
 
 from relet.contrib.celery.application import Celery
+from relet.contrib.celery.loader import Loader
 
-__all__ = ["Celery"]
+__all__ = ["Celery", "Loader"]

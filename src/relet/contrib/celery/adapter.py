@@ -54,6 +54,9 @@ class WorkerStandIn:
 class CeleryAdapter(Adapter):
     """Takes the place of Celery's worker and Beat."""
 
+    has_loader = False
+    """Whether the application has Relet's loader, so that Celery's own worker and Beat use the store too."""
+
     def __init__(self, celery: Any, store: App | str | None) -> None:
         super().__init__()
         self.bridge = Bridge(celery, store)
@@ -99,13 +102,15 @@ class CeleryAdapter(Adapter):
             if self.bridge.pool == "solo":
                 self._init_process()
         conf = self._celery.conf
-        defaults = {
-            "slots": 1 if self.bridge.pool == "solo" else conf.worker_concurrency or os.cpu_count(),
-            "jobs_per_child": conf.worker_max_tasks_per_child,
-            "fork_children": self._uses_processes,
-            "grace": SHUTDOWN_GRACE,
-            "routine_grace": SHUTDOWN_GRACE,
-        }
+        return self._with_defaults(
+            settings,
+            slots=1 if self.bridge.pool == "solo" else conf.worker_concurrency or os.cpu_count(),
+            jobs_per_child=conf.worker_max_tasks_per_child,
+            fork_children=self._uses_processes,
+        )
+
+    def _with_defaults(self, settings: Settings, **defaults: object) -> Settings:
+        defaults |= {"grace": SHUTDOWN_GRACE, "routine_grace": SHUTDOWN_GRACE}
         given = {name: Given(value, "Celery's settings") for name, value in defaults.items() if value}
         return replace(settings, given={**given, **settings.given}).override({})
 
@@ -148,7 +153,7 @@ class CeleryAdapter(Adapter):
         for finding in (*self.findings(), *find_added_queues(self.bridge)):
             level = logging.WARNING if finding.level == "warning" else logging.INFO
             get_logger("relet.celery").log(level, "%s. Instead, %s", finding.found, finding.next)
-        with running_services(self.bridge, self._hostname, self._other_entries):
+        with running_services(self.bridge, self._hostname, None if self.has_loader else self._other_entries):
             signals.worker_ready.send(sender=self._worker)
             yield
         signals.worker_shutdown.send(sender=self._worker)

@@ -13,7 +13,8 @@ from relet.contrib.celery.own_workers import OwnWorkers
 from relet.contrib.celery.transport import Transport
 from relet.introspection.celery import kombu, restore_django_task_class, signals
 
-_BACKEND = "relet.contrib.celery.backend:Backend"
+BACKENDS = dict.fromkeys(("relet", "rpc"), "relet.contrib.celery.backend:Backend")
+"""The result backends in the store. `rpc` sends results through the broker, so it is replaced with the broker."""
 
 
 class Celery(celery.Celery):
@@ -30,9 +31,8 @@ class Celery(celery.Celery):
         cast("Any", super()).__init__(*args, **kwargs)
         restore_django_task_class(self)
         self._own_workers = OwnWorkers(self)
-        # The backend `rpc` sends results through the broker, so it is replaced with the broker.
         loader = cast("Any", self).loader
-        loader.override_backends = {"relet": _BACKEND, "rpc": _BACKEND, **loader.override_backends}
+        loader.override_backends = {**BACKENDS, **loader.override_backends}
 
     @property
     def relet(self) -> App:

@@ -6,6 +6,7 @@ import os
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import partial
 from importlib import import_module
 from typing import Any, TypeVar
@@ -29,6 +30,8 @@ T = TypeVar("T")
 KEEP_US = 30 * DAY
 """How long to keep what an unfinished task may need, such as the results of its chord."""
 MAX_MESSAGE_BYTES = 64 * 1024 * 1024
+OUTAGE_WAIT_US = ContextVar("relet_celery_outage_wait", default=0)
+"""How long to wait for the store on behalf of a job that another thread or process holds."""
 
 
 class Bridge:
@@ -36,24 +39,24 @@ class Bridge:
 
     def __init__(self, celery: Any, store: App | str | None) -> None:
         self.celery = celery
-        self._store = store
+        self.store = store
         # Airflow, for one, sends each task from a newly forked process, and allows that a second.
         import_engine(store if isinstance(store, str) else os.environ.get("RELET_URL", ""))
 
     @cached_property
     def app(self) -> App:
         """The Relet app. It is chosen at its first use, when Django's settings can be read."""
-        if isinstance(self._store, App):
-            return self._store
-        if self._store is None and _is_installed_in_django():
+        if isinstance(self.store, App):
+            return self.store
+        if self.store is None and _is_installed_in_django():
             from relet.contrib.django import app
 
             return app
-        return App(self._store)
+        return App(self.store)
 
     def uses(self, app: object) -> bool:
         """Return whether this is the Relet app, without choosing one too early."""
-        return ("app" in vars(self) or app is self._store or app is _project_app()) and self.app is app
+        return ("app" in vars(self) or app is self.store or app is _project_app()) and self.app is app
 
     def import_native_tasks(self) -> None:
         """Import the modules that `manage.py relet worker` would, if the app is that of a Django project."""
@@ -72,9 +75,17 @@ class Bridge:
         settings = self.app.settings
         return settings.max_payload_bytes if "max_payload" in settings.given else MAX_MESSAGE_BYTES
 
+    @property
+    def joins_by_default(self) -> bool:
+        """Whether jobs join the caller's transaction if no Celery setting says so.
+
+        An application that only the loader has switched over was never tested with that behaviour.
+        """
+        return not self.celery.relet_adapter.has_loader or self.app.settings.celery_join_transaction
+
     def enqueue(self, job: NewJob) -> None:
         """Write a job, in the caller's transaction unless the setting `relet_join_transaction` is off."""
-        if self.celery.conf.get("relet_join_transaction", True):
+        if self.celery.conf.get("relet_join_transaction", self.joins_by_default):
             _despite_outage(partial(self.app._enqueue_built_jobs, [job]))
         else:
             _despite_outage(partial(self.app._write_jobs, [job], self.blocking_transaction()))
@@ -142,14 +153,17 @@ class Bridge:
 
 def _despite_outage(call: Callable[[], T]) -> T:
     """Call the store. Inside a job, wait for it to return, because a retry or the rest of a canvas would be lost."""
+    waited_us = 0
     while True:
         try:
             return call()
         except (StoreUnavailable, Contended, OutcomeUnknown):
             run = RUNNING.get(None)
-            if run is None or run.context.cancelled or run.transaction is not None:
+            is_in_job = run is not None and not run.context.cancelled and run.transaction is None
+            if not is_in_job and waited_us >= OUTAGE_WAIT_US.get():
                 raise
             pause(SECOND)
+            waited_us += SECOND
 
 
 def _project_app() -> object:

@@ -35,6 +35,8 @@ _QUESTIONS = (
     "active_queues",
     "query_task",
 )
+_FOR_STORE = ("revoke", "terminate", "revoked", "scheduled", "rate_limit")
+"""The commands about waiting jobs, which no worker holds. `rate_limit` is refused, because the store applies the limits."""
 _INSTEAD = {
     "revoke_by_stamped_headers": "Keep the ids of the tasks, and pass them to revoke().",
     "rate_limit": "Use `relet limits set`.",
@@ -76,6 +78,14 @@ class Control(control.Control):
         for reply in replies if options.get("callback") else ():
             options["callback"](reply)
         return replies[: options.get("limit")]
+
+
+class HostedControl(Control):
+    """The application's `control` under the loader. It passes on to Celery's workers what the store cannot do."""
+
+    def broadcast(self, command: str, *args: Any, **options: Any) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]  it passes all arguments on
+        is_for_store = command in _FOR_STORE and not self.app._own_workers.is_testing
+        return (Control if is_for_store else control.Control).broadcast(self, command, *args, **options)
 
 
 def _as_list(value: Any) -> list[str]:

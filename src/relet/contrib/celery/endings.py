@@ -26,14 +26,14 @@ HOLD_US = 30 * SECOND
 """The time after which a report is repeated, if its worker has died or the result backend has failed."""
 
 
-def report_next_ending(bridge: Bridge, hostname: str) -> bool:
-    """Report the end of one job. Return False if none is waiting."""
+def report_next_ending(bridge: Bridge, hostname: str, call: Callable[[Callable[[], None]], None]) -> bool:
+    """Report the end of one job, through `call`. Return False if none is waiting."""
     job_id = bridge.change(lambda store: store.take_end_notice(bridge.celery.tasks, HOLD_US))
     if job_id is None:
         return False
     job = bridge.read(lambda store: store.insights.job(job_id))
     if job is not None and job.state in (State.CANCELLED, State.DEAD):
-        _report(bridge, job, hostname)
+        call(partial(_report, bridge, job, hostname))
     bridge.change(lambda store: store.delete_end_notice(job_id))
     return True
 

@@ -55,13 +55,18 @@ def request_signal(bridge: Bridge, job_id: bytes, name: str | int) -> None:
 
 def send_requested_signal(bridge: Bridge, job_id: bytes) -> bool:
     """Send the signal that a revoke has named, if the task has a handler for it. Return whether it was sent."""
+    number = signal.Signals[requested_signal(bridge, job_id)]
+    if number == signal.SIGTERM or not callable(signal.getsignal(number)):
+        return False
+    _signal_task(number)
+    return True
+
+
+def requested_signal(bridge: Bridge, job_id: bytes) -> str:
+    """Return the name of the signal for this cancelled job."""
     with suppress(StoreError):
-        if name := bridge.get(_signal_key(job_id)):
-            number = signal.Signals[name]
-            if number != signal.SIGTERM and callable(signal.getsignal(number)):
-                _signal_task(number)
-                return True
-    return False
+        return bridge.get(_signal_key(job_id)) or "SIGTERM"
+    return "SIGTERM"
 
 
 def _signal_task(number: int) -> None:

@@ -40,4 +40,5 @@ class OwnWorkers:
 
     def _is_own(self, sender: object) -> bool:
         """Return whether Celery has sent a signal for this application. Relet's worker sends the same signals."""
-        return getattr(sender, "app", None) is self._celery and not self._celery.relet_adapter.is_main_process
+        adapter = self._celery.relet_adapter
+        return getattr(sender, "app", None) is self._celery and not (adapter.is_main_process or adapter.has_loader)

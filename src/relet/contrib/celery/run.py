@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextvars import ContextVar
 from threading import current_thread, main_thread
 from typing import Any, NamedTuple, NoReturn
@@ -29,19 +30,20 @@ from relet.job.outcome import Cancel, Ended, Reject, RetryLater
 from relet.runtime.clock import DAY, SECOND
 from relet.store.connections.current import RUNNING
 
-CURRENT_RUN: ContextVar[Run] = ContextVar("relet_celery_run")
+CURRENT_RUN: ContextVar[TaskCall] = ContextVar("relet_celery_run")
+NewRun = Callable[[Bridge, Context, Claim], "Run"]
 
 FORWARDED = "continued in a new job"
 _INTERRUPTIONS = (Ended.LOST, Ended.RELEASE, Ended.CRASH, Ended.CHILD_DIED)
 
 
-def run_job(bridge: Bridge, ctx: Context, stored: str) -> Any:
+def run_job(bridge: Bridge, ctx: Context, stored: str, new_run: NewRun) -> Any:
     """Run the Celery task of the current job. Return its result, or raise what decides the job's next state."""
     claim = getattr(RUNNING.get(None), "claim", None)
     if claim is None:  # `relet run` calls a task without a job.
         args, kwargs, _ = kombu_json.loads(unpack(stored, ctx.queue).body)
         return bridge.celery.tasks[ctx.task].apply(args, kwargs, throw=True).result
-    run = Run(bridge, ctx, claim)
+    run = new_run(bridge, ctx, claim)
     token = CURRENT_RUN.set(run)
     try:
         return run.execute()
@@ -55,34 +57,15 @@ class Skipped(NamedTuple):
     result: Any
 
 
-class Run:
-    """One run of a Celery task's job."""
+class TaskCall:
+    """The part of a run that the task's own code reaches, through `CURRENT_RUN`."""
 
-    def __init__(self, bridge: Bridge, ctx: Context, claim: Claim) -> None:
+    def __init__(self, bridge: Bridge, claim: Claim, task_id: str, *, may_have_sent: bool = False) -> None:
         self.bridge = bridge
-        self._ctx = ctx
         self._claim = claim
-        self._task = bridge.celery.tasks[claim.task]
-        self._options = options_of(claim.options)
-        self._id = self._options.external_id or str(ctx.job_id)
-        self._earlier_starts = self._options.starts(claim.epoch - 1)
-        self._is_revived = self._earlier_starts > 0 and not any(claim.counters)
-        """Whether an operator has retried the job as a dead letter, which resets its counters."""
-        self._last = LastRun(self._earlier_starts)
-        if self._earlier_starts and not self._is_revived:
-            self._last = read_last_run(bridge, claim.job_id)
-        self._interruption = self._find_interruption()
-        self._may_have_sent = self._last.may_have_sent or self._is_revived or self._interruption is not None
-        self._message = unpack(self._last.retry or claim.args, claim.queue)
+        self._id = task_id
+        self._may_have_sent = may_have_sent
         self._held: list[Message] = []
-        self._is_requeued = False
-
-    def _find_interruption(self) -> str | None:
-        """Return how the previous run has ended, if it began and its end was not saved."""
-        if self._last.starts >= self._earlier_starts and not self._last.is_final:
-            return None
-        attempts = self.bridge.read(lambda store: store.insights.attempts(self._claim.job_id))
-        return next((each.outcome for each in reversed(attempts) if each.outcome in _INTERRUPTIONS), None)
 
     def intercept(self, message: Message) -> bool:
         """Return True if a message that the task sends must not become a job now.
@@ -97,6 +80,33 @@ class Run:
         if not self._may_have_sent:
             return False
         return any(job.created_at >= self._claim.created_at for job in self.bridge.jobs_of(task_id))
+
+
+class Run(TaskCall):
+    """One run of a Celery task's job."""
+
+    def __init__(self, bridge: Bridge, ctx: Context, claim: Claim) -> None:
+        self._options = options_of(claim.options)
+        super().__init__(bridge, claim, self._options.external_id or str(ctx.job_id))
+        self._ctx = ctx
+        self._task = bridge.celery.tasks[claim.task]
+        self._earlier_starts = self._options.starts(claim.epoch - 1)
+        self._is_revived = self._earlier_starts > 0 and not any(claim.counters)
+        """Whether an operator has retried the job as a dead letter, which resets its counters."""
+        self._last = LastRun(self._earlier_starts)
+        if self._earlier_starts and not self._is_revived:
+            self._last = read_last_run(bridge, claim.job_id)
+        self._interruption = self._find_interruption()
+        self._may_have_sent = self._last.may_have_sent or self._is_revived or self._interruption is not None
+        self._message = unpack(self._last.retry or claim.args, claim.queue)
+        self._is_requeued = False
+
+    def _find_interruption(self) -> str | None:
+        """Return how the previous run has ended, if it began and its end was not saved."""
+        if self._last.starts >= self._earlier_starts and not self._last.is_final:
+            return None
+        attempts = self.bridge.read(lambda store: store.insights.attempts(self._claim.job_id))
+        return next((each.outcome for each in reversed(attempts) if each.outcome in _INTERRUPTIONS), None)
 
     def execute(self) -> Any:
         request = self._prepare()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable, Generator, Mapping
 from contextlib import ExitStack, contextmanager
 from threading import Event, Thread
@@ -23,11 +24,20 @@ MAX_REPORTS_AT_EXIT = 100
 
 
 @contextmanager
-def running_services(bridge: Bridge, hostname: str, entries: Mapping[str, Any]) -> Generator[None]:
-    """Run the services during the block. `entries` are those of `beat_schedule` that are not routines."""
+def running_services(
+    bridge: Bridge,
+    hostname: str,
+    entries: Mapping[str, Any] | None,
+    call_handlers: Callable[[Callable[[], None]], None] = operator.call,
+) -> Generator[None]:
+    """Run the services during the block.
+
+    `entries` are those of `beat_schedule` that are not routines, or None if `celery beat` sends the periodic tasks.
+    `call_handlers` runs the code that calls the application's handlers.
+    """
 
     def report() -> float:
-        if not report_next_ending(bridge, hostname):
+        if not report_next_ending(bridge, hostname, call_handlers):
             return POLL_SECONDS
         close_thread_connections()
         return 0
@@ -42,16 +52,16 @@ def running_services(bridge: Bridge, hostname: str, entries: Mapping[str, Any]) 
         return POLL_SECONDS / 10 if has_more else PRUNE_SECONDS
 
     with ExitStack() as stack:
-        stack.enter_context(_repeating("reporting ended jobs to Celery", report, report_remaining))
-        stack.enter_context(_repeating("deleting expired results", prune))
-        if entries or own_scheduler(bridge.celery):
+        stack.enter_context(repeating("reporting ended jobs to Celery", report, report_remaining))
+        stack.enter_context(repeating("deleting expired results", prune))
+        if entries is not None and (entries or own_scheduler(bridge.celery)):
             beat = HostedBeat(bridge, entries)
-            stack.enter_context(_repeating("Celery's scheduler", beat.tick, beat.close))
+            stack.enter_context(repeating("Celery's scheduler", beat.tick, beat.close))
         yield
 
 
 @contextmanager
-def _repeating(name: str, step: Callable[[], float], finish: Callable[[], None] = lambda: None) -> Generator[None]:
+def repeating(name: str, step: Callable[[], float], finish: Callable[[], None] = lambda: None) -> Generator[None]:
     """Call `step` in a thread until the block ends. It returns the seconds to wait before its next call."""
     stopping = Event()
 

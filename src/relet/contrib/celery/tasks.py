@@ -17,7 +17,7 @@ from relet.context import Context
 from relet.contrib.celery.bridge import MAX_MESSAGE_BYTES, Bridge
 from relet.contrib.celery.jobs import limits_of
 from relet.contrib.celery.routing import routed_queue
-from relet.contrib.celery.run import run_job
+from relet.contrib.celery.run import NewRun, Run, run_job
 from relet.errors import DefinitionError
 from relet.formats.duration import to_us
 from relet.formats.envelope import require_decrypted
@@ -49,26 +49,35 @@ class MessageCodec(Codec):
         """Accept any arguments. Celery checks them when the job runs."""
 
     def encode_result(self, value: Any) -> str:
-        """Encode the result for display. `AsyncResult` gets it from the result backend."""
-        with suppress(Exception):
-            return encode(value, "the result", max_bytes=MAX_SHOWN_RESULT_BYTES)
-        return msgspec.json.encode(f"<{type(value).__name__}>").decode()
+        return shown_result(value)
 
     def change_without_hint(self, value: Any, text: str) -> str:  # noqa: ARG002  the base class's signature
         return ""
+
+
+def shown_result(value: object) -> str:
+    """Encode a task's result for display. `AsyncResult` gets it from the result backend."""
+    with suppress(Exception):
+        return encode(value, "the result", max_bytes=MAX_SHOWN_RESULT_BYTES)
+    return msgspec.json.encode(f"<{type(value).__name__}>").decode()
 
 
 def _any_call(**_arguments: Any) -> Any:
     """Stand for the signature of every Celery task."""
 
 
-def declare_tasks(bridge: Bridge, variables: Mapping[ContextVar[Any], Any], *, in_processes: bool) -> None:
-    """Declare the tasks. Each run starts with `variables`, such as a Flask context that was pushed at import."""
+def declare_tasks(
+    bridge: Bridge, variables: Mapping[ContextVar[Any], Any], *, in_processes: bool, hosted_run: NewRun | None = None
+) -> None:
+    """Declare the tasks. Each run starts with `variables`, such as a Flask context that was pushed at import.
+
+    Inside Celery's own worker, `hosted_run` creates the runs, and Celery enforces the time limits.
+    """
 
     def run(ctx: Context, stored: str) -> Any:
         for variable in variables.keys() - copy_context().keys():
             variable.set(variables[variable])
-        return run_job(bridge, ctx, stored)
+        return run_job(bridge, ctx, stored, hosted_run or Run)
 
     app = bridge.app
     codec = MessageCodec.for_function(_any_call)
@@ -85,6 +94,7 @@ def declare_tasks(bridge: Bridge, variables: Mapping[ContextVar[Any], Any], *, i
             limits=parse_limits(limits, codec.signature, name),
             executor="process" if in_processes else "thread",
             is_adapted=True,
+            ignores_timeout=hosted_run is not None,
         )
         app.tasks[name] = Task[..., Any](app, run, task_name(name), spec, codec.renamed(name), takes_context=True)
         app._declared_limits |= {limit.name: limit.rule for limit in limits}

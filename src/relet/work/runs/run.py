@@ -156,7 +156,8 @@ class Run(RunContextBackend):
 
         If the function is called in a loop (`continuous=True`), the limit applies to each call.
         """
-        return self.options.timeout_us if self.options.timeout_us is not None else self.registered.spec.timeout_us
+        spec = self.registered.spec
+        return spec.timeout_us if self.options.timeout_us is None or spec.ignores_timeout else self.options.timeout_us
 
     def time_left(self) -> tuple[int, Ended] | None:
         """Return how long this attempt may run, and whether that limit is the timeout or the job's deadline.

@@ -1,0 +1,45 @@
+"""The adapter of an application that has Relet's loader."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from relet.app import App
+from relet.contrib.celery.adapter import CeleryAdapter
+from relet.contrib.celery.hosted.pool import note_result
+from relet.contrib.celery.hosted.run import HostedRun
+from relet.contrib.celery.tasks import declare_tasks
+from relet.introspection.celery import signals
+from relet.settings import Settings
+
+if TYPE_CHECKING:
+    from relet.contrib.celery.hosted.step import ReletStep
+
+
+class HostedAdapter(CeleryAdapter):
+    """Leaves periodic tasks to `celery beat`. Inside Celery's worker, it also leaves the pool and the signals to Celery."""
+
+    has_loader = True
+
+    def __init__(self, celery: Any, store: App | str | None) -> None:
+        super().__init__(celery, store)
+        self.step: ReletStep | None = None
+        """The boot step, if this process is Celery's worker or one of its children."""
+        signals.task_postrun.connect(note_result)
+
+    def _declare(self) -> None:
+        if self.step is None:
+            declare_tasks(self.bridge, self._variables, in_processes=self._uses_processes)
+        else:
+            declare_tasks(self.bridge, {}, in_processes=False, hosted_run=partial(HostedRun, self.step.loop))
+
+    def prepare_worker(self, settings: Settings) -> Settings:
+        if self.step is None:
+            return super().prepare_worker(settings)
+        self._declare()  # Boot steps may have added tasks.
+        return self._with_defaults(settings)
+
+    def on_event(self, event: str, /, **fields: object) -> None:
+        if self.step is None:
+            super().on_event(event, **fields)

@@ -1,0 +1,59 @@
+"""The code that surrounds Celery's tracer inside the pool: in a child process, a thread or a greenlet."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from relet.contrib.celery.bridge import OUTAGE_WAIT_US
+from relet.contrib.celery.messages import Message
+from relet.contrib.celery.run import CURRENT_RUN, TaskCall
+from relet.contrib.celery.tasks import shown_result
+from relet.introspection.celery import states, worker_app
+from relet.job.job import Claim
+
+
+class PoolJob(NamedTuple):
+    """What the pool is told about the job of a task."""
+
+    claim: Claim
+    """The claim, without the job's arguments."""
+    task_id: str
+    may_have_sent: bool
+
+
+class Report(NamedTuple):
+    """What the pool reports about a task."""
+
+    value: Any
+    """The return value of Celery's tracer."""
+    held: list[Message]
+    """The retries that the task has sent."""
+    result: str | None
+    """The task's result, encoded for display."""
+
+
+class PoolCall(TaskCall):
+    """One call of a task in the pool."""
+
+    result: str | None = None
+
+
+def trace_job(job: PoolJob, trace: Callable[..., Any], *args: Any, **kwargs: Any) -> Report:
+    """Call Celery's tracer as a part of this job."""
+    bridge = worker_app().relet_adapter.bridge
+    call = PoolCall(bridge, job.claim, job.task_id, may_have_sent=job.may_have_sent)
+    run_token = CURRENT_RUN.set(call)
+    wait_token = OUTAGE_WAIT_US.set(bridge.app.settings.lease_us)  # After that time, the job is lost anyway.
+    try:
+        return Report(trace(*args, **kwargs), call._held, call.result)
+    finally:
+        OUTAGE_WAIT_US.reset(wait_token)
+        CURRENT_RUN.reset(run_token)
+
+
+def note_result(task_id: str, retval: object, state: str | None = None, **_details: object) -> None:
+    """Receive the signal `task_postrun`, because the tracer returns only a shortened `repr` of the result."""
+    call = CURRENT_RUN.get(None)
+    if isinstance(call, PoolCall) and call._id == task_id and state == states.SUCCESS:
+        call.result = shown_result(retval)

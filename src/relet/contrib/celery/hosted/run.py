@@ -1,0 +1,160 @@
+"""Run a job inside Celery's worker. A thread of Relet's worker holds the job, and waits while Celery runs its task."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import datetime
+from functools import partial
+from threading import Event
+from typing import Any, NoReturn, cast
+
+from msgspec.structs import replace
+
+from relet.context import Context
+from relet.contrib.celery.bridge import OUTAGE_WAIT_US, Bridge
+from relet.contrib.celery.history import mark_not_begun, save_last_run, stored_success
+from relet.contrib.celery.hosted.delivery import INTERRUPTED, Delivery, Ending, has_own_strategy
+from relet.contrib.celery.hosted.loop import Loop
+from relet.contrib.celery.hosted.pool import PoolJob
+from relet.contrib.celery.interrupts import requested_signal
+from relet.contrib.celery.run import CURRENT_RUN, Run
+from relet.contrib.celery.tasks import shown_result
+from relet.formats.textsafe import STACK_CHARS, describe, storable_text
+from relet.introspection.celery import Traced, exceptions, states
+from relet.job.job import Claim
+from relet.job.outcome import Concluded, Ended, Outcome, Verdict
+from relet.store.connections.current import RUNNING
+from relet.work.runs.context_backend import RunContextBackend
+
+BEGINS_WITHIN_SECONDS = 0.1
+"""A task that takes longer to begin is marked as not begun. To mark every task would cost two more writes."""
+
+
+class HostedRun(Run):
+    """A run whose task Celery's own strategy and pool execute."""
+
+    def __init__(self, loop: Loop, bridge: Bridge, ctx: Context, claim: Claim) -> None:
+        super().__init__(bridge, ctx, claim)
+        self._loop = loop
+        self._core = cast("RunContextBackend", RUNNING.get())
+        self._changed = Event()
+        self._is_marked = False
+        self._ending = Ending()
+
+    def execute(self) -> Any:
+        self._core.on_wake = self._changed.set
+        self._loop.waiters.add(self._changed)
+        try:
+            return super().execute()
+        finally:
+            self._loop.waiters.discard(self._changed)
+
+    def _may_repeat(self) -> bool:
+        return has_own_strategy(self._task) or super()._may_repeat()  # Its job ends at the acknowledgement.
+
+    def _prepare(self) -> Any:
+        """Decode the message in Celery's loop, because that and the recovery of a task run the application's code."""
+        prepare = super()._prepare
+
+        def prepare_in_loop() -> Any:
+            if self._loop.is_stopping:
+                return None
+            run_token = CURRENT_RUN.set(self)
+            wait_token = OUTAGE_WAIT_US.set(self.bridge.app.settings.lease_us)
+            try:
+                return prepare()
+            finally:
+                OUTAGE_WAIT_US.reset(wait_token)
+                CURRENT_RUN.reset(run_token)
+
+        future = self._loop.submit(prepare_in_loop)
+        future.add_done_callback(lambda _: self._changed.set())
+        self._wait(lambda: future.running() or future.done())
+        return future.result() or self._release(has_begun=False)
+
+    def _announce(self, request: Any) -> None:
+        """Leave the signal `task_received` to Celery's strategy."""
+
+    def _trace(self, request: Any) -> Traced:
+        if request.eta and request.eta > datetime.now(request.eta.tzinfo):
+            request.message.headers["eta"] = None  # The store has decided that the job is due.
+        job = PoolJob(replace(self._claim, args=""), self._id, self._may_have_sent)
+        delivery = Delivery(self._loop, self, job, self._changed)
+
+        def is_over() -> bool:
+            return delivery.ending is not None or self._loop.is_closed
+
+        self._loop.post(partial(delivery.begin, request.message))
+        self._wait(lambda: delivery.has_begun or is_over() or self._ctx.cancelled)
+        if self._is_marked and delivery.has_begun:
+            self._is_marked = False
+            save_last_run(self.bridge, self._claim.job_id, self._last)
+        self._wait_without_limit(lambda: is_over() or self._ctx.cancelled)
+        if not is_over():
+            self._loop.post(partial(delivery.withdraw, self._revoke_signal()))
+            self._wait_without_limit(is_over)
+        if delivery.ending is None or delivery.ending is INTERRUPTED:
+            self._release(has_begun=delivery.has_begun)
+        self._is_requeued = delivery.is_requeued
+        self._ending = delivery.ending
+        return self._to_traced(request, delivery.ending.error)
+
+    def _wait(self, is_done: Callable[[], bool]) -> None:
+        """Wait for a step before the task's beginning. If that is slow, make sure that a kill repeats the task."""
+        while not is_done():
+            if not self._changed.wait(None if self._is_marked else BEGINS_WITHIN_SECONDS):
+                self._mark_not_begun()
+            self._changed.clear()
+
+    def _wait_without_limit(self, is_done: Callable[[], bool]) -> None:
+        while not is_done():
+            self._changed.wait()
+            self._changed.clear()
+
+    def _mark_not_begun(self) -> None:
+        needs_recovery = self._interruption is not None and not self._may_repeat()
+        if not (self._is_marked or needs_recovery or has_own_strategy(self._task)):
+            last = replace(self._last, may_have_sent=self._may_have_sent)
+            mark_not_begun(self.bridge, self._claim.job_id, last, self._earlier_starts + 1)
+            self._is_marked = True
+
+    def _revoke_signal(self) -> str | None:
+        """Return the signal for a cancelled job. If the job was lost instead, its next run decides the task's state."""
+        if self._core.stop is None or self._core.stop.ended is not Ended.CANCEL:
+            return None
+        return requested_signal(self.bridge, self._claim.job_id)
+
+    def _release(self, *, has_begun: bool) -> NoReturn:
+        if not has_begun:
+            self._mark_not_begun()
+        raise Concluded(Outcome(Ended.RELEASE, error="Celery's worker has given the task back"))
+
+    def _to_traced(self, request: Any, error: BaseException | None) -> Traced:
+        if isinstance(error, exceptions.WorkerLostError):
+            if self._is_requeued:  # This counts as an attempt, so a task cannot kill its process for ever.
+                raise Concluded(Outcome(Ended.CHILD_DIED, error=describe(error), delay_us=0))
+            if (result := self._loop.call(partial(self._stored_result, request))) is not None:
+                return Traced(states.SUCCESS, Concluded(Outcome(Ended.SUCCESS, result)))
+        if error is None:
+            return Traced(states.SUCCESS, Concluded(Outcome(Ended.SUCCESS, self._ending.result)))
+        if isinstance(error, exceptions.Retry | exceptions.Ignore):
+            return Traced(states.RETRY, error)
+        return Traced(states.REJECTED if isinstance(error, exceptions.Reject) else states.FAILURE, error)
+
+    def _stored_result(self, request: Any) -> str | None:
+        """Return the result of a task whose child has died after storing it."""
+        stored = stored_success(self._task, request.id, self._claim.created_at)
+        return stored and shown_result(stored.result)
+
+    def _fail(self, error: BaseException) -> NoReturn:
+        """Fail the job with the traceback from the pool."""
+        if error is self._ending.error and not isinstance(error, Verdict):
+            stack = storable_text(self._ending.stack, STACK_CHARS)
+            error = Concluded(Outcome(_ended_by(error), error=describe(error), stack=stack, retryable=False))
+        super()._fail(error)
+
+
+def _ended_by(error: BaseException) -> Ended:
+    if isinstance(error, exceptions.TimeLimitExceeded):
+        return Ended.TIMEOUT
+    return Ended.CHILD_DIED if isinstance(error, exceptions.WorkerLostError) else Ended.FAILURE

@@ -1,0 +1,160 @@
+"""The boot step that makes Celery's worker a Relet worker.
+
+Relet's `Worker` runs in threads of Celery's main process. It claims the jobs, keeps their lease and does the maintenance.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack
+from threading import RLock
+from typing import Any
+
+from relet.app.adapter import load_adapter
+from relet.contrib.celery.hosted.broadcasts import POLL_SECONDS, Outgoing
+from relet.contrib.celery.hosted.delivery import has_own_strategy, require_watched_pool, watch_pool
+from relet.contrib.celery.hosted.loop import Loop
+from relet.contrib.celery.reporting import avoid_duplicates_in_sentry
+from relet.contrib.celery.services import repeating, running_services
+from relet.introspection.celery import bootsteps, signals, worker_state
+from relet.logs import get_logger
+from relet.logs.events import EventLogger
+from relet.work.system.fork_safety import at_fork
+from relet.work.worker import Worker
+
+MAX_PREFETCH = 1000
+"""The number of slots if the prefetch count applies, and Celery sets no limit for it."""
+
+
+class ReletStep(bootsteps.StartStopStep):
+    """Keeps a Relet worker running with the queues and the concurrency that Celery's consumer has."""
+
+    requires = ("celery.worker.consumer.tasks:Tasks",)
+
+    def __init__(self, consumer: Any, **_options: object) -> None:
+        self._consumer = consumer
+        self._adapter = consumer.app.relet_adapter
+        self._workers: list[Worker] = []
+        """The current worker, if there is one, and earlier ones that are finishing their jobs."""
+        self._current: Worker | None = None
+        self._demand: tuple[frozenset[str], int] | None = None
+        self._services = ExitStack()
+        self._has_services = False
+        self._pid = os.getpid()
+
+    def include_if(self, consumer: Any) -> bool:
+        return consumer.conninfo.transport.driver_type == "relet"
+
+    def create(self, consumer: Any) -> None:
+        """Prepare the worker, before the pool forks and before the strategies keep a reference to its `apply_async`."""
+        bridge = self._adapter.bridge
+        self.loop = Loop(consumer)
+        self._outgoing = Outgoing(bridge)
+        self._log_event = EventLogger(bridge.app._real_clock)
+        self._log_lock = RLock()
+        # A child would hang at its first log line if another thread had been writing to the same stream.
+        at_fork(before=self._lock_log, after=self._unlock_log, in_child=self._unlock_log)
+        self._adapter.step = self
+        consumer.disable_rate_limits = True  # The store applies them, so that no claimed job waits here.
+        watch_pool(consumer.pool)
+        load_adapter(consumer.app)
+        avoid_duplicates_in_sentry(consumer.app)
+        signals.worker_shutting_down.connect(self._on_shutdown_signal)
+
+    @property
+    def outgoing(self) -> Outgoing | None:
+        """The buffer for events, or None in a child, which has no thread to write it."""
+        return self._outgoing if self._has_services and os.getpid() == self._pid else None
+
+    def start(self, consumer: Any) -> None:
+        require_watched_pool(consumer)
+        for finding in self._adapter.findings():
+            if finding.level == "warning":
+                get_logger("relet.celery").warning("%s. Instead, %s", finding.found, finding.next)
+        consumer.connection.transport.attach(self.loop, self._follow_consumer)
+        self.loop.resume()
+
+    def register_with_event_loop(self, _consumer: Any, hub: Any) -> None:
+        hub.add_reader(self.loop.wake.fileno(), self.loop.run_pending)
+
+    def stop(self, _consumer: Any) -> None:
+        """Claim no more jobs. Celery now waits for its pool, while the lease is still renewed."""
+        self._retire()
+        self.loop.pause()
+
+    def shutdown(self, consumer: Any) -> None:
+        """Give back the jobs that the stopped pool has not finished, and leave the store."""
+        self.stop(consumer)
+        self.loop.close()
+        for worker in self._workers:
+            worker.drain("5s")
+        for worker in self._workers:
+            worker.wait()
+        self._services.close()
+        self._has_services = False
+
+    def _follow_consumer(self) -> None:
+        """Replace the Relet worker if a command has changed Celery's queues or its concurrency."""
+        if self.loop.is_stopping:
+            self._retire()
+            return
+        tasks = self._consumer.task_consumer
+        queues = frozenset(queue.name for queue in tasks.queues if tasks.consuming_from(queue))
+        demand = queues, self._slots()
+        if demand != self._demand:
+            self._retire()
+            self._demand = demand
+            if all(demand):
+                self._start_worker(*demand)
+            self._start_services()
+
+    def _slots(self) -> int:
+        consumer = self._consumer
+        size = consumer.controller.autoscaler.max_concurrency if consumer.controller.autoscaler else 0
+        size = size or consumer.pool.num_processes
+        if any(map(has_own_strategy, consumer.app.tasks.values())):  # celery-batches collects many messages.
+            return size * consumer.prefetch_multiplier or MAX_PREFETCH
+        return size
+
+    def _start_worker(self, queues: frozenset[str], slots: int) -> None:
+        weights = dict.fromkeys(sorted(queues), 1)
+        app = self._adapter.bridge.app
+        worker = app.worker(worker=self._consumer.hostname, slots=slots, queues=weights, emit=self._on_event)
+        worker.start()
+        self._current = worker
+        self._workers = [*(each for each in self._workers if not each.wait(0)), worker]
+
+    def _retire(self) -> None:
+        """Let the current worker finish its jobs, and claim no more."""
+        worker, self._current, self._demand = self._current, None, None
+        if worker is not None:
+            worker.drain()
+
+    def _start_services(self) -> None:
+        if not self._has_services:
+            self._has_services = True
+            bridge = self._adapter.bridge
+            self._services.enter_context(repeating("passing on commands and events", self._relay, self._outgoing.flush))
+            self._services.enter_context(running_services(bridge, self._consumer.hostname, None, self.loop.call))
+
+    def _relay(self) -> float:
+        self._outgoing.flush()
+        if (connection := self._consumer.connection) is not None and not self.loop.is_stopping:
+            connection.transport.poll()
+        return POLL_SECONDS
+
+    def _on_shutdown_signal(self, **_details: object) -> None:
+        self.loop.wake.set()  # Otherwise the loop would notice the signal only at its next timer.
+
+    def _on_event(self, event: str, /, **fields: object) -> None:
+        with self._log_lock:
+            self._log_event(event, **fields)
+        if event == "worker.draining" and self._current is not None and self._current.is_draining:
+            worker_state.should_stop = 0  # An operator has drained the worker through Relet.
+            self.loop.wake.set()
+
+    def _lock_log(self) -> None:
+        self._log_lock.acquire()
+
+    def _unlock_log(self) -> None:
+        self._log_lock.release()
