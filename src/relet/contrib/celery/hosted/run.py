@@ -19,10 +19,12 @@ from relet.contrib.celery.hosted.pool import PoolJob
 from relet.contrib.celery.interrupts import requested_signal
 from relet.contrib.celery.run import CURRENT_RUN, Run
 from relet.contrib.celery.tasks import shown_result
+from relet.errors import PayloadError, Verdict
 from relet.formats.textsafe import STACK_CHARS, describe, storable_text
-from relet.introspection.celery import Traced, exceptions, states
+from relet.introspection.celery import Traced, exceptions, kombu_errors, states
 from relet.job.job import Claim
-from relet.job.outcome import Concluded, Ended, Outcome, Verdict
+from relet.job.outcome import Concluded, Ended, Outcome
+from relet.logs import get_logger
 from relet.store.connections.current import RUNNING
 from relet.work.runs.context_backend import RunContextBackend
 
@@ -63,6 +65,9 @@ class HostedRun(Run):
             wait_token = OUTAGE_WAIT_US.set(self.bridge.app.settings.lease_us)
             try:
                 return prepare()
+            except (kombu_errors.KombuError, PayloadError) as error:
+                get_logger("relet.celery").error("the message of %s cannot be read: %s", self._task.name, error)
+                raise
             finally:
                 OUTAGE_WAIT_US.reset(wait_token)
                 CURRENT_RUN.reset(run_token)

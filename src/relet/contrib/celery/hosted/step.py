@@ -14,7 +14,6 @@ from relet.app.adapter import load_adapter
 from relet.contrib.celery.hosted.broadcasts import POLL_SECONDS, Outgoing
 from relet.contrib.celery.hosted.delivery import has_own_strategy, require_watched_pool, watch_pool
 from relet.contrib.celery.hosted.loop import Loop
-from relet.contrib.celery.reporting import avoid_duplicates_in_sentry
 from relet.contrib.celery.services import repeating, running_services
 from relet.introspection.celery import bootsteps, signals, worker_state
 from relet.logs import get_logger
@@ -58,7 +57,6 @@ class ReletStep(bootsteps.StartStopStep):
         consumer.disable_rate_limits = True  # The store applies them, so that no claimed job waits here.
         watch_pool(consumer.pool)
         load_adapter(consumer.app)
-        avoid_duplicates_in_sentry(consumer.app)
         signals.worker_shutting_down.connect(self._on_shutdown_signal)
 
     @property
@@ -147,8 +145,10 @@ class ReletStep(bootsteps.StartStopStep):
         self.loop.wake.set()  # Otherwise the loop would notice the signal only at its next timer.
 
     def _on_event(self, event: str, /, **fields: object) -> None:
-        with self._log_lock:
-            self._log_event(event, **fields)
+        is_logged_by_celery = event.startswith("job.") and fields.get("task") in self._consumer.strategies
+        if not is_logged_by_celery:
+            with self._log_lock:
+                self._log_event(event, **fields)
         if event == "worker.draining" and self._current is not None and self._current.is_draining:
             worker_state.should_stop = 0  # An operator has drained the worker through Relet.
             self.loop.wake.set()
