@@ -1,40 +1,61 @@
 """Runs `shop.py` in real workers, and sends its tasks from the test's process."""
 
 import json
-import shutil
 from contextlib import contextmanager
 from pathlib import Path
 from types import ModuleType
+
+import pytest
 
 from relet import App
 from tests.contrib.programs import Folder
 from tests.support.waiting import WAIT_SECONDS, until
 
 SOURCE = Path(__file__).with_name("shop.py")
+LOADER = "relet.contrib.celery:Loader"
 
 
 class Deployment:
-    def __init__(self, path: Path, url: str) -> None:
+    """With `has_loader`, the workers are Celery's own, and their copy of the application has Celery's own class."""
+
+    def __init__(self, path: Path, url: str, *, has_loader: bool = False) -> None:
+        self.has_loader = has_loader
+        self._variables = {"CELERY_LOADER": LOADER} if has_loader else {}
         self.path = path
         self.url = url
         self.relet = App(url)
-        shutil.copy(SOURCE, path)
+        self.extend("")
         self.tasks = ModuleType("shop")
         self.tasks.URL = self.relet
-        exec(compile(SOURCE.read_text(), SOURCE, "exec"), vars(self.tasks))
+        with pytest.MonkeyPatch.context() as patch:
+            for name, text in self._variables.items():
+                patch.setenv(name, text)
+            exec(compile(SOURCE.read_text(), SOURCE, "exec"), vars(self.tasks))
         self.celery = self.tasks.app
 
     def folder(self, **settings) -> Folder:
-        return Folder(self.path, RELET_URL=self.url, RELET_POLL="100ms", SHOP_SETTINGS=json.dumps(settings))
+        """Return the application's folder. Names in capitals are environment variables, and others Celery's settings."""
+        variables = {name: settings.pop(name) for name in tuple(settings) if name.isupper()}
+        usual = {"RELET_URL": self.url, "RELET_POLL": "100ms", "SHOP_SETTINGS": json.dumps(settings)}
+        return Folder(self.path, **usual | self._variables | variables)
 
     def worker(self, *flags: str, **settings):
+        if self.has_loader:
+            return self.folder(**settings).running("-m", "celery", "-A", "shop", "worker", "-l", "INFO", *flags)
         return self.folder(**settings).running("-m", "relet", "worker", "-A", "shop", *flags)
 
     def command(self, *words: str, status: int = 0, **settings) -> str:
         return self.folder(**settings).python("-m", "relet", *words, status=status)
 
     def extend(self, code: str) -> None:
-        (self.path / "shop.py").write_text(SOURCE.read_text() + code)
+        source = SOURCE.read_text()
+        if self.has_loader:
+            source = source.replace("from relet.contrib.celery import", "from celery import")
+            source = source.replace("\nregister(", "\napp.loader  # Creates `app.relet`.\nregister(")
+        (self.path / "shop.py").write_text(source + code)
+
+    def log(self, number: int = 0) -> str:
+        return (self.path / f"{number}.log").read_text()
 
     def events(self) -> list[str]:
         file = self.path / "events"
@@ -54,8 +75,8 @@ class Deployment:
 
 
 @contextmanager
-def deployed(path: Path, url: str):
-    deployment = Deployment(path, url)
+def deployed(path: Path, url: str, *, has_loader: bool = False):
+    deployment = Deployment(path, url, has_loader=has_loader)
     with deployment.relet:
         yield deployment
 

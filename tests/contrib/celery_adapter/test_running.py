@@ -1,4 +1,4 @@
-"""Celery's features on one real worker for each engine, with the default pool of processes."""
+"""Celery's features on both kinds of worker and both engines, with the default pool of processes."""
 
 import math
 from datetime import UTC, datetime
@@ -19,18 +19,20 @@ from tests.support.waiting import WAIT_SECONDS, until
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(scope="module", params=["sqlite", "postgres"])
+@pytest.fixture(scope="module", params=["sqlite-relet", "postgres-relet", "sqlite-celery", "postgres-celery"])
 def shop(request, tmp_path_factory):
+    engine, worker = request.param.split("-")
     path = tmp_path_factory.mktemp("shop")
     url = f"sqlite:///{path}/jobs.db"
-    if request.param == "postgres":
+    if engine == "postgres":
         server = request.getfixturevalue("pg")
         name = server.create_database()
         url = server.url(name)
     bring_up_to_date(url)
-    with deployed(path, url) as deployment, deployment.worker("--grace", "1s"):
+    flags = ("-Q", "celery,default") if worker == "celery" else ()
+    with deployed(path, url, has_loader=worker == "celery") as deployment, deployment.worker(*flags, RELET_GRACE="1s"):
         yield deployment
-    if request.param == "postgres":
+    if engine == "postgres":
         server.drop_database(name)
 
 
@@ -92,7 +94,7 @@ def test_retries_are_attempts_of_one_job(shop):
 
     assert value(result) == 4
     assert [each.error for each in shop.job(result, "succeeded").attempts[:4]] == ["OSError: down"] * 4
-    until(lambda: "failed (attempt 4), next attempt" in (shop.path / "0.log").read_text())
+    until(lambda: ("retry: Retry in 0s" if shop.has_loader else "failed (attempt 4), next attempt") in shop.log())
 
 
 def test_exhausted_retries_leave_a_dead_letter(shop):
@@ -156,7 +158,7 @@ def test_hard_time_limit_is_final_and_reaches_the_result(shop):
 
 def test_task_that_kills_its_process_returns_only_if_allowed(shop):
     assert value(shop.tasks.die_and_return.delay("first")) == "survived"
-    with pytest.raises(WorkerLostError, match="reject_on_worker_lost"):
+    with pytest.raises(WorkerLostError, match="SIGKILL" if shop.has_loader else "reject_on_worker_lost"):
         value(shop.tasks.die.delay("second"))
 
 

@@ -23,6 +23,7 @@ from relet.work.worker import Worker
 
 MAX_PREFETCH = 1000
 """The number of slots if the prefetch count applies, and Celery sets no limit for it."""
+_LOGGED_BY_CELERY = ("job.claimed", "job.started", "job.succeeded", "job.failed", "job.dead")
 
 
 class ReletStep(bootsteps.StartStopStep):
@@ -145,8 +146,7 @@ class ReletStep(bootsteps.StartStopStep):
         self.loop.wake.set()  # Otherwise the loop would notice the signal only at its next timer.
 
     def _on_event(self, event: str, /, **fields: object) -> None:
-        is_logged_by_celery = event.startswith("job.") and fields.get("task") in self._consumer.strategies
-        if not is_logged_by_celery:
+        if event not in _LOGGED_BY_CELERY or fields.get("task") not in self._consumer.strategies:
             with self._log_lock:
                 self._log_event(event, **fields)
         if event == "worker.draining" and self._current is not None and self._current.is_draining:
