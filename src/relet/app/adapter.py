@@ -5,6 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from itertools import count
+from threading import Event
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
@@ -58,6 +59,14 @@ class Adapter(ABC):
     @abstractmethod
     def on_dispatch(self, claim: Claim) -> None:
         """Note that the worker hands this job to a child process. This must not raise."""
+
+    @abstractmethod
+    def await_child(self, claim: Claim, is_set_up: Event) -> None:
+        """Block until a new child process is set up. It gets this job only afterwards, so the task has not begun."""
+
+    @abstractmethod
+    def survives_shutdown(self, claim: Claim) -> bool:
+        """Return whether this job would run again if its worker interrupted it now."""
 
     @abstractmethod
     def interrupt(self, claim: Claim) -> bool:

@@ -6,6 +6,7 @@ Celery and kombu have no type hints, so their public modules are imported here t
 from __future__ import annotations
 
 import os
+import weakref
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache
 from importlib import import_module
@@ -51,6 +52,22 @@ class Traced(NamedTuple):
 def registered_task(celery: Any, name: str) -> Any:
     """Return the task of this name or None. Unlike `celery.tasks`, this does not finalize the application."""
     return celery._tasks.get(name)
+
+
+def own_receivers(signal: Any) -> list[Any]:
+    """Return the receivers that the application has connected to a signal."""
+    receivers = (each() if isinstance(each, weakref.ref) else each for _, each in signal.receivers)
+    return [each for each in receivers if each is not None and _is_applications(each)]
+
+
+def own_control_commands() -> list[str]:
+    """Return the names of the remote control commands that the application has registered."""
+    commands = import_module("celery.worker.control").Panel.data
+    return sorted(name for name, command in commands.items() if _is_applications(command))
+
+
+def _is_applications(function: object) -> bool:
+    return str(getattr(function, "__module__", "")).partition(".")[0] not in ("celery", "relet")
 
 
 def restore_django_task_class(celery: Any) -> None:

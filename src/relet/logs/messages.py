@@ -53,6 +53,10 @@ MESSAGES: dict[str, tuple[int, str]] = {
             "Jobs run as usual. Setup that processes cannot share belongs in an around_worker hook"
         ),
     ),
+    "worker.child_failed": (
+        logging.ERROR,
+        "a child process failed before it could begin {task}, so the job waits without using an attempt: {error}",
+    ),
     "queue.full": (
         logging.ERROR,
         "queue {queue} is closed because {most} jobs are waiting; new jobs are refused until the backlog shrinks",
@@ -248,6 +252,8 @@ def _choose_template(event: str, fields: Mapping[str, Any]) -> str:
         return _CRASH_TEMPLATES[event]
     if event == "job.dead" and fields.get("dead_reason") in _DEAD_TEMPLATES:
         return _DEAD_TEMPLATES[fields["dead_reason"]]
+    if event == "worker.not_forked" and fields.get("failed"):
+        return "the import of the application for the child processes {reason}. No job can run in them until it works"
     if event == "step.failed" and not fields.get("retry_in"):
         return _LAST_STEP_TEMPLATE
     return MESSAGES[event][1] if event in MESSAGES else event

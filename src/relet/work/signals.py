@@ -32,6 +32,7 @@ class Stoppable(Protocol):
     """A running worker that can be shut down."""
 
     def drain(self, grace: Duration | None = None) -> None: ...
+    def hurry(self) -> None: ...
     def stop(self) -> None: ...
     def wait(self) -> bool: ...
 
@@ -56,7 +57,7 @@ def run_until_signal(worker: Startable) -> None:
     lifecycle = WorkerLifecycle(begin)
     in_other_thread = current_thread() is not main_thread()
     previous = (
-        {} if in_other_thread else lifecycle.install_handlers({"SIGTERM": lifecycle.end, "SIGINT": lifecycle.end})
+        {} if in_other_thread else lifecycle.install_handlers({"SIGTERM": lifecycle.terminate, "SIGINT": lifecycle.end})
     )
     try:
         lifecycle.run()
@@ -68,7 +69,7 @@ def run_until_signal(worker: Startable) -> None:
 class WorkerLifecycle:
     """Starts, pauses and stops the worker of this process in response to signals.
 
-    The signal handlers call `end`, `pause` and `resume`. Resuming after a pause starts a new worker.
+    The signal handlers call `end`, `terminate`, `pause` and `resume`. Resuming after a pause starts a new worker.
     """
 
     def __init__(
@@ -76,7 +77,8 @@ class WorkerLifecycle:
     ) -> None:
         """Set up the object that starts, pauses and stops the worker. `start_worker` starts a new worker.
 
-        `on_action` is called before each change, with "drain", "stop", "rest" (for a pause) or "go on" (for a resume).
+        `on_action` is called before each change, with "drain", "hurry", "stop", "rest" (for a pause) or "go on" (for
+        a resume).
         """
         self._start_worker = start_worker
         self._on_action = on_action
@@ -85,6 +87,8 @@ class WorkerLifecycle:
         self._paused = False
         self.shutdown_requests = 0
         """The number of shutdown requests so far."""
+        self.is_hurried = False
+        """Whether the second request was a SIGTERM."""
 
     def install_handlers(
         self, actions: Mapping[str, Callable[[], None] | None], *, only_if_default: bool = False
@@ -129,6 +133,18 @@ class WorkerLifecycle:
             self._on_action("drain" if self.shutdown_requests == 1 else "stop")
         for worker in self._workers:
             worker.drain() if self.shutdown_requests == 1 else worker.stop()
+
+    def terminate(self) -> None:
+        """Like `end`, but a second request fails no job. A service manager and a wrapper may both send SIGTERM."""
+        if self.shutdown_requests != 1:
+            self.end()
+            return
+        self.shutdown_requests += 1
+        self.is_hurried = True
+        if self._workers:
+            self._on_action("hurry")
+        for worker in self._workers:
+            worker.hurry()
 
     def pause(self) -> None:
         """Stop claiming jobs, and let running jobs finish without a time limit. The process stays alive."""

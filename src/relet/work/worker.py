@@ -59,7 +59,7 @@ from relet.work.status import NOT_STARTED, WorkerStatus, ailments
 from relet.work.system.host import cpu_us
 from relet.work.system.lease_process import LeaseProcess
 from relet.work.system.liveness_locks import LivenessLocks
-from relet.work.system.task_lookup import check_tasks, refuse_while_importing
+from relet.work.system.task_lookup import adapter_of_task, check_tasks, refuse_while_importing
 from relet.work.watchdog import Watchdog
 from relet.work.webhooks.worker import WebhookWorker
 
@@ -139,6 +139,7 @@ class Worker(WorkerContextManager):
         self._drain_deadline: int | None = None
         self.gave_back = False
         """True if the worker shut down before all its jobs had finished, and put those jobs back in the queue."""
+        self._is_hurried = False
         self._stop_requested = Event()
         self._claims_stopped = Event()
         self._stopped = Event()
@@ -317,6 +318,14 @@ class Worker(WorkerContextManager):
         if already_draining:
             self._heartbeat_thread.announce_shutdown("stop")
 
+    def hurry(self) -> None:
+        """Like `stop`, but leave the grace period to the jobs of another library that would not run again."""
+        if any(task._spec.is_adapted for task in self._app.tasks.values()):
+            self._is_hurried = True
+            self.drain()
+        else:
+            self.stop()
+
     def died(self, session_id: bytes, cause: str) -> None:
         """Report that another worker process on this host has exited, with a cause such as "killed by SIGKILL".
 
@@ -355,11 +364,11 @@ class Worker(WorkerContextManager):
         self._check_seat()
         self._runner.stop_gracefully(SHUTDOWN_REASON)
         routine_deadline = self._clock.steady() + self.settings.routine_grace_us
-        self._wait_until(self._drained, lambda: min(routine_deadline, self._drain_deadline or 0))
+        self._wait_until(self._drained_in_grace, lambda: min(routine_deadline, self._drain_deadline or 0))
         if not self._drained() and self._clock.steady() < (self._drain_deadline or 0):
             self._requeue_running(Flag.FIRED)
-        self._wait_until(self._drained, lambda: self._drain_deadline or 0)
-        self.gave_back = bool(self._runner.runs)
+        self._wait_until(self._drained_in_grace, lambda: self._drain_deadline or 0)
+        self.gave_back |= bool(self._runner.runs)
         self._requeue_running()
         self._webhook_sender.drain(self._grace_left_s())
         flush_us = FLUSH_US // 5 if self._stop_requested.is_set() else FLUSH_US
@@ -407,6 +416,14 @@ class Worker(WorkerContextManager):
 
     def _drained(self) -> bool:
         return self._claims_stopped.is_set() and self._consumer_thread.consumer.drained and not self._runner.notes
+
+    def _drained_in_grace(self) -> bool:
+        """Return whether the worker is drained. After `hurry`, first stop the jobs that will run again."""
+        for run in self._runner.with_flags(0) if self._is_hurried else ():
+            if not run.registered.spec.is_adapted or adapter_of_task(run.task).survives_shutdown(run.claim):
+                self.gave_back = True
+                self._runner.stop(run, RunStop(Ended.RELEASE, SHUTDOWN_REASON), STOP_US)
+        return self._drained()
 
     def _requeue_running(self, flags: int = 0) -> None:
         """Stop and requeue the running jobs. If the bit mask `flags` is given, only jobs with a matching flag are

@@ -55,11 +55,19 @@ RETRY_US = 2 * SECOND
 COMMON_SETTINGS = ("app", "url", "queues", "slots", "worker", "grace", "log_level")
 """The worker settings that `relet worker --help` describes, in this order."""
 
+_REQUEUEING = "requeueing the running jobs, without using an attempt. Signal again to exit immediately"
 _LIFECYCLE_MESSAGES = {
     "drain": "draining: no new jobs; running jobs have {grace} to finish. Signal again to requeue them now",
-    "stop": "requeueing the running jobs, without using an attempt. Signal again to exit immediately",
+    "hurry": _REQUEUEING,
+    "stop": _REQUEUEING,
     "rest": "paused: no new jobs; running jobs continue. To resume: kill -CONT {pid}. To exit: Ctrl-C",
     "go on": "resumed",
+}
+_CELERY_LIFECYCLE_MESSAGES = _LIFECYCLE_MESSAGES | {
+    "drain": "draining: no new jobs; running jobs have {grace} to finish. Ctrl-C interrupts them now",
+    "hurry": "Celery tasks without acks_late may finish; requeueing all other jobs. Signal again to exit immediately",
+    "stop": "interrupting the running jobs: Celery tasks without acks_late become dead letters, and the others are "
+    "requeued. Signal again to exit immediately",
 }
 
 
@@ -195,8 +203,9 @@ def _run_worker(app: App, app_label: str, supervision: SupervisedWorker, burst: 
 
         supervised = supervision.supervisor_client is not None
         grace = format_us(app.settings.grace_us)
+        messages = _LIFECYCLE_MESSAGES if app._adapter is None else _CELERY_LIFECYCLE_MESSAGES
         lifecycle = WorkerLifecycle(
-            start_worker, lambda phase: out.info(_LIFECYCLE_MESSAGES[phase].format(grace=grace, pid=os.getpid()))
+            start_worker, lambda phase: out.info(messages[phase].format(grace=grace, pid=os.getpid()))
         )
         # Install the signal handlers first, so that a signal during startup also stops the worker gracefully.
         _install_signal_handlers(lifecycle, supervised=supervised)
@@ -215,7 +224,8 @@ def _run_worker(app: App, app_label: str, supervision: SupervisedWorker, burst: 
 
         with closing(app):
             status = report_burst(app, burst, workers, clock.steady() - started_at, out)
-    return Exit.FORCED if lifecycle.shutdown_requests > 1 else status
+    has_finished_anyway = lifecycle.is_hurried and app._adapter is not None and not requeued
+    return Exit.FORCED if lifecycle.shutdown_requests > 1 and not has_finished_anyway else status
 
 
 def _note_continuous_routines(app: App, out: Output) -> None:
@@ -231,7 +241,7 @@ def _install_signal_handlers(lifecycle: WorkerLifecycle, *, supervised: bool) ->
 
     A worker under `relet up` ignores Ctrl-Z, and pauses only at its supervisor's request.
     """
-    lifecycle.install_handlers({"SIGTERM": lifecycle.end, "SIGINT": lifecycle.end, "SIGBREAK": lifecycle.end})
+    lifecycle.install_handlers({"SIGTERM": lifecycle.terminate, "SIGINT": lifecycle.end, "SIGBREAK": lifecycle.end})
     on_suspend, on_continue = (None, None) if supervised else (lifecycle.pause, lifecycle.resume)
     others = {"SIGTSTP": on_suspend, "SIGCONT": on_continue, "SIGTTIN": None, "SIGTTOU": None, "SIGUSR1": None}
     lifecycle.install_handlers({"SIGHUP": lifecycle.end, **others}, only_if_default=True)

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
+from threading import Event
 from typing import Any
 
 from msgspec.structs import replace
@@ -17,13 +18,17 @@ from msgspec.structs import replace
 from relet.app import App
 from relet.app.adapter import Adapter
 from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS, marked_not_begun
 from relet.contrib.celery.interrupts import send_requested_signal
 from relet.contrib.celery.messages import unpack
+from relet.contrib.celery.pitfalls import find_pitfalls
 from relet.contrib.celery.reporting import avoid_duplicates_in_sentry, flush_reports, set_up_logging
+from relet.contrib.celery.results import ResultWatcher
 from relet.contrib.celery.schedules import declare_schedules
 from relet.contrib.celery.services import running_services
 from relet.contrib.celery.tasks import declare_tasks
-from relet.contrib.celery.unsupported import find_added_queues, find_unsupported
+from relet.contrib.celery.unsupported import USE_OWN_WORKER, find_added_queues, find_unsupported
+from relet.errors import StoreError
 from relet.formats.ids import id_text
 from relet.introspection.celery import new_request, select_queues, set_up_child, set_up_tracing, signals
 from relet.job.job import Claim
@@ -57,6 +62,7 @@ class CeleryAdapter(Adapter):
     def __init__(self, celery: Any, store: App | str | None) -> None:
         super().__init__()
         self.bridge = Bridge(celery, store)
+        self.results = ResultWatcher(self.bridge)
         self._celery = celery
         self._hostname = f"celery@{socket.gethostname()}"
         self._worker: WorkerStandIn | None = None
@@ -72,7 +78,8 @@ class CeleryAdapter(Adapter):
         return self.bridge.uses(app)
 
     def findings(self) -> Findings:
-        return find_unsupported(self.bridge)
+        yield from find_unsupported(self.bridge)
+        yield from find_pitfalls(self.bridge)
 
     def declare_tasks(self) -> None:
         self._celery.loader.init_worker()
@@ -162,9 +169,24 @@ class CeleryAdapter(Adapter):
             request = new_request(self._celery.tasks[claim.task], message.delivered(self._celery), self._hostname)
             signals.task_received.send(sender=self._worker, request=request)
 
+    def await_child(self, claim: Claim, is_set_up: Event) -> None:
+        if not is_set_up.wait(BEGINS_WITHIN_SECONDS):
+            with suppress(StoreError), marked_not_begun(self.bridge, claim):
+                is_set_up.wait()
+            is_set_up.wait()
+
+    def survives_shutdown(self, claim: Claim) -> bool:
+        return bool(self._celery.tasks[claim.task].acks_late)
+
     def interrupt(self, claim: Claim) -> bool:
         return send_requested_signal(self.bridge, claim.job_id)
 
     def on_event(self, event: str, /, **_fields: object) -> None:
         if event == "worker.draining":
             signals.worker_shutting_down.send(sender=self._hostname, sig="SIGTERM", how="Warm", exitcode=0)
+        elif event == "worker.not_forked":
+            get_logger("relet.celery").warning(
+                "child processes import the application by itself. If a command of its own must set it up first, pass "
+                "-A a module that does so, or %s",
+                USE_OWN_WORKER,
+            )

@@ -8,6 +8,7 @@ import celery  # pyright: ignore[reportMissingTypeStubs]  Celery has no type hin
 
 from relet.app import App
 from relet.contrib.celery.adapter import CeleryAdapter
+from relet.contrib.celery.canvas import related_ids
 from relet.contrib.celery.messages import SENDING, Sending
 from relet.contrib.celery.own_workers import OwnWorkers
 from relet.contrib.celery.transport import Transport
@@ -44,13 +45,21 @@ class Celery(celery.Celery):
         """The object through which Relet's commands and workers load this application."""
         return self._relet_adapter
 
+    @property
+    def backend(self) -> Any:
+        """The result backend, as in Celery."""
+        backend = cast("Any", super()).backend
+        self._relet_adapter.results.watch(backend)
+        return backend
+
     def send_task(self, name: str, args: Any = None, kwargs: Any = None, *more: Any, **options: Any) -> Any:
         """Send a task by its name, as Celery does."""
         if self._own_workers.is_testing:
             return cast("Any", super()).send_task(name, args, kwargs, *more, **options)
         if not (more or options.get("producer") or options.get("connection") or signals.before_task_publish.receivers):
             options.setdefault("declare", [])  # Declaring a queue is slow, and only a receiver could notice it.
-        token = SENDING.set(Sending((args or (), kwargs or {}), has_new_id=not (more or options.get("task_id"))))
+        has_new_id = not (more or options.get("task_id"))
+        token = SENDING.set(Sending((args or (), kwargs or {}), has_new_id, related_ids(options)))
         try:
             return cast("Any", super()).send_task(name, args, kwargs, *more, **options)
         finally:

@@ -13,6 +13,7 @@ from uuid import UUID
 
 from relet.app import App
 from relet.errors import Contended, OutcomeUnknown, StoreUnavailable
+from relet.introspection.celery import registered_task
 from relet.job.job import NewJob
 from relet.runtime.clock import DAY, SECOND, pause
 from relet.runtime.forksafe import cached_property
@@ -73,11 +74,16 @@ class Bridge:
         return settings.max_payload_bytes if "max_payload" in settings.given else MAX_MESSAGE_BYTES
 
     def enqueue(self, job: NewJob) -> None:
-        """Write a job, in the caller's transaction unless the setting `relet_join_transaction` is off."""
-        if self.celery.conf.get("relet_join_transaction", True):
+        """Write a job, in the caller's transaction if its task joins that."""
+        if self.joins_transaction(job.task):
             _despite_outage(partial(self.app._enqueue_built_jobs, [job]))
         else:
             _despite_outage(partial(self.app._write_jobs, [job], self.blocking_transaction()))
+
+    def joins_transaction(self, task: str) -> bool:
+        """Return the task's option `relet_join_transaction`, or else the application's setting of that name."""
+        own = getattr(registered_task(self.celery, task), "relet_join_transaction", None)
+        return self.celery.conf.get("relet_join_transaction", True) if own is None else own
 
     def commits_at_once(self) -> bool:
         """Return True if no transaction of the caller can delay a new job."""

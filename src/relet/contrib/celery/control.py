@@ -10,7 +10,7 @@ from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.endings import celery_id
 from relet.contrib.celery.history import has_backend, revoked_key
 from relet.contrib.celery.interrupts import request_signal
-from relet.contrib.celery.messages import unpack
+from relet.contrib.celery.messages import node_name, unpack
 from relet.contrib.celery.run import CURRENT_RUN
 from relet.errors import ReletError, UsageError
 from relet.formats.envelope import require_decrypted
@@ -121,10 +121,10 @@ class Inspection:
 
     def addressed(self, destination: object) -> list[tuple[str, WorkerInfo]]:
         """Return the workers to ask, with their names. Celery's default name, `celery@HOST`, is understood too."""
-        named = {f"celery@{worker.name}": worker for worker in self._workers}
+        named = {node_name(worker.name): worker for worker in self._workers}
         if not destination:
             return list(named.items())
-        named |= {f"celery@{worker.host}": worker for worker in self._workers}
+        named |= {f"celery@{name}": worker for worker in self._workers for name in (worker.name, worker.host)}
         return [(name, named[name]) for name in _as_list(destination) if name in named]
 
     def ping(self, _worker: WorkerInfo) -> object:
@@ -191,7 +191,7 @@ class Inspection:
             "type": job.task,
             "args": args,
             "kwargs": kwargs,
-            "hostname": f"celery@{worker.name}",
+            "hostname": node_name(worker.name),
             "time_start": job.started_at / SECOND if is_running and job.started_at else None,
             "acknowledged": is_running,
             "delivery_info": {"exchange": "", "routing_key": job.queue},

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from relet.contrib.celery.bridge import Bridge
-from relet.contrib.celery.history import has_backend, read_last_run, stored_success
+from relet.contrib.celery.history import forgotten_key, has_backend, read_last_run, stored_success
 from relet.contrib.celery.messages import unpack
 from relet.contrib.celery.reporting import send_to_sentry
 from relet.errors import PayloadError
@@ -20,6 +20,7 @@ from relet.job.outcome import Ended
 from relet.job.state import State
 from relet.logs import get_logger
 from relet.runtime.clock import SECOND
+from relet.store.jobs.adapters import erase_result
 from relet.store.port.rows import JobRow
 
 HOLD_US = 30 * SECOND
@@ -34,6 +35,10 @@ def report_next_ending(bridge: Bridge, hostname: str) -> bool:
     job = bridge.read(lambda store: store.insights.job(job_id))
     if job is not None and job.state in (State.CANCELLED, State.DEAD):
         _report(bridge, job, hostname)
+    elif job is not None and bridge.get(forgotten_key(job_id)) is not None:
+        if job.state is State.RUNNING:
+            return True  # The notice returns after `HOLD_US`.
+        bridge.write(partial(erase_result, job_id))
     bridge.change(lambda store: store.delete_end_notice(job_id))
     return True
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator
+from contextlib import contextmanager
 from datetime import UTC
 from typing import Any
 
@@ -10,6 +12,10 @@ import msgspec
 from relet.contrib.celery.bridge import KEEP_US, Bridge
 from relet.formats.moment import from_at
 from relet.introspection.celery import backends, states
+from relet.job.job import Claim, options_of
+
+BEGINS_WITHIN_SECONDS = 0.1
+"""How long a claimed task may take to begin before the worker records that it has not."""
 
 
 class LastRun(msgspec.Struct, frozen=True):
@@ -34,6 +40,11 @@ def revoked_key(task_id: str) -> str:
     return f"celery-revoked-{task_id}"
 
 
+def forgotten_key(job_id: bytes) -> str:
+    """Return the key that marks a job whose result was forgotten before the job had ended."""
+    return f"celery-forgotten-{job_id.hex()}"
+
+
 def read_last_run(bridge: Bridge, job_id: bytes) -> LastRun:
     return msgspec.json.decode(bridge.get(_last_run_key(job_id)) or "{}", type=LastRun)
 
@@ -49,6 +60,21 @@ def mark_not_begun(bridge: Bridge, job_id: bytes, last: LastRun, starts: int) ->
     to undo the mark when the task begins.
     """
     save_last_run(bridge, job_id, LastRun(starts, last.retry, may_have_sent=last.may_have_sent))
+
+
+@contextmanager
+def marked_not_begun(bridge: Bridge, claim: Claim) -> Generator[None]:
+    """Mark a claim as not begun during the block, unless that would hide the interruption of an earlier run."""
+    earlier_starts = options_of(claim.options).starts(claim.epoch - 1)
+    last = read_last_run(bridge, claim.job_id) if earlier_starts else LastRun()
+    if earlier_starts and not any(claim.counters):  # An operator has retried the dead letter.
+        last = LastRun(earlier_starts, may_have_sent=True)
+    if last.starts < earlier_starts or last.is_final:
+        yield
+        return
+    mark_not_begun(bridge, claim.job_id, last, earlier_starts + 1)
+    yield
+    save_last_run(bridge, claim.job_id, last)
 
 
 def has_backend(owner: Any) -> bool:

@@ -39,6 +39,7 @@ def build_job(bridge: Bridge, name: str, message: Message) -> NewJob:
         timeout_us=to_us(time_limit, name="time_limit") if time_limit else None,
         gates=tuple((limit.name, "", 1) for limit in limits_of(task)),
         external_id=task_id and checked_name("task id", str(task_id), KEY_BYTES),
+        related_ids=message.related_ids,
         reports_end=True,
     )
     priority = _priority(bridge.celery.conf, message.properties.get("priority"))
@@ -63,8 +64,12 @@ def _priority(conf: Any, given: int | None) -> int:
     """Convert a priority. The lowest number goes first on Redis, and the highest one on other brokers."""
     if not given:
         return NORMAL
-    was_redis = str(conf.broker_url).startswith(("redis", "sentinel", "valkey"))
-    return to_priority(NORMAL - int(given) if was_redis else NORMAL + int(given))
+    return to_priority(NORMAL - int(given) if was_redis(conf) else NORMAL + int(given))
+
+
+def was_redis(conf: Any) -> bool:
+    """Return whether the broker that Relet has replaced is Redis."""
+    return str(conf.broker_url).startswith(("redis", "sentinel", "valkey"))
 
 
 def limits_of(task: Any) -> list[Limit]:

@@ -31,6 +31,7 @@ class Sending(NamedTuple):
     call: Call
     """The arguments. With them, a preview needs no decoding, which `accept_content` may forbid."""
     has_new_id: bool
+    related_ids: tuple[str, ...] = ()
 
 
 SENDING: ContextVar[Sending] = ContextVar("relet_celery_sending")
@@ -56,6 +57,8 @@ class Message(msgspec.Struct):
     encoding: str = "utf-8"
     call: Call = ((), {})
     """The arguments in the body, if this process has sent the message."""
+    related_ids: tuple[str, ...] = ()
+    """The ids of its relatives in a canvas, if this process has sent the message."""
 
     @property
     def run_at(self) -> int | None:
@@ -226,3 +229,8 @@ def plain_message(queue: str, call: Call) -> Message:
     """Return a JSON message without headers. Raises TypeError if the arguments are not JSON."""
     body = f"[{kombu_json.dumps(call[0])}, {kombu_json.dumps(call[1])}, {_NO_CANVAS}]"
     return Message(queue, {}, {}, body.encode(), call=call)
+
+
+def node_name(worker: str) -> str:
+    """Return the name by which Celery addresses a Relet worker. A name such as `mail@box` already is one."""
+    return worker if "@" in worker else f"celery@{worker}"

@@ -57,6 +57,13 @@ def send_to_sentry(task: str, task_id: str, error: Exception) -> None:
         sentry.capture_exception(error, tags=tags, fingerprint=["relet", task, type(error).__name__])
 
 
+def sentry_monitors_beat() -> bool:
+    """Return whether Sentry expects a check-in for each task that Beat sends."""
+    sentry: Any = sys.modules.get("sentry_sdk")
+    integration = sentry is not None and _SENTRY.fits() and sentry.get_client().get_integration("celery")
+    return bool(getattr(integration, "monitor_beat_tasks", False))
+
+
 def flush_reports() -> None:
     """Send a child's last errors, traces and logs. A forked child does not inherit the exit handlers that do this."""
     if sentry := sys.modules.get("sentry_sdk"):

@@ -18,7 +18,7 @@ from relet.contrib.celery.history import (
 )
 from relet.contrib.celery.interrupts import soft_time_limit
 from relet.contrib.celery.jobs import build_job
-from relet.contrib.celery.messages import NEW_ID, Message, pack, unpack
+from relet.contrib.celery.messages import NEW_ID, Message, node_name, pack, unpack
 from relet.contrib.celery.reporting import send_to_sentry
 from relet.contrib.celery.schedules import entry_options
 from relet.formats.textsafe import describe
@@ -28,6 +28,7 @@ from relet.job.job import Claim, options_of
 from relet.job.outcome import Cancel, Ended, Reject, RetryLater
 from relet.runtime.clock import DAY, SECOND
 from relet.store.connections.current import RUNNING
+from relet.store.port.rows import AttemptRow
 
 CURRENT_RUN: ContextVar[Run] = ContextVar("relet_celery_run")
 
@@ -81,8 +82,11 @@ class Run:
         """Return how the previous run has ended, if it began and its end was not saved."""
         if self._last.starts >= self._earlier_starts and not self._last.is_final:
             return None
+        return getattr(self._interrupted_attempt(), "outcome", None)
+
+    def _interrupted_attempt(self) -> AttemptRow | None:
         attempts = self.bridge.read(lambda store: store.insights.attempts(self._claim.job_id))
-        return next((each.outcome for each in reversed(attempts) if each.outcome in _INTERRUPTIONS), None)
+        return next((each for each in reversed(attempts) if each.outcome in _INTERRUPTIONS), None)
 
     def intercept(self, message: Message) -> bool:
         """Return True if a message that the task sends must not become a job now.
@@ -154,7 +158,7 @@ class Run:
             self._is_requeued = True
 
         delivered = self._message.delivered(self.bridge.celery, again=self._interruption is not None)
-        return internals.new_request(self._task, delivered, f"celery@{self._ctx.lease.worker_id}", requeue)
+        return internals.new_request(self._task, delivered, node_name(self._ctx.lease.worker_id), requeue)
 
     def _may_repeat(self) -> bool:
         """Return whether Celery's broker would deliver the interrupted task again."""
@@ -169,9 +173,10 @@ class Run:
                 backend.on_chord_part_return(internals.context_of(request), states.SUCCESS, stored.result)
             return stored.result
         needed = "reject_on_worker_lost" if self._task.acks_late else "acks_late"
+        cause = getattr(self._interrupted_attempt(), "error", None) or "the cause is unknown"
         error = exceptions.WorkerLostError(
-            f"The task was interrupted, and may have done part of its work. It was not repeated, because {needed} is "
-            "off. Retry this job if that is safe."
+            f"The task was interrupted: {cause}. It may have done part of its work, and was not repeated, because "
+            f"{needed} is off. Retry this job if that is safe."
         )
         if not self._last.is_final:
             internals.report_lost(request, error, may_requeue=True)

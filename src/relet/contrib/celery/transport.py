@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.canvas import index_relatives
 from relet.contrib.celery.jobs import build_job
-from relet.contrib.celery.messages import NEW_ID, SENDING, Call, Message, Sending
+from relet.contrib.celery.messages import NEW_ID, SENDING, Message, Sending
 from relet.contrib.celery.routing import bound_queues
 from relet.contrib.celery.run import CURRENT_RUN
 from relet.errors import SchemaMismatch, StoreError, UsageError
@@ -49,14 +50,15 @@ class Channel(virtual.Channel):
             _refuse_unless_event(bridge.celery.conf, exchange)
             return
         sending = SENDING.get(Sending(((), {}), has_new_id=False))
-        if sending.has_new_id and bridge.commits_at_once():
+        commits_at_once = bridge.commits_at_once()
+        if sending.has_new_id and commits_at_once:
             message["properties"][NEW_ID] = True
         run = CURRENT_RUN.get(None)
         for queue in bound_queues(bridge.celery, exchange, routing_key):
-            sent = _to_message(message, queue, sending.call)
+            sent = _to_message(message, queue, sending)
             try:
                 if run is None or run.bridge is not bridge or not run.intercept(sent):
-                    bridge.enqueue(build_job(bridge, sent.headers["task"], sent))
+                    _enqueue(bridge, sent, commits_at_once=commits_at_once)
             except StoreError as error:
                 raise exceptions.OperationalError(str(error)) from error
 
@@ -76,7 +78,16 @@ class Transport(virtual.Transport):
     driver_name = "relet"
 
 
-def _to_message(message: dict[str, Any], queue: str, call: Call) -> Message:
+def _enqueue(bridge: Bridge, message: Message, *, commits_at_once: bool) -> None:
+    job = build_job(bridge, message.headers["task"], message)
+    bridge.enqueue(job)
+    if job.options.related_ids:
+        index_relatives(bridge, job)
+    if not commits_at_once:
+        bridge.celery.relet_adapter.results.note_uncommitted(job.id, (message.headers["id"], *message.related_ids))
+
+
+def _to_message(message: dict[str, Any], queue: str, sending: Sending) -> Message:
     body = message["body"]
     properties = {name: value for name, value in message["properties"].items() if _is_kept(name, value)}
     return Message(
@@ -86,7 +97,8 @@ def _to_message(message: dict[str, Any], queue: str, call: Call) -> Message:
         body.encode() if isinstance(body, str) else body,
         message["content-type"],
         message["content-encoding"],
-        call,
+        sending.call,
+        sending.related_ids,
     )
 
 

@@ -1,4 +1,4 @@
-"""Find the parts of Celery that an application uses and Relet does not support."""
+"""Find the parts of Celery that an application uses and `relet worker` does not support."""
 
 from __future__ import annotations
 
@@ -6,18 +6,22 @@ from collections.abc import Iterator
 from typing import Any
 
 from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.reporting import sentry_monitors_beat
 from relet.contrib.celery.routing import is_broadcast
 from relet.contrib.celery.schedules import own_scheduler
-from relet.introspection.celery import schedules, signals
-from relet.operations.doctor.findings import Findings, note, warning
+from relet.introspection.celery import own_control_commands, own_receivers, schedules, signals
+from relet.operations.doctor.findings import CELERY_ADVICE_CHECK, Findings, note, warning
 
-_EVENTS = "Celery's events are not sent, so Flower shows nothing", "use the dashboard: relet web"
+USE_OWN_WORKER = "run `celery worker` with CELERY_LOADER=relet.contrib.celery:Loader"
+_USE_OWN_BEAT = "run `celery beat` and `celery worker` with CELERY_LOADER=relet.contrib.celery:Loader"
+_EVENTS = "Celery's events are not sent, so Flower shows nothing", f"use relet web, or {USE_OWN_WORKER}"
 _SETTINGS = {
     "worker_send_task_events": _EVENTS,
     "task_send_sent_event": _EVENTS,
     "worker_max_memory_per_child": ("a child is not replaced for its size", "set worker_max_tasks_per_child"),
     "worker_direct": ("workers get no queue of their own", "name such a queue with -Q"),
 }
+_DEFAULT_STRATEGY = "celery.worker.strategy:default"
 _SIGNALS = {
     "heartbeat_sent": "check a worker with `relet health`",
     "task_unknown": "a job waits for a worker that knows its task, and `relet status` reports it",
@@ -30,11 +34,21 @@ def find_unsupported(bridge: Bridge) -> Findings:
     """Report each unsupported feature, with what to do instead."""
     for found, instead in _problems(bridge):
         yield warning("celery", found, instead)
+    for found in _problems_in_worker(bridge):
+        yield warning(CELERY_ADVICE_CHECK, f"under relet worker, {found}", USE_OWN_WORKER)
+    for found in _problems_in_routines(bridge.celery):
+        yield warning(CELERY_ADVICE_CHECK, f"under relet worker, {found}", _USE_OWN_BEAT)
+    if bridge.pool == "prefork" and own_receivers(signals.worker_process_init):
+        yield note(
+            CELERY_ADVICE_CHECK,
+            "under relet worker, tasks may wait for worker_process_init: children start on demand, and idle ones exit",
+            USE_OWN_WORKER,
+        )
     # No setting shows whether the application uses these.
     yield note(
         "celery",
         "revoking by stamp (revoke_by_stamped_headers) and Flower are not supported",
-        "revoke tasks by their ids, and watch them with relet web",
+        f"revoke tasks by their ids and watch them with relet web, or {USE_OWN_WORKER}",
     )
 
 
@@ -56,7 +70,7 @@ def _problems(bridge: Bridge) -> Iterator[tuple[str, str]]:
     if steps := sorted(getattr(step, "__name__", str(step)) for group in celery.steps.values() for step in group):
         yield (
             f"boot steps do not run: {', '.join(steps)}",
-            "move what tasks need to the signal worker_init, and the rest to worker_ready and worker_shutdown",
+            f"{USE_OWN_WORKER}, or move their code to the signals worker_init, worker_ready and worker_shutdown",
         )
     if queues := sorted(queue.alias or queue.name for queue in celery.amqp.queues.values() if is_broadcast(queue)):
         yield (
@@ -75,7 +89,7 @@ def _problems_in_settings(bridge: Bridge) -> Iterator[tuple[str, str]]:
     if bridge.pool in ("gevent", "eventlet"):
         yield (
             f"the {bridge.pool} pool is not supported, so tasks run in threads",
-            'set worker_pool = "threads", or write native async tasks',
+            f'set worker_pool = "threads", or {USE_OWN_WORKER}',
         )
     if celery.conf.task_always_eager:
         yield "task_always_eager is on, so tasks run in their caller and create no jobs", "turn it on only in tests"
@@ -89,6 +103,39 @@ def _problems_in_settings(bridge: Bridge) -> Iterator[tuple[str, str]]:
     for name, (effect, instead) in _SETTINGS.items():
         if celery.conf.get(name):
             yield f"{name} has no effect: {effect}", instead
+
+
+def _problems_in_worker(bridge: Bridge) -> Iterator[str]:
+    """Report what only Celery's own worker does."""
+    celery = bridge.celery
+    conf = celery.conf
+    if commands := own_control_commands():
+        yield f"broadcasting these control commands raises an error: {', '.join(commands)}"
+    if tasks := sorted(name for name, task in celery.tasks.items() if task.Strategy != _DEFAULT_STRATEGY):
+        yield f"these tasks are called once for each message, without their own Strategy: {', '.join(tasks)}"
+    adjusts_log = signals.after_setup_logger.receivers or signals.after_setup_task_logger.receivers
+    if conf.worker_redirect_stdouts and adjusts_log and not signals.setup_logging.receivers:
+        yield "what tasks print does not reach Celery's loggers (worker_redirect_stdouts)"
+    if bridge.pool == "solo":
+        yield "the solo pool runs tasks outside the main thread, where signal.signal and asyncio.get_event_loop fail"
+    if bridge.pool == "prefork" and (own_receivers(signals.celeryd_init) or own_receivers(signals.celeryd_after_setup)):
+        yield "receivers of celeryd_init and celeryd_after_setup see neither -Q nor -c when they set up the children"
+    if conf.get("worker_pool_start_method") == "spawn":
+        yield 'children are forked despite worker_pool_start_method = "spawn", unless you set fork_children = false'
+    if conf.worker_concurrency == "auto":
+        yield 'worker_concurrency = "auto" is refused, unless you pass -c'
+
+
+def _problems_in_routines(celery: Any) -> Iterator[str]:
+    """Report what is lost because the entries of `beat_schedule` become routines, which bypass Celery's scheduler."""
+    if own_scheduler(celery) or not celery.conf.beat_schedule:
+        return
+    if sentry_monitors_beat():
+        yield "Sentry's monitors get no check-ins for beat_schedule (monitor_beat_tasks), and report each run as missed"
+    if own_receivers(signals.beat_init) or own_receivers(signals.beat_embedded_init):
+        yield "beat_schedule runs without the signals beat_init and beat_embedded_init"
+    if celery.conf.get("beat_cron_starting_deadline"):
+        yield "a missed crontab runs late, despite beat_cron_starting_deadline"
 
 
 def _problems_in_scheduler(celery: Any) -> Iterator[tuple[str, str]]:

@@ -15,7 +15,7 @@ from relet.operations.doctor.engine import (
     check_postgres,
     schema_finding,
 )
-from relet.operations.doctor.findings import DoctorInput, Findings, ok
+from relet.operations.doctor.findings import CELERY_ADVICE_CHECK, DoctorInput, Findings, ok
 from relet.operations.doctor.flows import check_flows
 from relet.operations.doctor.host import check_disk, check_python, check_sqlite_library
 from relet.operations.doctor.problems import check_problems, check_queue_limit_names
@@ -74,9 +74,11 @@ def summarize_findings(findings: Sequence[Finding], settings: Settings) -> Check
 def has_fixable_warning(findings: Sequence[Finding]) -> bool:
     """Return whether there is a warning that should make `relet doctor --strict` fail.
 
-    The warning about Alembic does not count, because it still appears after the user has followed its advice.
+    The warnings about Alembic and about the use of Celery do not count, because they may still appear after the user
+    has followed their advice.
     """
-    return any(finding.level == "warning" and finding.check != ALEMBIC_CHECK for finding in findings)
+    tolerated = (ALEMBIC_CHECK, CELERY_ADVICE_CHECK)
+    return any(finding.level == "warning" and finding.check not in tolerated for finding in findings)
 
 
 def read_doctor_input(store: Store, settings: Settings, clock: Clock, snapshot: Snapshot | None = None) -> DoctorInput:

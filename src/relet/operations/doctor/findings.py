@@ -21,6 +21,9 @@ from relet.store.schema import SchemaState
 
 Findings = Iterator[Finding]
 
+CELERY_ADVICE_CHECK = "celery use"
+"""The check for features of Celery that may behave differently. Its warnings do not fail `relet doctor --strict`."""
+
 
 class DoctorInput(msgspec.Struct, frozen=True):
     """The input of every check: the settings, and a snapshot of the store's state."""

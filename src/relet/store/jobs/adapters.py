@@ -12,6 +12,7 @@ from relet.job.state import State
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.script import SqlScript, SqlStep, run_script
 from relet.store.jobs.control import find_and_cancel
+from relet.store.port.rows import JobRow
 
 T = TypeVar("T")
 
@@ -35,6 +36,33 @@ def delete_values(keys: Sequence[str]) -> SqlScript[None]:
 def take_lock(key: str, owner: str, keep_us: int) -> SqlScript[bool]:
     """Take or renew a lock for `keep_us`. Return False if another owner holds it."""
     return bool((yield SqlStep("adapter_lock", [{"key": key, "owner": owner, "keep_us": keep_us}], fetch=True)))
+
+
+def add_end_notice(job_id: bytes) -> SqlScript[None]:
+    """Leave a notice that makes a worker's adapter look at this job."""
+    yield SqlStep("end_notice_add", [{"job_id": job_id}])
+
+
+def erase_result(job_id: bytes) -> SqlScript[None]:
+    """Remove the result from a finished job."""
+    yield SqlStep("adapter_result_erase", [{"job_id": job_id}])
+
+
+def set_progress(job: JobRow, percent: float, message: str) -> SqlScript[None]:
+    """Store the progress of a running job, from a process that is not its worker."""
+    claim = {"job_id": job.id, "session_id": job.session_id, "epoch": job.epoch}
+    yield SqlStep("run_progress_set", [claim | {"percent": percent, "message": message}])
+
+
+def relate_job(job_id: bytes, external_ids: Sequence[str], keep_us: int) -> SqlScript[None]:
+    """Let `jobs_related_to` find a job by each of its `related_ids`, until `keep_us` has passed."""
+    row = {"field": job_id.hex(), "value": "", "keep_us": keep_us}
+    yield SqlStep("adapter_value_put", [row | {"key": related_key(each)} for each in external_ids])
+
+
+def related_key(external_id: str) -> str:
+    """Return the key whose fields are the jobs that are related to this id."""
+    return f"related-{external_id}"
 
 
 class AdapterMethods(StoreMethods):

@@ -8,6 +8,7 @@ from typing import Any
 from relet.job.state import State
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Row, Tx
+from relet.store.jobs.adapters import related_key
 from relet.store.port.order import LineRow
 from relet.store.port.page import ANY_TEXT, ANY_TIME, FIRST_ID, LAST_ID, SearchResult, like_pattern, page_size
 from relet.store.port.rows import AttemptRow, JobFilter, JobRow, LeaseRow
@@ -30,6 +31,10 @@ class JobReading(StoreMethods):
 
     def jobs_by_external_id(self, external_id: str, limit: int = 1000) -> list[bytes]:
         return [job_id for (job_id,) in self._read_rows("jobs_by_external_id", external=external_id, limit=limit)]
+
+    def jobs_related_to(self, external_id: str, limit: int) -> list[bytes]:
+        rows = self._read_rows("adapter_fields", key=related_key(external_id), limit=limit)
+        return [bytes.fromhex(field) for (field,) in rows]
 
     def ended_among(self, ids: Sequence[bytes]) -> set[bytes]:
         with self._db.single_read() as tx:

@@ -67,6 +67,13 @@ class Insights(
         """Return the ids of the jobs to which another task library has given this id, the newest first."""
         ...
 
+    def jobs_related_to(self, external_id: str, limit: int) -> list[bytes]:
+        """Return the ids of the jobs that have this id among their `related_ids`, the oldest first.
+
+        Some of them may have been deleted, or never committed.
+        """
+        ...
+
     def ended_among(self, ids: Sequence[bytes]) -> set[bytes]:
         """Return the ids of the jobs and batches in `ids` that have ended or do not exist."""
         ...

@@ -35,6 +35,12 @@ select v.key, v.value from relet.adapter_value v where v.key = :key and v.expire
 -- name: adapter_value_count
 select count(*) from relet.adapter_value v where v.key = :key and v.expires_at - relet.now_us() > 0;
 
+-- name: adapter_fields
+select v.field from relet.adapter_value v where v.key = :key order by v.field limit :limit;
+
+-- name: adapter_result_erase
+update relet.finished set result = null where job_id = :job_id;
+
 -- name: adapter_value_delete
 delete from relet.adapter_value where key = :key;
 

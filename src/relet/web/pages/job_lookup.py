@@ -6,6 +6,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from relet.formats.ids import ID_DIGITS, ShortId, id_text
+from relet.operations.related_jobs import members_of
 from relet.operations.short_ids import find_by_external_id, find_jobs
 from relet.operations.visitor import Visitor
 from relet.rules.monitoring.search import parse_search
@@ -29,6 +30,8 @@ async def redirect_to_job(layout: Layout, page: Page, request: Request, visitor:
         insights = page_request.call.store.insights
         if external := find_by_external_id(insights, text):
             return [job_id for job_id in external if id_text(job_id) != text]
+        if text.isprintable() and (members := members_of(insights, text, 1)):  # Its timeline shows the others.
+            return [job_id for job_id in members if id_text(job_id) != text and insights.job(job_id)]
         return find_jobs(insights, short, lambda: clock.steady() < deadline) if short else []
 
     found = await layout.read(visitor, find)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from typing import NamedTuple
 
 from relet.formats.duration import format_us
 from relet.formats.ids import id_text
 from relet.job.state import State
 from relet.job.steps import UNDO_SUFFIX
+from relet.operations.related_jobs import external_ids_of, members_of
 from relet.records.jobs import JobInfo
 from relet.records.output import to_output
 from relet.runtime.clock import MS
@@ -120,7 +122,7 @@ def _spans_before_attempt(since: int, ready_at: int | None, started_at: int) -> 
 
 
 def related_job_rows(insights: Insights, job_id: bytes) -> list[TimelineRow]:
-    """Return the timeline rows for a job and the jobs linked to it by dependencies.
+    """Return the timeline rows for a job and the jobs linked to it by dependencies or a Celery canvas.
 
     A flow's undo job is included only if it has run.
     """
@@ -131,19 +133,33 @@ def related_job_rows(insights: Insights, job_id: bytes) -> list[TimelineRow]:
 
 
 def _relatives(insights: Insights, job_id: bytes) -> list[JobRow]:
-    """Return a job and the nearest jobs that are linked to it through dependencies, in the order of their
-    enqueueing.
-    """
+    """Return a job and the nearest jobs that are linked to it, in the order of their enqueueing."""
     job_ids = [job_id]
-    for current in job_ids:
-        if len(job_ids) >= MAX_ITEMS:
-            break
-        parents = insights.parents(current, MAX_ITEMS)
-        neighbours = [edge.parent_id for edge in parents] + [
-            edge.child_id for edge in insights.children(current, MAX_ITEMS)
-        ]
-        neighbours += (
-            member for edge in parents if edge.is_batch for member in insights.members(edge.parent_id, limit=MAX_ITEMS)
-        )
-        job_ids.extend(other for other in neighbours if other not in job_ids)
-    return [row for row in map(insights.job, sorted(job_ids[:MAX_ITEMS])) if row]
+    rows: list[JobRow] = []
+    followed: set[str] = set()
+    for current in islice(job_ids, MAX_ITEMS):
+        row = insights.job(current)
+        rows += [row] if row else []
+        if len(job_ids) < MAX_ITEMS:
+            external_ids = [each for each in (external_ids_of(row) if row else ()) if each not in followed]
+            followed.update(external_ids)
+            neighbours = [*_dependencies(insights, current), *_linked_externally(insights, external_ids)]
+            job_ids += [other for other in dict.fromkeys(neighbours) if other not in job_ids]
+    return sorted(rows, key=lambda row: row.id)
+
+
+def _dependencies(insights: Insights, job_id: bytes) -> Iterator[bytes]:
+    parents = insights.parents(job_id, MAX_ITEMS)
+    yield from (edge.parent_id for edge in parents)
+    yield from (edge.child_id for edge in insights.children(job_id, MAX_ITEMS))
+    for edge in parents:
+        if edge.is_batch:
+            yield from insights.members(edge.parent_id, limit=MAX_ITEMS)
+
+
+def _linked_externally(insights: Insights, external_ids: Sequence[str]) -> Iterator[bytes]:
+    """Yield the jobs that have these ids before their members, so that a large chord still shows its body."""
+    for external_id in external_ids:
+        yield from insights.jobs_by_external_id(external_id, MAX_ITEMS)
+    for external_id in external_ids:
+        yield from members_of(insights, external_id, MAX_ITEMS - 2)

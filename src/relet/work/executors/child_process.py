@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from socket import SHUT_WR, socket, socketpair
+from threading import Event
 from typing import NamedTuple
 
 from relet.runtime.clock import SECOND
@@ -67,6 +68,8 @@ class ChildProcess:
         self.guard_socket = guard_socket
         self.bounds = bounds
         self.run: Run | None = None
+        self.preloaded = Event()
+        """Set when the child has answered a `Preload`, or has exited."""
         self.jobs_done = 0
         self.idle_since: int | None = None
         self.deadline: int | None = None

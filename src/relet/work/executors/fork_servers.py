@@ -152,7 +152,7 @@ class ForkServers:
         for key, server in list(self._servers.items()):
             server.poll(now)
             if server.report is not None and server.report.hazard:
-                self._log_hazard(key, server.report.hazard)
+                self._log_hazard(key, server.report)
                 self._unusable_until[key] = now + RETRY_US if server.report.failed else FAR_FUTURE
                 self._servers.pop(key).process.close()
             elif server.process.socket_closed or (now - server.used_at > IDLE_US and not self._is_kept(server)):
@@ -161,11 +161,11 @@ class ForkServers:
     def _is_kept(self, server: ForkServer) -> bool:
         return server is max(self._servers.values(), key=lambda other: other.used_at) and not server.is_outdated()
 
-    def _log_hazard(self, key: str, hazard: str) -> None:
+    def _log_hazard(self, key: str, report: Preloaded) -> None:
         if key == APPLICATION:
-            self._emit("worker.not_forked", reason=hazard)
+            self._emit("worker.not_forked", reason=report.hazard, **({"failed": True} if report.failed else {}))
         elif key != RELET_ONLY:
-            self._emit("worker.not_preloaded", task_module=key, reason=hazard)
+            self._emit("worker.not_preloaded", task_module=key, reason=report.hazard)
 
     def awaited_descriptors(self) -> list[int]:
         """Return the descriptors that become readable when a server finishes its import or dies."""

@@ -62,6 +62,7 @@ It is also how long an exiting child may wait for threads that a job left runnin
 
 CLOSE_TIMEOUT_US = 5 * SECOND
 SPAWN_RETRY_US = SECOND
+MAX_START_RETRY_US = 30 * SECOND
 
 
 class ProcessPool:
@@ -228,7 +229,7 @@ class ProcessPool:
     def _handle_message(self, child: ChildProcess, body: bytes) -> None:
         run = child.run
         match from_child.decode(body):
-            case Preloaded() as preloaded if child.is_idle:
+            case Preloaded() as preloaded:
                 self._handle_preloaded(child, preloaded)
             case RunStarted() if run is not None:
                 self._handle_begun(child, run)
@@ -268,11 +269,30 @@ class ProcessPool:
         except OSError as error:
             self._runner.end(run, _not_started(describe(error)))
             return
-        if run.registered.spec.is_adapted:
+        is_adapted = run.registered.spec.is_adapted
+        if is_adapted:
             adapter_of_task(run.task).on_dispatch(run.claim)
         child.run = run
         run.handle = child
         child.deadline = self._clock.steady() + IMPORT_TIMEOUT_US
+        if is_adapted and not child.preloaded.is_set():
+            self._send_run_after_preload(child, run, location)
+        else:
+            self._send_run(child, run, location)
+
+    def _send_run_after_preload(self, child: ChildProcess, run: Run, location: tuple[str, str]) -> None:
+        """Set up the child first, so that the job's adapter knows for how long the task has certainly not begun."""
+
+        def wait() -> None:  # In a thread of its own, because the adapter may call the store.
+            try:
+                adapter_of_task(run.task).await_child(run.claim, child.preloaded)
+            finally:
+                self._post(lambda: child.run is run and run.stop is None and self._send_run(child, run, location))
+
+        child.send(Preload((TaskAddress(*location, run.claim.task),), self._url, root_logger.getEffectiveLevel()))
+        Thread(target=wait, name="relet-child-start", daemon=True).start()
+
+    def _send_run(self, child: ChildProcess, run: Run, location: tuple[str, str]) -> None:
         left_us = self._runner.lease_left_us(run.session_id)
         level = root_logger.getEffectiveLevel()
         child.send(
@@ -332,6 +352,8 @@ class ProcessPool:
             run.drop_references()
             if done.answer is not None:
                 self._runner.end_elsewhere(run, done.outcome, done.answer, done.committed)
+            elif run.registered.spec.is_adapted and not run.begun:
+                self._give_back(run, done.outcome.error, done.outcome.stack)
             else:
                 stop = run.stop
                 self._runner.end(run, done.outcome if stop is None else Outcome(stop.ended, error=stop.reason))
@@ -360,10 +382,13 @@ class ProcessPool:
             self._processes.pop(fd, None)
         run, child.run = child.run, None
         child.close()
+        child.preloaded.set()
         if run is None:
             return
         run.drop_references()
-        if run.stop is not None:
+        if run.registered.spec.is_adapted and not run.begun:
+            self._give_back(run, child.kill_reason or cause_of_death(status, "during its setup"))
+        elif run.stop is not None:
             self._runner.end(run, Outcome(run.stop.ended, error=run.stop.reason))
         elif child.timed_out:
             self._runner.end(run, Outcome(Ended.FAILURE, error=child.kill_reason))
@@ -372,6 +397,15 @@ class ProcessPool:
         else:
             ended = Ended.CRASH if child.bounds.solo else Ended.CHILD_DIED
             self._runner.end(run, Outcome(ended, error=child.kill_reason or cause_of_death(status)))
+
+    def _give_back(self, run: Run, cause: str, stack: str = "") -> None:
+        """End an adapter's run whose child has not got as far as the task. Its library would not blame the task."""
+        if run.stop is not None:
+            self._runner.end(run, Outcome(run.stop.ended, error=run.stop.reason, started=False))
+            return
+        self._emit("worker.child_failed", task=run.claim.task, error=cause, stack=stack)
+        delay_us = min(SPAWN_RETRY_US << min(run.options.false_starts, 10), MAX_START_RETRY_US)
+        self._runner.end(run, _not_started(cause, delay_us))
 
     # ── between runs ──────────────────────────────────────────────────────────────────────────────────────────────────
     def _keep_warm(self) -> None:
@@ -387,9 +421,11 @@ class ProcessPool:
             child.send(Preload(tasks, self._url, root_logger.getEffectiveLevel()))
 
     def _handle_preloaded(self, child: ChildProcess, preloaded: Preloaded) -> None:
-        child.deadline = None
-        if preloaded.failed:
-            self._retire(child)
+        child.preloaded.set()
+        if child.is_idle:
+            child.deadline = None
+            if preloaded.failed:
+                self._retire(child)
 
     def _check_deadlines(self, now: int) -> None:
         for child in set(self._processes.values()):
@@ -416,12 +452,12 @@ def _process_tasks(tasks: Mapping[str, AnyTask]) -> tuple[TaskAddress, ...]:
     return tuple(by_module.values())
 
 
-def cause_of_death(status: int | None) -> str:
+def cause_of_death(status: int | None, when: str = "in the middle of the run") -> str:
     """Describe the unexpected exit of a child process, for the job's error message."""
     if status is None:
         return "its process was killed together with its guard"
     if status >= 0:
-        return f"its process ended with exit status {status} in the middle of the run"
+        return f"its process ended with exit status {status} {when}"
     try:
         name = signal.Signals(-status).name
     except ValueError:
@@ -430,9 +466,9 @@ def cause_of_death(status: int | None) -> str:
     return f"its process was killed by signal {-status} ({name}{hint})"
 
 
-def _not_started(reason: str) -> Outcome:
+def _not_started(reason: str, delay_us: int = SPAWN_RETRY_US) -> Outcome:
     error = f"its process could not be started: {reason}"
-    return Outcome(Ended.SNOOZE, error=error, delay_us=SPAWN_RETRY_US, started=False)
+    return Outcome(Ended.SNOOZE, error=error, delay_us=delay_us, started=False)
 
 
 def _not_importable(run: Run) -> Outcome:

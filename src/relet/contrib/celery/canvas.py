@@ -1,0 +1,49 @@
+"""Record which chain, group or chord a job belongs to, so that the dashboard can show its relatives."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from relet.contrib.celery.bridge import Bridge
+from relet.errors import StoreError
+from relet.job.job import NewJob
+from relet.runtime.clock import DAY
+from relet.store.jobs.adapters import relate_job
+
+
+def related_ids(options: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the ids of a task's group, chord body, and next and last step, given the options that send it.
+
+    Celery's `root_id` would not do, because it also joins all the tasks that one task sends, for ever.
+    """
+    if not (options.get("group_id") or options.get("chord") or options.get("chain")):
+        return ()
+    return tuple(dict.fromkeys(str(each) for each in _ids_in_options(options) if each))
+
+
+def _ids_in_options(options: Mapping[str, Any]) -> Iterator[object]:
+    yield options.get("group_id")
+    steps: list[Any] = options.get("chain") or []  # The last step comes first.
+    for signature in filter(None, (options.get("chord"), *steps[-1:], *steps[:1])):
+        yield from _ids_in_signature(signature)
+
+
+def _ids_in_signature(signature: Mapping[str, Any]) -> Iterator[object]:
+    options: Mapping[str, Any] = signature.get("options") or {}
+    yield options.get("task_id")
+    yield from _ids_in_options(options)
+    if signature.get("subtask_type") == "chord" and (body := signature["kwargs"].get("body")):
+        yield from _ids_in_signature(body)
+    elif signature.get("subtask_type") == "chain":
+        for last in list(signature["kwargs"]["tasks"])[-1:]:
+            yield from _ids_in_signature(last)
+
+
+def index_relatives(bridge: Bridge, job: NewJob) -> None:
+    """Let a job be found by its related ids, for about as long as the job is kept. A send never fails for that."""
+    keep_us = bridge.app.settings.keep_finished_us + DAY
+    with suppress(StoreError):
+        bridge.write(partial(relate_job, job.id, job.options.related_ids, keep_us))

@@ -1,0 +1,69 @@
+"""Find what an application may get wrong because Relet is its broker, whichever worker runs its tasks."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from typing import Any, cast
+
+from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.jobs import was_redis
+from relet.operations.doctor.findings import CELERY_ADVICE_CHECK, Findings, note, warning
+from relet.store.external_tx.django import has_django
+
+_LOCKING_PACKAGES = ("celery_once", "celery_singleton")
+"""The add-ons that take a lock in `.delay()`, and release it only when the task ends."""
+
+
+def find_pitfalls(bridge: Bridge) -> Findings:
+    """Report each pitfall, with what to do instead."""
+    databases = _joined_databases(bridge)
+    tasks = bridge.celery.tasks
+    if databases and (names := sorted(n for n, task in tasks.items() if _locks(task) and bridge.joins_transaction(n))):
+        yield warning(
+            CELERY_ADVICE_CHECK,
+            f"a rollback removes the job but not the lock of {', '.join(names)}, so later calls are discarded",
+            "call delay_on_commit, or on PostgreSQL give these tasks the option relet_join_transaction=False",
+        )
+    if any(database["ATOMIC_REQUESTS"] for database in databases) and any(map(bridge.joins_transaction, tasks)):
+        yield note(
+            CELERY_ADVICE_CHECK,
+            "with ATOMIC_REQUESTS, a view cannot wait for its task, or send one in a failed or read-only transaction",
+            "set relet_join_transaction = False for such a task, or for the application",
+        )
+    if _orders_queues(bridge):
+        yield warning(
+            CELERY_ADVICE_CHECK,
+            "priorities apply only within a queue, and a worker takes turns among its queues in any queue_order_strategy",
+            "give an urgent queue workers of its own, or a weight: RELET_QUEUES=urgent=9,bulk=1",
+        )
+
+
+def _joined_databases(bridge: Bridge) -> list[Mapping[str, Any]]:
+    """Return the settings of the Django databases that hold the store."""
+    if not has_django():
+        return []
+    location = bridge.app._transaction_writer.location
+    connections = sys.modules["django.db"].connections.all()
+    return [each.settings_dict for each in connections if location.is_django(each.vendor, each.settings_dict)]
+
+
+def _locks(task: object) -> bool:
+    return any(base.__module__.partition(".")[0] in _LOCKING_PACKAGES for base in type(task).__mro__)
+
+
+def _orders_queues(bridge: Bridge) -> bool:
+    """Return whether the application seems to rely on Redis to serve one queue before another."""
+    celery = bridge.celery
+    conf = celery.conf
+    options = conf.broker_transport_options or {}
+    if options.get("queue_order_strategy", "round_robin") != "round_robin":
+        return True
+    routes = cast("Mapping[str, Any]", conf.task_routes).values() if isinstance(conf.task_routes, Mapping) else ()
+    has_priorities = (
+        "priority_steps" in options
+        or any(task.priority is not None for task in celery.tasks.values())
+        or any(isinstance(route, Mapping) and "priority" in route for route in routes)
+    )
+    queues = {*celery.amqp.queues, *(task._spec.queue for task in bridge.app.tasks.values() if task._spec.is_adapted)}
+    return was_redis(conf) and has_priorities and len(queues) > 1

@@ -1,0 +1,74 @@
+"""The dashboard shows the members of a chain, a group or a chord together."""
+
+import re
+
+import pytest
+from celery import chord, group
+from starlette.testclient import TestClient
+
+from relet.job.job import options_of
+from relet.web.pages.page import ROOT
+from relet.web.pages.timeline import MAX_ITEMS
+
+
+def timeline(shop, task_id):
+    """Search for a Celery id, and return the id of the job that is found and those in its timeline."""
+    with TestClient(shop.relet.dashboard(open_to_all=True, hosts=["testserver"])) as browser:
+        page = browser.get(f"{ROOT}/jobs", params={"q": task_id})
+    rows = page.text.partition('<ol class="timeline">')[2].partition("</ol>")[0]
+    return page.url.path.rpartition("/")[2], set(re.findall(r'/jobs/([\w-]+)"', rows))
+
+
+def job_ids(shop):
+    return {str(job.id) for job in shop.relet.jobs.list(limit=1000)}
+
+
+def canvases(shop):
+    add, total = shop.tasks.add, shop.tasks.total
+    return [
+        add.s(1, 1) | add.s(1) | add.s(1) | add.s(1),
+        group(add.s(1, 1), add.s(1, 1) | add.s(1)),
+        chord([add.s(1, 1), add.s(1, 1) | add.s(1)], total.s()),
+        chord([add.s(1, 1), add.s(1, 1)], total.s() | add.s(1)),
+        add.s(1, 1) | group(add.s(1), add.s(2)),
+        add.s(1, 1) | group(add.s(1), add.s(2) | add.s(3)) | total.s() | add.s(1),
+        group(add.s(1, 1), add.s(1, 1)) | group(total.s(), total.s()),
+    ]
+
+
+@pytest.mark.slow
+def test_returned_id_finds_a_canvas_before_and_after_it_runs(shop):
+    sent = []
+    for canvas in canvases(shop):
+        before = job_ids(shop)
+        result = canvas.delay()
+        first_jobs = job_ids(shop) - before
+        assert timeline(shop, result.id)[1] == first_jobs, canvas
+        sent.append((result, first_jobs))
+
+    shop.command("worker", "-A", "shop", "--burst", worker_pool="threads")
+
+    shown = [timeline(shop, result.id)[1] for result, _ in sent]
+    assert [len(each) for each in shown] == [4, 3, 4, 4, 3, 6, 4]
+    assert [timeline(shop, min(first_jobs))[1] for _, first_jobs in sent] == shown
+
+
+@pytest.mark.slow
+def test_id_of_a_large_failed_chord_leads_to_its_dead_member(shop):
+    members = [shop.tasks.add.s(n, n) for n in range(MAX_ITEMS + 5)]
+    result = chord([*members, shop.tasks.add.s(1, "one")])(shop.tasks.total.s())
+
+    shop.command("worker", "-A", "shop", "--burst", worker_pool="threads", status=1)
+
+    (dead,) = (str(letter.id) for letter in shop.relet.dead.list())
+    assert timeline(shop, result.id)[0] == dead
+    assert dead in timeline(shop, result.parent[0].id)[1]
+
+
+def test_task_outside_a_canvas_stores_no_links(shop):
+    result = shop.tasks.add.delay(1, 1)
+    shop.tasks.add.delay(2, 2)
+
+    (row,) = shop.celery.relet_adapter.bridge.jobs_of(result.id)
+    assert options_of(row.options).related_ids == ()
+    assert timeline(shop, result.id)[1] == {str(shop.job(result).id)}

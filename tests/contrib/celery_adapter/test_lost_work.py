@@ -1,0 +1,110 @@
+"""A task that never began, or that can still finish, does not become a dead letter under `relet worker`."""
+
+import signal
+
+import pytest
+from celery.exceptions import WorkerLostError
+
+from relet.contrib.celery.history import read_last_run
+from tests.contrib.celery_adapter.deployment import value
+from tests.support.waiting import WAIT_SECONDS, until
+
+pytestmark = pytest.mark.slow
+
+BAD_START = """
+@signals.worker_process_init.connect(weak=False)
+def load_model(**_):
+    if Path("dies").exists():
+        os.kill(os.getpid(), signal.SIGKILL)
+    while Path("hangs").exists():
+        time.sleep(0.02)
+"""
+
+
+def log(shop):
+    return (shop.path / "0.log").read_text()
+
+
+def marked_starts(shop, result):
+    return read_last_run(shop.celery.relet_adapter.bridge, shop.job(result).id.bytes).starts
+
+
+def test_task_waits_while_children_die_at_their_start(shop):
+    shop.extend(BAD_START)
+    (shop.path / "dies").touch()
+    result = shop.tasks.add.delay(1, 2)
+
+    with shop.worker():
+        until(lambda: "before it could begin shop.add" in log(shop))
+        (shop.path / "dies").unlink()
+        assert value(result) == 3
+
+    assert "SIGKILL" in log(shop)
+    assert shop.job(result).info().attempts == 0
+
+
+def test_task_waits_while_children_cannot_import_the_application(shop):
+    shop.extend("assert os.environ.setdefault('LAUNCHER', str(os.getpid())) == str(os.getpid()), 'not set up'")
+    result = shop.tasks.add.delay(1, 2)
+
+    with shop.worker():
+        until(lambda: "before it could begin shop.add" in log(shop))
+
+    assert (result.state, shop.job(result).info().attempts) == ("PENDING", 0)
+    assert "CELERY_LOADER" in log(shop).partition("No job can run in them")[2].partition("\n")[2].partition("\n")[0]
+
+
+@pytest.mark.parametrize("signals", [[signal.SIGKILL], [signal.SIGTERM, signal.SIGINT]], ids=["killed", "stopped"])
+def test_task_runs_if_its_worker_ends_while_the_child_starts(shop, signals):
+    shop.extend(BAD_START)
+    (shop.path / "hangs").touch()
+    result = shop.tasks.add.delay(1, 2)
+    with shop.worker() as worker:
+        until(lambda: marked_starts(shop, result))
+        for number in signals:
+            worker.send_signal(number)
+    (shop.path / "hangs").unlink()
+
+    with shop.worker():
+        assert value(result) == 3
+
+
+def test_task_that_began_in_a_slow_child_is_not_repeated_and_names_its_signal(shop):
+    shop.extend(BAD_START)
+    (shop.path / "hangs").touch()
+    result = shop.tasks.die.delay("died")
+
+    with shop.worker():
+        until(lambda: marked_starts(shop, result))
+        (shop.path / "hangs").unlink()
+        with pytest.raises(WorkerLostError, match="SIGKILL; out of memory"):
+            value(result)
+
+
+def test_second_sigterm_requeues_only_what_would_run_again(shop):
+    early, late = shop.tasks.wait.delay("early"), shop.tasks.wait_late.delay("late")
+    with shop.worker() as worker:
+        shop.await_event("waiting early")
+        shop.await_event("waiting late")
+        worker.terminate()
+        shop.await_event("worker_shutting_down")
+        worker.terminate()
+        shop.job(late, "ready")
+        (shop.path / "early").touch()
+        worker.wait(WAIT_SECONDS)
+
+    assert (early.state, shop.job(early).state) == ("SUCCESS", "succeeded")
+
+
+def test_sigint_after_sigterm_still_interrupts_every_task(shop):
+    result = shop.tasks.wait.delay("never")
+    with shop.worker("--worker", "mail@box") as worker:
+        shop.await_event("waiting never")
+        assert shop.celery.control.ping(["mail@box"]) == shop.celery.control.ping() == [{"mail@box": {"ok": "pong"}}]
+        worker.terminate()
+        shop.await_event("worker_shutting_down")
+        worker.send_signal(signal.SIGINT)
+        worker.wait(WAIT_SECONDS)
+
+    assert shop.job(result).state == "ready"
+    assert "without acks_late become dead letters" in log(shop)
