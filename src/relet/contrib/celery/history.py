@@ -15,7 +15,7 @@ from relet.introspection.celery import backends, states
 from relet.job.job import Claim, options_of
 
 BEGINS_WITHIN_SECONDS = 0.1
-"""How long a claimed task may take to begin before the worker records that it has not."""
+"""A task that takes longer to begin is marked as not begun. To mark every task would cost two more writes."""
 
 
 class LastRun(msgspec.Struct, frozen=True):
