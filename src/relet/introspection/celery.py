@@ -71,6 +71,7 @@ def own_control_commands() -> list[str]:
 
 
 def _is_applications(function: object) -> bool:
+    """Return whether a function comes from the application, and not from Celery or Relet."""
     return str(getattr(function, "__module__", "")).partition(".")[0] not in ("celery", "relet")
 
 

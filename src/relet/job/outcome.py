@@ -143,6 +143,8 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     """New values for fields of the job's stored `Options`."""
     retry_after_us: int = 0
     """The wait that the `Retry-After` header of the job's error asks for."""
+    is_expected: bool = False
+    """True if the task has declared this failure as a normal result, so that its dead letter is resolved at once."""
 
 
 class Concluded(Verdict):

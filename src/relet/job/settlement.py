@@ -105,6 +105,8 @@ class Settle(msgspec.Struct, frozen=True, gc=False):
     """New values for fields of the job's stored `Options`."""
     keeps_place: bool = False
     """True if a rescheduled job returns to the front of its queue, because its run paused the queue or a limit."""
+    is_expected: bool = False
+    """True if the job's dead letter is stored as resolved, and so raises no alert."""
 
     @property
     def is_failure(self) -> bool:
@@ -185,6 +187,7 @@ def settle(claim: Claim, outcome: Outcome, policy: Policy, rng: Rng, ran: RunTim
         defect=outcome.defect,
         resumes=outcome.resumes,
         option_changes=outcome.option_changes,
+        is_expected=outcome.is_expected,
     )
 
 

@@ -64,7 +64,7 @@ class EventLogger:
         """For each distinct error, the time at which its full traceback was last logged, oldest first."""
 
     def __call__(self, event: str, /, **fields: Any) -> None:
-        level = level_of(event)
+        level = logging.INFO if event == "job.dead" and fields.get("expected") else level_of(event)
         with _errors_reported(event):
             if self._skipped:
                 self._report_skipped(final=event == "worker.stopped")

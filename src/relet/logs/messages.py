@@ -250,6 +250,8 @@ def template_for(event: str, fields: Mapping[str, Any]) -> str:
 def _choose_template(event: str, fields: Mapping[str, Any]) -> str:
     if event in _CRASH_TEMPLATES and fields.get("ended") == Ended.CRASH:
         return _CRASH_TEMPLATES[event]
+    if event == "job.dead" and fields.get("expected"):
+        return "{task} raised an expected error, and is kept as a resolved dead letter: {error}"
     if event == "job.dead" and fields.get("dead_reason") in _DEAD_TEMPLATES:
         return _DEAD_TEMPLATES[fields["dead_reason"]]
     if event == "worker.not_forked" and fields.get("failed"):

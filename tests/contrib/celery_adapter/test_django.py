@@ -164,3 +164,43 @@ def test_doctor_names_the_entries_that_django_celery_beat_cannot_run(project):
     project.python(*MANAGE, "migrate", "--settings", "proj.settings")
 
     assert "cannot run these periodic tasks: odd\n" in project.python("-m", "relet", "doctor", "-A", "proj")
+
+
+LOCKING_TASKS = """
+from celery import Task
+QueueOnce = type("QueueOnce", (Task,), {"__module__": "celery_once.tasks"})
+
+@shared_task(base=QueueOnce)
+def joining(): ...
+
+@shared_task(base=QueueOnce, relet_join_transaction=False)
+def at_once(): ...
+"""
+WAIT_IN_TRANSACTION = """
+import proj, django, pytest
+django.setup()
+from celery import chord, exceptions, group
+from django.db import connection, transaction
+from notes.tasks import at_once, note
+committed = note.delay("committed")
+with transaction.atomic():
+    one = note.si("rolled-back")
+    for canvas in (one.clone(), one.clone() | one.clone(), group(one.clone()), chord([one.clone()] * 2, one.clone())):
+        with pytest.raises(exceptions.TimeoutError, match="before this transaction commits"):
+            canvas.delay().get()
+    for result in (committed, at_once.delay())[: 2 if connection.vendor == "postgresql" else 1]:
+        with pytest.raises(exceptions.TimeoutError, match="timed out"):
+            result.get(timeout=0.01)
+    transaction.set_rollback(True)
+print("jobs:", *sorted(job.task for job in proj.celery_app.relet.jobs.list()))
+"""
+
+
+def test_task_can_opt_out_of_the_transaction_and_a_hopeless_wait_fails(project, engine):
+    (project.path / "notes" / "tasks.py").write_text(FILES["notes/tasks.py"] + LOCKING_TASKS)
+    project.python(*MANAGE, "migrate", "--settings", "proj.settings")
+
+    output = project.python("-c", WAIT_IN_TRANSACTION)
+
+    assert f"jobs: {'notes.tasks.at_once ' * (engine == 'postgres')}notes.tasks.note\n" in output
+    assert "not the lock of notes.tasks.joining, so" in project.python("-m", "relet", "doctor", "-A", "proj")

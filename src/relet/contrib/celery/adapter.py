@@ -27,7 +27,13 @@ from relet.contrib.celery.results import ResultWatcher
 from relet.contrib.celery.schedules import declare_schedules
 from relet.contrib.celery.services import running_services
 from relet.contrib.celery.tasks import declare_tasks
-from relet.contrib.celery.unsupported import USE_OWN_WORKER, find_added_queues, find_unsupported
+from relet.contrib.celery.unsupported import (
+    USE_OWN_WORKER,
+    find_added_queues,
+    find_missing_in_beat,
+    find_missing_in_worker,
+    find_unsupported,
+)
 from relet.errors import StoreError
 from relet.formats.ids import id_text
 from relet.introspection.celery import new_request, select_queues, set_up_child, set_up_tracing, signals
@@ -83,6 +89,10 @@ class CeleryAdapter(Adapter):
     def findings(self) -> Findings:
         yield from find_unsupported(self.bridge)
         yield from find_pitfalls(self.bridge)
+        if self.is_main_process or not self.has_loader:
+            yield from find_missing_in_worker(self.bridge)
+        if not self.has_loader:
+            yield from find_missing_in_beat(self.bridge)
 
     def declare_tasks(self) -> None:
         self._celery.loader.init_worker()

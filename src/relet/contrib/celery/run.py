@@ -22,11 +22,12 @@ from relet.contrib.celery.jobs import build_job
 from relet.contrib.celery.messages import NEW_ID, Message, node_name, pack, unpack
 from relet.contrib.celery.reporting import send_to_sentry
 from relet.contrib.celery.schedules import entry_options
+from relet.errors import Verdict
 from relet.formats.textsafe import describe
 from relet.introspection import celery as internals
 from relet.introspection.celery import Traced, exceptions, kombu_json, signals, states
 from relet.job.job import Claim, options_of
-from relet.job.outcome import Cancel, Ended, Reject, RetryLater
+from relet.job.outcome import Cancel, Concluded, Ended, Outcome, Reject, RetryLater
 from relet.runtime.clock import DAY, SECOND
 from relet.store.connections.current import RUNNING
 from relet.store.port.rows import AttemptRow
@@ -216,7 +217,7 @@ class Run(TaskCall):
         if self._is_requeued:
             self._run_again(self._last.retry, SECOND, "the task rejected its message, and asked to requeue it")
         if traced.state == states.FAILURE:
-            self._fail(traced.value)
+            self._fail(_expected(traced.value) if _is_expected(self._task, traced.value) else traced.value)
         if traced.state == states.REJECTED:
             self._fail(Reject(str(traced.value.reason or "")))
         if self._last.retry is not None:  # It is still needed if the worker dies before it has saved the success.
@@ -251,3 +252,13 @@ class Run(TaskCall):
         last = LastRun(self._earlier_starts + 1, self._last.retry, is_final=True)
         save_last_run(self.bridge, self._claim.job_id, last)
         raise error
+
+
+def _is_expected(task: Any, error: BaseException) -> bool:
+    """Return whether the task has raised an error that it lists in `throws`."""
+    is_from_worker = isinstance(error, exceptions.WorkerLostError | exceptions.TimeLimitExceeded | Verdict)
+    return bool(task.throws) and isinstance(error, task.throws) and not is_from_worker
+
+
+def _expected(error: BaseException) -> Concluded:
+    return Concluded(Outcome(Ended.REJECT, error=describe(error), is_expected=True))

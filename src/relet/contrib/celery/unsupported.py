@@ -1,4 +1,4 @@
-"""Find the parts of Celery that an application uses and `relet worker` does not support."""
+"""Find the parts of Celery that an application uses, and that Relet or its worker does not support."""
 
 from __future__ import annotations
 
@@ -31,13 +31,17 @@ _SIGNALS = {
 
 
 def find_unsupported(bridge: Bridge) -> Findings:
-    """Report each unsupported feature, with what to do instead."""
+    """Report each feature that no worker supports on Relet, with what to do instead."""
     for found, instead in _problems(bridge):
+        yield warning("celery", found, instead)
+
+
+def find_missing_in_worker(bridge: Bridge) -> Findings:
+    """Report each feature that only Celery's own worker has."""
+    for found, instead in _problems_with_alternative(bridge):
         yield warning("celery", found, instead)
     for found in _problems_in_worker(bridge):
         yield warning(CELERY_ADVICE_CHECK, f"under relet worker, {found}", USE_OWN_WORKER)
-    for found in _problems_in_routines(bridge.celery):
-        yield warning(CELERY_ADVICE_CHECK, f"under relet worker, {found}", _USE_OWN_BEAT)
     if bridge.pool == "prefork" and own_receivers(signals.worker_process_init):
         yield note(
             CELERY_ADVICE_CHECK,
@@ -50,6 +54,14 @@ def find_unsupported(bridge: Bridge) -> Findings:
         "revoking by stamp (revoke_by_stamped_headers) and Flower are not supported",
         f"revoke tasks by their ids and watch them with relet web, or {USE_OWN_WORKER}",
     )
+
+
+def find_missing_in_beat(bridge: Bridge) -> Findings:
+    """Report what is lost if `relet worker` sends the periodic tasks."""
+    for found, instead in _problems_in_scheduler(bridge.celery):
+        yield warning("celery", found, instead)
+    for found in _problems_in_routines(bridge.celery):
+        yield warning(CELERY_ADVICE_CHECK, f"under relet worker, {found}", _USE_OWN_BEAT)
 
 
 def find_added_queues(bridge: Bridge) -> Findings:
@@ -67,29 +79,10 @@ def find_added_queues(bridge: Bridge) -> Findings:
 
 def _problems(bridge: Bridge) -> Iterator[tuple[str, str]]:
     celery = bridge.celery
-    if steps := sorted(getattr(step, "__name__", str(step)) for group in celery.steps.values() for step in group):
-        yield (
-            f"boot steps do not run: {', '.join(steps)}",
-            f"{USE_OWN_WORKER}, or move their code to the signals worker_init, worker_ready and worker_shutdown",
-        )
     if queues := sorted(queue.alias or queue.name for queue in celery.amqp.queues.values() if is_broadcast(queue)):
         yield (
             f"broadcast queues take no tasks: {', '.join(queues)}",
             "give each worker a queue of its own, and send the task to each",
-        )
-    yield from _problems_in_settings(bridge)
-    yield from _problems_in_scheduler(celery)
-    for name, instead in _SIGNALS.items():
-        if getattr(signals, name).receivers:
-            yield f"the signal {name} is never sent", instead
-
-
-def _problems_in_settings(bridge: Bridge) -> Iterator[tuple[str, str]]:
-    celery = bridge.celery
-    if bridge.pool in ("gevent", "eventlet"):
-        yield (
-            f"the {bridge.pool} pool is not supported, so tasks run in threads",
-            f'set worker_pool = "threads", or {USE_OWN_WORKER}',
         )
     if celery.conf.task_always_eager:
         yield "task_always_eager is on, so tasks run in their caller and create no jobs", "turn it on only in tests"
@@ -100,9 +93,28 @@ def _problems_in_settings(bridge: Bridge) -> Iterator[tuple[str, str]]:
             "no store is named, so jobs go to a file in each process's directory",
             'set RELET_URL, pass Celery(relet=URL), or add "relet.contrib.django" to INSTALLED_APPS',
         )
+
+
+def _problems_with_alternative(bridge: Bridge) -> Iterator[tuple[str, str]]:
+    """Report what `relet worker` lacks, but can achieve in another way."""
+    celery = bridge.celery
+    steps = {getattr(step, "__name__", str(step)) for group in celery.steps.values() for step in group}
+    if names := sorted(steps - {"ReletStep"}):
+        yield (
+            f"boot steps do not run: {', '.join(names)}",
+            f"{USE_OWN_WORKER}, or move their code to the signals worker_init, worker_ready and worker_shutdown",
+        )
+    if bridge.pool in ("gevent", "eventlet"):
+        yield (
+            f"the {bridge.pool} pool is not supported, so tasks run in threads",
+            f'set worker_pool = "threads", or {USE_OWN_WORKER}',
+        )
     for name, (effect, instead) in _SETTINGS.items():
         if celery.conf.get(name):
             yield f"{name} has no effect: {effect}", instead
+    for name, instead in _SIGNALS.items():
+        if getattr(signals, name).receivers:
+            yield f"the signal {name} is never sent", instead
 
 
 def _problems_in_worker(bridge: Bridge) -> Iterator[str]:

@@ -67,6 +67,8 @@ def _failure_fields(settle: Settle) -> dict[str, object]:
         fields["retry_in"] = format_us(settle.delay_us)
     else:
         fields["dead_reason"] = settle.dead_reason.value
+    if settle.is_expected:
+        fields["expected"] = True
     if settle.ran is not None and settle.ran[3] >= 0:
         fields["took"] = format_us(settle.ran[3])
     return fields

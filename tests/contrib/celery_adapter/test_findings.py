@@ -1,0 +1,78 @@
+"""What `relet doctor` and a starting worker say about the features that an application uses."""
+
+import pytest
+
+from tests.contrib.celery_adapter.deployment import deployed
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+FEATURES = """
+import sentry_sdk
+from celery.worker.control import control_command
+from sentry_sdk.integrations.celery import CeleryIntegration
+sentry_sdk.init(integrations=[CeleryIntegration(monitor_beat_tasks=True)], auto_enabling_integrations=False)
+
+@control_command()
+def reload_rules(state): ...
+
+@task(Strategy="celery.worker.strategy.default")
+def batched(): ...
+
+for each in (signals.beat_init, signals.celeryd_init, signals.after_setup_task_logger):
+    each.connect(lambda **_: None, weak=False)
+app.conf.update(
+    beat_schedule={"yearly": {"task": "shop.process", "schedule": 365 * 86400}},
+    beat_cron_starting_deadline=10,
+    worker_pool_start_method="spawn" if "doctor" in __import__("sys").argv else "fork",
+    broker_transport_options={"queue_order_strategy": "priority"},
+)
+"""
+ONLY_IN_CELERY = (
+    "reload_rules",
+    "shop.batched",
+    "monitor_beat_tasks",
+    "beat_init",
+    "celeryd_init",
+    "worker_redirect_stdouts",
+    "beat_cron_starting_deadline",
+    "worker_process_init",
+)
+PRIORITIES = "priorities apply only within a queue"
+
+
+@pytest.fixture
+def url(tmp_path):
+    return f"sqlite:///{tmp_path}/jobs.db"
+
+
+def test_doctor_and_worker_point_to_celerys_own_worker_without_failing_strict(tmp_path, url):
+    with deployed(tmp_path, url) as shop:
+        shop.extend(FEATURES)
+        log = shop.command("worker", "-A", "shop", "--burst")
+        findings = shop.command("doctor", "-A", "shop", "--strict")
+
+    for text in (*ONLY_IN_CELERY, PRIORITIES, "CELERY_LOADER=relet.contrib.celery:Loader"):
+        assert text in findings
+        assert text in log
+    assert "worker_pool_start_method" in findings
+
+
+def test_celerys_own_worker_reports_only_what_concerns_it(tmp_path, url):
+    with deployed(tmp_path, url, has_loader=True) as shop:
+        shop.extend(FEATURES)
+        with shop.worker("-P", "solo"):
+            until(lambda: "ready." in shop.log())
+
+    assert PRIORITIES in shop.log()
+    assert "CELERY_LOADER" not in shop.log()
+
+
+@pytest.mark.parametrize(
+    ("broker", "is_reported"), [("redis://broker.invalid", True), ("amqp://broker.invalid", False)]
+)
+def test_priorities_are_reported_only_where_they_crossed_queues(tmp_path, url, broker, is_reported):
+    with deployed(tmp_path, url) as shop:
+        shop.celery.conf.update(broker_url=broker, task_routes={"shop.add": {"queue": "mail", "priority": 0}})
+
+        assert any(PRIORITIES in each.found for each in shop.celery.relet_adapter.findings()) is is_reported
