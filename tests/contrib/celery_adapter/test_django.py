@@ -203,4 +203,4 @@ def test_task_can_opt_out_of_the_transaction_and_a_hopeless_wait_fails(project, 
     output = project.python("-c", WAIT_IN_TRANSACTION)
 
     assert f"jobs: {'notes.tasks.at_once ' * (engine == 'postgres')}notes.tasks.note\n" in output
-    assert "not the lock of notes.tasks.joining, so" in project.python("-m", "relet", "doctor", "-A", "proj")
+    assert "not the lock of notes.tasks.joining, so" in project.python("-m", "relet", "worker", "-A", "proj", "--burst")

@@ -2,6 +2,7 @@
 
 import pytest
 
+from relet.operations.doctor.examine import has_fixable_warning
 from tests.contrib.celery_adapter.deployment import deployed
 from tests.support.waiting import until
 
@@ -24,7 +25,7 @@ for each in (signals.beat_init, signals.celeryd_init, signals.after_setup_task_l
 app.conf.update(
     beat_schedule={"yearly": {"task": "shop.process", "schedule": 365 * 86400}},
     beat_cron_starting_deadline=10,
-    worker_pool_start_method="spawn" if "doctor" in __import__("sys").argv else "fork",
+    worker_pool_start_method="spawn",
     broker_transport_options={"queue_order_strategy": "priority"},
 )
 """
@@ -37,6 +38,7 @@ ONLY_IN_CELERY = (
     "worker_redirect_stdouts",
     "beat_cron_starting_deadline",
     "worker_process_init",
+    "worker_pool_start_method",
 )
 PRIORITIES = "priorities apply only within a queue"
 
@@ -46,22 +48,22 @@ def url(tmp_path):
     return f"sqlite:///{tmp_path}/jobs.db"
 
 
-def test_doctor_and_worker_point_to_celerys_own_worker_without_failing_strict(tmp_path, url):
+def test_doctor_and_worker_point_to_celerys_own_worker(tmp_path, url):
     with deployed(tmp_path, url) as shop:
         shop.extend(FEATURES)
         log = shop.command("worker", "-A", "shop", "--burst")
-        findings = shop.command("doctor", "-A", "shop", "--strict")
+        findings = shop.command("doctor", "-A", "shop")
 
     for text in (*ONLY_IN_CELERY, PRIORITIES, "CELERY_LOADER=relet.contrib.celery:Loader"):
         assert text in findings
         assert text in log
-    assert "worker_pool_start_method" in findings
+    assert "warning celery  " not in findings  # Only that check would fail `--strict`.
 
 
 def test_celerys_own_worker_reports_only_what_concerns_it(tmp_path, url):
     with deployed(tmp_path, url, has_loader=True) as shop:
         shop.extend(FEATURES)
-        with shop.worker("-P", "solo"):
+        with shop.worker("-P", "threads"):
             until(lambda: "ready." in shop.log())
 
     assert PRIORITIES in shop.log()
@@ -75,4 +77,7 @@ def test_priorities_are_reported_only_where_they_crossed_queues(tmp_path, url, b
     with deployed(tmp_path, url) as shop:
         shop.celery.conf.update(broker_url=broker, task_routes={"shop.add": {"queue": "mail", "priority": 0}})
 
-        assert any(PRIORITIES in each.found for each in shop.celery.relet_adapter.findings()) is is_reported
+        findings = [each for each in shop.celery.relet_adapter.findings() if PRIORITIES in each.found]
+
+    assert [each.level for each in findings] == ["warning"] * is_reported
+    assert not has_fixable_warning(findings)

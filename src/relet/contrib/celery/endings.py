@@ -20,7 +20,7 @@ from relet.job.outcome import Ended
 from relet.job.state import State
 from relet.logs import get_logger
 from relet.runtime.clock import SECOND
-from relet.store.jobs.adapters import erase_result
+from relet.store.jobs.adapters import erase_result, schedule_end_notice
 from relet.store.port.rows import JobRow
 
 HOLD_US = 30 * SECOND
@@ -37,7 +37,8 @@ def report_next_ending(bridge: Bridge, hostname: str, call: Callable[[Callable[[
         call(partial(_report, bridge, job, hostname))
     elif job is not None and bridge.get(forgotten_key(job_id)) is not None:
         if job.state is State.RUNNING:
-            return True  # The notice returns after `HOLD_US`.
+            bridge.write(partial(schedule_end_notice, job_id, SECOND))
+            return True
         bridge.write(partial(erase_result, job_id))
     bridge.change(lambda store: store.delete_end_notice(job_id))
     return True

@@ -22,7 +22,7 @@ from relet.job.state import State
 from relet.logs import get_logger
 from relet.runtime.clock import SECOND
 from relet.store.connections.current import RUNNING
-from relet.store.jobs.adapters import add_end_notice, erase_result, set_progress
+from relet.store.jobs.adapters import erase_result, schedule_end_notice, set_progress
 
 MAX_UNCOMMITTED = 1000
 STATE_CHARS = 100
@@ -110,7 +110,7 @@ class ResultWatcher(local):
                 bridge.write(partial(erase_result, job.id))
             elif job.state is State.RUNNING:  # `get()` returns before the job ends, so leave this to `endings.py`.
                 bridge.put(forgotten_key(job.id), "")
-                bridge.write(partial(add_end_notice, job.id))
+                bridge.write(partial(schedule_end_notice, job.id, 0))
 
 
 def _is_progress(state: object, meta: object) -> bool:

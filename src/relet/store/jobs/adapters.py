@@ -38,9 +38,9 @@ def take_lock(key: str, owner: str, keep_us: int) -> SqlScript[bool]:
     return bool((yield SqlStep("adapter_lock", [{"key": key, "owner": owner, "keep_us": keep_us}], fetch=True)))
 
 
-def add_end_notice(job_id: bytes) -> SqlScript[None]:
-    """Leave a notice that makes a worker's adapter look at this job."""
-    yield SqlStep("end_notice_add", [{"job_id": job_id}])
+def schedule_end_notice(job_id: bytes, delay_us: int) -> SqlScript[None]:
+    """Make a worker's adapter look at this job after `delay_us`, however the job ends."""
+    yield SqlStep("end_notice_schedule", [{"job_id": job_id, "delay_us": delay_us}])
 
 
 def erase_result(job_id: bytes) -> SqlScript[None]:

@@ -4,6 +4,12 @@
 insert into relet.end_notice (job_id, task, due_at) select j.id, j.task, 0 from relet.job j where j.id = :job_id
 on conflict (job_id) do update set due_at = 0;
 
+-- name: end_notice_schedule
+-- A notice that the job's end has just left stays due.
+insert into relet.end_notice as n (job_id, task, due_at)
+select j.id, j.task, relet.now_us() + :delay_us from relet.job j where j.id = :job_id
+on conflict (job_id) do update set due_at = excluded.due_at where n.due_at <> 0;
+
 -- name: end_notice_tasks
 select distinct n.task from relet.end_notice n where n.due_at <= relet.now_us();
 
