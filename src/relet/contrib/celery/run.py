@@ -19,16 +19,18 @@ from relet.contrib.celery.history import (
 )
 from relet.contrib.celery.interrupts import soft_time_limit
 from relet.contrib.celery.jobs import build_job
-from relet.contrib.celery.messages import NEW_ID, Message, pack, unpack
+from relet.contrib.celery.messages import NEW_ID, Message, node_name, pack, unpack
 from relet.contrib.celery.reporting import send_to_sentry
 from relet.contrib.celery.schedules import entry_options
+from relet.errors import Verdict
 from relet.formats.textsafe import describe
 from relet.introspection import celery as internals
 from relet.introspection.celery import Traced, exceptions, kombu_json, signals, states
 from relet.job.job import Claim, options_of
-from relet.job.outcome import Cancel, Ended, Reject, RetryLater
+from relet.job.outcome import Cancel, Concluded, Ended, Outcome, Reject, RetryLater
 from relet.runtime.clock import DAY, SECOND
 from relet.store.connections.current import RUNNING
+from relet.store.port.rows import AttemptRow
 
 CURRENT_RUN: ContextVar[TaskCall] = ContextVar("relet_celery_run")
 NewRun = Callable[[Bridge, Context, Claim], "Run"]
@@ -105,8 +107,11 @@ class Run(TaskCall):
         """Return how the previous run has ended, if it began and its end was not saved."""
         if self._last.starts >= self._earlier_starts and not self._last.is_final:
             return None
+        return getattr(self._interrupted_attempt(), "outcome", None)
+
+    def _interrupted_attempt(self) -> AttemptRow | None:
         attempts = self.bridge.read(lambda store: store.insights.attempts(self._claim.job_id))
-        return next((each.outcome for each in reversed(attempts) if each.outcome in _INTERRUPTIONS), None)
+        return next((each for each in reversed(attempts) if each.outcome in _INTERRUPTIONS), None)
 
     def execute(self) -> Any:
         request = self._prepare()
@@ -164,7 +169,7 @@ class Run(TaskCall):
             self._is_requeued = True
 
         delivered = self._message.delivered(self.bridge.celery, again=self._interruption is not None)
-        return internals.new_request(self._task, delivered, f"celery@{self._ctx.lease.worker_id}", requeue)
+        return internals.new_request(self._task, delivered, node_name(self._ctx.lease.worker_id), requeue)
 
     def _may_repeat(self) -> bool:
         """Return whether Celery's broker would deliver the interrupted task again."""
@@ -179,9 +184,10 @@ class Run(TaskCall):
                 backend.on_chord_part_return(internals.context_of(request), states.SUCCESS, stored.result)
             return stored.result
         needed = "reject_on_worker_lost" if self._task.acks_late else "acks_late"
+        cause = getattr(self._interrupted_attempt(), "error", None) or "the cause is unknown"
         error = exceptions.WorkerLostError(
-            f"The task was interrupted, and may have done part of its work. It was not repeated, because {needed} is "
-            "off. Retry this job if that is safe."
+            f"The task was interrupted: {cause}. It may have done part of its work, and was not repeated, because "
+            f"{needed} is off. Retry this job if that is safe."
         )
         if not self._last.is_final:
             internals.report_lost(request, error, may_requeue=True)
@@ -211,7 +217,7 @@ class Run(TaskCall):
         if self._is_requeued:
             self._run_again(self._last.retry, SECOND, "the task rejected its message, and asked to requeue it")
         if traced.state == states.FAILURE:
-            self._fail(traced.value)
+            self._fail(_expected(traced.value) if _is_expected(self._task, traced.value) else traced.value)
         if traced.state == states.REJECTED:
             self._fail(Reject(str(traced.value.reason or "")))
         if self._last.retry is not None:  # It is still needed if the worker dies before it has saved the success.
@@ -246,3 +252,13 @@ class Run(TaskCall):
         last = LastRun(self._earlier_starts + 1, self._last.retry, is_final=True)
         save_last_run(self.bridge, self._claim.job_id, last)
         raise error
+
+
+def _is_expected(task: Any, error: BaseException) -> bool:
+    """Return whether the task has raised an error that it lists in `throws`."""
+    is_from_worker = isinstance(error, exceptions.WorkerLostError | exceptions.TimeLimitExceeded | Verdict)
+    return bool(task.throws) and isinstance(error, task.throws) and not is_from_worker
+
+
+def _expected(error: BaseException) -> Concluded:
+    return Concluded(Outcome(Ended.REJECT, error=describe(error), is_expected=True))

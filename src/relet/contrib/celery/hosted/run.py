@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from relet.context import Context
 from relet.contrib.celery.bridge import OUTAGE_WAIT_US, Bridge
-from relet.contrib.celery.history import mark_not_begun, save_last_run, stored_success
+from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS, mark_not_begun, save_last_run, stored_success
 from relet.contrib.celery.hosted.delivery import INTERRUPTED, Delivery, Ending, has_own_strategy
 from relet.contrib.celery.hosted.loop import Loop
 from relet.contrib.celery.hosted.pool import PoolJob
@@ -27,9 +27,6 @@ from relet.job.outcome import Concluded, Ended, Outcome
 from relet.logs import get_logger
 from relet.store.connections.current import RUNNING
 from relet.work.runs.context_backend import RunContextBackend
-
-BEGINS_WITHIN_SECONDS = 0.1
-"""A task that takes longer to begin is marked as not begun. To mark every task would cost two more writes."""
 
 
 class HostedRun(Run):
