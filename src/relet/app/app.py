@@ -309,7 +309,7 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
 
     def _declare_routine(self, fn: Callable[..., Any], name: str | None, given: RoutineOptions) -> Task[..., Any]:
         if is_routine_class(fn):
-            options = routine_options_of(fn)
+            options = routine_options_of(fn, self._databases)
             options.update(given)
             return self._declare_routine(routine_function_of(fn), name or routine_name_of(fn), options)
         task = self._declare(fn, name if self._needs_own_task_name(fn, name) else None, task_options(given))

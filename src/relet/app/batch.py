@@ -21,6 +21,7 @@ from relet.app.chains import Chain as Chain  # noqa: PLC0414  a released import 
 from relet.app.chains import chain as chain  # noqa: PLC0414  a released import path
 from relet.app.enqueue import Callbacks, EnqueueMixin
 from relet.app.handles import Job, poll_until_ended
+from relet.app.outbox import despite_relay
 from relet.app.tasks.task import Call
 from relet.errors import NotFound, UsageError
 from relet.formats.duration import Duration
@@ -136,7 +137,8 @@ class Batch:
         Raises NotFound if the batch is not enqueued and committed yet, or has been deleted.
         """
         try:
-            return run_operation(self._app, batches.show, id=self.id).batch
+            show = partial(run_operation, self._app, batches.show, id=self.id)
+            return despite_relay(self._app, [self.id.bytes], show).batch
         except NotFound:
             raise NotFound(
                 f"Batch {self.id} is not in the store: it is not enqueued, its transaction is not committed, or it "

@@ -22,6 +22,7 @@ from relet.store.connections.blocking_calls import begin_in_own_thread, end_in_o
 from relet.store.connections.current import using_connection
 from relet.store.connections.shared_connection import SharedConnection, transaction_connection
 from relet.store.db.call_timer import start_timer
+from relet.store.external_tx.application import refuse_in_atomic_task
 from relet.store.open import store_location
 from relet.store.port.store import StoreTransaction
 
@@ -162,6 +163,7 @@ class AppTransaction:
 
         `thread` is the id of the thread that will commit or roll back.
         """
+        refuse_in_atomic_task("app.transaction()")
         outer = self._app._shared_store.transaction
         with ExitStack() as closing:
             if outer is None:

@@ -333,9 +333,12 @@ class StoreOverrideMixin(ConnectionMixin):
         This imitates production, where jobs are rows written in Django's transaction and so disappear with a rollback.
         A test keeps its jobs in a separate database, which the rollback does not reach. `answers` lists the jobs.
         """
-        connection = find_django_transaction(lambda: StoreLocation(self._program_url), in_test=True)
-        if connection is not None:
+        if (connection := self._django_transaction_in_test()) is not None:
             when_rolled_back(connection, self._undo_of(answers))
+
+    def _django_transaction_in_test(self) -> object | None:
+        """Return the open Django transaction that an enqueue would join in production, or None."""
+        return find_django_transaction(lambda: StoreLocation(self._program_url), in_test=True)
 
     def _undo_of(self, answers: Sequence[Enqueued]) -> Undo:
         """Return a function that deletes the jobs that an enqueue has created in a test's store."""

@@ -10,7 +10,6 @@ from relet.formats.textsafe import storable_text
 from relet.job.idempotency import key_digest
 from relet.job.steps import checked_name
 from relet.store.external_tx.django import run_in_orm_thread
-from relet.store.flows.delivery import store_event
 from relet.store.port.flows import NewEvent
 
 
@@ -40,14 +39,14 @@ class EventMixin(EnqueueMixin):
 
         If you call `app.emit` inside a transaction, the waiting workflows get the event only when you commit. The call
         has therefore woken none of them yet when it returns. Instead, it returns how many `flow.wait_for` calls are
-        waiting for the event at that moment.
+        waiting for the event at that moment, or 0 if the event goes through an outbox.
 
         Raises PayloadError if the value is too large or cannot be stored as JSON, UsageError for an invalid name, key
         or `tx`, and StoreError if the database fails.
         """
         new = self._build_event(event, value, by, idempotency_key)
         tx = self._resolve_transaction(tx)
-        return self._write_event(new) if tx is None else self._transaction_writer.write(tx, lambda: store_event(new))
+        return self._write_event(new) if tx is None else self._transaction_writer.emit(tx, new)
 
     async def aemit(
         self,
@@ -65,7 +64,7 @@ class EventMixin(EnqueueMixin):
         tx = self._resolve_transaction(tx)
         if tx is None:
             return await self._threads.run(lambda: self._write_event(new))
-        return await self._transaction_writer.awrite(tx, lambda: store_event(new))
+        return await self._transaction_writer.aemit(tx, new)
 
     def _build_event(self, event: str, value: object, by: str, key: str | int | UUID | None) -> NewEvent:
         name = checked_name(event, "The name of an event")

@@ -18,7 +18,9 @@ from relet.app.binding import AppTransaction, Binding, BoundTransaction, bind_tr
 from relet.app.connect import StoreOverrideMixin
 from relet.app.handles import Job, decode_stored_result
 from relet.app.new_jobs import add_call_position, build_job_by_name, build_jobs, check_calls, link_to_batch, takes_input
+from relet.app.outbox import despite_relay
 from relet.app.successors import after_running_job
+from relet.app.tasks.atomic import warn_if_after_commit
 from relet.app.tasks.declare import TaskMixin
 from relet.app.tasks.enqueue_hooks import run_enqueue_hooks
 from relet.app.tasks.options import CallOptions, check_option_names
@@ -29,12 +31,14 @@ from relet.context.context import Context, ParentResult, current
 from relet.errors import ReletWarning, SettingsError, UniqueConflict, UsageError
 from relet.formats.envelope import require_decrypted
 from relet.introspection.frames import caller_stacklevel
+from relet.job.dependencies import parents_of
 from relet.job.job import After, NewBatch, NewJob
 from relet.job.state import State
 from relet.runtime.clock import Clock, Ids
 from relet.runtime.forksafe import cached_property
 from relet.settings import Settings
 from relet.store.connections.caller import loop_runs_here
+from relet.store.external_tx.application import ApplicationDatabase, atomic_transaction
 from relet.store.external_tx.django import (
     OrmConnections,
     find_django_transaction,
@@ -44,6 +48,7 @@ from relet.store.external_tx.django import (
     run_in_orm_thread,
 )
 from relet.store.external_tx.location import StoreLocation
+from relet.store.external_tx.outbox import OutboxTransactions
 from relet.store.external_tx.transactions import Transactions, kind_of
 from relet.store.port.dependencies import ParentRow
 from relet.store.port.values import Enqueued
@@ -144,7 +149,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         task = call.task
         encoded = task._codec.encode_args(call.args, call.kwargs)
         detached = DetachedRun(task.name, self.clock, self.ids, self.prices)
-        return run_detached(task.fn, task._takes_context, task._codec, encoded, detached)
+        return run_detached(task._direct_fn, task._takes_context, task._codec, encoded, detached)
 
     def _direct_call_context(self, task: str) -> Context:
         """Return the `Context` of the job that is calling this code.
@@ -301,10 +306,8 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         """Write the jobs in the caller's transaction `tx`, or through the app's shared connection if `tx` is None."""
         with self._around_write(jobs) as (jobs, created):
             try:
-                if tx is not None:
-                    answers = self._transaction_writer.enqueue(tx, jobs, batches)
-                else:
-                    answers = self._after_write(self._shared_store.submit(jobs, batches).wait_for_commit())
+                write = self._commit if tx is None else partial(self._transaction_writer.enqueue, tx)
+                answers = write(jobs, batches)
             except UniqueConflict as error:
                 raise add_call_position(error, jobs) from None
             if created is not None:
@@ -336,7 +339,16 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         jobs = after_running_job(jobs, self.tasks)
         return run_enqueue_hooks(self._hooks.enqueues, jobs) if self._hooks.enqueues else nullcontext((jobs, None))
 
+    def _commit(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
+        if not self._databases:
+            return self._after_write(self._shared_store.submit(jobs, batches).wait_for_commit())
+        return self._after_write(
+            despite_relay(self, parents_of(jobs), partial(self._shared_store.enqueue, jobs, batches))
+        )
+
     async def _acommit(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
+        if self._databases and parents_of(jobs):
+            return await self._threads.run(partial(self._commit, jobs, batches))
         # Buffer the jobs first, so that one pool thread can write all concurrent callers' jobs in one commit.
         pending = self._shared_store.submit(jobs, batches)
         connection, request = pending
@@ -360,7 +372,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         """
         if self._is_overridden and answers:
             self._delete_on_rollback(answers)
-        if self._when_enqueued is not None and self._shared_store.transaction is None:
+        if self._when_enqueued is not None and self._shared_store.transaction is None and not atomic_transaction():
             self._when_enqueued()
         return answers
 
@@ -374,6 +386,9 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             from relet.store.external_tx.sqlalchemy_rollbacks import when_rolled_back
 
             when_rolled_back(tx, self._undo_of(answers))
+            # The session of an atomic task commits only to a savepoint.
+            if (atomic := atomic_transaction()) is not None and atomic.session is not None:
+                when_rolled_back(atomic.connection, self._undo_of(answers))
         return answers
 
     def _make_job_handles(
@@ -394,8 +409,23 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         """The helper that writes jobs in a caller's own database transaction."""
         transactions = self._transactions
         if transactions is None:
-            transactions = self._transactions = Transactions(self.url, self.clock, self.open, self.settings.keys)
+            arguments = self.url, self.clock, self.open, self.settings.keys
+            transactions = self._transactions = (
+                OutboxTransactions(*arguments, self._databases) if self._databases else Transactions(*arguments)
+            )
         return transactions
+
+    def _add_database(self, database: ApplicationDatabase) -> None:
+        """Name a database of the application for atomic tasks and the outbox."""
+        self._databases.append(database)
+        self._transactions = None
+
+    def _implicit_transaction(self) -> object | None:
+        """Return the transaction that Django has open in this thread on a database with an outbox, or None."""
+        return next(filter(None, (database.implicit_transaction() for database in self._databases)), None)
+
+    def _django_transaction_in_test(self) -> object | None:
+        return self._implicit_transaction() or super()._django_transaction_in_test()
 
     def _resolve_transaction(self, given: object | None) -> object | None:
         """Return the caller's database transaction in which to write the jobs, or None to use the app's own connection.
@@ -406,6 +436,8 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         """
         if not self._is_overridden and is_test_running():
             self._switch_to_test_store()
+        if self._databases:
+            warn_if_after_commit()
         binding = self._binding.get()
         binding = binding if binding is not None and binding.is_active else None
         if given is None and binding is not None:
@@ -417,6 +449,8 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             return None
         if self._uses_override_store:
             return given if kind_of(given) == "apsw" else None
+        if given is None and self._databases and not self._shared_store.has_own_connection:
+            given = self._implicit_transaction()
         if given is not None:
             return given
         # With autocommit off, an enqueue normally joins Django's transaction even outside atomic().
@@ -445,8 +479,8 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         warnings.warn(
             f"A job or event was written inside atomic() on Django's database {alias!r}, but it cannot join that "
             f"transaction, because jobs are stored in {self.settings.shown_url}. It takes effect at once, even if the "
-            "transaction rolls back. Enqueue in transaction.on_commit(), or store jobs in that database. "
-            "(This warning is shown only once.)",
+            "transaction rolls back. Enqueue in transaction.on_commit(), store jobs in that database, or give it an "
+            'outbox by adding "relet.contrib.django.atomic" to INSTALLED_APPS. (This warning is shown only once.)',
             ReletWarning,
             stacklevel=caller_stacklevel(),
         )
@@ -471,7 +505,11 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         # The warning is given only once, so this check is skipped afterwards.
         may_warn = not (self._warned_in_atomic or self._is_overridden)
         return await has_orm_transaction(
-            location, self._orm_connections, in_test=self._is_overridden, anywhere=may_warn
+            location,
+            self._orm_connections,
+            in_test=self._is_overridden,
+            anywhere=may_warn,
+            find_outbox=self._implicit_transaction if self._databases else None,
         )
 
     @cached_property

@@ -14,6 +14,7 @@ import msgspec
 
 from relet.app.aio import Pause, Polled, Threads, Waiting, await_, wait
 from relet.app.migration_hints import JobAdvice
+from relet.app.outbox import OutboxApp, despite_relay, may_be_in_outbox
 from relet.app.watch import LOG_PAGE, JobEvent, JobWatcher
 from relet.codec import Codec
 from relet.errors import JobCancelled, JobFailed, NotFound, ReletError, ResultTimeout, UsageError
@@ -83,7 +84,7 @@ class JobTask(Protocol):
         ...
 
 
-class HandleApp(OperationApp, Protocol):
+class HandleApp(OperationApp, OutboxApp, Protocol):
     """The attributes of `App` that handles such as `Job` and `Queue` need to reach the store."""
 
     @property
@@ -236,6 +237,8 @@ class Job(JobAdvice, Generic[R_co]):
         Raises NotFound if the job does not exist.
         """
         try:
+            if self._app._databases:
+                self._read_row()  # Wait for a job that is still in the outbox.
             return bool(run_and_count(self._app, jobs.cancel, by, id=self.id, reason=storable(reason), grace=grace))
         except NotFound:
             raise self._not_found_error() from None
@@ -298,14 +301,23 @@ class Job(JobAdvice, Generic[R_co]):
         return f"<Job {self.id}{f' of {self.task.name}' if self.task else ''}>"
 
     def _read_row(self) -> JobRow:
+        return despite_relay(self._app, [self._id_bytes], self._read_stored_row)
+
+    def _read_stored_row(self) -> JobRow:
         with self._app._shared_store.use("read") as store:
             row = store.insights.job(self._id_bytes)
         if row is None:
             raise self._not_found_error()
         return row
 
-    def _poll(self) -> AwaitedJob:
-        row = self._read_row()
+    def _poll(self) -> AwaitedJob | None:
+        """Read the job, or return None while it is in the outbox."""
+        try:
+            row = self._read_row()
+        except NotFound:
+            if may_be_in_outbox(self._app, self._id_bytes):
+                return None
+            row = self._read_stored_row()  # It may have been relayed meanwhile.
         if row.state is not State.DEAD:
             return AwaitedJob(row, waits_for_caller=self._waits_for_caller(row.state))
         attempts = self.attempts
@@ -324,14 +336,18 @@ class Job(JobAdvice, Generic[R_co]):
                 return entries
             entries += page
 
-    def _until_ended(self, timeout: Duration | None) -> Waiting[AwaitedJob, AwaitedJob]:
-        def timeout_message(polled: AwaitedJob, waited: str) -> str:
+    def _until_ended(self, timeout: Duration | None) -> Waiting[AwaitedJob | None, AwaitedJob | None]:
+        def timeout_message(polled: AwaitedJob | None, waited: str) -> str:
+            if polled is None:
+                return f"Job {self.id} did not finish within {waited}: no worker has relayed it from the outbox yet."
             return (
                 f"{self._label(polled.row)} did not finish within {waited}: it is {polled.row.state}. The job was not "
                 "stopped."
             )
 
-        def ended(polled: AwaitedJob) -> bool:
+        def ended(polled: AwaitedJob | None) -> bool:
+            if polled is None:
+                return False
             if timeout is None and polled.waits_for_caller:
                 raise UsageError(
                     f"This job would wait for itself forever. It asked for the result of {self._label(polled.row)}, "
@@ -366,7 +382,8 @@ class Job(JobAdvice, Generic[R_co]):
         with self._app._shared_store.use("read") as store:
             return any(edge.parent_id == caller and not edge.outcome for edge in store.insights.parents(self._id_bytes))
 
-    def _result_or_raise(self, polled: AwaitedJob) -> R_co:
+    def _result_or_raise(self, polled: AwaitedJob | None) -> R_co:
+        assert polled is not None, "A job that has ended is in the store."
         row = polled.row
         if row.state is State.DEAD:
             error = row.error or ""
@@ -389,7 +406,7 @@ class Job(JobAdvice, Generic[R_co]):
         if self.in_transaction:
             return NotFound(
                 f"Job {self.id} is not in the store. It was enqueued in your own transaction, so it exists once that "
-                "commits, and never if it was rolled back."
+                f"commits{' and a worker has relayed it' if self._app._databases else ''}, and never if it was rolled back."
             )
         return NotFound(
             f"Job {self.id} is not in the store: its id is wrong, the transaction that enqueued it has not committed, "

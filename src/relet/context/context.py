@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from contextvars import Token
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -30,6 +31,8 @@ from relet.job.outcome import Cancel
 from relet.rules.costs.prices import tokens_of
 from relet.store.connections.blocking_calls import begin_in_own_thread, end_in_own_thread
 from relet.store.connections.current import RUNNING, Running
+from relet.store.external_tx.application import refuse_in_atomic_task
+from relet.store.external_tx.django import warn_of_escaped_writes
 from relet.store.port.store import EffectsTransaction
 from relet.store.port.values import JobProgress, JobUpdate, LogLine, QueuePause
 
@@ -165,15 +168,20 @@ class Lease:
 class Transaction:
     """The context manager that `Context.transaction` returns. It supports both `with` and `async with`."""
 
-    __slots__ = ("_backend",)
+    __slots__ = ("_backend", "_task", "_watching")
 
-    def __init__(self, backend: ContextBackend) -> None:
+    def __init__(self, backend: ContextBackend, task: str) -> None:
         self._backend = backend
+        self._task = task
+        self._watching = ExitStack()
 
     def __enter__(self) -> Any:
-        return self._backend.begin_effects().connection
+        connection = self._backend.begin_effects().connection
+        warn_of_escaped_writes(self._task, self._watching)
+        return connection
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+        self._watching.close()
         if error is not None:
             self._backend.drop_effects(error)
 
@@ -492,8 +500,11 @@ class Context:
 
         Keep the transaction short: on SQLite it blocks all other writers until the task ends. The connection is
         synchronous, even in an async task.
+
+        Django and SQLAlchemy use other connections. For their writes, use the task option `atomic` instead.
         """
-        return Transaction(self._backend)
+        refuse_in_atomic_task("ctx.transaction()")
+        return Transaction(self._backend, self.task)
 
 
 def current() -> Context:

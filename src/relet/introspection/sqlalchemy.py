@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from sqlalchemy import Connection
+    from sqlalchemy import Connection, Engine
     from sqlalchemy.orm import Session
 
 
@@ -18,6 +18,22 @@ def binds_of(session: Session) -> list[Any]:
     return list(dict.fromkeys(binds.values()))
 
 
-def engine_isolation_level(connection: Connection) -> str | None:
+def engine_isolation_level(bind: Engine | Connection) -> str | None:
     """Return the `isolation_level` that was passed to `create_engine`."""
-    return getattr(connection.dialect, "_on_connect_isolation_level", None)
+    return getattr(bind.dialect, "_on_connect_isolation_level", None)
+
+
+def pool_limit(engine: Engine) -> int | None:
+    """Return the most connections that the engine's pool hands out at once, or None if it has no limit."""
+    pool: Any = engine.pool
+    overflow: int = getattr(pool, "_max_overflow", -1)
+    return None if overflow < 0 else pool.size() + overflow
+
+
+def with_own_pool(engine: Engine) -> Engine:
+    """Return an engine that connects exactly as this one does, with its `connect_args` and events, but shares no
+    connection with it.
+    """
+    from sqlalchemy import Engine
+
+    return Engine(engine.pool.recreate(), engine.dialect, engine.url, hide_parameters=True)

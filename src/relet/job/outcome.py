@@ -143,6 +143,8 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     """New values for fields of the job's stored `Options`."""
     retry_after_us: int = 0
     """The wait that the `Retry-After` header of the job's error asks for."""
+    is_committed: bool = False
+    """True if an atomic task has committed this result. Such a success overrides any request to stop."""
 
 
 class FlowSuspended(Verdict):

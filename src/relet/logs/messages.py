@@ -58,6 +58,11 @@ MESSAGES: dict[str, tuple[int, str]] = {
         "queue {queue} is closed because {most} jobs are waiting; new jobs are refused until the backlog shrinks",
     ),
     "inbox.rejected": (logging.ERROR, "{task} was not enqueued and is the dead letter {job}: {error}"),
+    "outbox.rejected": (
+        logging.ERROR,
+        "{task} could not be relayed from the outbox and is the dead letter {job}: {error}",
+    ),
+    "outbox.failed": (logging.ERROR, "cannot relay the outbox; its jobs wait there, and none is lost: {error}"),
     "queue.open": (logging.INFO, "queue {queue} is open again: {waiting} jobs are waiting"),
     "job.claimed": (logging.DEBUG, "claimed"),
     "job.started": (logging.INFO, "{task} started"),

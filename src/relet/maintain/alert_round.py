@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 
 from relet.errors import StoreError
@@ -14,6 +15,7 @@ from relet.runtime.clock import MINUTE, SECOND, Clock, Ids
 from relet.runtime.events import Emitter
 from relet.runtime.forksafe import cached_property
 from relet.settings import Settings
+from relet.store.external_tx.application import ApplicationDatabase
 from relet.store.port.alerts import AlertChannelRow
 from relet.store.port.store import Store
 
@@ -33,7 +35,14 @@ class AlertRound:
     Several processes may safely do this at once.
     """
 
-    def __init__(self, store: Store, settings: Settings, clock: Clock, emit: Emitter) -> None:
+    def __init__(
+        self,
+        store: Store,
+        settings: Settings,
+        clock: Clock,
+        emit: Emitter,
+        databases: Sequence[ApplicationDatabase] = (),
+    ) -> None:
         """Prepare to send alerts, using the database connection `store`.
 
         Do not share that connection with other code. This turns off decryption on it, so that the encrypted errors of
@@ -43,6 +52,7 @@ class AlertRound:
         self._settings = settings
         self._clock = clock
         self._emit = emit
+        self._databases = databases
         self._token = Ids(clock).session()
         if store.encryption is not None:
             store.encryption.concealing = True
@@ -76,7 +86,9 @@ class AlertRound:
             self._store.count_ends(COUNT_CAP)
         settings = self._settings
         return CurrentAlerts(
-            read_snapshot(self._store, settings.url, COUNT_CAP, alert_after_us=settings.alert_after_us)
+            read_snapshot(
+                self._store, settings.url, COUNT_CAP, alert_after_us=settings.alert_after_us, databases=self._databases
+            )
         )
 
     def _send_unsent(self, channel: AlertChannelRow, state: AlertState, sender: AlertSender, now: int) -> int:

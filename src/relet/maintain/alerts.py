@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from threading import Thread
 
@@ -10,6 +10,7 @@ from relet.formats.textsafe import describe
 from relet.runtime.clock import SECOND, Clock
 from relet.runtime.events import Emitter
 from relet.settings import Settings
+from relet.store.external_tx.application import ApplicationDatabase
 from relet.store.port.pending_work import PendingWork
 from relet.store.port.store import Store
 
@@ -24,18 +25,27 @@ class SendAlerts:
     every_us = 5 * SECOND
 
     def __init__(
-        self, open_store: Callable[[], Store], settings: Settings, clock: Clock, emit: Emitter, *, polls: bool = False
+        self,
+        open_store: Callable[[], Store],
+        settings: Settings,
+        clock: Clock,
+        emit: Emitter,
+        *,
+        polls: bool = False,
+        databases: Sequence[ApplicationDatabase] = (),
     ) -> None:
         """Set up the maintenance task that sends alerts.
 
         In a worker, the task runs whenever the store reports that it is time to check for alerts. Other processes pass
-        `polls=True`, which makes the task run on its own timer.
+        `polls=True`, which makes the task run on its own timer. They also pass the app's `databases`, to find an outbox
+        that no worker relays.
         """
         self.runs_when = None if polls else PendingWork.ALERTS
         self._open_store = open_store
         self._settings = settings
         self._clock = clock
         self._emit = emit
+        self._databases = databases
         self._thread: Thread | None = None
 
     def run(self, store: Store) -> int | None:
@@ -51,6 +61,6 @@ class SendAlerts:
 
         try:
             with closing(self._open_store()) as store:
-                AlertRound(store, self._settings, self._clock, self._emit).run()
+                AlertRound(store, self._settings, self._clock, self._emit, self._databases).run()
         except Exception as error:  # noqa: BLE001  the channels become due again, so the next round retries
             self._emit("alerts.check_failed", error=describe(error))

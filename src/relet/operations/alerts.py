@@ -17,7 +17,7 @@ from relet.formats.textsafe import one_line
 from relet.operations.not_found import Missing
 from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.operations.problems.find import all_problems
-from relet.operations.problems.snapshot import read_snapshot
+from relet.operations.problems.snapshot import databases_of, read_snapshot
 from relet.operations.visitor import Role
 from relet.records.alerts import AlertChannel, Silence
 from relet.records.formatting import parse_future_time
@@ -200,7 +200,10 @@ def unsilence(call: Invocation, params: OneProblem) -> Silence:
 def _problem_keys(call: Invocation) -> set[str]:
     """Return the keys of the current problems, of their alerts, and of the silences, which may be extended."""
     settings = call.app.settings
-    problems = all_problems(read_snapshot(call.store, settings.url, alert_after_us=settings.alert_after_us))
+    databases = databases_of(call.loaded_tasks)
+    problems = all_problems(
+        read_snapshot(call.store, settings.url, alert_after_us=settings.alert_after_us, databases=databases)
+    )
     keys = {key for problem in problems for one in (problem, *problem.effects) for key in (one.key, one.alert_key)}
     return keys | {row.problem for row in call.store.silences()}
 

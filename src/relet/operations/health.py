@@ -10,10 +10,11 @@ from relet.formats.duration import to_us
 from relet.operations.demand import DemandSnapshot
 from relet.operations.doctor.examine import check_host, check_store, run_checklist, summarize_findings
 from relet.operations.doctor.health import health_of, uptimes
-from relet.operations.doctor.tasks import check_timeouts
+from relet.operations.doctor.tasks import check_pools, check_timeouts
 from relet.operations.operation import Input, Invocation, query
-from relet.operations.problems.snapshot import Snapshot
+from relet.operations.problems.snapshot import Snapshot, databases_of, read_snapshot
 from relet.records.health import Health, ScaleHint, Uptimes
+from relet.records.queues import CAP
 from relet.records.status import Checkup, Finding
 from relet.rules.monitoring.uptime import OBJECTIVE
 
@@ -76,9 +77,14 @@ def findings(call: Invocation, snapshot: Snapshot | None = None) -> list[Finding
     """
     settings = call.app.settings
     clock = call.app.clock
+    databases = databases_of(call.app.tasks)
+    snapshot = snapshot or read_snapshot(
+        call.store, settings.url, schedules=CAP, alert_after_us=settings.alert_after_us, databases=databases
+    )
     return [
         *check_host(settings, clock),
         *check_timeouts(call.app.tasks),
+        *check_pools(databases, settings.slots),
         *check_store(call.store, settings, clock, snapshot),
     ]
 

@@ -175,6 +175,11 @@ def id_at(at: int) -> bytes:
     return (max(0, at) // 1000 << 80).to_bytes(16, "big")
 
 
+def time_of_id(job_id: bytes) -> int:
+    """Return the time at which a job's id was made, to the millisecond."""
+    return int.from_bytes(job_id[:6]) * MS
+
+
 def pause(us: float) -> None:
     """Sleep for `us` microseconds in the calling thread."""
     time.sleep(us / SECOND)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Any, Literal, Self, TypeVar, get_args
 
 from relet.app import App
@@ -23,6 +23,7 @@ from relet.store.port.rows import JobRow
 from relet.store.port.values import uuid_of
 from relet.testing.crashes import CrashTrials, RecordHook, kill_before_record
 from relet.testing.job_search import Result, call_text, describe_jobs, find_jobs
+from relet.testing.loops import TestLoop
 from relet.testing.manual_worker import Killed, ManualWorker
 
 R = TypeVar("R")
@@ -55,6 +56,7 @@ class Harness:
         self._ids = Ids(self.clock)
         self._offers = offers if offers is not None else _all_requirements(app)
         self._stack = ExitStack()
+        self._test_loop = self._stack.enter_context(closing(TestLoop()))
         url = self._new_store()
         self._stack.enter_context(app._override_store(url, self.clock))
         self._store = app.open_store()
@@ -461,6 +463,37 @@ class Harness:
             )
         return Job(self.app, claim.job_id, task)
 
+    # ── for async tests ───────────────────────────────────────────────────────────────────────────────────────────────
+    async def arun_until_idle(self, *, skip_ahead: bool = False) -> int:
+        """The async version of `run_until_idle`. Async tasks run on the test's own event loop.
+
+        They can therefore use the test's connection pools and clients. The same holds for the other async methods.
+        """
+        return await self._test_loop.call(lambda: self.run_until_idle(skip_ahead=skip_ahead))
+
+    async def aplay(self, duration: Duration) -> int:
+        """The async version of `play`."""
+        return await self._test_loop.call(lambda: self.play(duration))
+
+    async def arun_at_most(self, most: Mapping[Task[..., Any], int]) -> int:
+        """The async version of `run_at_most`."""
+        return await self._test_loop.call(lambda: self.run_at_most(most))
+
+    async def acrash(self, task: Task[..., R], at: CrashPoint | str = "mid") -> Job[R]:
+        """The async version of `crash`."""
+        return await self._test_loop.call(lambda: self.crash(task, at))
+
+    async def azombie(self, task: Task[..., R], for_: Duration = "3m") -> Job[R]:
+        """The async version of `zombie`."""
+        return await self._test_loop.call(lambda: self.zombie(task, for_))
+
+    async def acrash_everywhere(self, flow: Task[..., R] | Call[R], /, *args: Any, **kwargs: Any) -> int:
+        """The async version of `crash_everywhere`. Its functions `reset` and `check` may also be `async def`."""
+        for name in kwargs.keys() & {"reset", "check"}:
+            kwargs[name] = kwargs[name] and self._test_loop.blocking(kwargs[name])
+        return await self._test_loop.call(lambda: self.crash_everywhere(flow, *args, **kwargs))
+
+    # ── workers ───────────────────────────────────────────────────────────────────────────────────────────────────────
     def _claim_next(self, worker: ManualWorker, task: Task[..., Any]) -> Claim:
         claim = self._claim_startable([task.name], worker)
         if claim is None:
@@ -471,7 +504,13 @@ class Harness:
 
     def _new_worker(self, lease_us: int) -> ManualWorker:
         worker = ManualWorker(
-            self.app.open_store, self._ids.session(), self.app.tasks, self.clock, lease_us, self._offers
+            self.app.open_store,
+            self._ids.session(),
+            self.app.tasks,
+            self.clock,
+            lease_us,
+            self._offers,
+            self._test_loop,
         )
         self._stack.callback(worker.close)
         return worker

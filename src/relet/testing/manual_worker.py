@@ -6,9 +6,8 @@ chosen points.
 
 from __future__ import annotations
 
-import asyncio
 import contextvars
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from threading import Lock
@@ -25,12 +24,11 @@ from relet.job.settlement import Settle, SettleAnswer
 from relet.job.steps import StepRow
 from relet.maintain.late_jobs import LATE_BATCH, backlogs_behind
 from relet.runtime.clock import Clock, Rng
-from relet.store.connections.caller import loop_runs_here
-from relet.store.external_tx.django import ASYNC_ORM, has_django
 from relet.store.port.flows import StepRecord, WriteMode
 from relet.store.port.store import ClaimRequest, EffectsTransaction, JobUpdates, Lane, SessionInfo, SessionStats, Store
 from relet.store.port.values import JobUpdate, JobUsage, LogLine
 from relet.testing.crashes import RecordHook
+from relet.testing.loops import HarnessLoop, TestLoop
 from relet.work.chunk_fill import fill_chunk
 from relet.work.claiming.actions import FillChunk
 from relet.work.claiming.update_buffer import group_updates, key_of
@@ -59,6 +57,10 @@ class ManualRun(Run):
         """Stop the run if its function has exceeded its time limit by advancing the test's clock."""
         if (left := self.time_left()) is not None and now - self.started_at > left[0]:
             self.stop = RunStop(left[1], "ran into its timeout")
+
+    def begin_commit(self) -> None:
+        self.stop_if_overdue(cast("App", self.task.app).clock.steady())
+        super().begin_commit()
 
     def will_run_again(self, error: BaseException | None) -> bool:
         app = cast("App", self.task.app)
@@ -91,6 +93,7 @@ class ManualWorker:
         clock: Clock,
         lease_us: int,
         offers: tuple[str, ...],
+        test_loop: TestLoop | None = None,
     ) -> None:
         self.session_id = session_id
         self.field_check = FieldCheck()
@@ -101,7 +104,7 @@ class ManualWorker:
         self.lease_us = lease_us
         self._offers = offers
         self._rng = Rng(0)
-        self._loop = HarnessLoop()
+        self._loop = HarnessLoop(test_loop or TestLoop())
         self._libraries = RunLibraries()
         self._updates: list[JobUpdate] = []
         self._effects = ExitStack()
@@ -344,48 +347,3 @@ class ManualWorker:
         effects = store.begin_effects(session_id)
         self._effects.callback(effects.roll_back)
         return effects
-
-
-class HarnessLoop:
-    """Run all async tasks of a test on one event loop.
-
-    The loop runs in the calling thread, or in a helper thread if the calling thread already has a running loop.
-    """
-
-    def __init__(self) -> None:
-        self._runner = asyncio.Runner()
-        self._helper_thread: tuple[ThreadPoolExecutor, asyncio.Runner] | None = None
-
-    def run(self, body: Coroutine[Any, Any, Any]) -> Any:
-        """Run the coroutine until it finishes, and return its result."""
-        context = contextvars.copy_context()
-        if not loop_runs_here():
-            uses_orm = has_django() and ASYNC_ORM.fits()
-            return _run_with_django_orm(body) if uses_orm else self._runner.run(body, context=context)
-        if self._helper_thread is None:
-            self._helper_thread = ThreadPoolExecutor(1, "relet-test"), asyncio.Runner()
-        pool, runner = self._helper_thread
-        return pool.submit(runner.run, body, context=context).result()
-
-    def close(self) -> None:
-        """Close the event loops. It is safe to call this more than once."""
-        self._runner.close()
-        if self._helper_thread is not None:
-            pool, runner = self._helper_thread
-            self._helper_thread = None
-            pool.submit(runner.close).result()
-            pool.shutdown()
-
-
-def _run_with_django_orm(body: Coroutine[Any, Any, Any]) -> Any:
-    """Run the coroutine so that its Django ORM calls execute in the calling thread.
-
-    A Django test runs inside a transaction, and only the calling thread's database connection can see its uncommitted
-    rows.
-    """
-    from asgiref.sync import async_to_sync
-
-    async def wait() -> Any:
-        return await body
-
-    return async_to_sync(wait)()

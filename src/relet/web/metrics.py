@@ -8,7 +8,7 @@ identifies a single job.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
@@ -31,6 +31,7 @@ from relet.rules.monitoring.run_stats import BOUNDS_US, DurationHistogram, RunRe
 from relet.rules.webhooks.webhook import TASK
 from relet.runtime.clock import SECOND
 from relet.runtime.version import __version__
+from relet.store.external_tx.application import ApplicationDatabase
 from relet.store.metrics.costs import ALL_TIME
 from relet.store.port.costs import CostFilter
 from relet.store.port.metrics import RunStatsTotal
@@ -66,6 +67,7 @@ def exposition(
     rising: Rising | None = None,
     url: str = "",
     alert_after_us: int = DEFAULT_ALERT_AFTER_US,
+    databases: Sequence[ApplicationDatabase] = (),
 ) -> tuple[bytes, str]:
     """Return the metrics as (body, content type). `accept` is the request's Accept header, which selects the format.
 
@@ -77,7 +79,7 @@ def exposition(
     encode, content_type = choose_encoder(accept)
     rising = Rising() if rising is None else rising
     with rising.lock:
-        families = list(rising.adjust(limit_samples(metrics(store, rules, url, alert_after_us))))
+        families = list(rising.adjust(limit_samples(metrics(store, rules, url, alert_after_us, databases))))
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_Snapshot(families))
     return encode(registry), content_type
@@ -116,7 +118,11 @@ class _Snapshot(Collector):
 
 
 def metrics(
-    store: Store, rules: Rules, url: str = "", alert_after_us: int = DEFAULT_ALERT_AFTER_US
+    store: Store,
+    rules: Rules,
+    url: str = "",
+    alert_after_us: int = DEFAULT_ALERT_AFTER_US,
+    databases: Sequence[ApplicationDatabase] = (),
 ) -> Iterator[Metric]:
     """Yield all metrics, using a few bounded queries."""
     insights = store.insights
@@ -134,7 +140,9 @@ def metrics(
     yield from _model_metrics(store)
     queues = [QueueInfo.of(row) for row in outlook.queues]
     yield from problem_metrics(
-        read_snapshot(store, url, queues=queues, schedules=MAX_SAMPLES, alert_after_us=alert_after_us)
+        read_snapshot(
+            store, url, queues=queues, schedules=MAX_SAMPLES, alert_after_us=alert_after_us, databases=databases
+        )
     )
     info = GaugeMetricFamily("relet_build_info", "The Relet version of this server.", labels=["version"])
     info.add_metric([__version__], 1)
@@ -274,7 +282,13 @@ def routes(pool: RequestPool, auth: Auth) -> list[Route]:
         text, content_type = await pool.run_shared(
             cache_key,
             lambda store: exposition(
-                store, rules, accept, rising, pool.app.settings.url, pool.app.settings.alert_after_us
+                store,
+                rules,
+                accept,
+                rising,
+                pool.app.settings.url,
+                pool.app.settings.alert_after_us,
+                pool.app._databases,
             ),
         )
         return Response(text, headers={"content-type": content_type})

@@ -19,6 +19,7 @@ from relet.runtime.clock import MS, SECOND, Clock
 from relet.store.port.store import Store
 from relet.work.claiming.consumer import Consumer
 from relet.work.consumer_thread import ConsumerThread
+from relet.work.relay_thread import RelayThread
 
 QUIET_ROUNDS = 3
 """How many checks in a row must find no job before a `--burst` worker exits.
@@ -79,8 +80,16 @@ class Burst:
 class BurstMonitor:
     """Watches a `--burst` worker from a separate thread, and shuts it down gracefully when no due jobs are left."""
 
-    def __init__(self, burst: Burst, worker: BurstWorker, open_store: Callable[[], Store], clock: Clock) -> None:
+    def __init__(
+        self,
+        burst: Burst,
+        worker: BurstWorker,
+        relays: Sequence[RelayThread],
+        open_store: Callable[[], Store],
+        clock: Clock,
+    ) -> None:
         self._burst = burst
+        self._relays = relays
         self._worker = worker
         self._open_store = open_store
         self._clock = clock
@@ -100,7 +109,7 @@ class BurstMonitor:
         quiet_rounds = 0
         while self._wait_for(self._holds_no_jobs):
             claimed = self._claimed()
-            is_quiet = all(self._round(parts) for parts in self._worker.burst_parts())
+            is_quiet = self._relay_outboxes() and all(self._round(parts) for parts in self._worker.burst_parts())
             if self._claimed() != claimed:
                 self._worked_at = self._clock.steady()
                 is_quiet = False
@@ -113,6 +122,14 @@ class BurstMonitor:
                 return True
             quiet_rounds = 0
             self._worker.wait(min(wait_us or 0, SECOND) / SECOND)
+        return False
+
+    def _relay_outboxes(self) -> bool:
+        """Wait until the outboxes have been relayed. Return False if that has failed, or if the worker is stopping."""
+        sweeps = [relay.sweep() for relay in self._relays]
+        if all(self._wait_for(sweep.done) and sweep.result() for sweep in sweeps):
+            return True
+        self._worker.wait(1)
         return False
 
     def _round(self, parts: BurstParts) -> bool:

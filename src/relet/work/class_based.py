@@ -26,6 +26,7 @@ from string import Formatter
 from typing import TYPE_CHECKING, Any, Self, Unpack, cast
 from uuid import UUID
 
+from relet.app.tasks.atomic import is_atomic_attribute
 from relet.app.tasks.declare import import_path
 from relet.app.tasks.limit import Limit
 from relet.app.tasks.options import CallOptions, TaskOptions
@@ -221,6 +222,13 @@ class _SingleTaskApp:
         self._declared_breakers: Mapping[str, Breaker] = app._declared_breakers
         self.tasks: Mapping[str, Task[..., Any]] = {task.name: task}
         self._hooks = app._hooks
+        self.settings = app.settings
+        self._databases = app._databases
+        self._shared_store = app._shared_store
+
+    @property
+    def _uses_override_store(self) -> bool:
+        return self._app._uses_override_store
 
     def open_store(self) -> Store:
         return self._app.open_store()
@@ -236,7 +244,7 @@ def _task_of(app: App, worker: ProcessingWorker) -> Task[..., Any]:
     """
     worker_class = type(worker)
     name = worker_class.job_name or import_path(worker_class)
-    task = copy.copy(app.task(name=name, **_options_of(worker_class))(_placeholder))
+    task = copy.copy(app.task(name=name, **_options_of(app, worker_class))(_placeholder))
     del app.tasks[name]
     if inspect.iscoroutinefunction(worker.process_job):
 
@@ -265,10 +273,15 @@ A child process cannot recreate the worker instance that runs the job.
 """
 
 
-def _options_of(worker_class: type) -> TaskOptions:
+def _options_of(app: App, worker_class: type) -> TaskOptions:
     """Return the task options that a class sets as attributes, such as `unique`. Raises DefinitionError."""
     attributes = {name: getattr(worker_class, name, None) for name in TaskOptions.__annotations__}
     options = {name: value for name, value in attributes.items() if value is not None and not _is_code(value)}
+    if is_atomic_attribute(worker_class.__name__, options.pop("atomic", None), app._databases):
+        raise DefinitionError(
+            f"{worker_class.__name__}: a worker class cannot be atomic. Declare a function with "
+            "@app.task(atomic=…) instead."
+        )
     for name in _PROCESS_ONLY_OPTIONS:
         if options.pop(name, "auto") == "process":
             raise DefinitionError(

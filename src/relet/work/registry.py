@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
+from relet.app.tasks.atomic import in_atomic_transaction
 from relet.app.tasks.awaitables import with_awaited_result
 from relet.app.tasks.hooks import wrap_in_hooks
 from relet.app.tasks.task import AnyTask
@@ -129,6 +130,7 @@ def _body(task: AnyTask, fn: Callable[..., Any], *, lent: bool) -> Callable[...,
         from relet.work.flows.driver import FlowDriver
 
         return FlowDriver(task, alone=lent).fn
+    fn = in_atomic_transaction(task.app, task._spec.atomic, fn, is_job=True)
     return fn if task.is_async else with_awaited_result(fn)
 
 

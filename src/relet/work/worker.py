@@ -11,6 +11,7 @@ or uses up one of its attempts.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from threading import Event, Thread
 from typing import Protocol
 from uuid import UUID
@@ -49,6 +50,7 @@ from relet.work.heartbeat import Heartbeat
 from relet.work.heartbeat_thread import HeartbeatThread
 from relet.work.maintenance import MaintenanceTaskFactory, WorkerParts, downtime_tracker, maintenance_tasks
 from relet.work.registry import Registry, local_tasks
+from relet.work.relay_thread import RelayApp, relay_threads
 from relet.work.runs.effect_connections import EffectConnections
 from relet.work.runs.lifespans import Lifespans
 from relet.work.runs.run import RunStop
@@ -76,7 +78,7 @@ the worker deregisters.
 """
 
 
-class WorkerApp(DeclaringApp, Protocol):
+class WorkerApp(DeclaringApp, RelayApp, Protocol):
     """The parts of an app that a worker uses."""
 
     @property
@@ -170,14 +172,13 @@ class Worker(WorkerContextManager):
             if self.settings.fork_children and any(task._spec.is_adapted for task in self._app.tasks.values()):
                 self._process_pool.await_application(lambda: self.is_draining)
             self._lifespans.begin()
+            for relay in self._relays:  # A hook may have had to configure the database first.
+                relay.start()
         except BaseException:
-            self._process_pool.close()
-            self._loop.close()
+            self._undo_start()
             raise
         if self._drain_deadline is not None:  # The worker was drained or stopped before it started.
-            self._lifespans.end()
-            self._process_pool.close()
-            self._loop.close()
+            self._undo_start()
             return
         self._started = True
         self._unpin_store = self._app._pin_store(self)
@@ -186,8 +187,15 @@ class Worker(WorkerContextManager):
         self._consumer_thread.start()
         self._heartbeat_thread.start()
         if self._burst is not None:
-            monitor = BurstMonitor(self._burst, self, self._app.open_store, self._clock)
+            monitor = BurstMonitor(self._burst, self, self._relays, self._app.open_store, self._clock)
             Thread(target=monitor.run, name="relet-burst", daemon=True).start()
+
+    def _undo_start(self) -> None:
+        for relay in self._relays:
+            relay.finish()
+        self._lifespans.end()
+        self._process_pool.close()
+        self._loop.close()
 
     def _check_store(self) -> None:
         try:
@@ -241,6 +249,7 @@ class Worker(WorkerContextManager):
         self._maintenance = MaintenanceRunner(
             self._make_maintenance_tasks(parts), app.open_store, clock, rng, self._connectivity, emit
         )
+        self._relays = relay_threads(app, partial(self._notify_work, again=False), clock, self._connectivity, emit)
         self._wire_callbacks()
 
     def _parts_for_maintenance(self) -> WorkerParts:
@@ -367,6 +376,8 @@ class Worker(WorkerContextManager):
         self._wait_until(self._drained, lambda: deadline)
         self._flush_task(RecordPasses.name, self._runner.unreported_passes, deadline)
         self._flush_task(WriteMetrics.name, self._stats.unwritten, min(deadline, self._clock.steady() + FLUSH_US // 10))
+        for relay in self._relays:
+            relay.finish()
         self._finish_store_threads(flush_us)
         # Even without hooks, children get a moment for their `atexit` functions, which flush traces, for example.
         self._process_pool.retire((flush_us if self._app._hooks.workers else flush_us // 5) / SECOND)

@@ -14,14 +14,16 @@ time. Any worker can create the jobs of both.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from typing import Any, Unpack, cast
 from uuid import UUID
 
 from msgspec.structs import replace
 
 from relet.app.admin.base import AdminApp, Handle, Handles
+from relet.app.admin.schedule_changes import achange_schedule, change_schedule
 from relet.app.new_jobs import build_job_by_name, check_calls
 from relet.app.tasks.options import CallOptions, check_option_names
 from relet.app.tasks.routine_options import WhenOptions, build_schedule, with_default_zone
@@ -57,6 +59,10 @@ class RoutineHandle(Handle):
     def status(self) -> RoutineStatus:
         """Return the periodic task's definition and current state."""
         return run_operation(self._app, self._operations.show, name=self.name)
+
+    async def astatus(self) -> RoutineStatus:
+        """The async version of `status`."""
+        return await self._app._threads.run(self.status, "read")
 
     def why(self) -> list[str]:
         """Explain why the periodic task is not running, or when it will run.
@@ -139,6 +145,34 @@ class RoutineHandle(Handle):
         """Resume the periodic task from its next scheduled time. Returns False if it was not paused."""
         return bool(run_and_count(self._app, self._operations.resume, by, name=self.name))
 
+    async def atrigger(self, *, force: bool = False, by: str = "", job_id: UUID | None = None) -> UUID:
+        """The async version of `trigger`."""
+        return await self._app._threads.run(partial(self.trigger, force=force, by=by, job_id=job_id))
+
+    async def aenable(self, *, by: str = "") -> bool:
+        """The async version of `enable`."""
+        return await self._app._threads.run(partial(self.enable, by=by))
+
+    async def adisable(self, reason: str = "", *, by: str = "") -> None:
+        """The async version of `disable`."""
+        await self._app._threads.run(partial(self.disable, reason, by=by))
+
+    async def apause(self, reason: str = "", *, by: str = "") -> None:
+        """The async version of `pause`."""
+        await self._app._threads.run(partial(self.pause, reason, by=by))
+
+    async def aresume(self, *, by: str = "") -> bool:
+        """The async version of `resume`."""
+        return await self._app._threads.run(partial(self.resume, by=by))
+
+    async def ahistory(self, *, before: datetime | None = None, limit: int = 50) -> list[FiringInfo]:
+        """The async version of `history`."""
+        return await self._app._threads.run(partial(self.history, before=before, limit=limit), "read")
+
+    async def aupcoming(self, limit: int = 5) -> list[datetime]:
+        """The async version of `upcoming`."""
+        return await self._app._threads.run(partial(self.upcoming, limit), "read")
+
     def delete(self, *, by: str = "") -> None:
         """Delete a periodic task that was removed from the code. Its jobs are kept.
 
@@ -195,9 +229,17 @@ class ScheduleHandle(RoutineHandle):
         """Return the schedule's definition and current state."""
         return cast("ScheduleStatus", super().status())
 
-    def delete(self, *, by: str = "") -> None:
-        """Delete the schedule; jobs that it has already created still run."""
-        super().delete(by=by)
+    async def astatus(self) -> ScheduleStatus:
+        """The async version of `status`."""
+        return await self._app._threads.run(self.status, "read")
+
+    def delete(self, *, by: str = "", tx: object | None = None) -> None:
+        """Delete the schedule; jobs that it has already created still run. `tx` is as in `app.schedules.upsert`."""
+        change_schedule(self._app, self.name, tx, partial(super().delete, by=by))
+
+    async def adelete(self, *, by: str = "", tx: object | None = None) -> None:
+        """The async version of `delete`."""
+        await achange_schedule(self._app, self.name, tx, partial(super().delete, by=by))
 
 
 class _DefinitionInput(Input):
@@ -227,7 +269,9 @@ class Schedules(Handles[ScheduleHandle]):
 
     _handle = ScheduleHandle
 
-    def upsert(self, name: str, call: Call[Any], *, by: str = "", **given: Unpack[ScheduleOptions]) -> ScheduleHandle:
+    def upsert(
+        self, name: str, call: Call[Any], *, by: str = "", tx: object | None = None, **given: Unpack[ScheduleOptions]
+    ) -> ScheduleHandle:
         """Create or replace a schedule: `upsert("report-7", report.call(7), cron="0 6 * * *", tz="Europe/Oslo")`.
 
         If a schedule with this name exists, `upsert` replaces its timing, its task and arguments, and all its options.
@@ -237,19 +281,34 @@ class Schedules(Handles[ScheduleHandle]):
         To set the queue, priority or timeout of the scheduled jobs, put them on the call that you pass, as in
         `report.options(queue="slow").call(7)`.
 
+        Pass your connection or session as `tx` to make the change part of its transaction, which must be on the store's
+        database. Otherwise the change takes effect at once, even inside `app.bind` or Django's `atomic()`.
+
         Raises UsageError for an invalid option, and PayloadError for arguments that do not fit the task. Raises Refused
         if a periodic task in your code (`@app.routine`) already has this name.
         """
+        return change_schedule(self._app, name, tx, partial(self._put, self._definition_of(name, call, given), by))
+
+    async def aupsert(
+        self, name: str, call: Call[Any], *, by: str = "", tx: object | None = None, **given: Unpack[ScheduleOptions]
+    ) -> ScheduleHandle:
+        """The async version of `upsert`."""
+        return await achange_schedule(
+            self._app, name, tx, partial(self._put, self._definition_of(name, call, given), by)
+        )
+
+    def _definition_of(self, name: str, call: Call[Any], given: ScheduleOptions) -> Definition:
         check_option_names("app.schedules.upsert()", ScheduleOptions, given)
         check_calls(cast("Producer", self._app), [call])
         if call.parents or call.task._tx is not None:
             raise UsageError(
                 f"Schedule {name!r}: a scheduled job cannot depend on jobs or be written in a transaction (tx=). It is "
                 "enqueued later, each time the schedule is due. Nothing was changed. Remove after() and tx= from the "
-                "call. To wait for other routines or schedules, use depends_on."
+                "call. To wait for other routines or schedules, use depends_on. To save the schedule itself in a "
+                "transaction, pass tx= to upsert."
             )
         _ = self._app.settings  # Loading the settings gives the task its `max_payload`.
-        return self._put(self._build(name, call.task._new_job(bytes(16), call.args, call.kwargs), given), by)
+        return self._build(name, call.task._new_job(bytes(16), call.args, call.kwargs), given)
 
     def upsert_by_name(
         self,
@@ -259,6 +318,7 @@ class Schedules(Handles[ScheduleHandle]):
         *,
         by: str = "",
         options: CallOptions | None = None,
+        tx: object | None = None,
         **given: Unpack[ScheduleOptions],
     ) -> ScheduleHandle:
         """Create or replace a schedule as `upsert` does, but without importing its task.
@@ -268,9 +328,30 @@ class Schedules(Handles[ScheduleHandle]):
         - `arguments`: the task's keyword arguments. They are checked as in `app.enqueue_by_name`.
         - `options`: options for each job, as `task.options` takes them, such as `{"queue": "slow"}`.
         """
+        definition = self._definition_by_name(name, task, arguments, options or {}, given)
+        return change_schedule(self._app, name, tx, partial(self._put, definition, by))
+
+    async def aupsert_by_name(
+        self,
+        name: str,
+        task: str,
+        arguments: Mapping[str, Any],
+        *,
+        by: str = "",
+        options: CallOptions | None = None,
+        tx: object | None = None,
+        **given: Unpack[ScheduleOptions],
+    ) -> ScheduleHandle:
+        """The async version of `upsert_by_name`."""
+        definition = self._definition_by_name(name, task, arguments, options or {}, given)
+        return await achange_schedule(self._app, name, tx, partial(self._put, definition, by))
+
+    def _definition_by_name(
+        self, name: str, task: str, arguments: Mapping[str, Any], options: CallOptions, given: ScheduleOptions
+    ) -> Definition:
         check_option_names("app.schedules.upsert_by_name()", ScheduleOptions, given)
-        check_option_names("app.schedules.upsert_by_name(options=…)", CallOptions, options or {})
-        return self._put(self.definition(name, task, arguments, options or {}, given), by)
+        check_option_names("app.schedules.upsert_by_name(options=…)", CallOptions, options)
+        return self.definition(name, task, arguments, options, given)
 
     def definition(
         self, name: str, task: str, arguments: Mapping[str, Any], options: CallOptions, given: ScheduleOptions
@@ -292,6 +373,10 @@ class Schedules(Handles[ScheduleHandle]):
     def list(self) -> list[ScheduleStatus]:
         """List all schedules that were added at run time, by name."""
         return run_operation(self._app, schedules.schedules).schedules
+
+    async def alist(self) -> Sequence[ScheduleStatus]:
+        """The async version of `list`."""
+        return await self._app._threads.run(self.list, "read")
 
     def _build(self, name: str, job: NewJob, given: ScheduleOptions) -> Definition:
         return with_default_zone(_build_definition(name, job, given), given, cast("Any", self._app)._default_cron_zone)

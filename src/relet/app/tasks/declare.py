@@ -10,6 +10,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, cast,
 
 from msgspec.structs import replace
 
+from relet.app.tasks.atomic import check_atomic_task, checked_database
 from relet.app.tasks.awaitables import is_async
 from relet.app.tasks.chunk_task import ChunkDecorator, ChunkTask, Item, Results, for_one_item, parse_chunk_options
 from relet.app.tasks.enqueue_hooks import set_tracing
@@ -30,6 +31,7 @@ from relet.rules.costs.budget import BudgetRule as Budget
 from relet.rules.limits.breaker import Breaker, task_breaker
 from relet.rules.limits.limits import QueueRule
 from relet.rules.schedules.schedule import Schedule
+from relet.store.external_tx.application import ApplicationDatabase
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -89,6 +91,8 @@ class TaskMixin(Producer):
 
         Workers write them to the store when they start.
         """
+        self._databases: list[ApplicationDatabase] = []
+        """The application's databases that have receipts for atomic tasks, and an outbox."""
         self.prices = Prices()
         """The token prices of language models, from which `ctx.llm` computes a job's cost."""
         self._hooks = Around()
@@ -309,9 +313,13 @@ class TaskMixin(Producer):
         if chunk is not None:
             spec = replace(spec, chunk=chunk)
             task_class = ChunkTask[Any, Any, Any]
+        if atomic := given.get("atomic"):
+            spec = replace(spec, atomic=checked_database(full_name, atomic, self._databases, is_async=is_async(fn)))
         task = task_class(self, fn, full_name, spec, codec, takes_context)
         limits = self._collect_limit_rules(task)
-        for each in (task, *(declare_flow(task, context) if context else ())):
+        undo_tasks = declare_flow(task, context) if context else ()
+        check_atomic_task(full_name, task._spec)
+        for each in (task, *undo_tasks):
             self._register(each)
         self._declared_limits |= limits
         return task

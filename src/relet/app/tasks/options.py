@@ -33,6 +33,7 @@ from relet.job.retry import Retry
 from relet.job.searchable import searchable
 from relet.rules.limits.breaker import Breaker
 from relet.rules.webhooks.webhook import checked_url
+from relet.store.external_tx.application import ApplicationDatabase
 
 OrderOnDead = Literal["hold", "continue"]
 
@@ -112,6 +113,7 @@ class TaskSpec(msgspec.Struct, frozen=True):
     chunk: ChunkSpec | None = None
     is_adapted: bool = False
     """Whether this is a task of another library, which the app's adapter has declared."""
+    atomic: ApplicationDatabase | None = None
 
 
 class TaskOptions(TypedDict, total=False):
@@ -202,6 +204,11 @@ class TaskOptions(TypedDict, total=False):
     """How many times a job may crash its worker before Relet gives up and makes it a dead letter. The default is 3."""
     breaker: Breaker
     """A circuit breaker that stops starting the task's jobs for a while when they keep failing."""
+    atomic: bool | ApplicationDatabase
+    """Run the task in a transaction of Django or SQLAlchemy, so that its writes and enqueues happen exactly once.
+
+    Pass True, or a `Database` if the app has several. Only a successful run commits.
+    """
 
 
 class CallOptions(TypedDict, total=False):

@@ -17,6 +17,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, ClassVar, Concatenate, ParamSpec, Protocol, TypeGuard, TypeVar, cast, overload
 from weakref import WeakKeyDictionary
 
+from relet.app.tasks.atomic import is_atomic_attribute
 from relet.app.tasks.limit import Limit
 from relet.app.tasks.options import Executor
 from relet.app.tasks.routine_options import RoutineOptions
@@ -32,6 +33,7 @@ from relet.job.retry import Retry
 from relet.rules.limits.breaker import Breaker
 from relet.rules.schedules.recurrence import Catchup
 from relet.rules.schedules.schedule import Overlap
+from relet.store.external_tx.application import ApplicationDatabase
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -79,6 +81,7 @@ class Routine:
     cpu: ClassVar[Duration]
     max_crashes: ClassVar[int]
     breaker: ClassVar[Breaker]
+    atomic: ClassVar[bool | ApplicationDatabase]
 
     def run(self, ctx: Context) -> Any:  # noqa: ARG002  subclasses use it
         """Do the periodic task's work. The return value is the job's result, and an exception is a failed attempt."""
@@ -117,13 +120,13 @@ def routine_name_of(cls: type[Routine]) -> str:
     )
 
 
-def routine_options_of(cls: type[Routine]) -> RoutineOptions:
+def routine_options_of(cls: type[Routine], databases: Sequence[ApplicationDatabase]) -> RoutineOptions:
     """Return the options that the class sets as attributes.
 
     Raises DefinitionError for an attribute that looks like a misspelled option.
     """
-    # Classes that are older than the option `max_attempts` may use that name for their own purposes.
-    known = [name for name in RoutineOptions.__annotations__ if name != "max_attempts"]
+    # Classes that are older than the options `max_attempts` and `atomic` may use those names for their own purposes.
+    known = [name for name in RoutineOptions.__annotations__ if name not in ("max_attempts", "atomic")]
     for base in cls.__mro__[: cls.__mro__.index(Routine)]:
         for attribute in vars(base):
             meant = nearest(attribute, known)
@@ -132,6 +135,8 @@ def routine_options_of(cls: type[Routine]) -> RoutineOptions:
                     f"routine {routine_name_of(cls)!r}: {attribute!r} is not an option; did you mean {meant!r}? "
                     "If it is your own attribute, rename it or start its name with an underscore."
                 )
+    if is_atomic_attribute(routine_name_of(cls), getattr(cls, "atomic", None), databases):
+        known.append("atomic")
     return cast("RoutineOptions", {name: getattr(cls, name) for name in known if hasattr(cls, name)})
 
 

@@ -10,6 +10,7 @@ from typing import Any, TypedDict, cast
 
 from msgspec.structs import replace
 
+from relet.app.tasks.atomic import check_atomic_task
 from relet.app.tasks.limit import Limit
 from relet.app.tasks.options import Executor, TaskOptions
 from relet.app.tasks.task import Task
@@ -23,6 +24,7 @@ from relet.job.retry import Retry
 from relet.rules.limits.breaker import Breaker
 from relet.rules.schedules.recurrence import Catchup, Recurrence
 from relet.rules.schedules.schedule import Mode, Overlap, Schedule, ScheduleKind
+from relet.store.external_tx.application import ApplicationDatabase
 
 MAX_FAILURES = 5
 """By default, a periodic task is disabled after this many of its jobs in a row have failed permanently."""
@@ -158,6 +160,7 @@ class RoutineOptions(WhenOptions, total=False):
     cpu: Duration
     max_crashes: int
     breaker: Breaker
+    atomic: bool | ApplicationDatabase
 
 
 def task_options(given: RoutineOptions) -> TaskOptions:
@@ -193,6 +196,7 @@ def build_routine_definition(task: Task[..., Any], name: str | None, given: Rout
                 "a flow cannot have continuous=True. To run the flow repeatedly, enqueue it from a separate "
                 "@app.routine function, and set continuous=True on that function."
             )
+        check_atomic_task(task.name, task._spec)
         return _build_routine_schedule(task, routine_name, given)
     except DefinitionError:
         raise

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from relet.app.aliases import TASK_ALIASES, WithAliases
 from relet.app.handles import Job
 from relet.app.migration_hints import TaskAdvice
+from relet.app.tasks.atomic import in_atomic_transaction
 from relet.app.tasks.awaitables import is_async
 from relet.app.tasks.hooks import Around
 from relet.app.tasks.limit import TaskLimit
@@ -227,13 +228,18 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
         """The tracer of the task's app, if it has one."""
         return self.app._hooks.tracing
 
+    @property
+    def _direct_fn(self) -> Callable[..., Any]:
+        """The function for a call without a job. That of an atomic task opens or joins a transaction."""
+        return in_atomic_transaction(self.app, self._spec.atomic, self.fn, is_job=False)
+
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call the function directly, without creating a job.
 
         If the function takes a `Context` and the caller passes none, it receives the context of the running job.
         Outside a job, it receives a dummy context, which writes nothing to the database.
         """
-        return self.fn(*self._with_context(args), **kwargs)
+        return self._direct_fn(*self._with_context(args), **kwargs)
 
     def call(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Bundle the task with these arguments as a `Call`, without enqueuing it, like a Celery signature.
@@ -432,7 +438,7 @@ class AsyncTask(Task[P, R]):
         self, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[Any, Any, R]:
         """Call the function directly, and return the coroutine to await."""
-        return self.fn(*self._with_context(args), **kwargs)
+        return self._direct_fn(*self._with_context(args), **kwargs)
 
 
 AnyTask = Task[..., Any]

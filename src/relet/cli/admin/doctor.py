@@ -25,8 +25,8 @@ from relet.operations.doctor.examine import (
     summarize_findings,
 )
 from relet.operations.doctor.findings import Findings, bad, note, ok
-from relet.operations.doctor.tasks import check_timeouts, check_waiting
-from relet.operations.problems.snapshot import read_snapshot
+from relet.operations.doctor.tasks import check_pools, check_timeouts, check_waiting
+from relet.operations.problems.snapshot import databases_of, read_snapshot
 from relet.records.formatting import clock as format_time
 from relet.records.formatting import plural
 from relet.records.queues import CAP
@@ -112,6 +112,7 @@ def _check_app(settings: Settings) -> tuple[list[Finding], dict[str, AnyTask]]:
     return [
         ok("app", f"{found.import_path} ({found.rule}): {plural(len(tasks), 'task')}"),
         *check_timeouts({name: task for name, task in tasks.items() if not task._spec.is_adapted}),
+        *check_pools(found.app._databases, found.app.settings.slots),
         *(found.app._adapter.findings() if found.app._adapter else ()),
     ], tasks
 
@@ -157,6 +158,7 @@ def _check_store(settings: Settings, clock: Clock, checklist: str | None, tasks:
                 schedules=CAP,
                 alert_after_us=settings.alert_after_us,
                 project=project_dir(Path.cwd()),
+                databases=databases_of(tasks),
             )
             yield from check_store(store, settings, clock, snapshot)
         if tasks:

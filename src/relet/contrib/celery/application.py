@@ -24,6 +24,7 @@ class Celery(celery.Celery):
     """
 
     control_cls = "relet.contrib.celery.control:Control"
+    registry_cls = "relet.contrib.celery.atomic:TaskRegistry"
 
     def __init__(self, *args: Any, relet: App | str | None = None, **kwargs: Any) -> None:
         self._relet_adapter = CeleryAdapter(self, relet)

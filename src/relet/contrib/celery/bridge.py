@@ -18,6 +18,7 @@ from relet.runtime.clock import DAY, SECOND, pause
 from relet.runtime.forksafe import cached_property
 from relet.store.connections.current import RUNNING
 from relet.store.db.script import SqlScript
+from relet.store.external_tx.application import atomic_transaction
 from relet.store.external_tx.django import find_django_transaction
 from relet.store.jobs.adapters import delete_values, put_value
 from relet.store.port.rows import JobRow
@@ -70,8 +71,11 @@ class Bridge:
         return settings.max_payload_bytes if "max_payload" in settings.given else MAX_MESSAGE_BYTES
 
     def enqueue(self, job: NewJob) -> None:
-        """Write a job, in the caller's transaction unless the setting `relet_join_transaction` is off."""
-        if self.celery.conf.get("relet_join_transaction", True):
+        """Write a job, in the caller's transaction unless the setting `relet_join_transaction` is off.
+
+        The jobs of an atomic task always commit with it.
+        """
+        if self.celery.conf.get("relet_join_transaction", True) or atomic_transaction():
             _despite_outage(partial(self.app._enqueue_built_jobs, [job]))
         else:
             _despite_outage(partial(self.app._write_jobs, [job], self.blocking_transaction()))
@@ -79,7 +83,9 @@ class Bridge:
     def commits_at_once(self) -> bool:
         """Return True if no transaction of the caller can delay a new job."""
         app = self.app
-        return app._binding.get() is None and find_django_transaction(lambda: app._transaction_writer.location) is None
+        if app._binding.get() is not None or app._implicit_transaction() is not None:
+            return False
+        return find_django_transaction(lambda: app._transaction_writer.location) is None
 
     def blocking_transaction(self) -> Any:
         """Return Django's connection if its open transaction blocks all other writers, as it does on SQLite."""

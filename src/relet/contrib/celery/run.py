@@ -84,6 +84,15 @@ class Run:
         attempts = self.bridge.read(lambda store: store.insights.attempts(self._claim.job_id))
         return next((each.outcome for each in reversed(attempts) if each.outcome in _INTERRUPTIONS), None)
 
+    @property
+    def claim(self) -> Claim:
+        return self._claim
+
+    @property
+    def has_retried(self) -> bool:
+        """Whether the task has called `retry`, which sends a message with the task's own id."""
+        return bool(self._held)
+
     def intercept(self, message: Message) -> bool:
         """Return True if a message that the task sends must not become a job now.
 

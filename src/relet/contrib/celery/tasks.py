@@ -14,6 +14,7 @@ from relet.app.tasks.options import TaskSpec
 from relet.app.tasks.task import Task
 from relet.codec import Codec, encode, encode_by_name
 from relet.context import Context
+from relet.contrib.celery.atomic import check_atomic
 from relet.contrib.celery.bridge import MAX_MESSAGE_BYTES, Bridge
 from relet.contrib.celery.jobs import limits_of
 from relet.contrib.celery.routing import routed_queue
@@ -75,6 +76,7 @@ def declare_tasks(bridge: Bridge, variables: Mapping[ContextVar[Any], Any], *, i
     for name, task in bridge.celery.tasks.items():
         if name in app.tasks and not app.tasks[name]._spec.is_adapted:
             raise DefinitionError(f"A Celery task and a Relet task are both named {name!r}. Rename or remove one.")
+        check_atomic(bridge, task)
         limits = limits_of(task)
         time_limit = in_processes and (task.time_limit or bridge.celery.conf.task_time_limit)
         spec = TaskSpec(

@@ -13,6 +13,7 @@ from typing import Any, TypeVar, Unpack, overload
 from asgiref.sync import sync_to_async
 from django.utils import timezone
 
+from relet.app.tasks.atomic import call_atomically, checked_database
 from relet.app.tasks.options import TaskOptions, check_option_names
 from relet.context import current
 from relet.contrib.django import results
@@ -27,6 +28,7 @@ from relet.job.priority import NORMAL
 from relet.logs import get_logger
 from relet.records import AttemptInfo
 from relet.store.connections.current import RUNNING
+from relet.store.external_tx.application import ApplicationDatabase
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -84,15 +86,19 @@ def adopt(task: Any, sender: type, defaults: Mapping[str, Any]) -> None:
     registered = app.adopted.get(name)
     if registered is not None and registered.func is task.func:
         return
-    function: Any = wrap_task(task, sender)
+    # Default to one attempt, because Django has no retries and third-party tasks do not expect any.
+    options: dict[str, Any] = {"retry": 1, **defaults, **getattr(task.func, _POLICY_ATTRIBUTE, {})}
+    # The transaction surrounds only the task's function, so that Django's signals follow its commit or rollback.
+    atomic = options.pop("atomic", False)
+    is_async = inspect.iscoroutinefunction(task.func)
+    database = checked_database(name, atomic, app._databases, is_async=is_async) if atomic else None
+    function: Any = wrap_task(task, sender, database)
     function.__signature__ = _signature(task)
     function.__name__ = task.name
     function.__qualname__ = task.func.__qualname__
     function.__doc__ = task.func.__doc__
     # Set `__module__` to the module that defines the Relet App, so that a child process can import and find the App.
     function.__module__ = "relet.contrib.django.jobs"
-    # Default to one attempt, because Django has no retries and third-party tasks do not expect any.
-    options: dict[str, Any] = {"retry": 1, **defaults, **getattr(task.func, _POLICY_ATTRIBUTE, {})}
     app.task(name=name, queue=task.queue_name, priority=int(task.priority) + NORMAL, **options)(function)
     app.adopted[name] = task
 
@@ -113,16 +119,17 @@ def _signature(task: Any) -> inspect.Signature:
     return inspect.Signature(parameters[1:] if task.takes_context else parameters)
 
 
-def wrap_task(task: Any, sender: type) -> Callable[..., Any]:
+def wrap_task(task: Any, sender: type, database: ApplicationDatabase | None = None) -> Callable[..., Any]:
     """Return the wrapper that a worker calls to run a job of this Django task.
 
-    `sender` is passed as the sender of the `task_started` and `task_finished` signals.
+    `sender` is passed as the sender of the `task_started` and `task_finished` signals. With a `database`, the task is
+    atomic.
     """
 
     def run(*args: Any, **kwargs: Any) -> Any:
         attempt = Attempt(task, sender, Arguments(args, kwargs))
         try:
-            return attempt.returned(attempt.call())
+            return attempt.returned(attempt.call() if database is None else attempt.call_atomically(database))
         except BaseException as error:
             attempt.raised(error)
             raise
@@ -176,6 +183,17 @@ class Attempt:
         task = self._result.task
         context: list[Any] = [base.TaskContext(task_result=self._result)] if task.takes_context else []
         return task.func(*context, *self._arguments.args, **self._arguments.kwargs)
+
+    def call_atomically(self, database: ApplicationDatabase) -> Any:
+        """Call the task's function in a transaction, with a receipt unless it is called without a job of its own."""
+
+        def call() -> Any:
+            value = self.call()
+            return value if isinstance(value, Verdict) else results.as_json(value)
+
+        run: Any = RUNNING.get()
+        has_own_job = hasattr(run, "claim") and run.claim.task == self._result.task.module_path
+        return call_atomically(app, database, run if has_own_job else None, call)
 
     def returned(self, value: Any) -> Any:
         """Handle the task's return value: send Django's `task_finished` signal and return the result to store.

@@ -62,9 +62,11 @@ class Backend(BaseTaskBackend):
             )
         )
         result = results.set_fields(results.ready_result(task, job.id, now, arguments), backend=self.alias)
-        connection: Any = (
-            find_django_transaction(lambda: app._transaction_writer.location) if job.in_transaction else None
-        )
+        connection: Any = None
+        if job.in_transaction:
+            connection = app._implicit_transaction() or find_django_transaction(
+                lambda: app._transaction_writer.location
+            )
         # Django does not support on_commit in manually managed transactions.
         if connection is not None and connection.in_atomic_block:
             connection.on_commit(UncommittedResult(result))
@@ -98,10 +100,15 @@ class Backend(BaseTaskBackend):
             job = app.job(UUID(str(result_id)))
         except ValueError:
             raise exceptions.TaskResultDoesNotExist(result_id) from None
+        # A job in the outbox cannot be in the store before the commit, and a lookup would wait for it.
+        if app._databases and (uncommitted := _find_uncommitted_result(str(job.id))):
+            return uncommitted
         try:
             info = job.info()
         except NotFound:
-            return _find_uncommitted_result(str(job.id))
+            if uncommitted := _find_uncommitted_result(str(job.id)):
+                return uncommitted
+            raise exceptions.TaskResultDoesNotExist(result_id) from None
         if info.task not in app.adopted:
             raise exceptions.TaskResultDoesNotExist(f"{result_id}: {info.task} is not a Django task in this process.")
         return results.stored_result(info, job.attempts if info.claims else ())
@@ -135,4 +142,4 @@ def _find_uncommitted_result(result_id: str) -> Any:
         for _, callback, *_ in connection.run_on_commit:
             if isinstance(callback, UncommittedResult) and callback.result.id == result_id:
                 return callback.result
-    raise exceptions.TaskResultDoesNotExist(result_id)
+    return None

@@ -23,7 +23,7 @@ from relet.settings.table import BY_NAME
 from relet.store.external_tx.location import StoreLocation, libpq_keywords
 from relet.store.open import sqlite_file
 
-_DJANGO_ONLY_KEYS = ("database", "imports", "cron_tz", "inline_tests")
+_DJANGO_ONLY_KEYS = ("database", "imports", "cron_tz", "inline_tests", "atomic_database", "atomic_name")
 _UTC_NAMES = ("UTC", "GMT", "UCT", "Universal", "Zulu")
 
 
@@ -40,7 +40,7 @@ def load() -> tuple[Settings, str | None]:
         given["url"] = Given(_resolve_relative_path(str(configured["url"])), "settings.RELET")
     elif "database" in configured or loaded.source("url") == "default":
         alias = configured.get("database", DEFAULT_DB_ALIAS)
-        given["url"] = Given(_url_of_alias(alias), f"settings.DATABASES[{alias!r}]")
+        given["url"] = Given(url(_checked_alias(alias)), f"settings.DATABASES[{alias!r}]")
     loaded = replace(loaded, given={**loaded.given, **given}).override({})
     return loaded, alias or _alias_of_url(loaded.url)
 
@@ -52,6 +52,12 @@ def imports() -> Sequence[str]:
     """
     names = _read_relet_setting().get("imports", ())
     return [names] if isinstance(names, str) else names
+
+
+def atomic_database() -> tuple[str, str]:
+    """Return the alias of the database for atomic tasks, and this store's name there. Raises SettingsError."""
+    configured = _read_relet_setting()
+    return _checked_alias(configured.get("atomic_database", DEFAULT_DB_ALIAS)), configured.get("atomic_name", "")
 
 
 def cron_zone() -> str | None:
@@ -96,13 +102,13 @@ def _read_relet_setting() -> dict[str, Any]:
     return configured
 
 
-def _url_of_alias(alias: str) -> str:
+def _checked_alias(alias: str) -> str:
     if alias not in connections:
         raise SettingsError(
             f"settings.RELET names the database {alias!r}, but DATABASES has only "
             f"{', '.join(connections)}. Use one of these aliases."
         )
-    return url(alias)
+    return alias
 
 
 def _resolve_relative_path(store_url: str) -> str:

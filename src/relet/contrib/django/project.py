@@ -134,7 +134,7 @@ class ProjectApp(App):
     def _delete_on_rollback(self, answers: Sequence[Enqueued]) -> None:
         if self.harness is not None:
             self.harness.catch_up()
-        if self.database is not None:
+        if self.database is not None or self._databases:
             super()._delete_on_rollback(answers)
 
 

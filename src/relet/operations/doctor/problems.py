@@ -34,6 +34,7 @@ _KINDS_BY_CHECK = {
     "limits": (Kind.LIMIT_UNDECLARED, Kind.LIMIT_PAUSED),
     "lines": (Kind.LINES_BLOCKED,),
     "inbox": (Kind.INBOX_STALLED,),
+    "outbox": (Kind.OUTBOX_STALLED,),
     "webhooks": (Kind.WEBHOOKS_UNSENT, Kind.WEBHOOK_FAILING),
 }
 """Maps the name of each `relet doctor` check to the kinds of problems that it reports.

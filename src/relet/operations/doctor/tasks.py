@@ -21,6 +21,7 @@ from relet.job.state import State
 from relet.operations.doctor.findings import Findings, note, ok, warning
 from relet.operations.matching import is_internal
 from relet.records.formatting import plural
+from relet.store.external_tx.application import ApplicationDatabase
 from relet.store.port.insights import Insights
 from relet.store.port.rows import JobFilter, JobRow
 
@@ -124,3 +125,14 @@ def check_timeouts(tasks: Mapping[str, Any]) -> Findings:
             f"{plural(len(without_timeout), 'task has', 'tasks have')} no timeout: {names}",
             '@app.task(timeout="5m")',
         )
+
+
+def check_pools(databases: Sequence[ApplicationDatabase], slots: int) -> Findings:
+    """Report a connection pool that is too small if all of a worker's slots run atomic tasks."""
+    for database in databases:
+        if (size := database.pool_size()) is not None and size < slots:
+            yield warning(
+                "atomic tasks",
+                f"a worker runs up to {slots} jobs at once, but the engine's pool has only {plural(size, 'connection')}",
+                f"raise pool_size, or set slots to {size}. Until then, atomic tasks wait for a connection",
+            )

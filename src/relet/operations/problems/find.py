@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from relet.formats.moment import from_at
 from relet.formats.redact import urls_to_hosts
 from relet.formats.textsafe import one_line
-from relet.operations.problems import deliveries, failures, inbox, jobs, queues, runs, schedules, store, workers
+from relet.operations.problems import deliveries, failures, inbox, jobs, outbox, queues, runs, schedules, store, workers
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.alerts import Silence
@@ -41,6 +41,7 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     failures.dead_letters,
     schedules.schedule_problems,
     inbox.stalled_inbox,
+    outbox.stalled_outbox,
     deliveries.webhook_problems,
     deliveries.failing_alerts,
     store.node_problems,

@@ -47,6 +47,7 @@ class Kind(StrEnum):
     SEAT_AT_RISK = auto()
     LONG_RUN = auto()
     INBOX_STALLED = auto()
+    OUTBOX_STALLED = auto()
     WEBHOOKS_UNSENT = auto()
     WEBHOOK_FAILING = auto()
     OLD_STORE = auto()

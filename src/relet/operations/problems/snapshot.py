@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +19,7 @@ from relet.rules.monitoring.run_conditions import LiveWorker
 from relet.rules.schedules.schedule import Mode
 from relet.runtime.clock import MINUTE
 from relet.runtime.forksafe import cached_property
+from relet.store.external_tx.application import ApplicationDatabase
 from relet.store.port.problems import ProblemFacts, RunningJob
 from relet.store.port.rows import BreakerRow, SessionRow
 from relet.store.port.store import Store
@@ -62,6 +63,8 @@ class Snapshot(msgspec.Struct, dict=True):
 
     Only CLI commands set this, because the folder differs between hosts.
     """
+    databases: Sequence[ApplicationDatabase] = ()
+    """The application's databases that have an outbox, if this process has loaded the app."""
 
     @cached_property
     def runs(self) -> list[RunningJob]:
@@ -112,6 +115,7 @@ def read_snapshot(
     schedules: int = MAX_SCHEDULES,
     project: Path | None = None,
     alert_after_us: int = DEFAULT_ALERT_AFTER_US,
+    databases: Sequence[ApplicationDatabase] = (),
 ) -> Snapshot:
     """Read the store's state with a few bounded queries.
 
@@ -140,7 +144,13 @@ def read_snapshot(
         url=url,
         alert_after_us=alert_after_us,
         project=project,
+        databases=databases or databases_of(declared or {}),
     )
+
+
+def databases_of(tasks: Mapping[str, Any]) -> Sequence[ApplicationDatabase]:
+    """Return the databases that the app of these tasks has named."""
+    return next((task.app._databases for task in tasks.values()), ())
 
 
 def _live_worker(row: SessionRow, worker: WorkerInfo) -> LiveWorker:

@@ -16,7 +16,8 @@ from relet.store.db.keyring import keyring_of
 from relet.store.db.secret_columns import READ_MEMBERS, TABLES, SecretColumn
 
 _ALWAYS_DECRYPTED = frozenset(
-    ("claim_lane", "claim_wide", "session_claim", "once_row", "bulk_rows", "bulk_lease", "alert_destination")
+    {"claim_lane", "claim_wide", "session_claim", "once_row", "bulk_rows", "bulk_lease", "alert_destination"}
+    | {"outbox_reports"}
 )
 """The SQL statements whose results are always decrypted, even for a user who may not see encrypted values.
 
@@ -26,6 +27,7 @@ For such a user, all other results stay encrypted (see `Cipher.concealing`). The
 - A repeated HTTP request must get the same response as the first time.
 - Every user may see what kind of change a bulk action makes. Its other details are hidden before they are displayed.
 - The credentials of an alert channel are read only in order to send alerts to it.
+- A worker's report of rows that are stuck in the outbox holds no job's data.
 """
 
 

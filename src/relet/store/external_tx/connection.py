@@ -11,6 +11,9 @@ from relet.store.external_tx.identity import Endpoint
 Engine = Literal["sqlite", "postgres"]
 
 NO_TRANSACTION_ADVICE = "Begin a transaction, or omit tx to commit the job on its own."
+OUTBOX_ADVICE = (
+    "With Django or SQLAlchemy, an outbox lets jobs join a transaction of any database. See the guide on transactions."
+)
 
 SAVEPOINT = "savepoint relet_enqueue"
 ROLL_BACK = "rollback to savepoint relet_enqueue"

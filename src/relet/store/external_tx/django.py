@@ -5,7 +5,8 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from functools import cache
 from threading import current_thread
 from typing import Any, TypeVar, cast
 from weakref import WeakSet
@@ -153,11 +154,17 @@ class OrmConnections:
 
 
 async def has_orm_transaction(
-    location: StoreLocation, known: OrmConnections, *, in_test: bool = False, anywhere: bool = False
+    location: StoreLocation,
+    known: OrmConnections,
+    *,
+    in_test: bool = False,
+    anywhere: bool = False,
+    find_outbox: Callable[[], object | None] | None = None,
 ) -> bool:
     """Return whether this async code runs inside a Django transaction on the store's database.
 
-    With `anywhere`, an `atomic()` block on any other database counts too.
+    With `anywhere`, an `atomic()` block on any other database counts too. So does a transaction that `find_outbox`
+    returns.
 
     The check has to run in the separate thread that Django uses for async ORM calls. If that thread is blocked, it may
     be waiting for this very code, and waiting for it would deadlock. The result is then False.
@@ -171,9 +178,13 @@ async def has_orm_transaction(
 
     def find() -> object | None:
         known.add_current_thread()
-        return (anywhere and open_atomic_block()) or find_django_transaction(lambda: location, in_test=in_test)
+        return (
+            (find_outbox and find_outbox())
+            or (anywhere and open_atomic_block())
+            or find_django_transaction(lambda: location, in_test=in_test)
+        )
 
-    if not anywhere and not any(
+    if not (anywhere or find_outbox) and not any(
         _has_store_address(wrapper, location, in_test) or _may_have_other_address(wrapper, location, in_test)
         for wrapper in sys.modules["django.db"].connections.all()
     ):
@@ -267,3 +278,26 @@ def _has_written(wrapper: Any) -> bool:
         return wrapper.vendor == "sqlite" and raw.in_transaction
     sql = "select pg_current_xact_id_if_assigned() is not null"
     return raw.info.transaction_status != _IDLE and raw.execute(sql).fetchone()[0]
+
+
+def warn_of_escaped_writes(task: str, block: ExitStack) -> None:
+    """Until `block` closes, warn if this thread writes through Django, whose connection is not `ctx.transaction()`."""
+
+    def watch(execute: Callable[..., Any], sql: object, *more: Any) -> Any:
+        if isinstance(sql, str) and sql.startswith(("INSERT ", "UPDATE ", "DELETE ")):
+            _warn_once_of_escaped_write(task)
+        return execute(sql, *more)
+
+    for wrapper in sys.modules["django.db"].connections.all() if has_django() else ():
+        wrapper.execute_wrappers.append(watch)
+        # Django's own `execute_wrapper` removes the last one, which may be one that a new connection has installed.
+        block.callback(wrapper.execute_wrappers.remove, watch)
+
+
+@cache
+def _warn_once_of_escaped_write(task: str) -> None:
+    _LOG.warning(
+        "task %s writes through Django inside ctx.transaction(). Django uses another connection, so a retry repeats "
+        "that write. To write exactly once through Django, give the task the option atomic=True instead.",
+        task,
+    )

@@ -49,6 +49,14 @@ class DatabaseIdentity:
     def compare(self, endpoint: Endpoint, rows: Iterable[Iterable[Any]]) -> bool:
         """Return whether the application's connection leads to the store's database. Cache the answer for `endpoint`.
 
+        See `is_store`. Raises StoreUnavailable.
+        """
+        is_same = self._verdicts[endpoint] = self.is_store(rows)
+        return is_same
+
+    def is_store(self, rows: Iterable[Iterable[Any]]) -> bool:
+        """Return whether the application's connection leads to the store's database.
+
         `rows` is what the query `IDENTITY_SQL` returned on the application's connection. This method runs the same
         query on a new connection to the store, and compares the results. It cannot reuse an earlier result, because a
         server restart changes the result. Raises StoreUnavailable.
@@ -65,8 +73,7 @@ class DatabaseIdentity:
                 f"The store {address.shown} cannot be reached, so Relet cannot check that your transaction belongs to "
                 "its database. Nothing was written. Check the store's URL, and try again."
             ) from error
-        is_same = self._verdicts[endpoint] = [tuple(row) for row in rows] == own
-        return is_same
+        return [tuple(row) for row in rows] == own
 
     def _own_endpoints(self) -> list[Endpoint]:
         from psycopg.conninfo import conninfo_to_dict

@@ -18,7 +18,7 @@ from relet.errors import UsageError
 from relet.introspection.asyncpg import has_connection_address
 from relet.introspection.sqlalchemy import binds_of, engine_isolation_level
 from relet.store.db.db_connection import Params
-from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, RELEASE, AfterCommit, Engine
+from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, OUTBOX_ADVICE, RELEASE, AfterCommit, Engine
 from relet.store.external_tx.identity import Endpoint, driver_endpoint
 
 _ENGINES: dict[str, Engine] = {"sqlite": "sqlite", "postgresql": "postgres"}
@@ -97,7 +97,7 @@ class SqlalchemyConnection:
         if name not in _ENGINES:
             raise UsageError(
                 f"The SQLAlchemy connection passed as tx uses {name}, in which Relet cannot store jobs. "
-                "Use SQLite or PostgreSQL."
+                f"Use SQLite or PostgreSQL. {OUTBOX_ADVICE}"
             )
         return _ENGINES[name]
 

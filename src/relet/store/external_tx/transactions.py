@@ -19,6 +19,7 @@ from relet.store.db.moved import moved_error
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.db.tables import missing_table_error
 from relet.store.external_tx.connection import (
+    OUTBOX_ADVICE,
     RELEASE,
     ROLL_BACK,
     SAVEPOINT,
@@ -29,10 +30,12 @@ from relet.store.external_tx.connection import (
 from relet.store.external_tx.dialect import Dialect, keyless_script, normalize_rows, postgres_dialect, sqlite_dialect
 from relet.store.external_tx.identity import IDENTITY_SQL
 from relet.store.external_tx.location import StoreLocation
+from relet.store.flows.delivery import store_event
 from relet.store.jobs.enqueue import EnqueueScript, enqueue_script, starts_waiting
 from relet.store.jobs.enqueue_routes import POSTGRES_CALLER_ROUTES, Route, choose_route
 from relet.store.jobs.single_enqueue import enqueue_single
 from relet.store.open import is_cluster, store_location
+from relet.store.port.flows import NewEvent
 from relet.store.port.values import Enqueued
 
 if TYPE_CHECKING:
@@ -100,6 +103,14 @@ class Transactions:
         Raises UsageError if `tx` is not a usable transaction on the store's database.
         """
         return self._run(tx, partial(self._enqueue_steps, jobs, batches))
+
+    def emit(self, tx: Any, event: NewEvent) -> int:
+        """Write an event in the transaction of `tx`, and return how many flow steps are waiting for it."""
+        return self.write(tx, partial(store_event, event))
+
+    async def aemit(self, tx: Any, event: NewEvent) -> int:
+        """The async version of `emit`."""
+        return await self.awrite(tx, partial(store_event, event))
 
     def write(self, tx: Any, script: Callable[[], SqlScript[T]]) -> T:
         """Execute the SQL statements that the generator `script` yields in the transaction of `tx`, and return its
@@ -170,13 +181,13 @@ class Transactions:
             if isinstance(statement, str):
                 work = external.execute(statement, {})
                 if statement == ROLL_BACK:
-                    work = _await_despite_cancellation(wait_for(work, ROLLBACK_TIMEOUT_S))
+                    work = await_despite_cancellation(wait_for(work, ROLLBACK_TIMEOUT_S))
                 return normalize_rows(await work)
             sql, rows = self._prepared(statement)
             # Let the short statement that enqueues a single job finish, even if the async task is cancelled.
             # A single-job enqueue has no savepoint, so interrupting it could abort the caller's whole transaction.
             if statement.name == "enqueue_single":
-                return normalize_rows(await _await_despite_cancellation(external.execute(sql, rows[0])))
+                return normalize_rows(await await_despite_cancellation(external.execute(sql, rows[0])))
             if statement.fetch:
                 return [result_row for row in rows for result_row in normalize_rows(await external.execute(sql, row))]
             await external.execute_each(sql, rows)
@@ -223,7 +234,8 @@ class Transactions:
     def _other_database_error(self) -> UsageError:
         return UsageError(
             f"tx is connected to a different database than the store {self._shown_url()}, so no worker would find the "
-            "job. Nothing was written. Pass a connection to the store's database, or omit tx and enqueue after your commit."
+            "job. Nothing was written. Pass a connection to the store's database, or omit tx and enqueue after your "
+            f"commit. {OUTBOX_ADVICE}"
         )
 
     def _explain_missing_tables(self, steps: ExternalScript[T]) -> ExternalScript[T]:
@@ -249,7 +261,7 @@ class Transactions:
     def _enqueue_steps(
         self, jobs: Sequence[NewJob], batches: Sequence[NewBatch], after_commit: AfterCommit | None
     ) -> ExternalScript[list[Enqueued]]:
-        jobs = jobs if self._cipher is None else self._cipher.encrypt_jobs(jobs)
+        jobs = jobs if self.cipher is None else self.cipher.encrypt_jobs(jobs)
         if self.location.engine == "sqlite":
             return (yield from _in_savepoint(enqueue_script(jobs, batches)))
         # Check that the SQL function `enqueue_single` exists, as calling a missing one aborts the caller's transaction.
@@ -288,7 +300,8 @@ class Transactions:
             after_commit(self._dialect.texts["notifications_send"], {"notifications": f"[{notifications}]"})
 
     @cached_property
-    def _cipher(self) -> Cipher | None:
+    def cipher(self) -> Cipher | None:
+        """The cipher for stored values, or None if no encryption keys are set."""
         if not self._keys:
             return None
         from relet.store.db.cipher import Cipher
@@ -296,8 +309,8 @@ class Transactions:
         return Cipher(self._keys)
 
     def _prepared(self, step: SqlStep) -> tuple[str, Sequence[Params]]:
-        if self._cipher is not None:
-            step = step._replace(rows=[self._cipher.encrypt_parameters(step.name, row) for row in step.rows])
+        if self.cipher is not None:
+            step = step._replace(rows=[self.cipher.encrypt_parameters(step.name, row) for row in step.rows])
         return self._dialect.prepared(step)
 
     @cached_property
@@ -314,13 +327,14 @@ class Transactions:
         if is_cluster(self.location.url):
             raise UsageError(
                 "The jobs are kept in a cluster, which cannot replicate the transaction of another connection. "
-                "Nothing was written. Use app.transaction(), or enqueue after your commit."
+                f"Nothing was written. Use app.transaction(), or enqueue after your commit. {OUTBOX_ADVICE}"
             )
         if external.engine != self.location.engine:
             names = {"sqlite": "SQLite", "postgres": "PostgreSQL"}
             raise UsageError(
                 f"tx is connected to {names[external.engine]}, and the jobs are kept in {names[self.location.engine]}. "
-                "A job can only be written in a transaction of the store's own database. Nothing was written."
+                "A job can only be written in a transaction of the store's own database. Nothing was written. "
+                f"{OUTBOX_ADVICE}"
             )
 
     def _check_file(self, external: ExternalConnection, kind: str) -> None:
@@ -337,7 +351,7 @@ class Transactions:
             if not self.location.is_file(external.execute("pragma database_list", {})):
                 raise UsageError(
                     f"tx is connected to a different file than the store {self.location.url}. A job can only be "
-                    "written in a transaction of the store's own file. Nothing was written."
+                    f"written in a transaction of the store's own file. Nothing was written. {OUTBOX_ADVICE}"
                 )
             self._check_library(kind)
         if list(external.execute("select 1 from sqlite_master where name = 'relet_job'", {})):
@@ -442,7 +456,7 @@ async def _adrive(steps: ExternalScript[T], run: Callable[[SqlOrStep], Awaitable
         return done.value
 
 
-async def _await_despite_cancellation(work: Awaitable[T]) -> T:
+async def await_despite_cancellation(work: Awaitable[T]) -> T:
     """Await `work` to its end even if the current task is cancelled, and raise the cancellation afterwards.
 
     The cancellation is delayed by at most `ROLLBACK_TIMEOUT_S`. One `asyncio.shield` would not be enough, because

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Collection, Generator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import accumulate
@@ -74,7 +74,7 @@ def _process_rows(builder: InboxJobBuilder, tx: Tx, selection: Selection) -> Inb
     errors |= _enqueue_each(tx, [(row, job) for row, job in jobs.items() if row not in waiting], waiting)
     rejections = [builder.reject(row, error) for row, error in errors.items()]
     if rejections:
-        _write_dead_letters(tx, rejections)
+        write_dead_letters(tx, rejections)
     if done := [{"n": row.id} for row in rows if row not in waiting]:
         tx.many("inbox_delete", done)
     return InboxBatch(len(rows), rejections, has_more=len(chosen) < len(candidates) or len(chosen) >= selection.limit)
@@ -105,12 +105,17 @@ def _wait_for_closed_queues(tx: Tx, jobs: dict[InboxRow, NewJob], were_closed: s
 
     SQL clients insert these rows into the table `inbox` in order to enqueue jobs.
     """
-    queues = [{"queue": name} for name in sorted({job.queue for job in jobs.values()})]
-    closed = {name for name, by, _, _ in tx.each("enqueue_closed", queues) if by is not None} if queues else set[str]()
+    closed = closed_among(tx, {job.queue for job in jobs.values()})
     waiting = {row for row, job in jobs.items() if job.queue in closed or job.queue in were_closed}
     if waiting:
         tx.many("inbox_wait_for_queue", [{"n": row.id, "queue": jobs[row].queue} for row in waiting])
     return waiting
+
+
+def closed_among(tx: Tx, names: Collection[str]) -> set[str]:
+    """Return those of these queues that refuse new jobs."""
+    queues = [{"queue": name} for name in sorted(names)]
+    return {name for name, by, _, _ in tx.each("enqueue_closed", queues) if by is not None} if queues else set()
 
 
 def _enqueue_each(tx: Tx, jobs: Sequence[tuple[InboxRow, NewJob]], waiting: set[InboxRow]) -> dict[InboxRow, Exception]:
@@ -151,7 +156,8 @@ def _undone_if_refused(tx: Tx) -> Generator[None]:
     tx.connection.execute("release savepoint relet_inbox")
 
 
-def _write_dead_letters(tx: Tx, rejections: Sequence[InboxRejection]) -> None:
+def write_dead_letters(tx: Tx, rejections: Sequence[InboxRejection]) -> None:
+    """Store jobs that could not be enqueued as dead letters."""
     jobs = [rejection.job for rejection in rejections]
     tx.many("enqueue_job", [job_params(job) for job in (jobs if tx.cipher is None else tx.cipher.encrypt_jobs(jobs))])
     dead = [

@@ -38,6 +38,7 @@ from relet.store.port.limits import LimitPort
 from relet.store.port.maintenance import MaintenancePort
 from relet.store.port.metrics import MetricsPort
 from relet.store.port.order import OrderPort
+from relet.store.port.outbox import OutboxPort
 from relet.store.port.schedules import SchedulePort
 from relet.store.port.values import (
     ClaimRequest,
@@ -167,6 +168,7 @@ class Store(
     LeadershipPort,
     WebhookPort,
     InboxPort,
+    OutboxPort,
     FingerprintPort,
     AdapterPort,
     AlertPort,

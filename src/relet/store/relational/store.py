@@ -30,6 +30,7 @@ from relet.store.jobs.fingerprints import FingerprintMethods
 from relet.store.jobs.inbox import InboxMethods
 from relet.store.jobs.late_jobs import LateJobMethods
 from relet.store.jobs.maintenance import MaintenanceMethods
+from relet.store.jobs.outbox import OutboxMethods
 from relet.store.jobs.recovery import SessionMethods
 from relet.store.jobs.turn import write_job_updates, write_settles
 from relet.store.jobs.unique import needs_resolving
@@ -80,6 +81,7 @@ class RelationalStore(
     PauseMethods,
     WebhookMethods,
     InboxMethods,
+    OutboxMethods,
     FingerprintMethods,
     AdapterMethods,
     AlertMethods,

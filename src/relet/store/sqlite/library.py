@@ -132,7 +132,8 @@ class Libraries:
             raise SelfDeadlock(
                 f"SQLite store {url}: the calling code has its own transaction open on this file, so this call would "
                 "wait forever. Nothing was done. To write a job in that transaction, use task.options(tx=connection) "
-                "or wrap the code in app.bind(connection). Otherwise make this call after the commit."
+                "or wrap the code in app.bind(connection). To change a schedule in it, pass tx=connection. Otherwise "
+                "make this call after the commit."
             )
 
     def is_first_report(self, path: Path, gone: tuple[int, int] | None) -> bool:

@@ -226,7 +226,7 @@ class ChildJobServer:
             # The worker's stop message may still be unread, so sleep to give the GIL to the thread that reads it.
             # This may be that thread's last chance, because native code in the job can hold the GIL indefinitely.
             pause(HALT_WAIT_US)
-        if run.stop is None or not run.begun:
+        if run.stop is None or not run.begun or run.is_concluding:
             return
         if self._interrupt is not None:
             self._interrupt()

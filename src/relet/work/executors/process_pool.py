@@ -333,7 +333,7 @@ class ProcessPool:
             if done.answer is not None:
                 self._runner.end_elsewhere(run, done.outcome, done.answer, done.committed)
             else:
-                stop = run.stop
+                stop = None if done.outcome.is_committed else run.stop
                 self._runner.end(run, done.outcome if stop is None else Outcome(stop.ended, error=stop.reason))
         child.jobs_done += 1
         is_reusable = done.clean and child.bounds.reusable and child.jobs_done != self._jobs_per_child

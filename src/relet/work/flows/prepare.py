@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.app import App
+from relet.app.tasks.atomic import in_atomic_transaction
 from relet.app.tasks.awaitables import with_awaited_result, with_awaited_result_async
 from relet.app.tasks.hooks import wrap_in_hooks
 from relet.app.tasks.options import CallSpec, TaskSpec, parse_task_options
@@ -37,6 +38,7 @@ STEP_OPTIONS = (
     "max_crashes",
     "job_options",
     "searchable",
+    "atomic",
 )
 """The options that a task may have if a flow runs it with `flow.step`.
 
@@ -122,13 +124,11 @@ class StepFactory:
         job_options = call.task._call_options.job_options
         if (registered := self._registered.get(task.name)) is None:
             hooks = [hook for hook in task._hooks.runs if task.name in hook.tasks]
-            fn = (
-                with_awaited_result(task.fn)
-                if not task.is_async
-                else with_awaited_result_async(task.fn)
-                if hooks
-                else task.fn
-            )
+            fn = in_atomic_transaction(self.app, task._spec.atomic, task.fn, is_job=True)
+            if not task.is_async:
+                fn = with_awaited_result(fn)
+            elif hooks:
+                fn = with_awaited_result_async(fn)
             registered = self._registered[task.name] = RegisteredTask(
                 task, wrap_in_hooks(fn, hooks, is_async=task.is_async)
             )

@@ -19,6 +19,7 @@ from uuid import UUID, uuid5
 from msgspec.structs import replace
 
 from relet.app.handles import Job
+from relet.app.tasks.atomic import ReceiptKey
 from relet.app.tasks.awaitables import PLAIN_RESULT_TYPES, await_result
 from relet.context import Context
 from relet.context.run_info import RunInfo
@@ -188,6 +189,14 @@ class StepTry(Run):
         if outcome.defect and _contains_job_handle(value):
             return replace(outcome, error=f"{outcome.error} {_USE_START}")
         return outcome
+
+    @property
+    def receipt_key(self) -> ReceiptKey:
+        return ReceiptKey(self._idempotency_key(), self.row.job_id, self.row.round)
+
+    def begin_commit(self) -> None:
+        Run.begin_commit(self)
+        self.has_returned = True  # If the commit gets no answer, an undo must not skip this step.
 
     def _step_hooks(self) -> AbstractContextManager[object]:
         """Enter the hooks that integrations have registered for all steps."""

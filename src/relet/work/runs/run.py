@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
+from relet.app.tasks.atomic import ReceiptKey
 from relet.codec import may_have_input, with_input
 from relet.errors import LeaseLost, OutcomeUnknown, PayloadError, Refused, Verdict
 from relet.formats.envelope import key_of
@@ -81,6 +82,8 @@ class Run(RunContextBackend):
     """Identifies the log lines and costs that were already saved when the task's `ctx.transaction()` committed."""
     is_concluding = False
     """True once the function has ended and the task's own transaction is being committed or rolled back."""
+    atomic_outcome: Outcome | None = None
+    """The success of an atomic task, from the moment at which its commit is confirmed."""
     _completed_args: str | None = None
     _lacked_fields: Sequence[str] | None = None
     """The fields of the job that this code would drop, once a job with another fingerprint has been compared."""
@@ -301,15 +304,14 @@ class Run(RunContextBackend):
         """Return the outcome of a run whose function returned `value`."""
         if self.stop is not None:
             return self._stop_outcome(self.stop)
+        if self.atomic_outcome is not None:
+            return self.atomic_outcome
         if value is None and self.registered.none_outcome is not None:
             return self.registered.none_outcome
         if isinstance(value, Verdict):
             return verdict(value, self.now())
         try:
-            result = self.registered.codec.encode_result(value)
-            if change := self.registered.codec.change_without_hint(value, result):
-                _LOG.warning("task %s has no return type hint: %s. Add a return type hint.", self.claim.task, change)
-            return Outcome(_SUCCESS, result)
+            return Outcome(_SUCCESS, self.encode_result(value))
         except PayloadError as error:
             return unserialisable_result(error)
         except BaseException as error:  # noqa: BLE001  encoding calls the user's own classes
@@ -320,6 +322,8 @@ class Run(RunContextBackend):
         """Return the outcome of a run whose function, or a hook around it, raised `error`."""
         if self.stop is not None:
             return self._stop_outcome(self.stop)
+        if self.atomic_outcome is not None:
+            return self.atomic_outcome
         task_verdict = verdict_in(error)
         if task_verdict is not None:
             return verdict(task_verdict, self.now())
@@ -339,6 +343,29 @@ class Run(RunContextBackend):
         outcome = failure(error, retryable=retryable, spares=spares, defect=defect)
         return replace(outcome, retry_after_us=retry_after_us(error, self.now()))
 
+    # ── the AtomicRun protocol ────────────────────────────────────────────────────────────────────────────────────
+    @property
+    def receipt_key(self) -> ReceiptKey:
+        return ReceiptKey(self.context.idempotency_key, self.claim.job_id)
+
+    def encode_result(self, value: Any) -> str:
+        result = self.registered.codec.encode_result(value)
+        if change := self.registered.codec.change_without_hint(value, result):
+            _LOG.warning("task %s has no return type hint: %s. Add a return type hint.", self.claim.task, change)
+        return result
+
+    def decode_result(self, result: str) -> Any:
+        return self.registered.codec.decode_result(result)
+
+    def begin_commit(self) -> None:
+        self.context.raise_if_cancelled()
+        self.context.lease.check()
+        self.is_concluding = True
+
+    def confirm_commit(self, result: str) -> None:
+        self.atomic_outcome = Outcome(_SUCCESS, result, is_committed=True)
+
+    # ── the outcome ───────────────────────────────────────────────────────────────────────────────────────────────
     @property
     def _breaker_names(self) -> tuple[str, ...]:
         """The names of the circuit breakers of this job's task and queue.
@@ -380,7 +407,7 @@ class Run(RunContextBackend):
             self._info.crashes = 0
 
     def _stop_outcome(self, stop: RunStop) -> Outcome:
-        return Outcome(stop.ended, error=storable(clip(stop.reason, REASON_CHARS)))
+        return self.atomic_outcome or Outcome(stop.ended, error=storable(clip(stop.reason, REASON_CHARS)))
 
     def settle(self, outcome: Outcome, rng: Rng) -> Settle:
         """Decide the job's next state from this run's outcome and the retry policy. Return the change to save."""

@@ -361,7 +361,7 @@ class Runner:
             return
         stop = run.stop or RunStop(Ended.RELEASE, "abandoned")
         error = ", and ".join(filter(None, (stop.reason, "did not stop within the grace period")))
-        if not self.end(run, Outcome(stop.ended, error=error)):
+        if not self.end(run, run.atomic_outcome or Outcome(stop.ended, error=error)):
             return
         self.abandoned += 1
         self._emit_for_run("job.abandoned", run)

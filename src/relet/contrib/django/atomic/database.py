@@ -1,0 +1,135 @@
+"""One of Django's databases, as atomic tasks and the outbox use it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Mapping
+from contextlib import closing, contextmanager
+from typing import TYPE_CHECKING, Any
+
+from django.db import DEFAULT_DB_ALIAS, InterfaceError, OperationalError, connections, transaction
+
+from relet.errors import UsageError
+from relet.logs import get_logger
+from relet.store.db.statements import rename
+from relet.store.external_tx.application import (
+    ApplicationDatabase,
+    AtomicTransaction,
+    Sql,
+    checked_vendor,
+    is_lasting_sqlite_error,
+)
+from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE
+from relet.store.external_tx.location import StoreLocation
+from relet.store.external_tx.transactions import kind_of
+
+if TYPE_CHECKING:
+    from relet.app import App
+
+_LOG = get_logger("relet.atomic")
+
+
+class Database(ApplicationDatabase):
+    """Names one of Django's databases for the atomic tasks and the outbox of an `App` that you have created yourself.
+
+    The project's own `relet.contrib.django.app` needs no such call.
+
+    - `alias`: the database's key in DATABASES.
+    - `name`: needed only if several Relet stores share this database. Give each a different one.
+    """
+
+    migration_advice = 'Add "relet.contrib.django.atomic" to INSTALLED_APPS, and run: manage.py migrate.'
+
+    def __init__(self, app: App, alias: str = DEFAULT_DB_ALIAS, *, name: str = "") -> None:
+        super().__init__(name)
+        self.alias = alias
+        app._add_database(self)
+
+    def begin(self, bound: object | None) -> AtomicTransaction:  # noqa: ARG002  Django finds the caller's transaction
+        return _Transaction(self, connections[self.alias])
+
+    def implicit_transaction(self) -> object | None:
+        connection: Any = connections[self.alias]
+        return connection if _is_in_transaction(connection) else None
+
+    def sql_in(self, tx: object) -> Sql | None:
+        if kind_of(tx) != "django" or getattr(tx, "alias", None) != self.alias:
+            return None
+        if not _is_in_transaction(tx):
+            raise UsageError(
+                "The Django connection passed as tx has no open transaction, so a rollback would not remove the job. "
+                f"Nothing was written. {NO_TRANSACTION_ADVICE}"
+            )
+        return _sql_on(tx)
+
+    def holds_store(self, sql: Sql, location: StoreLocation) -> bool:
+        connection: Any = connections[self.alias]
+        # Relet cannot write jobs through psycopg2, but the outbox works with every driver.
+        return connection.Database.__name__ != "psycopg2" and super().holds_store(sql, location)
+
+    @contextmanager
+    def connect(self) -> Generator[Sql]:
+        connection: Any = connections[self.alias].copy()
+        connection.settings_dict["OPTIONS"].pop("pool", None)
+        connection.settings_dict["AUTOCOMMIT"] = True
+        with closing(connection):
+            connection.ensure_connection()
+            # With DEBUG, Django's usual cursor would log every poll.
+            yield _sql_on(connection, lambda: connection.make_cursor(connection.create_cursor()))
+
+    def is_outage(self, error: Exception) -> bool:
+        return isinstance(error, OperationalError | InterfaceError) and not is_lasting_sqlite_error(error.__cause__)
+
+
+class _Transaction(AtomicTransaction):
+    """An `atomic()` block."""
+
+    def __init__(self, database: Database, connection: Any) -> None:
+        super().__init__(database, _sql_on(connection))
+        self.connection = connection
+        self.is_nested = _is_in_transaction(connection)
+        self._block: Any = transaction.atomic(database.alias)
+        self._block.__enter__()
+        self._is_open = True
+        self._confirm: Callable[[], None] = lambda: None
+        if not self.is_nested:
+            connection.on_commit(self._on_committed)  # This comes before the task's own hooks, which may raise.
+
+    def flush(self) -> None:
+        """Do nothing, because Django holds no changes back."""
+
+    def commit(self, confirm: Callable[[], None]) -> None:
+        self._confirm = confirm
+        self._is_open = False
+        try:
+            self._block.__exit__(None, None, None)
+        except Exception:
+            if not self.is_committed:
+                raise
+            _LOG.exception("an on_commit hook has failed. The atomic task's writes are committed, so it has succeeded.")
+        if self.is_nested:
+            self._on_committed()
+
+    def _on_committed(self) -> None:
+        self.is_committed = True
+        self._confirm()
+
+    def close(self) -> None:
+        if self._is_open:
+            self._is_open = False
+            self._block.__exit__(Exception, None, None)
+
+
+def _is_in_transaction(connection: Any) -> bool:
+    autocommit = connection.settings_dict["AUTOCOMMIT"] if connection.connection is None else connection.autocommit
+    return connection.in_atomic_block or not autocommit
+
+
+def _sql_on(connection: Any, new_cursor: Callable[[], Any] | None = None) -> Sql:
+    def execute(statement: str, params: Mapping[str, object]) -> tuple[list[Any], int]:
+        values: list[object] = []
+        statement = rename(statement, lambda name: values.append(params[name]) or "%s")
+        with (new_cursor or connection.cursor)() as cursor:
+            cursor.execute(statement, values)
+            return (list(cursor.fetchall()) if cursor.description else []), cursor.rowcount
+
+    return Sql(checked_vendor(connection.vendor), execute)

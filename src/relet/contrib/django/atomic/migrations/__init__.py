@@ -1,0 +1,1 @@
+"""The migrations that create the receipts and the outbox."""

@@ -1,0 +1,90 @@
+"""Write the jobs and events that workers relay from the outbox in the application's database."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import groupby
+
+import msgspec
+from msgspec.structs import replace
+
+from relet.formats.envelope import key_of
+from relet.job.job import NewJob
+from relet.store.db.contention import StoreMethods, retry_transient
+from relet.store.db.db_connection import Tx, now_in
+from relet.store.db.script import run_script
+from relet.store.flows.delivery import store_event
+from relet.store.jobs.enqueue import enqueue_in
+from relet.store.jobs.inbox import closed_among, write_dead_letters
+from relet.store.port.inbox import InboxRejection
+from relet.store.port.outbox import MAX_WAIT_US, OutboxEntry, OutboxStall
+from relet.store.port.values import Enqueued
+
+REPORTS = "outbox-stalls"
+"""The key of the workers' reports among the store's expiring values."""
+
+
+class OutboxMethods(StoreMethods):
+    """The SQL implementation of `OutboxPort`."""
+
+    @abstractmethod
+    def _resolve_after_commit(self, jobs: Sequence[NewJob], answers: Sequence[Enqueued] = ()) -> None:
+        """Check the dependencies and limits of jobs that were just committed."""
+
+    @retry_transient
+    def enqueue_relayed(self, entries: Mapping[str, OutboxEntry]) -> bool:
+        answers: list[Enqueued] = []
+        with self._db.write() as tx:
+            ((is_locked,),) = tx.all("inbox_lock")
+            if not is_locked:
+                return False
+            new = [entries[token] for token in _record_tokens(tx, entries)]
+            for event, group in groupby(new, lambda entry: entry.event):
+                if event is None:
+                    calls = list(group)
+                    jobs = [job for call in calls for job in call.jobs]
+                    answers += enqueue_in(tx, jobs, [batch for call in calls for batch in call.batches])
+                else:
+                    run_script(tx, store_event(event))
+        self._resolve_after_commit([job for entry in new for job in entry.jobs], answers)
+        return True
+
+    @retry_transient
+    def reject_relayed(self, token: str, entry: OutboxEntry, error: str) -> bool:
+        jobs = [replace(job, options=replace(job.options, batch=None)) for job in entry.jobs]
+        with self._db.write() as tx:
+            if not _record_tokens(tx, [token]):
+                return False
+            write_dead_letters(tx, [InboxRejection(job, error, "") for job in jobs])
+        return True
+
+    @retry_transient
+    def closed_queues(self, names: Collection[str]) -> set[str]:
+        with self._db.read() as tx:
+            return closed_among(tx, names)
+
+    @retry_transient
+    def rounds_of_open_jobs(self, job_ids: Sequence[bytes]) -> dict[bytes, int]:
+        with self._db.read() as tx:
+            return dict(tx.each("receipt_job", [{"job_id": job_id} for job_id in job_ids]))
+
+    def report_outbox(self, reporter: str, stall: OutboxStall, keep_us: int) -> None:
+        value = msgspec.json.encode(stall).decode()
+        self._write_one("adapter_value_put", key=REPORTS, field=reporter, value=value, keep_us=keep_us)
+
+    @retry_transient
+    def outbox_stalls(self) -> list[OutboxStall]:
+        with self._db.read() as tx:
+            return [
+                OutboxStall(0, now_in(tx) - MAX_WAIT_US)
+                if key_of(value)
+                else msgspec.json.decode(value, type=OutboxStall)
+                for (value,) in tx.all("outbox_reports", key=REPORTS)
+            ]
+
+
+def _record_tokens(tx: Tx, tokens: Iterable[str]) -> list[str]:
+    """Record that these rows of the outbox are relayed, and return the tokens that were not recorded before."""
+    rows = [{"key": token, "job_id": bytes.fromhex(token)} for token in tokens]
+    return [token for (token,) in tx.each("outbox_token", rows)]
