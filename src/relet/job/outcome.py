@@ -145,6 +145,8 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     """The wait that the `Retry-After` header of the job's error asks for."""
     is_expected: bool = False
     """True if the task has declared this failure as a normal result, so that its dead letter is resolved at once."""
+    is_committed: bool = False
+    """True if an atomic task has committed this result. Such a success overrides any request to stop."""
 
 
 class Concluded(Verdict):
