@@ -19,7 +19,6 @@ backends: Any = import_module("celery.backends.base")
 bootsteps: Any = import_module("celery.bootsteps")
 control: Any = import_module("celery.app.control")
 exceptions: Any = import_module("celery.exceptions")
-loaders: Any = import_module("celery.loaders.app")
 registry: Any = import_module("celery.app.registry")
 results: Any = import_module("celery.result")
 schedules: Any = import_module("celery.schedules")
@@ -74,6 +73,11 @@ def own_control_commands() -> list[str]:
 def _is_applications(function: object) -> bool:
     """Return whether a function comes from the application, and not from Celery or Relet."""
     return str(getattr(function, "__module__", "")).partition(".")[0] not in ("celery", "relet")
+
+
+def task_registry(celery: Any) -> Any:
+    """Return `celery.tasks`, without finalizing the application."""
+    return celery._tasks
 
 
 def restore_django_task_class(celery: Any) -> None:
@@ -191,6 +195,11 @@ def control_being_created(celery: Any) -> Any:
 def worker_app() -> Any:
     """Return the application of the worker to which this process belongs. A task can change only the current one."""
     return _state.default_app
+
+
+def pool_size(pool: Any) -> int:
+    """Return the concurrency of a pool. Before Celery 5.7, a green pool's `num_processes` counts its running tasks."""
+    return pool._pool.size if pool.is_green else pool.num_processes
 
 
 def send_to_pool(consumer: Any, task: Any, message: Any) -> None:

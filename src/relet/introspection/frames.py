@@ -76,3 +76,8 @@ def empty_frame(file: str, function: str, line: int) -> FrameType:
 
 def _never_started() -> Iterator[None]:
     yield
+
+
+def is_called_from(*packages: str) -> bool:
+    """Return whether code of one of these packages or modules is among the callers."""
+    return any(module_of(frame).startswith(packages) for frame in stack_from(sys._getframe(1)))

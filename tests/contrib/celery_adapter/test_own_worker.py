@@ -16,6 +16,8 @@ from tests.support.waiting import WAIT_SECONDS, until
 pytestmark = pytest.mark.slow
 
 NODE = "main@box"
+COLD_START = {"PYTHONHASHSEED": "1"}
+"""A variable that the warm parent cannot apply, because gevent must patch a process before it imports Relet."""
 
 
 @pytest.fixture
@@ -131,7 +133,7 @@ def test_lost_job_is_killed_and_left_to_its_next_run(shop):
 def test_other_pools_report_how_tasks_end(shop, pool):
     retried, failed = shop.tasks.flaky.delay(2), shop.tasks.read.delay("missing")
 
-    with shop.worker("-P", pool, "-n", NODE):
+    with shop.worker("-P", pool, "-n", NODE, **COLD_START):
         assert shop.job(retried, "succeeded").result() == 2
         assert "in read" in shop.job(failed, "dead").attempts[0].stack
         assert value(shop.tasks.requeue_once.delay("rejected")) == "done"
@@ -142,7 +144,7 @@ def test_gevent_pool_stops_tasks(small_shop):
     shop = small_shop
     limited, revoked = shop.tasks.wait.apply_async(["never"], time_limit=0.5), shop.tasks.wait.delay("revoked")
 
-    with shop.worker("-P", "gevent"):
+    with shop.worker("-P", "gevent", **COLD_START):
         shop.await_event("waiting revoked")
         revoked.revoke(terminate=True)
         shop.await_event(f"revoked {revoked.id}")
@@ -151,7 +153,7 @@ def test_gevent_pool_stops_tasks(small_shop):
 
 
 def test_time_limit_is_left_to_a_pool_that_ignores_it(small_shop):
-    small_shop.extend("nap = task(name='shop.nap')(lambda: time.sleep(0.5))")
+    small_shop.extend("@task\ndef nap(): time.sleep(0.5)")
     result = small_shop.celery.send_task("shop.nap", time_limit=0.01)
 
     with small_shop.worker("-P", "threads"):
@@ -162,7 +164,7 @@ def test_time_limit_is_left_to_a_pool_that_ignores_it(small_shop):
 
 def test_job_that_an_operator_runs_early_does_not_wait_for_its_countdown(small_shop):
     result = small_shop.tasks.add.apply_async((1, 2), countdown=3600)
-    small_shop.command("jobs", "run", result.id)
+    small_shop.command("jobs", "snooze", result.id, "--due", "now")
 
     with small_shop.worker():
         assert value(result) == 3
@@ -254,7 +256,8 @@ class Pairs(Task):
 
         return receive
 
-task(name="shop.pair", base=Pairs)(lambda item: None)
+@task(base=Pairs)
+def pair(item): ...
 """
 
 
@@ -362,12 +365,12 @@ def in_relets_thread(*what):
 main_pid = os.getpid()
 sys.addaudithook(lambda event, args: event == "import" and in_relets_thread("import", args[0]))
 signals.task_revoked.connect(lambda **_: in_relets_thread("task_revoked"), weak=False)
-register("watched", json.dumps, lambda text: in_relets_thread("decode") or json.loads(text), "application/x-reversed")
+register("watched", json.dumps, lambda text: in_relets_thread("decode") or json.loads(text[::-1]), "application/x-reversed")
 """
 
 
 def test_threads_of_the_forking_process_import_nothing_and_run_no_handler(shop):
-    shop.extend(THREADS.replace("json.loads(text)", "json.loads(text[::-1])"))
+    shop.extend(THREADS)
     cancelled = shop.tasks.add.apply_async((1, 2), countdown=3600)
     shop.job(cancelled).cancel()
 
@@ -397,7 +400,7 @@ def test_subclass_keeps_its_behaviour(small_shop):
     small_shop.folder().python("-c", "from tenants import app; app.conf.timezone; app.send_task('shop.add', [1, 2])")
 
     assert small_shop.job(small_shop.celery.AsyncResult("acme-1")).info().task == "shop.add"
-    advice = small_shop.command("doctor", "-A", "tenants", status=3, CELERY_LOADER="")
+    advice = small_shop.command("doctor", "-A", "tenants", status=1, CELERY_LOADER="")
     assert "CELERY_LOADER=" in advice
     assert "class App(Tenanted, relet.contrib.celery.Celery)" in advice
 

@@ -17,12 +17,11 @@ from relet.app.tasks.atomic import ReceiptKey, call_atomically, checked_database
 from relet.app.tasks.awaitables import is_async
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.history import has_backend
-from relet.contrib.celery.run import CURRENT_RUN, Run
+from relet.contrib.celery.run import CURRENT_RUN, TaskCall
 from relet.errors import UsageError
 from relet.formats.ids import id_text
 from relet.introspection.celery import exceptions, registry, serialization
 from relet.job.outcome import Snooze
-from relet.store.connections.current import RUNNING
 from relet.store.external_tx.application import atomic_transaction
 
 _IGNORED = "null"
@@ -111,7 +110,7 @@ def _call(task: Any, function: Callable[[], Any]) -> Any:
 class _Run:
     """The `AtomicRun` of a Celery task. Its result is saved with Celery's serializer, as a backend would save it."""
 
-    def __init__(self, task: Any, call: Run) -> None:
+    def __init__(self, task: Any, call: TaskCall) -> None:
         self.call = call
         self.receipt_key = ReceiptKey(id_text(call.claim.job_id), call.claim.job_id)
         self._task = task
@@ -137,8 +136,7 @@ class _Run:
         return serialization.loads(b64decode(data), content_type, encoding, accept=accepted)
 
     def begin_commit(self) -> None:
-        running = RUNNING.get(None)  # Celery's own worker has none. It kills a task that must stop.
-        if running is not None and (running.context.cancelled or not running.context.lease.remaining):
+        if self.call.must_stop:
             raise Snooze(0, "the run was asked to stop before its commit")  # Any other error would count as a failure.
 
     def confirm_commit(self, result: str) -> None:

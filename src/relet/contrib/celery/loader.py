@@ -1,86 +1,30 @@
-"""Put Relet behind any Celery application: `CELERY_LOADER=relet.contrib.celery:Loader`."""
+"""The loader that puts Relet behind any Celery application.
+
+gevent and eventlet make Celery import this module while they patch the process. So it imports the rest only on demand.
+"""
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, cast
+from typing import Any, cast
 
-from relet.contrib.celery.application import BACKENDS, Celery
-from relet.contrib.celery.control import HostedControl
-from relet.contrib.celery.hosted.adapter import HostedAdapter
-from relet.contrib.celery.hosted.step import ReletStep
-from relet.contrib.celery.hosted.transport import Connection
-from relet.contrib.celery.own_workers import OwnWorkers
-from relet.introspection.celery import control_being_created, kombu, loaders
-from relet.runtime.forksafe import cached_property
+from celery.loaders.app import AppLoader  # pyright: ignore[reportMissingTypeStubs]  Celery has no type hints
+
+from relet.introspection.frames import is_called_from
 
 
-class Loader(loaders.AppLoader):
+class Loader(AppLoader):
     """Makes Relet the broker of a Celery application, which keeps its own worker, Beat and commands.
 
     Name it in the environment of every process: `CELERY_LOADER=relet.contrib.celery:Loader`. `RELET_URL` names the store.
     """
 
-    override_backends: ClassVar = BACKENDS
-
     def __init__(self, app: Any, **options: Any) -> None:
-        loaders.AppLoader.__init__(self, app, **options)
-        if isinstance(app, HostedCelery):
+        cast("Any", super()).__init__(app, **options)
+        # The search for locks to patch makes Celery create a placeholder, which the real application then replaces.
+        if app.main == "default" and is_called_from("gevent.monkey", "eventlet.patcher"):
             return
-        target: Any = app
-        is_relets = isinstance(app, Celery)
-        target._relet_adapter = HostedAdapter(app, target.relet_adapter.bridge.store if is_relets else None)
-        target._own_workers = OwnWorkers(app)
-        target._declared_class = type(target)
-        target.steps["consumer"].add(ReletStep)
-        _add_base(app, HostedCelery)
-        # Celery creates its loader when it first reads a setting, which may be in `app.control`.
-        if (control := control_being_created(app)) is not None:
-            _add_base(control, HostedControl)
+        from relet.contrib.celery.application import BACKENDS
+        from relet.contrib.celery.hosted.application import switch_over
 
-
-def _add_base(instance: object, base: type) -> None:
-    """Give an object the behaviour of `base`. Its own class stays in front, so that its overrides still run."""
-    own = type(instance)
-    if not issubclass(own, base):
-        instance.__class__ = base if issubclass(base, own) else type(own.__name__, (own, base), {})
-
-
-class HostedCelery(Celery):
-    """The class that `Loader` gives to an application. Its connections for reading lead to Relet too."""
-
-    _declared_class: type
-
-    @cached_property
-    def control(self) -> Any:  # pyright: ignore[reportIncompatibleVariableOverride]  Celery has no type hints
-        control = cast("Any", super()).control
-        _add_base(control, HostedControl)
-        return control
-
-    @cached_property
-    def amqp(self) -> Any:  # pyright: ignore[reportIncompatibleVariableOverride]  Celery has no type hints
-        """Celery's `amqp`. It also redirects the connection whose request has made Celery create its loader."""
-        amqp = cast("Any", super()).amqp
-        amqp.Connection = self._connect
-        return amqp
-
-    def _connect(self, url: str | None, *args: Any, **options: Any) -> Any:
-        return self.connection_for_write() if self._leads_to_relet(url) else kombu.Connection(url, *args, **options)
-
-    def _leads_to_relet(self, url: str | None) -> bool:
-        conf = cast("Any", self).conf
-        return not self._own_workers.is_testing and (not url or url in (conf.broker_write_url, conf.broker_read_url))
-
-    def connection_for_write(self, url: str | None = None, **kwargs: Any) -> Any:
-        if self._leads_to_relet(url):
-            return Connection.to(self._relet_adapter.bridge)
-        return super().connection_for_write(url, **kwargs)
-
-    def connection_for_read(self, url: str | None = None, **kwargs: Any) -> Any:
-        if self._leads_to_relet(url):
-            return Connection.to(self._relet_adapter.bridge)
-        return cast("Any", super()).connection_for_read(url, **kwargs)
-
-    def __reduce__(self) -> Any:
-        """Pickle the application under its declared class, which a spawned child can import."""
-        rebuild, (_, *arguments) = cast("Any", super()).__reduce__()
-        return rebuild, (self._declared_class, *arguments)
+        self.override_backends = BACKENDS
+        switch_over(app)

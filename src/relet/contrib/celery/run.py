@@ -78,6 +78,11 @@ class TaskCall:
         """Whether the task has called `retry`, which sends a message with the task's own id."""
         return bool(self._held)
 
+    @property
+    def must_stop(self) -> bool:
+        """Whether the job is known to be cancelled or lost."""
+        raise NotImplementedError
+
     def intercept(self, message: Message) -> bool:
         """Return True if a message that the task sends must not become a job now.
 
@@ -111,6 +116,10 @@ class Run(TaskCall):
         self._may_have_sent = self._last.may_have_sent or self._is_revived or self._interruption is not None
         self._message = unpack(self._last.retry or claim.args, claim.queue)
         self._is_requeued = False
+
+    @property
+    def must_stop(self) -> bool:
+        return self._ctx.cancelled or not self._ctx.lease.remaining
 
     def _find_interruption(self) -> str | None:
         """Return how the previous run has ended, if it began and its end was not saved."""

@@ -7,7 +7,7 @@ from typing import Any
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.canvas import index_relatives
 from relet.contrib.celery.jobs import build_job
-from relet.contrib.celery.messages import NEW_ID, SENDING, Message, Sending
+from relet.contrib.celery.messages import JSON, NEW_ID, SENDING, Call, Message, Sending
 from relet.contrib.celery.routing import bound_queues
 from relet.contrib.celery.run import CURRENT_RUN
 from relet.errors import SchemaMismatch, StoreError, UsageError
@@ -49,7 +49,7 @@ class Channel(virtual.Channel):
         if "task" not in message["headers"]:
             _refuse_unless_event(bridge.celery.conf, exchange)
             return
-        sending = SENDING.get(Sending(((), {}), has_new_id=False))
+        sending = SENDING.get(None) or Sending(_call_in(message), has_new_id=False)
         commits_at_once = bridge.commits_at_once()
         if sending.has_new_id and commits_at_once:
             message["properties"][NEW_ID] = True
@@ -85,6 +85,14 @@ def _enqueue(bridge: Bridge, message: Message, *, commits_at_once: bool) -> None
         index_relatives(bridge, job)
     if not commits_at_once:
         bridge.celery.relet_adapter.results.note_uncommitted(job.id, (message.headers["id"], *message.related_ids))
+
+
+def _call_in(message: dict[str, Any]) -> Call:
+    """Read the arguments of a message that has bypassed Relet's `send_task`, as the first one under the loader may."""
+    if message["content-type"] != JSON or message["headers"].get("compression"):
+        return (), {}
+    args, kwargs, _ = kombu_json.loads(message["body"])
+    return args, kwargs
 
 
 def _to_message(message: dict[str, Any], queue: str, sending: Sending) -> Message:

@@ -11,7 +11,8 @@ def threads_are_greenlets() -> bool:
     return monkey is not None and monkey.is_module_patched("threading")
 
 
-_PATCHED_BEFORE_IMPORT = threads_are_greenlets()
+# gevent patches `queue` after `threading`, and a Celery application may import Relet between the two.
+_PATCHED_BEFORE_IMPORT = threads_are_greenlets() and sys.modules["gevent.monkey"].is_module_patched("queue")
 
 
 def was_patched_too_late() -> bool:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from relet.contrib.celery.bridge import OUTAGE_WAIT_US
+from relet.contrib.celery.bridge import OUTAGE_WAIT_US, Bridge
 from relet.contrib.celery.messages import Message
 from relet.contrib.celery.run import CURRENT_RUN, TaskCall
 from relet.contrib.celery.tasks import shown_result
@@ -13,13 +14,16 @@ from relet.introspection.celery import states, worker_app
 from relet.job.job import Claim
 
 
-class PoolJob(NamedTuple):
+@dataclass
+class PoolJob:
     """What the pool is told about the job of a task."""
 
     claim: Claim
     """The claim, without the job's arguments."""
     task_id: str
     may_have_sent: bool
+    must_stop: bool = False
+    """Set when the job is cancelled or lost. A child process has only a copy, and is killed instead."""
 
 
 class Report(NamedTuple):
@@ -36,13 +40,20 @@ class Report(NamedTuple):
 class PoolCall(TaskCall):
     """One call of a task in the pool."""
 
-    result: str | None = None
+    def __init__(self, bridge: Bridge, job: PoolJob) -> None:
+        super().__init__(bridge, job.claim, job.task_id, may_have_sent=job.may_have_sent)
+        self._job = job
+        self.result: str | None = None
+
+    @property
+    def must_stop(self) -> bool:
+        return self._job.must_stop
 
 
 def trace_job(job: PoolJob, trace: Callable[..., Any], *args: Any, **kwargs: Any) -> Report:
     """Call Celery's tracer as a part of this job."""
     bridge = worker_app().relet_adapter.bridge
-    call = PoolCall(bridge, job.claim, job.task_id, may_have_sent=job.may_have_sent)
+    call = PoolCall(bridge, job)
     run_token = CURRENT_RUN.set(call)
     wait_token = OUTAGE_WAIT_US.set(bridge.app.settings.lease_us)  # After that time, the job is lost anyway.
     try:

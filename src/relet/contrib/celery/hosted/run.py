@@ -93,6 +93,7 @@ class HostedRun(Run):
             save_last_run(self.bridge, self._claim.job_id, self._last)
         self._wait_without_limit(lambda: is_over() or self._ctx.cancelled)
         if not is_over():
+            job.must_stop = True
             self._loop.post(partial(delivery.withdraw, self._revoke_signal()))
             self._wait_without_limit(is_over)
         if delivery.ending is None or delivery.ending is INTERRUPTED:

@@ -15,7 +15,7 @@ from relet.contrib.celery.hosted.broadcasts import POLL_SECONDS, Outgoing
 from relet.contrib.celery.hosted.delivery import has_own_strategy, require_watched_pool, watch_pool
 from relet.contrib.celery.hosted.loop import Loop
 from relet.contrib.celery.services import repeating, running_services
-from relet.introspection.celery import bootsteps, signals, worker_state
+from relet.introspection.celery import bootsteps, pool_size, signals, worker_state
 from relet.logs import get_logger
 from relet.logs.events import EventLogger
 from relet.work.system.fork_safety import at_fork
@@ -109,8 +109,8 @@ class ReletStep(bootsteps.StartStopStep):
 
     def _slots(self) -> int:
         consumer = self._consumer
-        size = consumer.controller.autoscaler.max_concurrency if consumer.controller.autoscaler else 0
-        size = size or consumer.pool.num_processes
+        autoscaler = consumer.controller.autoscaler
+        size = autoscaler.max_concurrency if autoscaler else pool_size(consumer.pool)
         if any(map(has_own_strategy, consumer.app.tasks.values())):  # celery-batches collects many messages.
             return size * consumer.prefetch_multiplier or MAX_PREFETCH
         return size

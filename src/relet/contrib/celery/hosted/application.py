@@ -1,0 +1,80 @@
+"""Turn an application with any `Celery` class into one whose broker is Relet."""
+
+from __future__ import annotations
+
+from typing import Any, cast
+
+from relet.contrib.celery.application import Celery
+from relet.contrib.celery.atomic import TaskRegistry
+from relet.contrib.celery.control import HostedControl
+from relet.contrib.celery.hosted.adapter import HostedAdapter
+from relet.contrib.celery.hosted.step import ReletStep
+from relet.contrib.celery.hosted.transport import Connection
+from relet.contrib.celery.own_workers import OwnWorkers
+from relet.introspection.celery import control_being_created, kombu, task_registry
+from relet.runtime.forksafe import cached_property
+
+
+def switch_over(app: Any) -> None:
+    """Make Relet the broker of an application, which may already have tasks."""
+    store = app.relet_adapter.bridge.store if hasattr(type(app), "relet_adapter") else None
+    app._relet_adapter = HostedAdapter(app, store)
+    app._own_workers = OwnWorkers(app)
+    app.steps["consumer"].add(ReletStep)
+    vars(app).setdefault("_declared_class", type(app))
+    _add_base(app, HostedCelery)
+    if not isinstance(tasks := task_registry(app), TaskRegistry):
+        _add_base(tasks, TaskRegistry)
+        for name, task in tuple(tasks.items()):
+            tasks[name] = task
+    # Celery creates its loader when it first reads a setting, which may be in `app.control`.
+    if (control := control_being_created(app)) is not None:
+        _add_base(control, HostedControl)
+
+
+def _add_base(instance: object, base: type) -> None:
+    """Give an object the behaviour of `base`. Its own class stays in front, so that its overrides still run."""
+    own = type(instance)
+    if not issubclass(own, base):
+        instance.__class__ = base if issubclass(base, own) else type(own.__name__, (own, base), {})
+
+
+class HostedCelery(Celery):
+    """The class that `Loader` gives to an application. Its connections for reading lead to Relet too."""
+
+    _declared_class: type
+
+    @cached_property
+    def control(self) -> Any:  # pyright: ignore[reportIncompatibleVariableOverride]  Celery has no type hints
+        control = cast("Any", super()).control
+        _add_base(control, HostedControl)
+        return control
+
+    @cached_property
+    def amqp(self) -> Any:  # pyright: ignore[reportIncompatibleVariableOverride]  Celery has no type hints
+        """Celery's `amqp`. It also redirects the connection whose request has made Celery create its loader."""
+        amqp = cast("Any", super()).amqp
+        amqp.Connection = self._connect
+        return amqp
+
+    def _connect(self, url: str | None, *args: Any, **options: Any) -> Any:
+        return self.connection_for_write() if self._leads_to_relet(url) else kombu.Connection(url, *args, **options)
+
+    def _leads_to_relet(self, url: str | None) -> bool:
+        conf = cast("Any", self).conf
+        return not self._own_workers.is_testing and (not url or url in (conf.broker_write_url, conf.broker_read_url))
+
+    def connection_for_write(self, url: str | None = None, **kwargs: Any) -> Any:
+        if self._leads_to_relet(url):
+            return Connection.to(self._relet_adapter.bridge)
+        return super().connection_for_write(url, **kwargs)
+
+    def connection_for_read(self, url: str | None = None, **kwargs: Any) -> Any:
+        if self._leads_to_relet(url):
+            return Connection.to(self._relet_adapter.bridge)
+        return cast("Any", super()).connection_for_read(url, **kwargs)
+
+    def __reduce__(self) -> Any:
+        """Pickle the application under its declared class, which a spawned child can import."""
+        rebuild, (_, *arguments) = cast("Any", super()).__reduce__()
+        return rebuild, (self._declared_class, *arguments)
