@@ -4,6 +4,7 @@ import signal
 from contextlib import ExitStack
 from threading import Thread
 
+import celery
 import kombu
 import pytest
 from celery import chord
@@ -17,7 +18,7 @@ pytestmark = pytest.mark.slow
 
 NODE = "main@box"
 COLD_START = {"PYTHONHASHSEED": "1"}
-"""A variable that the warm parent cannot apply, because gevent must patch a process before it imports Relet."""
+"""A variable that the warm parent cannot apply, for a worker that must import Relet itself, as under gevent."""
 
 
 @pytest.fixture
@@ -374,7 +375,7 @@ def test_threads_of_the_forking_process_import_nothing_and_run_no_handler(shop):
     cancelled = shop.tasks.add.apply_async((1, 2), countdown=3600)
     shop.job(cancelled).cancel()
 
-    with shop.worker("-E"):
+    with shop.worker("-E", **COLD_START):
         shop.job(shop.tasks.flaky.apply_async([9], serializer="reversed"), "dead")
         assert value(shop.tasks.limited.delay()) == "ran"
         shop.await_event(f"revoked {cancelled.id}")
@@ -400,7 +401,7 @@ def test_subclass_keeps_its_behaviour(small_shop):
     small_shop.folder().python("-c", "from tenants import app; app.conf.timezone; app.send_task('shop.add', [1, 2])")
 
     assert small_shop.job(small_shop.celery.AsyncResult("acme-1")).info().task == "shop.add"
-    advice = small_shop.command("doctor", "-A", "tenants", status=1, CELERY_LOADER="")
+    advice = small_shop.command("worker", "-A", "tenants", status=3, CELERY_LOADER="")
     assert "CELERY_LOADER=" in advice
     assert "class App(Tenanted, relet.contrib.celery.Celery)" in advice
 
@@ -440,12 +441,10 @@ def test_relets_commands_find_an_unchanged_application(shop):
     assert "Flower" not in report
     with shop.folder().serving("-m", "relet", "web", "-A", "shop", "--port", "PORT") as client:
         shop.tasks.add.delay(1, 2)
-        assert "shop.add" in client.get("/jobs").text
+        assert "shop.add" in client.get("/admin/jobs").text
 
 
+@pytest.mark.skipif(celery.VERSION < (5, 7), reason="older versions cannot spawn their children")
 def test_spawned_children_run_tasks(small_shop):
-    if "worker_pool_start_method" not in small_shop.celery.conf:
-        pytest.skip("Celery can spawn its children from version 5.7 on")
-
-    with small_shop.worker("-c", "1", worker_pool_start_method="spawn", worker_proc_alive_timeout=600):
+    with small_shop.worker("-c", "1", worker_pool_start_method="spawn", worker_proc_alive_timeout=600, **COLD_START):
         assert small_shop.job(small_shop.tasks.flaky.delay(1), "succeeded").result() == 1

@@ -23,10 +23,10 @@ class _EventFd:
         return self._fd
 
     def put(self) -> None:
-        os.write(self._fd, _ONE)
+        os.eventfd_write(self._fd, 1)  # Unlike `os.write` and `os.read`, these calls never block under eventlet.
 
     def take(self) -> None:
-        os.read(self._fd, 8)
+        os.eventfd_read(self._fd)
 
     def close(self) -> None:
         os.close(self._fd)
