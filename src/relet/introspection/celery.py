@@ -60,7 +60,7 @@ def registered_task(celery: Any, name: str) -> Any:
 
 def own_receivers(celery_signal: Any) -> list[Any]:
     """Return the receivers that the application has connected to a signal."""
-    receivers = (each() if isinstance(each, weakref.ref) else each for _, each in celery_signal.receivers)
+    receivers: list[Any] = [each() if isinstance(each, weakref.ref) else each for _, each in celery_signal.receivers]
     return [each for each in receivers if each is not None and _is_applications(each)]
 
 

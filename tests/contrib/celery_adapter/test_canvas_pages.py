@@ -1,6 +1,8 @@
 """The dashboard shows the members of a chain, a group or a chord together."""
 
 import re
+import sqlite3
+from contextlib import closing
 
 import pytest
 from celery import chord, group
@@ -9,6 +11,7 @@ from starlette.testclient import TestClient
 from relet.job.job import options_of
 from relet.web.pages.page import ROOT
 from relet.web.pages.timeline import MAX_ITEMS
+from tests.contrib.celery_adapter.deployment import deployed
 
 
 def timeline(shop, task_id):
@@ -72,3 +75,13 @@ def test_task_outside_a_canvas_stores_no_links(shop):
     (row,) = shop.celery.relet_adapter.bridge.jobs_of(result.id)
     assert options_of(row.options).related_ids == ()
     assert timeline(shop, result.id)[1] == {str(shop.job(result).id)}
+
+
+def test_group_is_linked_inside_a_transaction_that_locks_sqlite(tmp_path):
+    with deployed(tmp_path, f"sqlite:///{tmp_path}/jobs.db") as shop:
+        shop.relet.open()
+        with closing(sqlite3.connect(tmp_path / "jobs.db")) as connection, connection, shop.relet.bind(connection):
+            connection.execute("begin immediate")
+            result = group(shop.tasks.add.s(n, n) for n in range(2)).delay()
+
+        assert len(timeline(shop, result.id)[1]) == 2

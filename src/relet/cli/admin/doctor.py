@@ -55,7 +55,9 @@ def configure(parser: Parser) -> None:
         help="run a periodic checklist instead: daily, weekly, monthly",
     )
     parser.add_argument(
-        "--strict", action="store_true", help="exit with status 6 for warnings too, except the one about Alembic"
+        "--strict",
+        action="store_true",
+        help="exit with status 6 for warnings too, except those about Alembic and Celery use",
     )
 
 

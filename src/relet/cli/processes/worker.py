@@ -1,7 +1,7 @@
 """`relet worker`: run jobs until the process is stopped, or with `--burst` until nothing is due.
 
 After the first stop signal, the worker finishes its running jobs and exits. A second signal requeues those jobs
-instead, and a third exits immediately.
+instead, and a third exits immediately. A second SIGTERM spares the Celery tasks that would not run again.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any
 
 from relet.contrib.celery.bridge import Bridge
-from relet.errors import StoreError
+from relet.errors import ReletError
 from relet.job.job import NewJob
 from relet.runtime.clock import DAY
 from relet.store.jobs.adapters import relate_job
@@ -44,6 +44,11 @@ def _ids_in_signature(signature: Mapping[str, Any]) -> Iterator[object]:
 
 def index_relatives(bridge: Bridge, job: NewJob) -> None:
     """Let a job be found by its related ids, for about as long as the job is kept. A send never fails for that."""
-    keep_us = bridge.app.settings.keep_finished_us + DAY
-    with suppress(StoreError):
-        bridge.write(partial(relate_job, job.id, job.options.related_ids, keep_us))
+    app = bridge.app
+    script = partial(relate_job, job.id, job.options.related_ids, app.settings.keep_finished_us + DAY)
+    with suppress(ReletError):
+        # On SQLite, a transaction from `app.bind` now holds the write lock.
+        if app.url.startswith("sqlite") and app._binding.get() and (tx := app._resolve_transaction(None)) is not None:
+            app._transaction_writer.write(tx, script)
+        else:
+            bridge.write(script)

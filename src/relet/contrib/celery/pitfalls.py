@@ -35,7 +35,7 @@ def find_pitfalls(bridge: Bridge) -> Findings:
         yield warning(
             CELERY_ADVICE_CHECK,
             "priorities apply only within a queue, and a worker takes turns among its queues in any queue_order_strategy",
-            "give an urgent queue workers of its own, or a weight: RELET_QUEUES=urgent=9,bulk=1",
+            "give an urgent queue workers of its own, or a weight: relet worker -Q urgent=9,bulk=1",
         )
 
 
@@ -56,10 +56,11 @@ def _orders_queues(bridge: Bridge) -> bool:
     """Return whether the application seems to rely on Redis to serve one queue before another."""
     celery = bridge.celery
     conf = celery.conf
-    options = conf.broker_transport_options or {}
+    options: Mapping[str, Any] = conf.broker_transport_options or {}
     if options.get("queue_order_strategy", "round_robin") != "round_robin":
         return True
-    routes = cast("Mapping[str, Any]", conf.task_routes).values() if isinstance(conf.task_routes, Mapping) else ()
+    table: object = conf.task_routes
+    routes = cast("Mapping[str, Any]", table).values() if isinstance(table, Mapping) else ()
     has_priorities = (
         "priority_steps" in options
         or any(task.priority is not None for task in celery.tasks.values())

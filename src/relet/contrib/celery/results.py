@@ -10,14 +10,15 @@ from contextlib import suppress
 from functools import partial
 from math import isfinite
 from threading import local
-from typing import Any, cast
+from typing import Any
 
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.history import forgotten_key
+from relet.contrib.celery.run import CURRENT_RUN
 from relet.errors import StoreError
 from relet.formats.textsafe import storable_text
 from relet.introspection.celery import exceptions, states
-from relet.job.job import options_of
+from relet.job.job import Claim, options_of
 from relet.job.state import State
 from relet.logs import get_logger
 from relet.runtime.clock import SECOND
@@ -70,29 +71,22 @@ class ResultWatcher(local):
         self, store: Callable[..., Any], task_id: str, result: Any, state: Any, *args: Any, **options: Any
     ) -> Any:
         stored = store(task_id, result, state, *args, **options)
-        request = options.get("request")
-        if (
-            _is_progress(state, result)
-            and getattr(request, "id", None) == task_id
-            and not cast("Any", request).is_eager
-        ):
-            self._report_progress(task_id, _percent(result), storable_text(str(state or ""), STATE_CHARS))
+        if _is_progress(state, result) and (call := CURRENT_RUN.get(None)) is not None and call._id == task_id:
+            self._report_progress(call._claim, _percent(result), storable_text(str(state or ""), STATE_CHARS))
         return stored
 
-    def _report_progress(self, task_id: str, percent: float, state: str) -> None:
+    def _report_progress(self, claim: Claim, percent: float, state: str) -> None:
         """Show the state's name as the job's progress. Its details are left out, because they may hold secrets."""
-        bridge = self._bridge
         if (run := RUNNING.get(None)) is not None:
             run.context.progress(percent, state)
             return
-        progress = (task_id, state, bridge.app.clock.steady() // SECOND)
-        if progress == self._last_progress:  # This process must write it itself, so once a second is enough.
-            return
-        self._last_progress = progress
-        with suppress(StoreError):
-            for job in bridge.jobs_of(task_id):
-                if job.state is State.RUNNING:
-                    bridge.write(partial(set_progress, job, percent, state))
+        # In the pool of Celery's own worker, each report is a write, so one a second is enough.
+        bridge = self._bridge
+        progress = (claim.job_id, state, bridge.app.clock.steady() // SECOND)
+        if progress != self._last_progress:
+            self._last_progress = progress
+            with suppress(StoreError):
+                bridge.write(partial(set_progress, claim, percent, state))
 
     def _forget(self, forget: Callable[[str], object], task_id: str) -> None:
         forget(task_id)

@@ -97,7 +97,7 @@ TABLES = (
     Table("schedule", "name", _DEFINITION, SecretColumn("error")),
     JOB,
     Table("control", "job_id", SecretColumn("reason", "cancel_request")),
-    Table("running", "job_id", SecretColumn("message", "run_progress_set")),
+    Table("running", "job_id", SecretColumn("message", "run_progress_set adapter_progress_set")),
     Table(
         "finished",
         "job_id",

@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Sequence
 from typing import TypeVar
 
+from relet.job.job import Claim
 from relet.job.state import State
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.script import SqlScript, SqlStep, run_script
 from relet.store.jobs.control import find_and_cancel
-from relet.store.port.rows import JobRow
 
 T = TypeVar("T")
 
@@ -48,10 +48,10 @@ def erase_result(job_id: bytes) -> SqlScript[None]:
     yield SqlStep("adapter_result_erase", [{"job_id": job_id}])
 
 
-def set_progress(job: JobRow, percent: float, message: str) -> SqlScript[None]:
-    """Store the progress of a running job, from a process that is not its worker."""
-    claim = {"job_id": job.id, "session_id": job.session_id, "epoch": job.epoch}
-    yield SqlStep("run_progress_set", [claim | {"percent": percent, "message": message}])
+def set_progress(claim: Claim, percent: float, message: str) -> SqlScript[None]:
+    """Store the progress of a running job, from a process that does not know its worker's session."""
+    row = {"job_id": claim.job_id, "epoch": claim.epoch, "percent": percent, "message": message}
+    yield SqlStep("adapter_progress_set", [row])
 
 
 def relate_job(job_id: bytes, external_ids: Sequence[str], keep_us: int) -> SqlScript[None]:

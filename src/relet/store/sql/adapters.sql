@@ -44,6 +44,10 @@ select count(*) from relet.adapter_value v where v.key = :key and v.expires_at -
 -- name: adapter_fields
 select v.field from relet.adapter_value v where v.key = :key order by v.field limit :limit;
 
+-- name: adapter_progress_set
+update relet.running set percent = :percent, message = :message, progress_at = relet.now_us()
+where job_id = :job_id and epoch = :epoch;
+
 -- name: adapter_result_erase
 update relet.finished set result = null where job_id = :job_id;
 
