@@ -20,6 +20,7 @@ from relet.runtime.clock import DAY, SECOND, pause
 from relet.runtime.forksafe import cached_property
 from relet.store.connections.current import RUNNING
 from relet.store.db.script import SqlScript
+from relet.store.external_tx.application import atomic_transaction
 from relet.store.external_tx.django import find_django_transaction
 from relet.store.jobs.adapters import delete_values, put_value
 from relet.store.open import import_engine
@@ -85,8 +86,8 @@ class Bridge:
         return not self.celery.relet_adapter.has_loader or self.app.settings.celery_join_transaction
 
     def enqueue(self, job: NewJob) -> None:
-        """Write a job, in the caller's transaction if its task joins that."""
-        if self.joins_transaction(job.task):
+        """Write a job, in the caller's transaction if its task joins that. The jobs of an atomic task always do."""
+        if self.joins_transaction(job.task) or atomic_transaction():
             _despite_outage(partial(self.app._enqueue_built_jobs, [job]))
         else:
             _despite_outage(partial(self.app._write_jobs, [job], self.blocking_transaction()))
@@ -99,7 +100,9 @@ class Bridge:
     def commits_at_once(self) -> bool:
         """Return True if no transaction of the caller can delay a new job."""
         app = self.app
-        return app._binding.get() is None and find_django_transaction(lambda: app._transaction_writer.location) is None
+        if app._binding.get() is not None or app._implicit_transaction() is not None:
+            return False
+        return find_django_transaction(lambda: app._transaction_writer.location) is None
 
     def blocking_transaction(self) -> Any:
         """Return Django's connection if its open transaction blocks all other writers, as it does on SQLite."""

@@ -69,6 +69,15 @@ class TaskCall:
         self._may_have_sent = may_have_sent
         self._held: list[Message] = []
 
+    @property
+    def claim(self) -> Claim:
+        return self._claim
+
+    @property
+    def has_retried(self) -> bool:
+        """Whether the task has called `retry`, which sends a message with the task's own id."""
+        return bool(self._held)
+
     def intercept(self, message: Message) -> bool:
         """Return True if a message that the task sends must not become a job now.
 

@@ -355,7 +355,7 @@ class ProcessPool:
             elif run.registered.spec.is_adapted and not run.begun:
                 self._give_back(run, done.outcome.error, done.outcome.stack)
             else:
-                stop = run.stop
+                stop = None if done.outcome.is_committed else run.stop
                 self._runner.end(run, done.outcome if stop is None else Outcome(stop.ended, error=stop.reason))
         child.jobs_done += 1
         is_reusable = done.clean and child.bounds.reusable and child.jobs_done != self._jobs_per_child
