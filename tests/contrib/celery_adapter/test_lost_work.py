@@ -21,10 +21,6 @@ def load_model(**_):
 """
 
 
-def log(shop):
-    return (shop.path / "0.log").read_text()
-
-
 def marked_starts(shop, result):
     return read_last_run(shop.celery.relet_adapter.bridge, shop.job(result).id.bytes).starts
 
@@ -35,11 +31,11 @@ def test_task_waits_while_children_die_at_their_start(shop):
     result = shop.tasks.add.delay(1, 2)
 
     with shop.worker():
-        until(lambda: "before it could begin shop.add" in log(shop))
+        until(lambda: "before it could begin shop.add" in shop.log())
         (shop.path / "dies").unlink()
         assert value(result) == 3
 
-    assert "SIGKILL" in log(shop)
+    assert "SIGKILL" in shop.log()
     assert shop.job(result).info().attempts == 0
 
 
@@ -48,21 +44,24 @@ def test_task_waits_while_children_cannot_import_the_application(shop):
     result = shop.tasks.add.delay(1, 2)
 
     with shop.worker():
-        until(lambda: "before it could begin shop.add" in log(shop))
+        until(lambda: "before it could begin shop.add" in shop.log())
 
     assert (result.state, shop.job(result).info().attempts) == ("PENDING", 0)
-    assert "CELERY_LOADER" in log(shop).partition("No job can run in them")[2].partition("\n")[2].partition("\n")[0]
+    assert "No job can run in them" in shop.log()
+    assert "a module that does so, or run `celery worker`" in shop.log()
 
 
-@pytest.mark.parametrize("signals", [[signal.SIGKILL], [signal.SIGTERM, signal.SIGINT]], ids=["killed", "stopped"])
-def test_task_runs_if_its_worker_ends_while_the_child_starts(shop, signals):
+@pytest.mark.parametrize("last_signal", ["SIGKILL", "SIGINT"])
+def test_task_runs_if_its_worker_ends_while_the_child_starts(shop, last_signal):
     shop.extend(BAD_START)
     (shop.path / "hangs").touch()
     result = shop.tasks.add.delay(1, 2)
     with shop.worker() as worker:
         until(lambda: marked_starts(shop, result))
-        for number in signals:
-            worker.send_signal(number)
+        worker.terminate()
+        shop.await_event("worker_shutting_down")
+        worker.send_signal(signal.Signals[last_signal])
+        worker.wait(WAIT_SECONDS)
     (shop.path / "hangs").unlink()
 
     with shop.worker():
@@ -107,4 +106,4 @@ def test_sigint_after_sigterm_still_interrupts_every_task(shop):
         worker.wait(WAIT_SECONDS)
 
     assert shop.job(result).state == "ready"
-    assert "without acks_late become dead letters" in log(shop)
+    assert "without acks_late become dead letters" in shop.log()
