@@ -71,8 +71,8 @@ class ResultWatcher(local):
         self, store: Callable[..., Any], task_id: str, result: Any, state: Any, *args: Any, **options: Any
     ) -> Any:
         stored = store(task_id, result, state, *args, **options)
-        if _is_progress(state, result) and (call := CURRENT_RUN.get(None)) is not None and call._id == task_id:
-            self._report_progress(call._claim, _percent(result), storable_text(str(state or ""), STATE_CHARS))
+        if _is_progress(state, result) and (call := CURRENT_RUN.get(None)) and (claim := call.claim_of(task_id)):
+            self._report_progress(claim, _percent(result), storable_text(str(state or ""), STATE_CHARS))
         return stored
 
     def _report_progress(self, claim: Claim, percent: float, state: str) -> None:

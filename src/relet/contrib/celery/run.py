@@ -78,6 +78,10 @@ class TaskCall:
         """Whether the task has called `retry`, which sends a message with the task's own id."""
         return bool(self._held)
 
+    def claim_of(self, task_id: str) -> Claim | None:
+        """Return the job's claim if this is the id of its task."""
+        return self._claim if task_id == self._id else None
+
     def intercept(self, message: Message) -> bool:
         """Return True if a message that the task sends must not become a job now.
 
