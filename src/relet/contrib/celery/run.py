@@ -83,6 +83,10 @@ class TaskCall:
         """Whether the job is known to be cancelled or lost."""
         raise NotImplementedError
 
+    def claim_of(self, task_id: str) -> Claim | None:
+        """Return the job's claim if this is the id of its task."""
+        return self._claim if task_id == self._id else None
+
     def intercept(self, message: Message) -> bool:
         """Return True if a message that the task sends must not become a job now.
 
