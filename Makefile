@@ -1,7 +1,7 @@
 # Every target works in a fresh clone: it makes the virtual environment and installs what it needs.
 #
 #   make demo     two workers, one killed, and a proof that nothing was lost (about 25 s)   ARGS="--stay" to look around
-#   make orders   workers are killed a hundred times, and each order is made once (a few minutes)   ARGS="--times 10"
+#   make orders   workers are killed a hundred times, and each order is made once, also through an ORM (a few minutes)   ARGS="--times 10"
 #   make orchestrator   three routines, their operator, and a proof (about 10 s)   ARGS="--url postgresql://…"
 #   make charts   charts drawn over HTTP, a worker killed in the middle, and a proof (about 15 s)   ARGS as above
 #   make agency   leads get a site, a mail and a delivery, a worker is killed, and a proof (about 20 s)   ARGS="--stay" to look around
@@ -47,6 +47,7 @@ demo: $(RUNTIME)
 # The examples install the test dependencies, so that they can also run on PostgreSQL.
 orders: $(COMPLETE)
 	$(BIN)/python -m examples.orders $(ARGS)
+	$(BIN)/python -m examples.orders.orm $(ARGS)
 
 orchestrator: $(COMPLETE)
 	$(BIN)/python -m examples.orchestrator $(ARGS)

@@ -19,9 +19,6 @@ from tempfile import mkdtemp
 from examples.retry import migrate, with_retries
 from relet.cli import main as relet
 
-FREEZE_EVERY = 10
-"""Every tenth round freezes the worker until its lease has expired and then resumes it, instead of killing it."""
-
 
 def main() -> int:
     """Run the chosen subcommand, or the demo.
@@ -52,11 +49,11 @@ def _run_demo(url: str | None, rounds: int) -> int:
 
     print(f"Running {rounds} rounds. Each places 5 orders and kills a worker. Output: {folder}", flush=True)
     with tasks.open_app():
-        with Workers(folder / "workers.log") as workers:
-            demo = Demo(workers)
+        with Workers(folder / "workers.log", "examples.orders.tasks") as workers:
+            demo = Demo(workers, tasks.app, tasks.place_orders)
             started_at = time.monotonic()
             for n in range(1, rounds + 1):
-                demo.freeze() if n % FREEZE_EVERY == 0 else demo.kill()
+                demo.run_round(n)
                 if n % 10 == 0:
                     print(
                         f"{time.monotonic() - started_at:6.1f} s  {n:4} rounds, {len(demo.placed):5,} orders",

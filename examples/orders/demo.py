@@ -9,26 +9,28 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from examples.orders import tasks
 from examples.retry import is_met, with_retries
-from relet import Job
+from relet import App, Job
 
 LEASE_S = 3
 """The lease in seconds. It is much shorter than the default of 90, so that a frozen worker loses it quickly."""
 TIMEOUT_S = 60.0
+FREEZE_EVERY = 10
+"""Every tenth round freezes the worker until its lease has expired and then resumes it, instead of killing it."""
 
 
 class Workers:
     """A group of ordinary, named worker processes. A killed worker is restarted."""
 
-    def __init__(self, log: Path, names: Sequence[str] = ("a", "b")) -> None:
+    def __init__(self, log: Path, app: str, names: Sequence[str] = ("a", "b")) -> None:
         self.names = names
+        self._app = app
         self._log = log.open("ab")
         self._processes = {name: self._start(name) for name in names}
 
@@ -44,7 +46,7 @@ class Workers:
 
     def _start(self, name: str) -> subprocess.Popen[bytes]:
         options = ["--worker", name, "--slots", "4", "--lease", f"{LEASE_S}s", "--log-level", "warning"]
-        command = [sys.executable, "-m", "examples.orders", "worker", *options]
+        command = [sys.executable, "-m", "relet", "worker", "-A", self._app, *options]
         return subprocess.Popen(command, stderr=self._log, env=os.environ)
 
     def __enter__(self) -> Self:
@@ -69,6 +71,9 @@ class Demo:
     """
 
     workers: Workers
+    app: App
+    place_orders: Callable[[int, float], Mapping[str, Job[None]]]
+    """Places a number of orders whose steps take a number of seconds, and returns their jobs by order number."""
     orders: int = 5
     seconds: float = 0.1
     """The duration in seconds of each of an order's two steps."""
@@ -82,6 +87,10 @@ class Demo:
         """Format the counts as lines of a table."""
         counts = {"kill -9": self.kills, "frozen past the lease": self.freezes, "jobs interrupted": self.interrupted}
         return [f"{label:<22}{count:>7,}" for label, count in counts.items()]
+
+    def run_round(self, number: int) -> None:
+        """Run the round with this number, counted from 1."""
+        self.freeze() if number % FREEZE_EVERY == 0 else self.kill()
 
     def kill(self) -> None:
         """Run one round that kills the busiest worker at a random moment."""
@@ -105,24 +114,25 @@ class Demo:
         self._wait_until_finished(jobs)
 
     def _place_orders(self) -> list[Job[None]]:
-        jobs = tasks.place_orders(self.orders, self.seconds)
+        jobs = self.place_orders(self.orders, self.seconds)
         self.placed |= jobs.keys()
         time.sleep(random.uniform(0, 2 * self.seconds))
         return list(jobs.values())
 
     def _busiest(self) -> str:
-        held = Counter(lease.worker for lease in with_retries(tasks.app.leases.list))
+        held = Counter(lease.worker for lease in with_retries(self.app.leases.list))
         name = max(self.workers.names, key=lambda name: held[name])
         self.interrupted += held[name]
         return name
 
     def _wait_until_finished(self, jobs: list[Job[None]]) -> None:
         deadline = time.monotonic() + TIMEOUT_S
-        while not is_met(lambda: all(job.state.ended for job in jobs) and _all_jobs_finished()):
+        while not is_met(lambda: all(job.state.ended for job in jobs) and all_jobs_finished(self.app)):
             if time.monotonic() > deadline:
                 raise TimeoutError(f"The orders did not finish within {TIMEOUT_S:g} s. To see why, run: relet status")
             time.sleep(0.02)
 
 
-def _all_jobs_finished() -> bool:
-    return not any(count for state, count in tasks.app.jobs.counts().items() if not state.ended)
+def all_jobs_finished(app: App) -> bool:
+    """Return whether the store has no unfinished job."""
+    return not any(count for state, count in app.jobs.counts().items() if not state.ended)

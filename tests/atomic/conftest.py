@@ -1,17 +1,23 @@
+import os
 from base64 import urlsafe_b64encode
 from contextlib import closing
 
 import pytest
 
+from examples.mariadb import mariadb_server, new_database
 from relet import App
 from relet.testing import relet_test
 from tests.atomic.orms import ORMS
-from tests.support.mariadb import mariadb_server, new_database
+from tests.support.programs import require_program
 from tests.support.sqlite import put_database
 
 
 @pytest.fixture(scope="session")
 def mariadb(tmp_path_factory):
+    if url := os.environ.get("RELET_TEST_MYSQL_URL"):
+        yield url
+        return
+    require_program("mariadbd")
     with mariadb_server(tmp_path_factory.mktemp("mariadb")) as url:
         yield url
 

@@ -12,6 +12,7 @@ from examples.orders import purchases, tasks
 from examples.orders.supplier import StaleToken, Supplier
 from examples.orders.tally import tally
 from relet.testing import Harness, relet_test
+from tests.contrib.programs import Folder
 
 ROOT = Path(__file__).parents[2]
 
@@ -72,3 +73,25 @@ def test_demo_kills_real_worker_and_loses_no_order(tmp_path: Path) -> None:
     assert ran.returncode == 0, ran.stdout + ran.stderr
     counts = dict(line.rsplit(maxsplit=1) for line in ran.stdout.splitlines()[1:])
     assert (counts["kill -9"], counts["orders placed"], counts["recorded"], counts["lost"]) == ("1", "5", "5", "0")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_control", [False, True])
+def test_orm_trial_has_duplicates_only_in_its_control(tmp_path: Path, is_control: bool) -> None:
+    code = (
+        "from examples.orders.orm import tasks; from relet.testing import relet_test\n"
+        "tasks.Base.metadata.create_all(tasks.engine)\n"
+        "with relet_test(tasks.app) as t, tasks.sessions() as session:\n"
+        "    tasks.place_orders(1, 0); t.crash(tasks.take, at='before_commit'); t.run_until_idle()\n"
+        "    print(session.query(tasks.Entry).count())"
+    )
+    folder = Folder(tmp_path, PYTHONPATH=str(ROOT), **({"ORDERS_CONTROL": "1"} if is_control else {}))
+
+    assert folder.python("-c", code).strip() == ("5" if is_control else "3")
+
+
+@pytest.mark.slow
+def test_orm_trial_kills_a_real_worker_and_doubles_no_order(tmp_path: Path) -> None:
+    folder = Folder(tmp_path, PYTHONPATH=str(ROOT), RELET_URL=f"sqlite:///{tmp_path}/jobs.db")
+
+    assert folder.python("-m", "examples.orders.orm.trial", "1", str(tmp_path)).split() == ["1", "0", "5", "0", "0"]

@@ -24,6 +24,7 @@ from relet.runtime.events import silent
 from relet.settings import Settings
 from relet.store.port.limits import BreakerReport
 from relet.store.port.metrics import PendingStats
+from relet.store.port.outbox import Obstacle, OutboxStall
 from relet.store.port.values import SessionInfo, SessionStats
 from relet.testing.manual_worker import ManualWorker
 from tests.docs.pages import ROOT
@@ -373,6 +374,13 @@ def scheduled_task_is_unknown(shop: Shop) -> Repair:
 def inbox_row_is_misspelled(shop: Shop) -> Repair:
     shop.bed.rows(f"insert into relet.inbox (task, created_at) values ('wrok', {shop.store.now() - HOUR})")
     return lambda: shop.bed.rows("delete from relet.inbox")
+
+
+@causes(Kind.OUTBOX_STALLED)
+def worker_cannot_relay_the_outbox(shop: Shop) -> Repair:
+    stall = OutboxStall(3, shop.store.now() - HOUR, Obstacle.NEWER_VERSION, "2")
+    shop.store.report_outbox("worker", stall, DAY)
+    return lambda: shop.store.report_outbox("worker", stall, 0)
 
 
 @causes(Kind.WEBHOOKS_UNSENT)

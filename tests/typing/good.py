@@ -8,7 +8,12 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, assert_type
 from uuid import UUID
 
+from sqlalchemy import create_engine
+from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
+from sqlalchemy.orm import Session, sessionmaker
+
 from relet import App, Call, Context, Job, Reject, Retry, Snooze, State, Task, current
+from relet.contrib.sqlalchemy import Database
 from relet.records import DeadJob, JobInfo
 from relet.testing import Harness, Result, relet_test
 
@@ -162,3 +167,17 @@ async def chunks(lead: Lead) -> None:
     assert_type(names.options(delay=1).call(lead), Call[str])
     assert_type(await index.aenqueue(lead), Job[None])
     await names([lead])
+
+
+blocking_db = Database(app, sessionmaker(create_engine("sqlite://")))
+async_db = Database(app, async_sessionmaker(create_async_engine("sqlite+aiosqlite://")))
+
+
+@app.task(atomic=async_db)
+async def record(order_id: int) -> int:
+    assert_type(blocking_db.session, Session)
+    assert_type(async_db.session, AsyncSession)
+    return order_id
+
+
+assert_type(record.enqueue(7), Job[int])

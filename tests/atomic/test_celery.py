@@ -1,0 +1,66 @@
+"""Atomic Celery tasks, in real workers."""
+
+import runpy
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from celery import chain
+
+from relet import App
+from relet.contrib.celery import Celery
+from tests.atomic.orms import SqlalchemyShop
+from tests.contrib.programs import Folder
+from tests.docs.pages import ROOT
+from tests.support.waiting import WAIT_SECONDS, until
+
+WORKERS = {"relet": ("-m", "relet", "worker", "-A", "tests.atomic.celery_shop:app")}
+
+
+@pytest.fixture
+def tasks(monkeypatch, app, pg_url, tmp_path):
+    variables = {"SHOP_STORE": app.url, "SHOP_URL": pg_url}
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    tasks = SimpleNamespace(**runpy.run_path(str(Path(__file__).with_name("celery_shop.py"))))
+    tasks.folder = Folder(tmp_path, PYTHONPATH=str(ROOT), SHOP_DIES="1", RELET_POLL="100ms", **variables)
+    with closing(SqlalchemyShop(App(app.url), pg_url)) as tasks.shop, tasks.app.relet:
+        yield tasks
+    tasks.engine.dispose()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("worker", WORKERS)
+def test_only_the_run_that_succeeds_commits_and_a_repeat_continues_its_chain(tasks, app, worker):
+    with tasks.folder.running(*WORKERS[worker]):
+        assert chain(tasks.link.s(0, "first"), tasks.link.s("second")).delay().get(WAIT_SECONDS) == 2
+        tasks.retrying.delay().get(WAIT_SECONDS)
+        tasks.ignoring.delay()
+        with pytest.raises(Exception, match="cannot call replace"):
+            tasks.replacing.delay().get(WAIT_SECONDS)
+        until(lambda: len(tasks.shop.entries()) >= 7 and not tasks.shop.count("jobs_outbox"))
+        until(lambda: all(job.state.ended for job in app.jobs.list()))
+
+    assert (tasks.folder.path / "died").exists()
+    assert tasks.shop.entries() == ["after first", "after second", "after try 3", "first", "ignored", "second", "try 3"]
+
+
+def test_direct_and_eager_calls_have_a_transaction_but_no_receipt(tasks):
+    tasks.note("direct")
+    tasks.note.apply(["eager"], throw=True)
+
+    assert (tasks.shop.entries(), tasks.shop.count("jobs_receipt")) == (["direct", "eager"], 0)
+
+
+def test_attribute_means_nothing_in_an_app_without_a_database(app, caplog):
+    celery = Celery("older", relet=app, set_as_current=False)
+
+    @celery.task(atomic=True, shared=False)
+    def task():
+        return 7
+
+    celery.relet_adapter.declare_tasks()
+
+    assert (task(), task.acks_late) == (7, False)
+    assert "is not atomic despite its attribute" in caplog.text

@@ -1,0 +1,190 @@
+"""What is particular to Django: commit hooks, async code, and a project that is set up as the guide shows."""
+
+from contextlib import closing
+
+import pytest
+from asgiref.sync import async_to_sync
+from django.db import connection, transaction
+
+from relet import Context
+from relet.errors import UsageError
+from tests.atomic.orms import DjangoShop, django_settings
+from tests.atomic.test_sqlalchemy import GUIDE
+from tests.contrib.test_django_project import TASKS, Project
+from tests.support.waiting import WAIT_SECONDS
+
+
+@pytest.fixture
+def orm():
+    return DjangoShop
+
+
+@pytest.fixture
+def site(app, tmp_path):
+    with closing(DjangoShop(app, f"sqlite:///{tmp_path}/shop.db")) as shop:
+        yield shop
+
+
+def test_failing_commit_hook_leaves_the_job_succeeded_and_an_enqueue_there_is_warned_of(site, t, caplog):
+    @site.task(retry=1)
+    def pay() -> int:
+        site.write("payment")
+        transaction.on_commit(site.ship.enqueue)
+        transaction.on_commit(lambda: 1 / 0)
+        return 7
+
+    job = pay.enqueue()
+    t.run_until_idle()
+
+    assert (job.result(), site.entries(), len(t.enqueued(site.ship))) == (7, ["payment"], 1)
+    assert "on_commit hook has failed" in caplog.text
+    assert "a crash after the commit would lose" in caplog.text
+
+
+def test_task_that_marks_its_transaction_for_rollback_fails(site, t):
+    @site.task(retry=1)
+    def pay() -> None:
+        site.write("payment")
+        transaction.set_rollback(True)
+
+    job = pay.enqueue()
+    t.run_until_idle()
+
+    assert (job.state, site.entries()) == ("dead", [])
+
+
+def test_savepoint_rolls_its_job_back(shop):
+    def view():
+        shop.ship.enqueue(1)
+        with transaction.atomic():
+            shop.ship.enqueue(2)
+            transaction.set_rollback(True)
+        async_to_sync(shop.ship.aenqueue)(3)
+
+    shop.request(view)
+    shop.request(lambda: async_to_sync(shop.ship.aenqueue)(4), commits=False)
+    shop.relay()
+
+    assert [job.args["n"] for job in shop.jobs()] == [1, 3]
+
+
+def test_enqueue_outside_a_transaction_goes_straight_to_the_store(site):
+    assert site.ship.enqueue().state == "ready"
+    with pytest.raises(UsageError, match="no open transaction"):
+        site.ship.options(tx=connection).enqueue()
+
+
+def test_task_inside_a_hooks_transaction_is_refused(site):
+    pay = site.task()(lambda: site.write("payment"))
+
+    @site.app.around_run
+    def in_transaction():
+        with transaction.atomic():
+            yield
+
+    job = pay.enqueue()
+    with site.app.worker(), pytest.raises(Exception, match="started inside another transaction"):
+        job.result(WAIT_SECONDS)
+    assert site.entries() == []
+
+
+def test_write_that_escapes_the_jobs_transaction_is_warned_of_once(site, t, caplog):
+    @site.app.task
+    def escape(ctx: Context, statement: str) -> None:
+        with ctx.transaction():
+            site.execute(statement)
+        site.execute("DELETE FROM entry")
+
+    escape.enqueue("SELECT 1")
+    t.run_until_idle()
+    assert "ctx.transaction()" not in caplog.text
+
+    for _ in range(2):
+        escape.enqueue("INSERT INTO entry VALUES ('payment')")
+    t.run_until_idle()
+    assert caplog.text.count("writes through Django inside ctx.transaction()") == 1
+    assert connection.execute_wrappers == []
+
+
+MODELS = """
+from django.db import models
+
+class Order(models.Model):
+    cents = models.IntegerField()
+    is_shipped = models.BooleanField(default=False)
+
+class Payment(models.Model):
+    order = models.ForeignKey(Order, models.CASCADE)
+"""
+TESTS = f"""
+from django.db import transaction
+from django.test import TestCase
+from {TASKS} import task
+from {TASKS}.signals import task_finished
+
+from relet.contrib.django import jobs_of_test, policy
+
+from .models import Order, Payment
+from .tasks import pay, ship
+
+@task
+@policy(atomic=True, retry=2)
+def refund(order_id, fails):
+    Payment.objects.create(order_id=order_id)
+    assert not fails
+    return ("refunded", order_id)
+
+class Orders(TestCase):
+    def test_crash_repeats_nothing(self):
+        self.client.get("/order?cents=0")
+        self.client.get("/order?cents=5")
+        jobs_of_test().crash(pay, at="before_commit")
+        jobs_of_test().run_until_idle()
+        self.assertEqual((Payment.objects.count(), len(jobs_of_test().enqueued(ship))), (1, 1))
+
+    def test_djangos_task_is_atomic_and_its_signal_is_outside(self):
+        order = Order.objects.create(cents=1)
+        def note(task_result, **_):
+            Order.objects.create(cents=2 if task_result.status == "FAILED" else 3)
+        task_finished.connect(note)
+        result = refund.enqueue(order.pk, False)
+        jobs_of_test().crash(refund, at="before_commit")
+        refund.enqueue(order.pk, True)
+        jobs_of_test().run_until_idle(skip_ahead=True)
+        result.refresh()
+        self.assertEqual((Payment.objects.count(), result.return_value), (1, ["refunded", order.pk]))
+        self.assertEqual(Order.objects.filter(cents=2).count(), 1)
+"""
+
+
+@pytest.mark.slow
+def test_guides_project_works_from_its_migration_to_its_tests(database_url, tmp_path):
+    project = Project(tmp_path)
+    project.python("-m", "django", "startproject", "mysite", ".")
+    project.manage("startapp", "billing")
+    project.add(
+        "mysite/settings.py",
+        "import pymysql; pymysql.install_as_MySQLdb()",
+        f"DATABASES = {{'default': {django_settings(database_url)}}}",
+        "INSTALLED_APPS += ['billing']",
+        "TASKS = {'default': {'BACKEND': 'relet.contrib.django.Backend'}}",
+        GUIDE["mysite/settings.py"],
+    )
+    project.add("mysite/urls.py", "from billing.views import order", "urlpatterns += [path('order', order)]")
+    for file, text in {"models.py": MODELS, "tests.py": TESTS}.items():
+        project.add(f"billing/{file}", text)
+    for file in ("billing/tasks.py", "billing/views.py"):
+        project.add(file, GUIDE[file])
+    assert "No changes" in project.manage("makemigrations", "relet_atomic", "--check")
+    project.manage("makemigrations", "billing")
+    project.manage("migrate")
+
+    with project.serving("manage.py", "runserver", "--noreload", "127.0.0.1:PORT") as client:
+        assert [client.get(f"/order?cents={cents}").status_code for cents in (5, 0, 6)] == [200, 400, 200]
+    project.shell("from relet.contrib.django.atomic.models import *; OutboxRow.objects.update(made_at=1)")
+    assert "2 rows stuck in the outbox" in project.manage("relet", "status")
+    project.manage("relet", "worker", "--burst")
+
+    shown = "print(sorted(Payment.objects.values_list('order__cents', 'order__is_shipped')))"
+    assert project.shell(f"from billing.models import Payment; {shown}") == "[(5, True), (6, True)]"
+    assert "Ran 2 tests" in project.manage("test", "--noinput")
