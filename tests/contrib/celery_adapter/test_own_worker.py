@@ -11,6 +11,7 @@ from celery import chord
 from celery.exceptions import TaskRevokedError, TimeLimitExceeded, WorkerLostError
 
 from relet.errors import UsageError
+from relet.web.pages.page import ROOT
 from tests.contrib.celery_adapter.deployment import deployed, value
 from tests.support.waiting import WAIT_SECONDS, until
 
@@ -441,7 +442,7 @@ def test_relets_commands_find_an_unchanged_application(shop):
     assert "Flower" not in report
     with shop.folder().serving("-m", "relet", "web", "-A", "shop", "--port", "PORT") as client:
         shop.tasks.add.delay(1, 2)
-        assert "shop.add" in client.get("/admin/jobs").text
+        assert "shop.add" in client.get(f"{ROOT}/jobs").text
 
 
 @pytest.mark.skipif(celery.VERSION < (5, 7), reason="older versions cannot spawn their children")
