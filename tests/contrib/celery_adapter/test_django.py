@@ -204,3 +204,33 @@ def test_task_can_opt_out_of_the_transaction_and_a_hopeless_wait_fails(project, 
 
     assert f"jobs: {'notes.tasks.at_once ' * (engine == 'postgres')}notes.tasks.note\n" in output
     assert "not the lock of notes.tasks.joining, so" in project.python("-m", "relet", "worker", "-A", "proj", "--burst")
+
+
+ATOMIC_TASK = """
+@shared_task(atomic=True)
+def send_and_fail():
+    note.delay("atomic")
+    raise ValueError
+"""
+
+
+@pytest.mark.parametrize("engine", ["postgres"])
+@pytest.mark.parametrize("joins", [False, True])
+def test_under_the_loader_only_atomic_tasks_join_by_default(project, joins):
+    for name, text in {
+        "proj/celery.py": FILES["proj/celery.py"].replace("relet.contrib.celery", "celery"),
+        "proj/settings.py": (project.path / "proj/settings.py").read_text().replace("CELERY_RELET_", "UNUSED_"),
+        "notes/tasks.py": FILES["notes/tasks.py"] + ATOMIC_TASK,
+    }.items():
+        (project.path / name).write_text(text)
+    project.variables |= {"CELERY_LOADER": "relet.contrib.celery:Loader", "MORE_APPS": "relet.contrib.django.atomic"}
+    project.variables |= {"RELET_CELERY_JOIN_TRANSACTION": "true"} if joins else {}
+    project.python(*MANAGE, "migrate", "--settings", "proj.settings")
+    project.python("-c", f"from proj import celery_app; celery_app.send_task('notes.tasks.send_and_fail')\n{SEND}")
+
+    with project.running("-m", "celery", "-A", "proj", "worker", "-c", "1"):
+        until(lambda: {"body", "committed", "retried"} <= set(notes(project)))
+        project.python("-c", "from proj import celery_app as app; app.send_task('notes.tasks.note', ['last']).get(60)")
+
+    assert ("rolled-back" in notes(project)) is not joins
+    assert "atomic" not in notes(project)

@@ -11,6 +11,7 @@ from celery import chord
 from celery.exceptions import TaskRevokedError, TimeLimitExceeded, WorkerLostError
 
 from relet.errors import UsageError
+from relet.store.schema import bring_up_to_date
 from relet.web.pages.page import ROOT
 from tests.contrib.celery_adapter.deployment import deployed, value
 from tests.support.waiting import WAIT_SECONDS, until
@@ -449,3 +450,19 @@ def test_relets_commands_find_an_unchanged_application(shop):
 def test_spawned_children_run_tasks(small_shop):
     with small_shop.worker("-c", "1", worker_pool_start_method="spawn", worker_proc_alive_timeout=600, **COLD_START):
         assert small_shop.job(small_shop.tasks.flaky.delay(1), "succeeded").result() == 1
+
+
+def test_task_and_worker_outlast_a_store_outage(tmp_path, own_pg):
+    url = own_pg.url(own_pg.create_database())
+    bring_up_to_date(url)
+    with deployed(tmp_path, url, has_loader=True) as shop, shop.worker("-n", NODE, "-E"):
+        result = (shop.tasks.wait.s("go") | shop.tasks.add.s(1)).delay()
+        shop.await_event("waiting go")
+        own_pg.stop(immediate=True)
+        (shop.path / "go").touch()
+        until(lambda: "unavailable" in shop.log())
+        own_pg.start()
+
+        assert value(result) == 2
+        assert ask(shop, "ping") == {"ok": "pong"}
+        assert shop.events().count("waiting go") == 1
