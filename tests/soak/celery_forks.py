@@ -9,9 +9,10 @@ report cancelled jobs, and pass on events and commands.
 import argparse
 import sys
 import tempfile
-import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
+
+from celery.exceptions import CeleryError
 
 from relet.store.schema import bring_up_to_date
 from tests.contrib.celery_adapter.deployment import Deployment, deployed
@@ -41,10 +42,12 @@ def run_batch(shop: Deployment, numbers: range) -> bool:
     for _ in range(5):
         shop.tasks.add.apply_async((1, 2), countdown=3600).revoke()
         shop.celery.control.heartbeat()
-    deadline = time.monotonic() + STALL_SECONDS
-    while (results := [result for result in results if not result.successful()]) and time.monotonic() < deadline:
-        time.sleep(0.2)
-    return not results
+    for result in results:
+        with suppress(CeleryError):
+            result.get(timeout=STALL_SECONDS)
+        if not result.successful():
+            return False
+    return True
 
 
 def passes_on(engine: str, forks: int) -> bool:
@@ -66,8 +69,10 @@ def passes_on(engine: str, forks: int) -> bool:
         children = sum(event.startswith("child") for event in shop.events())
         lines = (folder / "celery.txt").read_text().splitlines()
         hung = [line for line in lines if any(sign in line for sign in SIGNS_OF_A_HUNG_CHILD)]
+        if not has_finished:
+            hung.append(f"A task has not succeeded within {STALL_SECONDS} s.")
         print(*hung, f"{engine}: {children:,} children have run a task, and {len(hung)} were lost", sep="\n")
-        return has_finished and not hung
+        return not hung
 
 
 def main() -> int:

@@ -114,10 +114,9 @@ def split(self, items):
     return None
 
 
-@task(acks_late=True)
-def requeue_once(name):
-    if not Path(name).exists():
-        Path(name).touch()
+@task(bind=True, acks_late=True)
+def requeue_once(self):
+    if not self.request.delivery_info["redelivered"]:
         raise Reject("busy", requeue=True)
     return "done"
 

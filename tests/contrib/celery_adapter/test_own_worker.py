@@ -139,7 +139,7 @@ def test_other_pools_report_how_tasks_end(shop, pool):
     with shop.worker("-P", pool, "-n", NODE, **COLD_START):
         assert shop.job(retried, "succeeded").result() == 2
         assert "in read" in shop.job(failed, "dead").attempts[0].stack
-        assert value(shop.tasks.requeue_once.delay("rejected")) == "done"
+        assert value(shop.tasks.requeue_once.delay()) == "done"
         assert ask(shop, "ping") == {"ok": "pong"}
 
 
@@ -147,12 +147,14 @@ def test_gevent_pool_stops_tasks(small_shop):
     shop = small_shop
     limited, revoked = shop.tasks.wait.apply_async(["never"], time_limit=0.5), shop.tasks.wait.delay("revoked")
 
-    with shop.worker("-P", "gevent", **COLD_START):
+    with shop.worker("-P", "gevent", "-n", NODE, **COLD_START):
         shop.await_event("waiting revoked")
         revoked.revoke(terminate=True)
         shop.await_event(f"revoked {revoked.id}")
         with pytest.raises(TimeLimitExceeded):
             value(limited)
+        ask(shop, "pool_grow", n=1)
+        until(lambda: [slots for _, slots in live_workers(shop)] == [3])
 
 
 def test_time_limit_is_left_to_a_pool_that_ignores_it(small_shop):
@@ -278,9 +280,8 @@ def test_own_strategy_gets_more_messages_than_the_pool_has_processes(small_shop)
 def test_only_beat_sends_periodic_tasks(small_shop):
     shop = small_shop
     schedule = {"beat_schedule": {"tick": {"task": "shop.periodic", "schedule": 0.5, "args": ["tick"]}}}
-    shop.tasks.add.delay(1, 2)
     shop.command("worker", "-A", "shop", "--burst", **schedule)
-    assert [job.task for job in shop.relet.jobs.list(state="succeeded")] == ["shop.add"]
+    assert not shop.relet.jobs.list()
 
     with ExitStack() as stack:
         stack.enter_context(shop.folder(**schedule).running("-m", "celery", "-A", "shop", "beat"))
@@ -289,6 +290,17 @@ def test_only_beat_sends_periodic_tasks(small_shop):
 
     assert not shop.relet.schedules.list()
     assert "would run twice" not in shop.log(1)
+
+
+def test_routines_of_an_earlier_relet_worker_end(small_shop):
+    shop = small_shop
+    schedule = {"beat_schedule": {"tick": {"task": "shop.periodic", "schedule": 1, "args": ["tick"]}}}
+    with deployed(shop.path, shop.url) as earlier, earlier.worker(**schedule):
+        shop.await_event("periodic tick acme")
+    shop.extend("")
+
+    with shop.worker(**schedule):
+        until(lambda: not shop.relet.schedules.list())
 
 
 REPLACED_POOL = """

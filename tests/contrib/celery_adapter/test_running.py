@@ -113,7 +113,7 @@ def test_each_retry_with_other_arguments_runs(shop):
 
 
 def test_rejected_message_is_requeued(shop):
-    assert value(shop.tasks.requeue_once.delay("rejected")) == "done"
+    assert value(shop.tasks.requeue_once.delay()) == "done"
 
 
 def test_retrying_an_edited_dead_letter_completes_its_chord(shop):
@@ -190,6 +190,14 @@ def test_revoke_spares_a_running_task_and_stops_a_later_step(shop):
 
     shop.job(result, "cancelled")
     assert (value(result.parent), result.state) == (1, "REVOKED")
+
+
+def test_revoke_keeps_the_state_of_a_task_that_runs_on_the_old_broker(shop):
+    shop.celery.backend.store_result("elsewhere", None, "STARTED")
+
+    shop.celery.control.revoke("elsewhere")
+
+    assert shop.celery.AsyncResult("elsewhere").state == "STARTED"
 
 
 def test_active_task_can_be_inspected_and_terminated(shop):

@@ -15,7 +15,7 @@ from relet.contrib.celery.run import CURRENT_RUN
 from relet.errors import ReletError, UsageError
 from relet.formats.envelope import require_decrypted
 from relet.formats.moment import from_at
-from relet.introspection.celery import control, kombu_errors
+from relet.introspection.celery import control, kombu_errors, states
 from relet.job.state import State
 from relet.records.workers import WorkerInfo
 from relet.rules.monitoring.run_conditions import serves
@@ -35,6 +35,7 @@ _QUESTIONS = (
     "active_queues",
     "query_task",
 )
+_NOT_RUNNING = (states.PENDING, states.RECEIVED, states.RETRY)
 _FOR_STORE = ("revoke", "terminate", "revoked", "scheduled", "rate_limit")
 """The commands about waiting jobs, which no worker holds. `rate_limit` is refused, because the store applies the limits."""
 _INSTEAD = {
@@ -108,7 +109,7 @@ def _revoke(bridge: Bridge, task_id: str, signal: str | int | None) -> None:
     # The state is stored at once. A worker then tells the task's chord, and sends the signal.
     # Inside a task, Celery revokes the body of a failed chord just before it stores the real error.
     is_unsent = not jobs and CURRENT_RUN.get(None) is None and has_backend(bridge.celery)
-    if any(cancelled) or (is_unsent and not bridge.celery.AsyncResult(task_id).ready()):
+    if any(cancelled) or (is_unsent and bridge.celery.AsyncResult(task_id).state in _NOT_RUNNING):
         backend.mark_as_revoked(task_id, "terminated" if signal else "revoked")
 
 

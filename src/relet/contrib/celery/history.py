@@ -8,6 +8,7 @@ from datetime import UTC
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from relet.contrib.celery.bridge import KEEP_US, Bridge
 from relet.formats.moment import from_at
@@ -29,6 +30,8 @@ class LastRun(msgspec.Struct, frozen=True):
     """Whether the task has failed or was revoked in that run."""
     may_have_sent: bool = False
     """Whether an earlier run was cut short, and so may already have sent the next steps of its canvas."""
+    is_requeued: bool = False
+    """Whether the task has rejected its message in that run, so that the next one gets it as redelivered."""
 
 
 def _last_run_key(job_id: bytes) -> str:
@@ -59,7 +62,7 @@ def mark_not_begun(bridge: Bridge, job_id: bytes, last: LastRun, starts: int) ->
     `last` is the job's `LastRun` so far, and `starts` counts the job's starts including this claim. Save `last` again
     to undo the mark when the task begins.
     """
-    save_last_run(bridge, job_id, LastRun(starts, last.retry, may_have_sent=last.may_have_sent))
+    save_last_run(bridge, job_id, replace(last, starts=starts, is_final=False))
 
 
 @contextmanager

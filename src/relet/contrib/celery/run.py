@@ -190,7 +190,8 @@ class Run(TaskCall):
         def requeue() -> None:
             self._is_requeued = True
 
-        delivered = self._message.delivered(self.bridge.celery, again=self._interruption is not None)
+        is_redelivered = self._interruption is not None or self._last.is_requeued
+        delivered = self._message.delivered(self.bridge.celery, again=is_redelivered)
         return internals.new_request(self._task, delivered, node_name(self._ctx.lease.worker_id), requeue)
 
     def _may_repeat(self) -> bool:
@@ -266,7 +267,7 @@ class Run(TaskCall):
             return False
 
     def _run_again(self, retry: str | None, delay_us: int, reason: str) -> NoReturn:
-        last = LastRun(self._earlier_starts + 1, retry, may_have_sent=self._may_have_sent)
+        last = LastRun(self._earlier_starts + 1, retry, may_have_sent=self._may_have_sent, is_requeued=self._is_requeued)
         save_last_run(self.bridge, self._claim.job_id, last, delay_us + KEEP_US)
         raise RetryLater(delay_us / SECOND, reason)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import datetime
 from functools import partial
 from threading import Event
 from typing import Any, NoReturn, cast
@@ -78,7 +77,7 @@ class HostedRun(Run):
         """Leave the signal `task_received` to Celery's strategy."""
 
     def _trace(self, request: Any) -> Traced:
-        if request.eta and request.eta > datetime.now(request.eta.tzinfo):
+        if (self._message.run_at or 0) > self.bridge.app._real_clock.now():
             request.message.headers["eta"] = None  # The store has decided that the job is due.
         job = PoolJob(replace(self._claim, args=""), self._id, self._may_have_sent)
         delivery = Delivery(self._loop, self, job, self._changed)

@@ -38,6 +38,8 @@ class ReletStep(bootsteps.StartStopStep):
         """The current worker, if there is one, and earlier ones that are finishing their jobs."""
         self._current: Worker | None = None
         self._demand: tuple[frozenset[str], int] | None = None
+        self._prefetches = False
+        """Whether a task collects more messages than the pool can run, as those of celery-batches do."""
         self._services = ExitStack()
         self._has_services = False
         self._pid = os.getpid()
@@ -67,6 +69,7 @@ class ReletStep(bootsteps.StartStopStep):
 
     def start(self, consumer: Any) -> None:
         require_watched_pool(consumer)
+        self._prefetches = any(map(has_own_strategy, consumer.app.tasks.values()))
         for finding in self._adapter.findings():
             if finding.level == "warning":
                 get_logger("relet.celery").warning("%s. Instead, %s", finding.found, finding.next)
@@ -111,13 +114,13 @@ class ReletStep(bootsteps.StartStopStep):
         consumer = self._consumer
         autoscaler = consumer.controller.autoscaler
         size = autoscaler.max_concurrency if autoscaler else pool_size(consumer.pool)
-        if any(map(has_own_strategy, consumer.app.tasks.values())):  # celery-batches collects many messages.
+        if self._prefetches:
             return size * consumer.prefetch_multiplier or MAX_PREFETCH
         return size
 
     def _start_worker(self, queues: frozenset[str], slots: int) -> None:
-        weights = dict.fromkeys(sorted(queues), 1)
         app = self._adapter.bridge.app
+        weights = {name: app.settings.queues.get(name, 1) for name in sorted(queues)}
         worker = app.worker(worker=self._consumer.hostname, slots=slots, queues=weights, emit=self._on_event)
         worker.start()
         self._current = worker

@@ -149,6 +149,7 @@ class Transport(sending.Transport):
         else:  # The gevent and eventlet pools use Celery's synchronous loop.
             self.loop.wake.wait(timeout_us)
             self.loop.run_pending()
+            self._on_change()  # These pools receive their commands through another connection.
 
     def _await_message(self, timeout_us: int | None) -> None:
         clock = self.client.transport_options["bridge"].app._real_clock
