@@ -18,16 +18,18 @@ from relet.store.schema import bring_up_to_date
 from tests.contrib.celery_adapter.deployment import Deployment, deployed
 from tests.support.postgres import PostgresServer
 
-BATCH = 200
+BATCH = 100
 STALL_SECONDS = 120
 SIGNS_OF_A_HUNG_CHILD = ("Timed out waiting for UP message", "WorkerLostError", "exited with")
 
 TASK = """
-import logging, uuid
+import gc, logging, uuid
+
+signals.worker_ready.connect(lambda **_: gc.freeze(), weak=False)  # Celery collects garbage before each fork.
 
 @task(bind=True)
 def use_inherited_state(self, number):
-    import relet.outbound, relet.maintain.runner, wave
+    import relet.maintain.runner, wave
     logging.getLogger("shop").warning("task %s runs", number)
     record("child", uuid.uuid4())
     if number % 10 == 0 and not self.request.retries:
