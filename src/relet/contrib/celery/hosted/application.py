@@ -17,11 +17,11 @@ from relet.runtime.forksafe import cached_property
 
 def switch_over(app: Any) -> None:
     """Make Relet the broker of an application, which may already have tasks."""
-    store = app.relet_adapter.bridge.store if hasattr(type(app), "relet_adapter") else None
+    store = app.relet_adapter.bridge.store if hasattr(app, "relet_adapter") else None
     app._relet_adapter = HostedAdapter(app, store)
     app._own_workers = OwnWorkers(app)
     app.steps["consumer"].add(ReletStep)
-    vars(app).setdefault("_declared_class", type(app))
+    app._declared_class = app.__class__
     _add_base(app, HostedCelery)
     if not isinstance(tasks := task_registry(app), TaskRegistry):
         _add_base(tasks, TaskRegistry)
@@ -32,7 +32,7 @@ def switch_over(app: Any) -> None:
         _add_base(control, HostedControl)
 
 
-def _add_base(instance: object, base: type) -> None:
+def _add_base(instance: object, base: type[object]) -> None:
     """Give an object the behaviour of `base`. Its own class stays in front, so that its overrides still run."""
     own = type(instance)
     if not issubclass(own, base):

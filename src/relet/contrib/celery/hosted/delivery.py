@@ -65,18 +65,22 @@ def watch_pool(pool: Any) -> None:
 def require_watched_pool(consumer: Any) -> None:
     """Raise UsageError unless a request, made as Celery's strategy makes it, is noticed on its way into the pool."""
     task = consumer.app.tasks["celery.accumulate"]  # It has no effect if the pool does run it.
-    noticed: list[object] = []
+    noticed = Event()
+
+    def notice(*_arguments: object) -> None:
+        noticed.set()
+
     probe = plain_message("", ((), {})).addressed(task.name, "relet-probe")
     probe.headers["ignore_result"] = True
     message = probe.delivered(consumer.app)
     message.accept = None
-    message.enter_pool = lambda request, *_: noticed.append(request)
+    message.enter_pool = notice
     cause = None
     try:
         internals.send_to_pool(consumer, task, message)
     except Exception as error:  # noqa: BLE001  the pool may raise anything
         cause = error
-    if not noticed:
+    if not noticed.is_set():
         raise UsageError(f"{_UNSUPPORTED_POOL} The worker has taken no job.") from cause
 
 

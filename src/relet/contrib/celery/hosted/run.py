@@ -132,13 +132,13 @@ class HostedRun(Run):
         raise Concluded(Outcome(Ended.RELEASE, error="Celery's worker has given the task back"))
 
     def _to_traced(self, request: Any, error: BaseException | None) -> Traced:
+        if error is None:
+            return Traced(states.SUCCESS, Concluded(Outcome(Ended.SUCCESS, self._ending.result)))
         if isinstance(error, exceptions.WorkerLostError):
             if self._is_requeued:  # This counts as an attempt, so a task cannot kill its process for ever.
                 raise Concluded(Outcome(Ended.CHILD_DIED, error=describe(error), delay_us=0))
             if (result := self._loop.call(partial(self._stored_result, request))) is not None:
                 return Traced(states.SUCCESS, Concluded(Outcome(Ended.SUCCESS, result)))
-        if error is None:
-            return Traced(states.SUCCESS, Concluded(Outcome(Ended.SUCCESS, self._ending.result)))
         if isinstance(error, exceptions.Retry | exceptions.Ignore):
             return Traced(states.RETRY, error)
         return Traced(states.REJECTED if isinstance(error, exceptions.Reject) else states.FAILURE, error)
