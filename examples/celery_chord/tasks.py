@@ -1,9 +1,9 @@
-"""An ordinary Celery application, except for its import and its result backend. RELET_URL names the store."""
+"""An ordinary Celery application. CELERY_LOADER and RELET_URL make Relet its broker and its result backend."""
 
 import time
 from typing import Any
 
-from relet.contrib.celery import Celery
+from celery import Celery  # pyright: ignore[reportMissingTypeStubs]  Celery has no type hints
 
 app: Any = Celery("squares", backend="relet")
 
