@@ -25,11 +25,16 @@ INTERNAL = {
     *APP_ALIASES.values(),
     *TASK_ALIASES.values(),
     "_adapter",
+    "_add_database",
     "_binding",
+    "_databases",
+    "_direct_fn",
+    "_implicit_transaction",
     "_methods",
     "_pin_store",
     "_queues_counting_calls",
     "_resolve_transaction",
+    "_uses_override_store",
     "_write_jobs",
 }
 """Members of `App`, `Task` and `Flow` that are hidden from users, but shared by Relet's modules."""

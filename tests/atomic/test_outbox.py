@@ -72,6 +72,17 @@ def test_repeated_relay_changes_nothing(shop):
     assert ([job.state for job in shop.jobs()], shop.count("jobs_outbox")) == (["cancelled"], 0)
 
 
+def test_repeated_id_or_idempotency_key_creates_one_job(one_shop):
+    job_id = uuid4()
+    for _ in range(2):
+        one_shop.request(lambda: one_shop.app.enqueue_by_name("ship", {"n": 1}, job_id=job_id))
+        one_shop.request(lambda: one_shop.ship.options(idempotency_key="request 7").enqueue(2))
+
+    one_shop.relay()
+
+    assert (sorted(numbers(one_shop)), one_shop.count("jobs_outbox"), one_shop.app.dead.list()) == ([1, 2], 0, [])
+
+
 def test_relay_and_open_enqueues_do_not_wait_for_each_other(shop):
     if shop.url.startswith("sqlite"):
         pytest.skip("SQLite has one writer")

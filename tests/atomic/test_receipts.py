@@ -1,6 +1,7 @@
 """An atomic task's writes and enqueues happen exactly once, on each ORM and each database."""
 
 from contextlib import closing, suppress
+from functools import partial
 from threading import Event
 
 import pytest
@@ -234,6 +235,19 @@ def test_flow_keeps_or_undoes_its_payment_wherever_it_is_interrupted(one_shop, t
         assert shop.entries() in ([["payment"]] if job.state == "succeeded" else [[], ["payment", "refund"]])
 
     assert t.crash_everywhere(checkout, reset=lambda: shop.sql("delete from entry"), check=check) > 5
+
+
+def test_partial_of_an_atomic_task_is_refused_as_a_step(one_shop, t):
+    pay, calls = paying(one_shop)
+
+    @one_shop.app.task(retry=1)
+    def checkout(flow: Flow) -> None:
+        flow.step(partial(pay, 7))
+
+    checkout.enqueue()
+    t.run_until_idle()
+
+    assert ("without a receipt" in t.result(checkout).error, calls) == (True, [])
 
 
 def test_routine_commits_once_for_each_run(one_shop):

@@ -125,9 +125,9 @@ class ApplicationDatabase(ABC):
         """Return how many connections the tasks can have at once, or None if that is not limited."""
         return None
 
-    async def call_async(self, around: Callable[[Callable[[], Any]], T], call: Callable[[], Awaitable[Any]]) -> T:
+    async def call_async(self, around: Callable[[Callable[[], Any]], T], call: Callable[[], Awaitable[Any]]) -> T:  # noqa: ARG002  for subclasses
         """Run the blocking function `around` on the event loop. It receives a blocking form of `call`."""
-        raise NotImplementedError
+        raise TypeError("A blocking database cannot run an async task.")
 
     def holds_store(self, sql: Sql, location: StoreLocation) -> bool:
         """Return whether jobs can be written directly in this database's transactions, without the outbox.

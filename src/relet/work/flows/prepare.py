@@ -156,6 +156,11 @@ class StepFactory:
         return name, work
 
     def _from_function(self, fn: Callable[..., Any], name: str) -> StepWork:
+        if isinstance(wrapped := _unbound(fn), Task) and wrapped._spec.atomic is not None:
+            raise UsageError(
+                f"{wrapped.name} is atomic, but as a partial it would run without a receipt. Write "
+                "flow.step(task.call(…))."
+            )
         inner = inspect.unwrap(_unbound(fn))
         hint = getattr(inner, "__annotations__", {}).get("return")
         key = (
