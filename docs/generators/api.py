@@ -111,7 +111,7 @@ PUBLIC_OBJECTS = tuple(entry for entries in SUBJECTS.values() for entry in entri
 OTHER_MODULES = {
     "relet.testing": ("relet_test", "inline"),
     "relet.contrib.alembic": ("include_name",),
-    "relet.contrib.sqlalchemy": ("add_tables",),
+    "relet.contrib.sqlalchemy": ("Database", "add_tables"),
     "relet.contrib.otel": ("instrument",),
     "relet.contrib.sentry": ("instrument",),
     "relet.contrib.pydantic_ai": ("ReletDurability",),

@@ -200,6 +200,29 @@ def test_outage_uses_no_attempt(orm, app, t):
         assert (job.state, job.info().attempts, calls) == ("scheduled", 0, [])
 
 
+@pytest.mark.slow
+def test_connection_that_is_lost_in_the_task_uses_an_attempt_only_if_the_database_is_up(orm, app, t, own_pg):
+    with closing(orm(app, own_pg.url(own_pg.create_database()))) as shop:
+        faults = [own_pg.kill, lambda: shop.execute("select pg_terminate_backend(pg_backend_pid())")]
+
+        @shop.task()
+        def pay() -> None:
+            if faults:
+                faults.pop(0)()
+            shop.write("payment")
+
+        job = pay.enqueue()
+        t.run_until_idle()
+        assert (job.state, job.info().attempts) == ("scheduled", 0)
+        own_pg.start()
+        t.run_until_idle(skip_ahead=True)
+
+        assert ([attempt.outcome for attempt in job.attempts][-2:], shop.entries()) == (
+            ["failure", "success"],
+            ["payment"],
+        )
+
+
 def test_step_commits_once_and_again_in_a_new_round(shop, t):
     pay, _ = paying(shop)
 

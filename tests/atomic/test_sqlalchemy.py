@@ -4,7 +4,7 @@ import asyncio
 from contextlib import closing
 
 import pytest
-from sqlalchemy import create_engine, text
+from sqlalchemy import create_engine, event, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
@@ -63,6 +63,38 @@ def test_commit_of_another_session_is_refused_and_leaves_nothing_in_the_pool(sho
 
     assert "committed another session" in t.result(pay).error
     assert shop.entries() == ["later"]
+
+
+def test_listener_of_after_commit_can_enqueue_in_an_atomic_task(one_shop, t):
+    shop = one_shop
+    event.listen(shop.sessions, "after_commit", lambda session: session.info.pop("hook", int)())
+
+    @shop.task(retry=1)
+    def pay(fails: bool) -> None:
+        shop.db.session.info["hook"] = lambda: shop.ship.enqueue(1)
+        shop.write("payment")
+        shop.db.session.commit()
+        shop.ship.enqueue(2)
+        shop.db.session.rollback()
+        assert not fails
+
+    pay.enqueue(True)
+    pay.enqueue(False)
+    t.run_until_idle()
+
+    assert [job.info().args for job in t.enqueued(shop.ship)] == [{"n": 1}]
+
+
+@pytest.mark.parametrize("ending", ["commit", "rollback", "close"])
+def test_enqueue_after_the_last_commit_is_warned_of_if_closing_discards_it(one_shop, caplog, ending):
+    with one_shop.sessions() as session, one_shop.app.bind(session):
+        one_shop.ship.enqueue()
+        session.commit()
+        one_shop.ship.enqueue()
+        getattr(session, ending)()
+    one_shop.request(one_shop.ship.enqueue, commits=False)
+
+    assert caplog.text.count("after that session's last commit") == (ending == "close")
 
 
 def test_commit_without_an_answer_uses_no_attempt_and_is_undone_with_its_flow(one_shop, t):

@@ -33,10 +33,11 @@ from sqlalchemy import (
     text,
 )
 from sqlalchemy.dialects.mysql import LONGTEXT
-from sqlalchemy.orm import Session, sessionmaker
+from sqlalchemy.orm import Session, SessionTransaction, sessionmaker
 from sqlalchemy.schema import BLANK_SCHEMA
 
 from relet.app import App
+from relet.app.binding import BoundTransaction
 from relet.errors import DefinitionError, UsageError
 from relet.introspection.sqlalchemy import binds_of, engine_isolation_level, pool_limit, with_own_pool
 from relet.store.external_tx import outbox, receipts
@@ -50,6 +51,7 @@ from relet.store.external_tx.application import (
     is_lasting_sqlite_error,
 )
 from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE
+from relet.store.external_tx.sqlalchemy_late_enqueues import note_enqueue, watch_late_enqueues
 from relet.store.external_tx.transactions import await_despite_cancellation, kind_of
 
 if TYPE_CHECKING:
@@ -107,6 +109,7 @@ class Database(ApplicationDatabase, Generic[S]):
     """
 
     migration_advice = "Call relet.contrib.sqlalchemy.add_tables(metadata) beside your models, and run your migrations."
+    statement_error = exc.DBAPIError
 
     @overload
     def __init__(self: Database[AsyncS], app: App, sessions: async_sessionmaker[AsyncS], *, name: str = "") -> None: ...  # pyright: ignore[reportInvalidTypeVarUse]  the maker's type decides the session's
@@ -123,6 +126,7 @@ class Database(ApplicationDatabase, Generic[S]):
         self.is_async = not issubclass(sessions.class_, Session)
         if sessions.kw.get("bind") or sessions.kw.get("binds"):
             self._checked_bind()
+        watch_late_enqueues()
         app._add_database(self)
 
     @property
@@ -228,8 +232,9 @@ class Database(ApplicationDatabase, Generic[S]):
         if isinstance(transaction, _Transaction) and transaction.database is self and not transaction.is_committing:
             connection.connection.rollback()  # Otherwise the connection would return to the pool with its writes.
             raise UsageError(
-                "An atomic task has committed another session or connection, whose writes a retry would repeat. They "
-                "were rolled back. Write through db.session. For writes that must outlast a failure, use a second engine."
+                "An atomic task has committed another session or connection of its engine, which was rolled back "
+                "instead, because a retry would repeat its writes. Use db.session, or read without a commit. For writes "
+                "that must outlast a failure, use a second engine."
             )
 
     def _connection_of(self, tx: Any) -> Connection | None:
@@ -244,7 +249,11 @@ class Database(ApplicationDatabase, Generic[S]):
         with suppress(exc.UnboundExecutionError):
             binds.insert(0, tx.get_bind())
         found = next((each for each in binds if _address_of(each) == address), None)
-        return None if found is None else tx.connection(bind_arguments={"bind": found})
+        if found is None:
+            return None
+        if atomic_transaction() is None:
+            note_enqueue(tx)
+        return tx.connection(bind_arguments={"bind": found})
 
     def _proxy_of(self, connection: Connection) -> Any:
         if not self.is_async:
@@ -272,6 +281,17 @@ class _Transaction(AtomicTransaction):
         cleanup.callback(self._blocking_session.close)
         # Closing would roll back what the task has written since its last `commit()`, such as an enqueue.
         self._blocking_session.close = lambda: None
+        self.binding = BoundTransaction(session)
+        event.listen(self._blocking_session, "before_commit", self._bind_connection)
+        event.listen(self._blocking_session, "after_transaction_end", self._bind_session)
+
+    def _bind_connection(self, _session: Session) -> None:
+        """Let a listener of `after_commit` enqueue, although the session then takes no statements."""
+        self.binding.tx = self.connection
+
+    def _bind_session(self, _session: Session, ended: SessionTransaction) -> None:
+        if ended.nested or ended.parent is None:
+            self.binding.tx = self.session
 
     def flush(self) -> None:
         self._blocking_session.commit()

@@ -164,7 +164,16 @@ def call_atomically(
     app: AtomicApp, database: ApplicationDatabase, run: AtomicRun | None, call: Callable[[], Any]
 ) -> Any:
     """Call a task in a transaction, and return its result. Without a `run`, this takes no receipt."""
-    return _call_directly(app, database, call) if run is None else _call_once(app, database, run, call)
+    if run is None:
+        return _call_directly(app, database, call)
+    try:
+        return _call_once(app, database, run, call)
+    except Exception as error:
+        # A task can also lose its own connection, again and again. So use no attempt only if a new one fails too.
+        if database.is_outage(error):
+            with _postponed_by_outage(database):
+                database.begin(None).close()
+        raise
 
 
 def _call_once(app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, call: Callable[[], Any]) -> Any:
@@ -232,10 +241,10 @@ def _call_directly(app: AtomicApp, database: ApplicationDatabase, call: Callable
 @contextmanager
 def _entered(app: AtomicApp, transaction: AtomicTransaction) -> Generator[None]:
     """Make the transaction the one that `db.session` and every enqueue find."""
-    session = transaction.session
+    binding: BoundTransaction | None = transaction.binding
     token = ATOMIC.set(transaction)
     try:
-        with nullcontext() if session is None else bind_transaction(app._binding, BoundTransaction(session)):
+        with nullcontext() if binding is None else bind_transaction(app._binding, binding):
             yield
     finally:
         transaction.is_over = True
@@ -250,7 +259,7 @@ def _postponed_by_outage(database: ApplicationDatabase, advice: str = "") -> Gen
     except Exception as error:
         if database.is_outage(error):
             raise Snooze(1, f"the application's database is unreachable or busy: {describe(error)}") from error
-        if advice and not isinstance(error, Verdict):
+        if advice and isinstance(error, database.statement_error):
             error.add_note(advice)
         raise
 

@@ -55,7 +55,9 @@ class AtomicTransaction(ABC):
     """The open transaction of one call of an atomic task."""
 
     session: Any = None
-    """The ORM's session, which the task's enqueues join. It is None if they find the transaction by themselves."""
+    """The ORM's session, if it has sessions."""
+    binding: Any = None
+    """The `BoundTransaction` that the task's enqueues join. It is None if they find the transaction by themselves."""
     connection: Any = None
     """The ORM's connection."""
     is_nested = False
@@ -87,6 +89,8 @@ class ApplicationDatabase(ABC):
     is_async = False
     migration_advice: str
     """A sentence on how to create the two tables."""
+    statement_error: type[Exception]
+    """The base class of the errors that the ORM raises for a statement."""
 
     def __init__(self, name: str) -> None:
         if not re.fullmatch(f"[a-z0-9_-]{{0,{NAME_CHARS}}}", name):

@@ -12,7 +12,8 @@ Engine = Literal["sqlite", "postgres"]
 
 NO_TRANSACTION_ADVICE = "Begin a transaction, or omit tx to commit the job on its own."
 OUTBOX_ADVICE = (
-    "With Django or SQLAlchemy, an outbox lets jobs join a transaction of any database. See the guide on transactions."
+    "With Django or SQLAlchemy, an outbox lets jobs and events, but not schedules, join a transaction of any database. "
+    "See the guide on transactions."
 )
 
 SAVEPOINT = "savepoint relet_enqueue"

@@ -18,6 +18,7 @@ from relet.introspection.django import is_test_case_block
 from relet.logs import get_logger
 from relet.runtime.forksafe import ProcessLock
 from relet.store.connections.proxies import without_proxies
+from relet.store.external_tx.connection import OUTBOX_ADVICE
 from relet.store.external_tx.identity import IDENTITY_SQL, endpoint_of, read_identity
 from relet.store.external_tx.location import StoreLocation, libpq_keywords
 
@@ -62,6 +63,11 @@ def driver_connection(wrapper: Any) -> object:
     raw: object = without_proxies(wrapper.connection)
     if type(raw).__module__.partition(".")[0] in ("psycopg", "sqlite3"):
         return raw
+    if wrapper.vendor != "postgresql":
+        raise UsageError(
+            f"Django's database {wrapper.alias!r} is {wrapper.vendor}, so it does not hold the jobs. Nothing was "
+            f"written. {OUTBOX_ADVICE}"
+        )
     raise UsageError(
         f"Django's connection {wrapper.alias!r} uses {type(raw).__module__}, but Relet can join its transactions only "
         "through psycopg 3 or sqlite3. Install psycopg 3, which Django prefers when it is available."

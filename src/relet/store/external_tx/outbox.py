@@ -150,7 +150,7 @@ class OutboxTransactions(Transactions):
                 made_at=self._clock.now(),
                 body=body,
             )
-        except Exception as error:
+        except database.statement_error as error:
             if not database.is_outage(error):
                 error.add_note(f"Relet could not write to its table {TABLE}. {database.migration_advice}")
             raise

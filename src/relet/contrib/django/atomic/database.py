@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator, Mapping
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Any
 
-from django.db import DEFAULT_DB_ALIAS, InterfaceError, OperationalError, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, Error, InterfaceError, OperationalError, connections, transaction
 
 from relet.errors import UsageError
 from relet.logs import get_logger
@@ -38,6 +38,7 @@ class Database(ApplicationDatabase):
     """
 
     migration_advice = 'Add "relet.contrib.django.atomic" to INSTALLED_APPS, and run: manage.py migrate.'
+    statement_error = Error
 
     def __init__(self, app: App, alias: str = DEFAULT_DB_ALIAS, *, name: str = "") -> None:
         super().__init__(name)
