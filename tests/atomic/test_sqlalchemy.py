@@ -1,6 +1,7 @@
 """What is particular to SQLAlchemy: sessions, engines, Alembic and the guide's FastAPI route."""
 
 import asyncio
+import sys
 from contextlib import closing
 
 import pytest
@@ -146,6 +147,17 @@ def test_session_of_another_engine_on_the_same_database_uses_the_outbox(shop):
         shop.ship.options(tx=connection).enqueue(3)
 
     assert shop.count("jobs_outbox") == 2
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3 has no attribute autocommit")
+def test_relay_commits_if_sqlite3_has_autocommit_off(one_shop):
+    engine = create_engine(one_shop.url, connect_args={"autocommit": False})
+    one_shop.request(one_shop.ship.enqueue)
+    one_shop.db = Database(one_shop.app, sessionmaker(engine))
+
+    one_shop.relay()
+
+    assert one_shop.count("jobs_outbox") == 0
 
 
 def test_session_of_another_database_is_refused(one_shop, tmp_path):

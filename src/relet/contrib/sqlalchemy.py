@@ -185,7 +185,14 @@ class Database(ApplicationDatabase, Generic[S]):
             connection = call(engine.execution_options(isolation_level="AUTOCOMMIT").connect)
             cleanup.callback(call, connection.close)
             sql = _sql_on(connection)
-            yield Sql(sql.vendor, partial(call, sql.execute))
+
+            def execute(statement: str, params: Mapping[str, object]) -> tuple[list[Any], int]:
+                result = sql.execute(statement, params)
+                if sql.vendor == "sqlite":  # With `autocommit=False`, sqlite3 ignores the isolation level.
+                    connection.commit()
+                return result
+
+            yield Sql(sql.vendor, partial(call, execute))
 
     def is_outage(self, error: Exception) -> bool:
         if isinstance(error, exc.DBAPIError):
