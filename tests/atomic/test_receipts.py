@@ -1,6 +1,7 @@
 """An atomic task's writes and enqueues happen exactly once, on each ORM and each database."""
 
 from contextlib import closing, suppress
+from functools import partial
 from threading import Event
 
 import pytest
@@ -199,6 +200,29 @@ def test_outage_uses_no_attempt(orm, app, t):
         assert (job.state, job.info().attempts, calls) == ("scheduled", 0, [])
 
 
+@pytest.mark.slow
+def test_connection_that_is_lost_in_the_task_uses_an_attempt_only_if_the_database_is_up(orm, app, t, own_pg):
+    with closing(orm(app, own_pg.url(own_pg.create_database()))) as shop:
+        faults = [own_pg.kill, lambda: shop.execute("select pg_terminate_backend(pg_backend_pid())")]
+
+        @shop.task()
+        def pay() -> None:
+            if faults:
+                faults.pop(0)()
+            shop.write("payment")
+
+        job = pay.enqueue()
+        t.run_until_idle()
+        assert (job.state, job.info().attempts) == ("scheduled", 0)
+        own_pg.start()
+        t.run_until_idle(skip_ahead=True)
+
+        assert ([attempt.outcome for attempt in job.attempts][-2:], shop.entries()) == (
+            ["failure", "success"],
+            ["payment"],
+        )
+
+
 def test_step_commits_once_and_again_in_a_new_round(shop, t):
     pay, _ = paying(shop)
 
@@ -234,6 +258,19 @@ def test_flow_keeps_or_undoes_its_payment_wherever_it_is_interrupted(one_shop, t
         assert shop.entries() in ([["payment"]] if job.state == "succeeded" else [[], ["payment", "refund"]])
 
     assert t.crash_everywhere(checkout, reset=lambda: shop.sql("delete from entry"), check=check) > 5
+
+
+def test_partial_of_an_atomic_task_is_refused_as_a_step(one_shop, t):
+    pay, calls = paying(one_shop)
+
+    @one_shop.app.task(retry=1)
+    def checkout(flow: Flow) -> None:
+        flow.step(partial(pay, 7))
+
+    checkout.enqueue()
+    t.run_until_idle()
+
+    assert ("without a receipt" in t.result(checkout).error, calls) == (True, [])
 
 
 def test_routine_commits_once_for_each_run(one_shop):
