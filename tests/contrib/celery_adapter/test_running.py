@@ -203,7 +203,7 @@ def test_revoke_keeps_the_state_of_a_task_that_runs_on_the_old_broker(shop):
 def test_active_task_can_be_inspected_and_terminated(shop):
     result = shop.tasks.wait.delay("terminated")
     shop.await_event("waiting terminated")
-    inspect = shop.celery.control.inspect()
+    inspect = shop.celery.control.inspect(timeout=WAIT_SECONDS, limit=1)
     (name,) = inspect.ping()
     assert (result.id, ["terminated"]) in [(each["id"], each["args"]) for each in inspect.active()[name]]
     assert inspect.query_task(result.id)[name][result.id][0] == "active"
@@ -213,7 +213,7 @@ def test_active_task_can_be_inspected_and_terminated(shop):
     result.revoke(terminate=True)
 
     shop.await_event(f"revoked {result.id}")
-    assert result.id in inspect.revoked()[name]
+    until(lambda: result.id in inspect.revoked()[name])
 
 
 @pytest.mark.parametrize(("signal", "cleans_up"), [("SIGUSR1", True), ("KILL", False)])
@@ -224,7 +224,7 @@ def test_revoke_sends_a_signal_that_the_task_handles(shop, signal, cleans_up):
     result.revoke(terminate=True, signal=signal)
 
     shop.job(result, "cancelled")
-    assert (f"cleaned up {signal}" in shop.events()) is cleans_up
+    until(lambda: (f"cleaned up {signal}" in shop.events()) is cleans_up)
 
 
 def test_rate_limit_also_holds_for_a_sender_without_the_task(shop):

@@ -267,7 +267,9 @@ class Run(TaskCall):
             return False
 
     def _run_again(self, retry: str | None, delay_us: int, reason: str) -> NoReturn:
-        last = LastRun(self._earlier_starts + 1, retry, may_have_sent=self._may_have_sent, is_requeued=self._is_requeued)
+        last = LastRun(
+            self._earlier_starts + 1, retry, may_have_sent=self._may_have_sent, is_requeued=self._is_requeued
+        )
         save_last_run(self.bridge, self._claim.job_id, last, delay_us + KEEP_US)
         raise RetryLater(delay_us / SECOND, reason)
 
