@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
@@ -95,7 +94,7 @@ def is_celery_app(value: object) -> bool:
 
 def adapter_of(value: Any) -> Adapter | None:
     """Return the adapter if `value` is another library's application. A lazy proxy is not evaluated."""
-    if "CELERY_LOADER" in os.environ and is_celery_app(value):
+    if is_celery_app(value):
         value.loader  # noqa: B018  Celery creates its loader lazily, and Relet's loader adds the adapter
     kind: Any = type(value)  # pyright: ignore[reportUnknownVariableType]  the value may be anything
     return value.relet_adapter if hasattr(kind, "relet_adapter") else None

@@ -26,5 +26,5 @@ class Loader(AppLoader):
         from relet.contrib.celery.application import BACKENDS
         from relet.contrib.celery.hosted.application import switch_over
 
-        self.override_backends = BACKENDS
+        self.override_backends = {**BACKENDS, **cast("Any", self).override_backends}
         switch_over(app)
