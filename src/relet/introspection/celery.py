@@ -210,8 +210,14 @@ def send_to_pool(consumer: Any, task: Any, message: Any) -> None:
     request_class(message, app=app, task=task).execute_using_pool(consumer.pool)
 
 
+def can_kill(pool: Any) -> bool:
+    """Return whether a pool can stop a running task. Those with threads cannot."""
+    inherited = import_module("celery.concurrency.base").BasePool.terminate_job
+    return getattr(pool.terminate_job, "__func__", None) is not inherited
+
+
 def kill_task(pool: Any, request: Any) -> None:
-    """Kill a running task without announcing it. Raises NotImplementedError if the pool cannot do that."""
+    """Kill a running task without announcing it."""
     pool.terminate_job(request.worker_pid, getattr(signal, "SIGKILL", signal.SIGTERM))
     worker_state.task_ready(request)
 

@@ -85,7 +85,7 @@ class HostedControl(Control):
     """The application's `control` under the loader. It passes on to Celery's workers what the store cannot do."""
 
     def broadcast(self, command: str, *args: Any, **options: Any) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]  it passes all arguments on
-        is_for_store = command in _FOR_STORE and not self.app._own_workers.is_testing
+        is_for_store = command in _FOR_STORE and not self.app.has_test_worker
         return (Control if is_for_store else control.Control).broadcast(self, command, *args, **options)
 
 

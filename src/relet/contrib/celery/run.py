@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextvars import ContextVar
 from threading import current_thread, main_thread
@@ -59,7 +60,7 @@ class Skipped(NamedTuple):
     result: Any
 
 
-class TaskCall:
+class TaskCall(ABC):
     """The part of a run that the task's own code reaches, through `CURRENT_RUN`."""
 
     def __init__(self, bridge: Bridge, claim: Claim, task_id: str, *, may_have_sent: bool = False) -> None:
@@ -67,7 +68,8 @@ class TaskCall:
         self._claim = claim
         self._id = task_id
         self._may_have_sent = may_have_sent
-        self._held: list[Message] = []
+        self.held: list[Message] = []
+        """The messages with the task's own id, which wait for its end."""
 
     @property
     def claim(self) -> Claim:
@@ -76,12 +78,12 @@ class TaskCall:
     @property
     def has_retried(self) -> bool:
         """Whether the task has called `retry`, which sends a message with the task's own id."""
-        return bool(self._held)
+        return bool(self.held)
 
     @property
+    @abstractmethod
     def must_stop(self) -> bool:
         """Whether the job is known to be cancelled or lost."""
-        raise NotImplementedError
 
     def claim_of(self, task_id: str) -> Claim | None:
         """Return the job's claim if this is the id of its task."""
@@ -95,7 +97,7 @@ class TaskCall:
         """
         task_id = str(message.headers["id"])
         if task_id == self._id:
-            self._held.append(message)
+            self.held.append(message)
             return True
         if not self._may_have_sent:
             return False
@@ -174,17 +176,17 @@ class Run(TaskCall):
         args, kwargs, _ = kombu_json.loads(self._message.body)
         options = entry_options(self.bridge.celery, self._options.fire)
         self._task.apply_async(args, kwargs, **{**options, "task_id": self._id, "queue": self._claim.queue})
-        if len(self._held) != 1 or self._held[0].run_at is not None:
+        if len(self.held) != 1 or self.held[0].run_at is not None:
             return False
-        self._message = self._held.pop()
+        self._message = self.held.pop()
         return True
 
     def _forward_held(self) -> str | None:
-        for message in self._held:
+        for message in self.held:
             for name in self._message.properties.keys() & {"argsrepr", "kwargsrepr"}:
                 message.properties.setdefault(name, self._message.properties[name])
             self.bridge.enqueue(build_job(self.bridge, message.headers["task"], message))
-        return FORWARDED if self._held else None
+        return FORWARDED if self.held else None
 
     def _new_request(self) -> Any:
         def requeue() -> None:
@@ -228,8 +230,8 @@ class Run(TaskCall):
                 self._fail(Cancel("revoked"))
 
     def _conclude(self, request: Any, traced: Traced) -> Any:
-        retry = next((message for message in self._held if self._repeats(request, message)), None)
-        self._held = [message for message in self._held if message is not retry]
+        retry = next((message for message in self.held if self._repeats(request, message)), None)
+        self.held = [message for message in self.held if message is not retry]
         forwarded = self._forward_held()
         if retry is not None:
             cause = getattr(traced.value, "exc", None)

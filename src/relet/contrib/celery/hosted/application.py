@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
+from relet.app import App
 from relet.contrib.celery.application import Celery
 from relet.contrib.celery.atomic import TaskRegistry
 from relet.contrib.celery.control import HostedControl
@@ -18,11 +19,9 @@ from relet.runtime.forksafe import cached_property
 def switch_over(app: Any) -> None:
     """Make Relet the broker of an application, which may already have tasks."""
     store = app.relet_adapter.bridge.store if hasattr(app, "relet_adapter") else None
-    app._relet_adapter = HostedAdapter(app, store)
-    app._own_workers = OwnWorkers(app)
-    app.steps["consumer"].add(ReletStep)
-    app._declared_class = app.__class__
+    declared_class = app.__class__
     _add_base(app, HostedCelery)
+    app.join_relet(store, declared_class)
     if not isinstance(tasks := task_registry(app), TaskRegistry):
         _add_base(tasks, TaskRegistry)
         for name, task in tuple(tasks.items()):
@@ -42,7 +41,17 @@ def _add_base(instance: object, base: type[object]) -> None:
 class HostedCelery(Celery):
     """The class that `Loader` gives to an application. Its connections for reading lead to Relet too."""
 
-    _declared_class: type
+    def join_relet(self, store: App | str | None, declared_class: type) -> None:
+        """Take the place of the constructor, which has run before the application had this class."""
+        self._declared_class = declared_class
+        self._relet_adapter = HostedAdapter(self, store)
+        self._own_workers = OwnWorkers(self)
+        cast("Any", self).steps["consumer"].add(ReletStep)
+
+    @property
+    def has_test_worker(self) -> bool:
+        """Whether a test runs a worker through `celery.contrib.testing`. That worker uses `broker_url`."""
+        return self._own_workers.is_testing
 
     @cached_property
     def control(self) -> Any:  # pyright: ignore[reportIncompatibleVariableOverride]  Celery has no type hints
@@ -62,7 +71,7 @@ class HostedCelery(Celery):
 
     def _leads_to_relet(self, url: str | None) -> bool:
         conf = cast("Any", self).conf
-        return not self._own_workers.is_testing and (not url or url in (conf.broker_write_url, conf.broker_read_url))
+        return not self.has_test_worker and (not url or url in (conf.broker_write_url, conf.broker_read_url))
 
     def connection_for_write(self, url: str | None = None, **kwargs: Any) -> Any:
         if self._leads_to_relet(url):

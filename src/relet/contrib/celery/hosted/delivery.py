@@ -119,16 +119,16 @@ class Delivery:
         """Stop the task. With a signal, Celery announces it as revoked. Without one, Celery announces nothing."""
         if self.ending is not None:
             return
+        pool = self._loop.consumer.pool
+        if self.has_begun and not internals.can_kill(pool):  # The task ends as usual.
+            return
         self._is_withdrawn = True
         try:
             if self.has_begun and revoke_signal:
-                self._request.terminate(self._loop.consumer.pool, revoke_signal)
+                self._request.terminate(pool, revoke_signal)
                 self._end(Ending(Cancel("revoked")))
             elif self.has_begun:
-                internals.kill_task(self._loop.consumer.pool, self._request)
-        except NotImplementedError:  # A thread cannot be stopped, so its task ends as usual.
-            self._is_withdrawn = False
-            return
+                internals.kill_task(pool, self._request)
         except Exception:  # noqa: BLE001  the backend may be down, and `endings.py` then repeats the announcement
             _LOG.exception("stopping a task of %s has failed", self._job.claim.task)
         self._end(INTERRUPTED)
@@ -178,9 +178,9 @@ class Delivery:
         self.has_begun = True
         self._changed.set()
         callback(*details)
-        if self._is_withdrawn:
-            with suppress(NotImplementedError):
-                internals.kill_task(self._loop.consumer.pool, self._request)
+        pool = self._loop.consumer.pool
+        if self._is_withdrawn and internals.can_kill(pool):
+            internals.kill_task(pool, self._request)
 
     def _on_timeout(self, callback: Callable[..., object], soft: bool, timeout: float) -> None:
         if soft:
@@ -190,7 +190,7 @@ class Delivery:
 
     def _on_returned(self, callback: Callable[..., object], report: Any) -> None:
         if isinstance(report, Report):
-            self._call._held += report.held
+            self._call.held += report.held
             has_failed, info, _ = report.value
             ending = _ending_of(info) if has_failed else Ending(result=report.result)
             self._finish(partial(callback, report.value), ending)

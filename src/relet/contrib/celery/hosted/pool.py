@@ -57,7 +57,7 @@ def trace_job(job: PoolJob, trace: Callable[..., Any], *args: Any, **kwargs: Any
     run_token = CURRENT_RUN.set(call)
     wait_token = OUTAGE_WAIT_US.set(bridge.app.settings.lease_us)  # After that time, the job is lost anyway.
     try:
-        return Report(trace(*args, **kwargs), call._held, call.result)
+        return Report(trace(*args, **kwargs), call.held, call.result)
     finally:
         OUTAGE_WAIT_US.reset(wait_token)
         CURRENT_RUN.reset(run_token)
@@ -66,5 +66,5 @@ def trace_job(job: PoolJob, trace: Callable[..., Any], *args: Any, **kwargs: Any
 def note_result(task_id: str, retval: object, state: str | None = None, **_details: object) -> None:
     """Receive the signal `task_postrun`, because the tracer returns only a shortened `repr` of the result."""
     call = CURRENT_RUN.get(None)
-    if isinstance(call, PoolCall) and call._id == task_id and state == states.SUCCESS:
+    if isinstance(call, PoolCall) and call.claim_of(task_id) and state == states.SUCCESS:
         call.result = shown_result(retval)
