@@ -3,14 +3,17 @@
 from datetime import UTC, datetime
 from types import SimpleNamespace
 
+import psycopg
 import pytest
 from kombu.common import Broadcast
 from starlette.testclient import TestClient
 
+from relet.contrib.celery import Celery
 from relet.contrib.celery.jobs import limits_of
 from relet.contrib.celery.messages import unpack
 from relet.errors import PayloadError, UsageError
 from relet.web.pages.page import ROOT
+from tests.support.waiting import until
 
 
 def test_routes_and_eta_reach_the_job(shop):
@@ -149,3 +152,16 @@ def test_first_send_imports_neither_relet_nor_a_driver(shop):
     imported = shop.folder().python("-c", program).split()
 
     assert [name for name in imported if name.startswith(("relet", "psycopg", "apsw", "sqlite3"))] == []
+
+
+def test_closing_an_application_closes_its_connection(migrated_pg_url):
+    with Celery(relet=migrated_pg_url, set_as_current=False) as celery, psycopg.connect(migrated_pg_url) as watcher:
+        watcher.autocommit = True
+        others = "select pid from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()"
+        before = set(watcher.execute(others))
+        celery.send_task("shop.add")
+        (opened,) = set(watcher.execute(others)) - before
+
+        celery.close()
+
+        until(lambda: opened not in set(watcher.execute(others)))

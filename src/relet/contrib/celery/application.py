@@ -53,6 +53,11 @@ class Celery(celery.Celery):
         self._relet_adapter.results.watch(backend)
         return backend
 
+    def close(self) -> None:
+        """Clean up as Celery does, and close the connections to the store. A test suite may create many applications."""
+        cast("Any", super()).close()
+        self._relet_adapter.bridge.close()
+
     def send_task(self, name: str, args: Any = None, kwargs: Any = None, *more: Any, **options: Any) -> Any:
         """Send a task by its name, as Celery does."""
         if self._own_workers.is_testing:

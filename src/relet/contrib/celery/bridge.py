@@ -60,6 +60,11 @@ class Bridge:
         """Return whether this is the Relet app, without choosing one too early."""
         return ("app" in vars(self) or app is self.store or app is _project_app()) and self.app is app
 
+    def close(self) -> None:
+        """Close the app's connections, unless the app is shared with other code."""
+        if "app" in vars(self) and self.app is not self.store and self.app is not _project_app():
+            self.app.close()
+
     def import_native_tasks(self) -> None:
         """Import the modules that `manage.py relet worker` would, if the app is that of a Django project."""
         if self.app is _project_app():
