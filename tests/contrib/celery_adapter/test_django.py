@@ -5,6 +5,7 @@ from importlib.util import find_spec
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
+from relet import App
 from tests.contrib.programs import Folder
 from tests.support.waiting import until
 
@@ -234,3 +235,49 @@ def test_under_the_loader_only_atomic_tasks_join_by_default(project, joins):
 
     assert ("rolled-back" in notes(project)) is not joins
     assert "atomic" not in notes(project)
+
+
+STALE_CONNECTION = """
+import os
+from celery import signals
+from django.db import connection
+from relet.contrib.celery.backend import Backend
+
+class OrmBackend(Backend):
+    def store_result(self, *args, **kwargs):
+        connection.cursor().execute("select 1")
+        return super().store_result(*args, **kwargs)
+
+@signals.task_received.connect
+def lose_the_main_connection(**_):
+    connection.ensure_connection()
+    connection.connection.close()
+
+@shared_task
+def flaky():
+    if not os.path.exists("failed"):
+        open("failed", "w").close()
+        raise KeyError
+    note("second try")
+"""
+
+
+@pytest.mark.parametrize("engine", ["sqlite"])
+def test_dead_letter_is_retried_after_the_main_process_has_lost_djangos_connection(project):
+    (project.path / "notes/tasks.py").write_text(FILES["notes/tasks.py"] + STALE_CONNECTION)
+    project.variables |= {
+        "CELERY_LOADER": "relet.contrib.celery:Loader",
+        "CELERY_RESULT_BACKEND": "notes.tasks:OrmBackend",
+    }
+    project.python(*MANAGE, "migrate", "--settings", "proj.settings")
+    project.python("-c", "import proj, django; django.setup(); from notes.tasks import flaky; flaky.delay()")
+
+    with (
+        App(f"sqlite:///{project.path}/site.db") as app,
+        project.running("-m", "celery", "-A", "proj", "worker", "-c", "1"),
+    ):
+        (dead,) = until(app.dead.list)
+        app.dead.retry(dead.id)
+        until(lambda: app.job(dead.id).state.ended)
+
+    assert notes(project) == ["second", "try"]

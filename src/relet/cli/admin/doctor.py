@@ -73,7 +73,8 @@ def run(_host: CommandHost, args: Namespace, out: Output) -> int:
         settings = resolve_settings(args, out)
     except CommandError as problem:
         level = bad if settings.app else note  # A guessed module may be an unrelated program.
-        findings = [level("app", problem.lines[0], problem.lines[-1].removeprefix("Next: "))]
+        advice = next((line for line in problem.lines if line.startswith("Next: ")), problem.lines[-1])
+        findings = [level("app", problem.lines[0], advice.removeprefix("Next: "))]
         is_store_known = not settings.app or settings.source("url") != "default"
     if not args.checklist:
         findings = [*check_host(settings, clock), *findings, *_check_supervisor()]

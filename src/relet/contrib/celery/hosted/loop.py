@@ -14,6 +14,7 @@ from threading import Event
 from typing import Any, TypeVar
 
 from relet.introspection.celery import worker_state
+from relet.work.cleanup.libraries import close_thread_connections
 from relet.work.system.wakeup import Wake
 
 T = TypeVar("T")
@@ -79,6 +80,8 @@ class Loop:
 
 def _resolve(future: Future[T], call: Callable[[], T]) -> None:
     try:
+        # Celery renews Django's connections only around tasks. A result backend may have left a stale one here.
+        close_thread_connections()
         future.set_result(call())
     except BaseException as error:
         future.set_exception(error)
