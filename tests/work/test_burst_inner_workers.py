@@ -46,5 +46,5 @@ def test_burst_does_not_end_while_only_the_inner_worker_has_work(shared_url: str
             with app.transaction() as db:
                 db.execute(f"""insert into {inbox} (task, args) values ('send', '{{"n": 7}}')""")
             burst = Burst(45 * SECOND)
-            BurstMonitor(burst, WorkerPair(main, inner), app.open_store, SystemClock()).run()
+            BurstMonitor(burst, WorkerPair(main, inner), (), app.open_store, SystemClock()).run()
     assert (burst.is_complete, sent) == (True, [7])
