@@ -130,7 +130,8 @@ def _body(task: AnyTask, fn: Callable[..., Any], *, lent: bool) -> Callable[...,
         from relet.work.flows.driver import FlowDriver
 
         return FlowDriver(task, alone=lent).fn
-    fn = in_atomic_transaction(task.app, task._spec.atomic, fn, is_job=True)
+    if task._spec.atomic is not None:
+        fn = in_atomic_transaction(task.app, task._spec.atomic, fn, is_job=True)
     return fn if task.is_async else with_awaited_result(fn)
 
 
