@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from datetime import datetime
+from functools import partial
 from typing import Annotated, Any, Literal, cast
 from uuid import UUID
 
@@ -46,9 +47,22 @@ class RoutineList(Record, frozen=True):
 
 
 class ScheduleList(Record, frozen=True):
-    """All schedules that were added at run time, ordered by name."""
+    """Schedules that were added at run time, ordered by name."""
 
     schedules: list[ScheduleStatus]
+    next: str | msgspec.UnsetType | None = msgspec.UNSET
+    """The `after` of the next page, or null on the last one. It is present only if the request has a `limit`."""
+
+
+class ListSchedules(Input):
+    """A filter and paging for the list of schedules."""
+
+    search: Annotated[str, msgspec.Meta(max_length=255)] = ""
+    """List only schedules whose name contains this text. ASCII letters match regardless of case."""
+    after: Name | None = None
+    """List the schedules whose name sorts after this one, usually the `next` of the previous page."""
+    limit: PageSize | None = None
+    """The size of the page. By default, all schedules are listed."""
 
 
 class OneSchedule(Input):
@@ -143,9 +157,14 @@ def routines(call: Invocation, _params: Input) -> RoutineList:
 
 
 @query("schedules.list", "/schedules")
-def schedules(call: Invocation, _params: Input) -> ScheduleList:
+def schedules(call: Invocation, params: ListSchedules) -> ScheduleList:
     """List schedules that were added at run time."""
-    return ScheduleList([ScheduleStatus.of(row) for row in call.store.insights.schedules(ScheduleKind.SCHEDULE.value)])
+    read_page = partial(call.store.insights.schedule_page, ScheduleKind.SCHEDULE.value, params.search)
+    found = [ScheduleStatus.of(row) for row in read_page(params.after or "", params.limit)]
+    if params.limit is None:
+        return ScheduleList(found)
+    has_more = len(found) == params.limit and read_page(found[-1].name, 1)
+    return ScheduleList(found, found[-1].name if has_more else None)
 
 
 @act("schedules.put", "/schedules/{name}", method="PUT")

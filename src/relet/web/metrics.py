@@ -19,6 +19,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from relet.errors import UsageError
 from relet.operations.demand import DemandSnapshot
 from relet.operations.problems.snapshot import read_snapshot
 from relet.operations.registry import BY_NAME
@@ -68,6 +69,8 @@ def exposition(
     url: str = "",
     alert_after_us: int = DEFAULT_ALERT_AFTER_US,
     databases: Sequence[ApplicationDatabase] = (),
+    *,
+    all_schedules: bool = True,
 ) -> tuple[bytes, str]:
     """Return the metrics as (body, content type). `accept` is the request's Accept header, which selects the format.
 
@@ -75,11 +78,14 @@ def exposition(
 
     `rising` remembers earlier counter values, so that counters do not decrease after a database failover, for example.
     Pass the same object on every call. If the store's `url` is given, the store's cluster nodes are checked too.
+
+    With `all_schedules=False`, a schedule that was added at run time has series only while it has a problem.
     """
     encode, content_type = choose_encoder(accept)
     rising = Rising() if rising is None else rising
     with rising.lock:
-        families = list(rising.adjust(limit_samples(metrics(store, rules, url, alert_after_us, databases))))
+        read = metrics(store, rules, url, alert_after_us, databases, all_schedules=all_schedules)
+        families = list(rising.adjust(limit_samples(read)))
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_Snapshot(families))
     return encode(registry), content_type
@@ -123,6 +129,8 @@ def metrics(
     url: str = "",
     alert_after_us: int = DEFAULT_ALERT_AFTER_US,
     databases: Sequence[ApplicationDatabase] = (),
+    *,
+    all_schedules: bool = True,
 ) -> Iterator[Metric]:
     """Yield all metrics, using a few bounded queries."""
     insights = store.insights
@@ -139,11 +147,10 @@ def metrics(
     yield from _webhook_metrics(sums)
     yield from _model_metrics(store)
     queues = [QueueInfo.of(row) for row in outlook.queues]
-    yield from problem_metrics(
-        read_snapshot(
-            store, url, queues=queues, schedules=MAX_SAMPLES, alert_after_us=alert_after_us, databases=databases
-        )
+    snapshot = read_snapshot(
+        store, url, queues=queues, schedules=MAX_SAMPLES, alert_after_us=alert_after_us, databases=databases
     )
+    yield from problem_metrics(snapshot, all_schedules=all_schedules)
     info = GaugeMetricFamily("relet_build_info", "The Relet version of this server.", labels=["version"])
     info.add_metric([__version__], 1)
     yield info
@@ -278,7 +285,10 @@ def routes(pool: RequestPool, auth: Auth) -> list[Route]:
         await auth.authorize(request, BY_NAME["status.show"])
         accept = request.headers.get("accept", "")
         rules = pool.app.settings.health_rules
-        cache_key = "metrics", choose_encoder(accept)[1]
+        schedules = request.query_params.get("schedules", "all")
+        if schedules not in ("all", "problems"):
+            raise UsageError("The parameter schedules of /metrics must be 'all' or 'problems'.")
+        cache_key = "metrics", choose_encoder(accept)[1], schedules
         text, content_type = await pool.run_shared(
             cache_key,
             lambda store: exposition(
@@ -289,6 +299,7 @@ def routes(pool: RequestPool, auth: Auth) -> list[Route]:
                 pool.app.settings.url,
                 pool.app.settings.alert_after_us,
                 pool.app._databases,
+                all_schedules=schedules == "all",
             ),
         )
         return Response(text, headers={"content-type": content_type})

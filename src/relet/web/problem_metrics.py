@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from relet.operations.problems.find import find_problems
+from relet.operations.problems.find import MAX_PER_KIND, SUMMARY, find_problems
+from relet.operations.problems.kinds import Kind, Problem
 from relet.operations.problems.snapshot import Snapshot
 from relet.rules.monitoring.severity import RANKS
+from relet.rules.schedules.schedule import ScheduleKind
 from relet.runtime.clock import SECOND
 from relet.store.port.problems import StuckReason
+from relet.store.port.rows import ScheduleRow
 
 MAX_BLOCKED_LINES = 100
 
 
-def problem_metrics(snapshot: Snapshot) -> Iterator[Metric]:
-    """Yield Prometheus metrics for the detected problems, and for some of the counts that they are based on."""
+def problem_metrics(snapshot: Snapshot, *, all_schedules: bool = True) -> Iterator[Metric]:
+    """Yield Prometheus metrics for the detected problems, and for some of the counts that they are based on.
+
+    Unless `all_schedules` is set, a schedule that was added at run time has series only while it has a problem.
+    """
     problems = find_problems(snapshot)
     counts = GaugeMetricFamily("relet_problems", "Problems that relet status lists.", labels=["severity"])
     for severity in RANKS:
@@ -25,7 +31,8 @@ def problem_metrics(snapshot: Snapshot) -> Iterator[Metric]:
     for problem in problems:
         each.add_metric([problem.kind, problem.subject, problem.severity], 1)
     yield from (counts, each)
-    yield from _schedule_metrics(snapshot)
+    rows = snapshot.facts.schedules
+    yield from _schedule_metrics(rows if all_schedules else _routines_and_troubled(rows, problems), snapshot.now)
     lines = snapshot.store.insights.lines(limit=MAX_BLOCKED_LINES, blocked=True)
     yield GaugeMetricFamily("relet_lines_blocked", "Order keys that a dead job blocks, up to 100.", value=len(lines))
     for name, reason, help_text in (
@@ -35,7 +42,17 @@ def problem_metrics(snapshot: Snapshot) -> Iterator[Metric]:
         yield GaugeMetricFamily(name, help_text, value=sum(group.jobs for group in snapshot.facts.stuck[reason]))
 
 
-def _schedule_metrics(snapshot: Snapshot) -> Iterator[Metric]:
+def _routines_and_troubled(rows: Sequence[ScheduleRow], problems: Sequence[Problem]) -> list[ScheduleRow]:
+    """Return the routines, and a few schedules for each kind of problem, so that the alert rules still fire."""
+    effects = [effect for problem in problems for effect in problem.effects]
+    troubled: set[str] = set()
+    for kind in (Kind.SCHEDULE_FAILING, Kind.SCHEDULE_OVERDUE):
+        names = [one.subject for one in (*problems, *effects) if one.kind is kind and one.subject != SUMMARY]
+        troubled.update(names[:MAX_PER_KIND])
+    return [row for row in rows if row.definition.kind is ScheduleKind.ROUTINE or row.definition.name in troubled]
+
+
+def _schedule_metrics(rows: Sequence[ScheduleRow], now: int) -> Iterator[Metric]:
     def gauge(name: str, help_text: str) -> GaugeMetricFamily:
         return GaugeMetricFamily(name, help_text, labels=["schedule"])
 
@@ -43,11 +60,11 @@ def _schedule_metrics(snapshot: Snapshot) -> Iterator[Metric]:
     disabled = gauge("relet_schedule_disabled", "1 if repeated failures have disabled a routine or schedule.")
     failures = gauge("relet_schedule_failures", "Consecutive runs that ended in the dead letters.")
     overdue = gauge("relet_schedule_overdue_seconds", "How long a due run has not been enqueued.")
-    for row in snapshot.facts.schedules:
+    for row in rows:
         labels = [row.definition.name]
         success.add_metric(labels, (row.success_at or 0) / SECOND)
         disabled.add_metric(labels, int(row.disabled_at is not None))
         failures.add_metric(labels, row.failures)
         due_at = None if row.dormant else row.due_at
-        overdue.add_metric(labels, max(0, snapshot.now - (due_at or snapshot.now)) / SECOND)
+        overdue.add_metric(labels, max(0, now - (due_at or now)) / SECOND)
     yield from (success, disabled, failures, overdue)

@@ -123,7 +123,7 @@ def test_waiting_count_on_the_customers_page_matches_the_linked_job_list(open_si
     work_off(app)
     for delay in (None, "1h"):
         app.enqueue_by_name("mail.send", {"to": "ann"}, fair_by="gold", delay=delay)
-    ((link, count),) = re.findall(r'"Waiting"><a [^>]*href="([^"]+)">(\d+)', open_site.get(f"{BASE}/customers").text)
+    ((link, count),) = re.findall(r'"Pending"><a [^>]*href="([^"]+)">(\d+)', open_site.get(f"{BASE}/customers").text)
     assert open_site.get(unescape(link)).text.count("<tr data-k") == int(count) == 2
 
 

@@ -370,13 +370,20 @@ class Schedules(Handles[ScheduleHandle]):
         )
         return self._build(name, job, given)
 
-    def list(self) -> list[ScheduleStatus]:
-        """List all schedules that were added at run time, by name."""
-        return run_operation(self._app, schedules.schedules).schedules
+    def list(self, *, search: str = "", after: str | None = None, limit: int | None = None) -> list[ScheduleStatus]:
+        """List the schedules that were added at run time, by name. By default, all of them are listed.
 
-    async def alist(self) -> Sequence[ScheduleStatus]:
+        - `search`: a text that the name must contain. ASCII letters match regardless of case.
+        - `after`: the name of the last schedule of the previous page.
+        - `limit`: the size of the page, at most 1,000.
+        """
+        return run_operation(self._app, schedules.schedules, search=search, after=after, limit=limit).schedules
+
+    async def alist(
+        self, *, search: str = "", after: str | None = None, limit: int | None = None
+    ) -> Sequence[ScheduleStatus]:
         """The async version of `list`."""
-        return await self._app._threads.run(self.list, "read")
+        return await self._app._threads.run(partial(self.list, search=search, after=after, limit=limit), "read")
 
     def _build(self, name: str, job: NewJob, given: ScheduleOptions) -> Definition:
         return with_default_zone(_build_definition(name, job, given), given, cast("Any", self._app)._default_cron_zone)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from enum import StrEnum, auto
 from urllib.parse import quote
+from uuid import UUID
 
 import msgspec
 
@@ -102,6 +103,12 @@ class Problem(msgspec.Struct, frozen=True):
     """The silence that covers this problem. It is filled in after all problems have been detected."""
     effects: tuple[Problem, ...] = ()
     """The other problems that this one causes. They are filled in after all problems have been detected."""
+
+    @property
+    def job_id(self) -> bytes | None:
+        """The id of the job that has the details, if `page` is the page of a job."""
+        section, _, name = self.page.rpartition("/")
+        return UUID(name).bytes if section == "/jobs" else None
 
     @property
     def key(self) -> str:

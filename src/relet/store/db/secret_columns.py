@@ -158,6 +158,7 @@ TABLES = (
 
 READ_MEMBERS = {
     "schedule_rows": (2, _DEFINITION),
+    "schedule_page": (2, _DEFINITION),
     "schedule_row": (2, _DEFINITION),
     "delivery_rows": (7, _DETAILS),
     "bulk_items": (2, _BACKUP),

@@ -30,6 +30,13 @@ class FlowReading:
         with self._db.read() as tx:
             return next(iter(flows_among(tx, [job_id])), None)
 
+    def flows_by_id(self, job_ids: Sequence[bytes]) -> list[FlowRow]:
+        with self._db.read() as tx:
+            return flows_among(tx, job_ids)
+
+    def fatal_child(self, job_id: bytes) -> bytes | None:
+        return next((child_id for (child_id,) in self._read_rows("step_fatal_child", job_id=job_id)), None)
+
     def undo_ahead_of(self, job_id: bytes, task: str, key: str) -> bytes | None:
         with self._db.read() as tx:
             return run_script(tx, undo_ahead_of(job_id, task, key))

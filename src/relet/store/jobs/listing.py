@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from typing import Any
 
 from relet.job.state import State
+from relet.runtime.clock import MINUTE
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Row, Tx
 from relet.store.jobs.adapters import related_key
@@ -15,6 +17,11 @@ from relet.store.port.rows import AttemptRow, JobFilter, JobRow, LeaseRow
 from relet.store.port.values import JobUsage, LogLine
 
 MAX_ATTEMPT_ROWS = 1_000
+CHUNK_SEARCH_LINES = 5_000
+"""How many log lines on either side of a job are searched for the record of its chunk."""
+MAX_CHUNKS_READ = 200
+CLOCK_DIFFERENCE_US = MINUTE
+"""How far a worker's clock, which dates the record of a chunk, may differ from the store's."""
 MAX_USAGE_ROWS = 10_000
 ORDER_KEY_COUNT_CAP = 10_000
 ANY_STATE = "any"
@@ -77,6 +84,21 @@ class JobReading(StoreMethods):
     def logs(self, job_id: bytes, after: tuple[int, int], limit: int) -> list[LogLine]:
         rows = self._read_rows("insight_logs", job_id=job_id, epoch=after[0], n=after[1], limit=page_size(limit))
         return [LogLine(*row) for row in rows]
+
+    def chunk_of(self, job_id: bytes, task: str, started_at: int, ended_at: int) -> list[bytes]:
+        with self._db.read() as tx:
+            records = tx.all("insight_chunks", job_id=job_id, task=task, cap=CHUNK_SEARCH_LINES)
+            # Read the calls during the run first, the latest first. The half of a failed call has the higher `n`.
+            ranked = sorted(
+                (max(0, started_at - at, at - ended_at), -at, -n, owner, epoch) for owner, epoch, n, at in records
+            )
+            for distance_us, _, size, owner, epoch in ranked[:MAX_CHUNKS_READ]:
+                if distance_us > CLOCK_DIFFERENCE_US:
+                    break
+                for (fields,) in tx.all("insight_chunk", job_id=owner, epoch=epoch, n=-size):
+                    if job_id.hex() in fields:
+                        return [bytes.fromhex(item) for item in json.loads(fields)["chunk"]]
+        return []
 
     def usage(self, job_id: bytes, after: tuple[int, int] = (0, -1)) -> list[JobUsage]:
         rows = self._read_rows("insight_usage", job_id=job_id, epoch=after[0], n=after[1], limit=MAX_USAGE_ROWS)

@@ -372,6 +372,14 @@ class FlowInsights(Protocol):
         """
         ...
 
+    def flows_by_id(self, job_ids: Sequence[bytes]) -> list[FlowRow]:
+        """Return the flows among these jobs."""
+        ...
+
+    def fatal_child(self, job_id: bytes) -> bytes | None:
+        """Return the id of the child job whose failure made this flow fail, or None."""
+        ...
+
     def undo_ahead_of(self, job_id: bytes, task: str, key: str) -> bytes | None:
         """Return the id of an undo job that the flow `job_id` must wait for, or None.
 

@@ -90,6 +90,13 @@ class Insights(
         """Return a job's log lines after the cursor `after`, which is (run number, line number within that run)."""
         ...
 
+    def chunk_of(self, job_id: bytes, task: str, started_at: int, ended_at: int) -> list[bytes]:
+        """Return the items of the last call that a job shared with others in its run between these times, in order.
+
+        The search is bounded. The result is also empty if the call's record is far from this job, or was deleted.
+        """
+        ...
+
     def usage(self, job_id: bytes, after: tuple[int, int] = (0, -1)) -> list[JobUsage]:
         """Return up to 10,000 of the resource usage entries that a job has reported, from all attempts.
 
@@ -280,6 +287,13 @@ class Insights(
 
     def schedules(self, kind: str = "") -> list[ScheduleRow]:
         """Return all schedules, or all of one kind, sorted by name."""
+        ...
+
+    def schedule_page(self, kind: str, search: str, after: str, limit: int | None) -> list[ScheduleRow]:
+        """Return the schedules of one kind whose name contains `search` and sorts after `after`, sorted by name.
+
+        ASCII letters match regardless of case. If `limit` is None, all of them are returned.
+        """
         ...
 
     def schedule(self, schedule: str) -> ScheduleRow | None:

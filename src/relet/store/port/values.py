@@ -160,6 +160,17 @@ class LogLine(NamedTuple):
     fields: str | None
 
 
+def chunk_record(items: Sequence[tuple[bytes, int]], at: int) -> LogLine:
+    """Return the one row that records a call with these items, which are given as (job id, claim number).
+
+    It is stored like a log line, but with a negative `n`, which keeps it out of the job's log. It belongs to the item
+    with the middle id, because `Insights.chunk_of` searches the jobs near an item.
+    """
+    job_id, epoch = sorted(items)[len(items) // 2]
+    fields = msgspec.json.encode({"chunk": [item.hex() for item, _ in items]}).decode()
+    return LogLine(job_id, epoch, -len(items), at, "debug", "called with a chunk", fields)
+
+
 class JobUsage(NamedTuple):
     """A running job's report of what it has consumed, such as tokens. `n` is its sequence number in the run."""
 

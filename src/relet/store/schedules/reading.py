@@ -14,11 +14,12 @@ from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.runtime.clock import FAR_FUTURE
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Row, Tx
-from relet.store.port.page import page_size
+from relet.store.port.page import like_pattern, page_size
 from relet.store.port.rows import FiringRow, ScheduleCountsRow, ScheduleRow
 from relet.store.schedules.deployed import DeployedCode
 
 LATEST_AT = FAR_FUTURE
+_NO_LIMIT = 2**31 - 1
 
 
 class ScheduleReading(StoreMethods):
@@ -27,6 +28,12 @@ class ScheduleReading(StoreMethods):
     def schedules(self, kind: str = "") -> list[ScheduleRow]:
         with self._db.read() as tx:
             return with_runs_and_dependencies(tx, [schedule_row_of(row) for row in tx.all("schedule_rows", kind=kind)])
+
+    def schedule_page(self, kind: str, search: str, after: str, limit: int | None) -> list[ScheduleRow]:
+        size = _NO_LIMIT if limit is None else page_size(limit)
+        with self._db.read() as tx:
+            rows = tx.all("schedule_page", kind=kind, name_like=like_pattern(search), schedule=after, limit=size)
+            return with_runs_and_dependencies(tx, [schedule_row_of(row) for row in rows])
 
     def schedule(self, schedule: str) -> ScheduleRow | None:
         with self._db.read() as tx:

@@ -40,7 +40,7 @@ update relet.job set options = :options where id = :job_id;
 -- Log who retried a job, after the last log line of the failed run.
 insert into relet.log_line (job_id, epoch, n, at, level, message, fields)
 select d.job_id, d.epoch,
-       coalesce((select max(l.n) from relet.log_line l where l.job_id = d.job_id and l.epoch = d.epoch), 0) + 1,
+       coalesce((select max(l.n) from relet.log_line l where l.job_id = d.job_id and l.epoch = d.epoch and l.n >= 0), 0) + 1,
        relet.now_us(), 'info', :message, null
 from relet.dead d where d.job_id = :job_id;
 

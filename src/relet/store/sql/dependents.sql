@@ -31,7 +31,7 @@ where f.job_id = :job_id;
 -- Log who restored a job.
 insert into relet.log_line (job_id, epoch, n, at, level, message, fields)
 select w.job_id, w.epoch,
-       coalesce((select max(l.n) from relet.log_line l where l.job_id = w.job_id and l.epoch = w.epoch), 0) + 1,
+       coalesce((select max(l.n) from relet.log_line l where l.job_id = w.job_id and l.epoch = w.epoch and l.n >= 0), 0) + 1,
        relet.now_us(), 'info', :message, null
 from relet.waiting w where w.job_id = :job_id;
 

@@ -60,6 +60,12 @@ for update;
 -- Mark a failed step as the cause of the flow's failure, so that a retry of the flow reopens it.
 update relet.step set fatal = 1 where job_id = :job_id and round = :round and name = :name and key = :key;
 
+-- name: step_fatal_child
+-- Return the child job whose failure made the flow fail.
+select s.child_id from relet.step s
+where s.job_id = :job_id and s.round > 0 and s.fatal = 1 and s.child_id is not null
+order by s.round desc limit 1;
+
 -- name: step_number
 -- Give a finished record its position in the order in which the flow receives its results.
 update relet.step set result_no = :result_no

@@ -260,11 +260,25 @@ where m.batch_id = :batch_id and m.job_id > :past
 order by m.job_id limit :limit;
 
 -- name: insight_logs
--- Return a page of a job's log lines (primary key).
+-- Return a page of a job's log lines (primary key). A row with a negative `n` is the record of a chunk.
 select l.job_id, l.epoch, l.n, l.at, l.level, l.message, l.fields
 from relet.log_line l
-where l.job_id = :job_id and (l.epoch, l.n) > (:epoch, :n)
+where l.job_id = :job_id and (l.epoch, l.n) > (:epoch, :n) and l.n >= 0
 order by l.epoch, l.n limit :limit;
+
+-- name: insight_chunks
+-- Return the keys of a task's chunk records among the `:cap` log lines on either side of a job (primary key).
+select c.job_id, c.epoch, c.n, c.at
+from (select * from (select l.job_id, l.epoch, l.n, l.at from relet.log_line l
+                     where l.job_id < :job_id order by l.job_id desc limit :cap) older
+      union all
+      select * from (select l.job_id, l.epoch, l.n, l.at from relet.log_line l
+                     where l.job_id >= :job_id order by l.job_id limit :cap) newer) c
+where c.n < 0 and (select j.task from relet.job j where j.id = c.job_id) = :task;
+
+-- name: insight_chunk
+-- Return the record of a chunk (primary key).
+select l.fields from relet.log_line l where l.job_id = :job_id and l.epoch = :epoch and l.n = :n;
 
 -- name: insight_usage
 -- Return a page of a job's usage entries (primary key).

@@ -28,6 +28,16 @@ from relet.schedule s
 where :kind = '' or s.kind = :kind
 order by s.name;
 
+-- name: schedule_page
+-- Return a page of the schedules of a kind whose name matches a pattern, with the same columns as `schedule_rows`.
+select s.name, s.kind, s.definition, s.changed_by, s.changed_at, s.revision,
+       s.paused_at, s.paused_by, s.pause_reason, s.disabled_at, s.disabled_by, s.disable_reason,
+       s.settled_until, s.next_at, s.pending_at, s.previous_at, s.missed, s.seen,
+       s.successes, s.failures, s.fired_at, s.ended_at, s.success_at, s.failure_at, s.error
+from relet.schedule s
+where s.name > :schedule and s.kind = :kind and lower(s.name) like lower(:name_like) escape '!'
+order by s.name limit :limit;
+
 -- name: schedule_row
 -- Return one schedule by its primary key, with the same columns as `schedule_rows`.
 select s.name, s.kind, s.definition, s.changed_by, s.changed_at, s.revision,

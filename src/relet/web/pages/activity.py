@@ -59,9 +59,9 @@ def _job_events(jobs: Sequence[JobInfo]) -> Iterator[Event]:
                 job, at, job.state, " · ".join(filter(None, (f"in {duration}" if duration else "", error)))
             )
         elif job.state is State.RUNNING:
-            yield _job_event(job, at, job.state, f"on {job.worker} · attempt {job.claims}")
+            yield _job_event(job, at, job.state, f"on {job.worker}")
         elif job.attempts and job.state is State.SCHEDULED:
-            yield _job_event(job, at, "retrying", f"attempt {job.attempts + 1} · {error}")
+            yield _job_event(job, at, job.state, f"waits for a retry · {error}")
 
 
 def _job_event(job: JobInfo, at: datetime, state: str, text: str) -> Event:

@@ -8,6 +8,7 @@ from msgspec.structs import asdict
 
 from relet.operations.batches import BatchPage, MemberPage, ShownBatch
 from relet.records.jobs import BatchInfo, JobInfo
+from relet.web.pages.job_notes import job_notes
 from relet.web.pages.page import Page, PageData, PageRequest
 from relet.web.pages.ranges import in_range, with_range
 from relet.web.pages.timeline import job_row, timeline
@@ -79,7 +80,8 @@ def _load_members(request: PageRequest) -> PageData:
     insights = request.call.store.insights
     rows = [row for job_id in page.jobs if request.may("jobs.list") and (row := insights.job(job_id.bytes))]
     members_timeline = timeline([job_row(insights, row) for row in rows], request.call.store.now())
-    return {"jobs": list(map(JobInfo.of, rows)), "timeline": members_timeline, "next": page.next}
+    jobs = list(map(JobInfo.of, rows))
+    return {"jobs": jobs, "notes": job_notes(request, jobs), "timeline": members_timeline, "next": page.next}
 
 
 PAGES = (

@@ -9,6 +9,7 @@ from relet.operations.bulk_actions import BulkJobPage
 from relet.records.admin import BulkAction
 from relet.records.output import to_output
 from relet.store.port.page import MAX_PAGE_SIZE
+from relet.web.pages.job_notes import job_notes
 from relet.web.pages.page import Page, PageData, PageRequest
 from relet.web.pages.query_bar import PageQuery
 from relet.web.pages.results import past_tense
@@ -44,7 +45,9 @@ def load_detail_page(request: PageRequest) -> PageData:
     page = BulkJobPage(jobs=[], next=None)
     if request.may("bulk.jobs"):
         page = request.read("bulk.jobs", id=request.path_params["id"], outcome=outcome, after=request.param("after"))
-    return {**_action_summary(action), "counts": counts, "outcome": outcome, "items": page.jobs, "next": page.next}
+    notes = job_notes(request, [item.job for item in page.jobs if item.job])
+    listing = {"items": page.jobs, "notes": notes, "next": page.next}
+    return {**_action_summary(action), "counts": counts, "outcome": outcome, **listing}
 
 
 PAGES = (

@@ -20,12 +20,14 @@ from relet.operations.flows import FlowPage
 from relet.operations.jobs import ShownJob
 from relet.records.flows import FlowInfo, FlowSteps, StepInfo, collapse_fan_outs
 from relet.records.formatting import plural, to_epoch_us
-from relet.records.jobs import LogEntry
+from relet.records.jobs import JobInfo, LogEntry
 from relet.records.output import Data, RedactedText, Value, to_output
 from relet.records.record import Record, decode_object
 from relet.store.port.page import MAX_PAGE_SIZE
 from relet.web.filters import absolute
 from relet.web.pages.event_form import decision_of, fields_of
+from relet.web.pages.job_notes import job_notes
+from relet.web.pages.logs import join_streamed
 from relet.web.pages.page import Page, PageData, PageRequest
 from relet.web.pages.ranges import in_range, with_range
 from relet.web.pages.timeline import Timeline, TimelineRow, TimelineSpan, related_job_rows, timeline
@@ -125,7 +127,7 @@ def _with_logs(request: PageRequest, job_id: UUID, rows: Sequence[StepBar]) -> l
     children = [(position, row.child_id) for position, row in enumerate(rows) if row.child_id]
     for position, child_id in children[-MAX_CHILD_LOGS:]:
         logs[position] = list(map(LogEntry.of, read_log(child_id.bytes, (0, -1), MAX_CHILD_LOG_LINES)))
-    return [replace(row, logs=tuple(logs[position])) for position, row in enumerate(rows)]
+    return [replace(row, logs=tuple(join_streamed(logs[position]))) for position, row in enumerate(rows)]
 
 
 def earlier_answer(form: Mapping[str, Any], zone: tzinfo, request: PageRequest) -> str:
@@ -210,7 +212,8 @@ def _load_flows(request: PageRequest) -> PageData:
     job_ids = [flow.id.bytes for flow in page.flows] if request.may("jobs.list") else []
     rows = request.call.store.insights.jobs_by_id(job_ids)
     jobs = {job_id: FlowJob(decode_object(row.args), row.error) for job_id, row in rows.items()}
-    return {"flows": [(flow, flow.activity, jobs.get(flow.id.bytes)) for flow in page.flows], "next": page.next}
+    notes = job_notes(request, map(JobInfo.of, rows.values()))
+    return {"flows": [(flow, jobs.get(flow.id.bytes)) for flow in page.flows], "notes": notes, "next": page.next}
 
 
 PAGES = (

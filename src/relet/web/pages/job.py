@@ -15,6 +15,7 @@ from msgspec.structs import asdict
 
 from relet.errors import NotFound
 from relet.job.job import options_of
+from relet.job.state import State
 from relet.job.trace import decode_trace
 from relet.operations.jobs import ShownJob
 from relet.operations.retries import count_cancelled
@@ -26,7 +27,9 @@ from relet.rules.monitoring.cause import cause_key
 from relet.web.filters import is_step_failure, line, seconds
 from relet.web.pages.edited_arguments import editable_text
 from relet.web.pages.flows import flow_variables, load_steps_panel
-from relet.web.pages.leases import LeaseBar, lease_bar
+from relet.web.pages.job_notes import JobNote, job_notes
+from relet.web.pages.leases import LeaseStatus, lease_statuses
+from relet.web.pages.logs import join_streamed
 from relet.web.pages.page import Page, PageData, PageRequest
 from relet.web.pages.timeline import related_job_rows, timeline
 
@@ -34,6 +37,7 @@ INLINE_STACKS = 3
 """The number of attempts whose stack traces are included in the page. The others are behind a link."""
 MAX_ATTEMPTS_SHOWN = 50
 MAX_DELIVERIES = 10
+MAX_CHUNK_ITEMS = 20
 
 _OUTCOME_LABELS = {
     "failure": "Failed",
@@ -68,18 +72,23 @@ def load_page(request: PageRequest) -> PageData:
     job, attempts = details.job, [attempt for attempt in details.attempts if attempt.outcome != "wait"]
     args = to_output(job)["args"]
     row = request.call.store.insights.job(job.id.bytes)
+    note = job_notes(request, [job]).get(str(job.id), JobNote())
     return {
         **asdict(details),
         **flow_variables(details),
         "cancelled_dependents": count_cancelled(request.call.store, [job.id.bytes]) if job.state == "dead" else 0,
-        "history": job_history(job, attempts),
+        "history": job_history(job, attempts, note),
         "attempts": attempts[: -MAX_ATTEMPTS_SHOWN - 1 : -1],
         "attempts_in_all": len(attempts),
         "stacks": INLINE_STACKS,
         "letter": _dead_letter(request, job),
         "cause": cause_key(job.task, job.error or ""),
         "undone": _undone_flow(request, job),
-        "bar": _lease_bar(request, job),
+        "lease": _lease_status(request, job),
+        "note": note,
+        "waits": len(details.attempts) - len(attempts),
+        "logs": join_streamed(details.logs),
+        "log_lines": len(details.logs),
         "editable": editable_text(args, row.args if row else ""),
         "snippets": enqueue_snippets(job, args),
         "spent": _total_usage(details.usage),
@@ -131,8 +140,9 @@ def _load_explanation(request: PageRequest) -> PageData:
     return {"why": to_output(explanation)["why"] if explanation else []}
 
 
-def job_history(job: JobInfo, attempts: list[AttemptInfo]) -> list[HistoryEntry]:
+def job_history(job: JobInfo, attempts: list[AttemptInfo], note: JobNote) -> list[HistoryEntry]:
     """Return the job's history from its enqueueing until now, oldest first."""
+    noun = "run" if note.is_flow else "attempt"
     entries = [HistoryEntry(at=job.created_at, state="ready", title="Enqueued", detail=f"for queue {job.queue}")]
     if len(attempts) > MAX_ATTEMPTS_SHOWN:
         left_out = f"{len(attempts) - MAX_ATTEMPTS_SHOWN:,} earlier attempts are not shown"
@@ -140,15 +150,15 @@ def job_history(job: JobInfo, attempts: list[AttemptInfo]) -> list[HistoryEntry]
             HistoryEntry(at=attempts[-MAX_ATTEMPTS_SHOWN].started_at, state="waiting", title="…", detail=left_out)
         )
     for attempt in attempts[-MAX_ATTEMPTS_SHOWN:]:
-        entries += _attempt_entries(attempt)
+        entries += _attempt_entries(attempt, noun)
     if job.state == "running" and job.started_at:
         entries.append(
             HistoryEntry(
-                at=job.started_at, state="running", title=f"Started on {job.worker}", detail=_attempt_label(job.claims)
+                at=job.started_at, state="running", title=f"Started on {job.worker}", detail=f"{noun} {job.claims}"
             )
         )
     if job.state == "scheduled" and job.run_at:
-        entries.append(HistoryEntry(at=job.run_at, state="scheduled", title="Due", detail=""))
+        entries.append(HistoryEntry(at=job.run_at, state="scheduled", title=note.due_label.capitalize(), detail=""))
     if job.state in ("dead", "cancelled") and job.ended_at:
         title = "Dead" if job.state == "dead" else "Cancelled"
         error = "" if attempts and attempts[-1].error == job.error else line(job.error)
@@ -156,7 +166,7 @@ def job_history(job: JobInfo, attempts: list[AttemptInfo]) -> list[HistoryEntry]
     return entries
 
 
-def _attempt_entries(attempt: AttemptInfo) -> list[HistoryEntry]:
+def _attempt_entries(attempt: AttemptInfo, noun: str) -> list[HistoryEntry]:
     outcome = attempt.outcome
     succeeded = outcome == "success"
     state = "succeeded" if succeeded else "lost" if outcome == "lost" else "retrying"
@@ -169,13 +179,9 @@ def _attempt_entries(attempt: AttemptInfo) -> list[HistoryEntry]:
     began = f"Started on {attempt.worker or 'an unknown worker'}"
     ended = " · ".join(filter(None, (f"after {duration}", error)))
     return [
-        HistoryEntry(at=attempt.started_at, state="running", title=began, detail=_attempt_label(attempt.claim)),
+        HistoryEntry(at=attempt.started_at, state="running", title=began, detail=f"{noun} {attempt.claim}"),
         HistoryEntry(at=attempt.ended_at, state=state, title=title, detail=ended),
     ]
-
-
-def _attempt_label(number: int) -> str:
-    return f"attempt {number}"
 
 
 def _dead_letter(request: PageRequest, job: JobInfo) -> Any:
@@ -188,16 +194,39 @@ def _dead_letter(request: PageRequest, job: JobInfo) -> Any:
         return None
 
 
-def _lease_bar(request: PageRequest, job: JobInfo) -> LeaseBar | None:
-    """Return the progress bar that shows how much of a running job's lease is left, or None."""
+def _lease_status(request: PageRequest, job: JobInfo) -> LeaseStatus | None:
+    """Return the status of a running job's lease, or None."""
     if job.state != "running" or not (request.may("leases.list") and request.may("workers.list")):
         return None
-    workers = {worker.id: worker for worker in request.read("workers.list").workers}
-    for lease in request.read("leases.list", limit=1_000).leases:
-        if lease.job_id == job.id:
-            worker = workers.get(lease.session)
-            return lease_bar(lease, worker.lease_seconds if worker else 0.0, request.call.store.now())
-    return None
+    leases = [lease for lease in request.read("leases.list", limit=1_000).leases if lease.job_id == job.id]
+    return next(iter(lease_statuses(leases, request.read("workers.list").workers, request.call.store.now())), None)
+
+
+def _load_chunk(request: PageRequest) -> PageData:
+    """Load the jobs that were passed to the same call as this one: the first, and the ones around this job."""
+    insights = request.call.store.insights
+    job_id = UUID(request.path_params["id"]).bytes
+    items = _chunk_items(request, job_id) if request.may("jobs.list") else []
+    if not items:
+        return {"chunk": [], "chunk_size": 0}
+    start = max(0, min(items.index(job_id) - MAX_CHUNK_ITEMS // 2, len(items) - MAX_CHUNK_ITEMS))
+    shown = [items[0], *items[start + 1 : start + MAX_CHUNK_ITEMS]]
+    rows = insights.jobs_by_id(shown)
+    return {
+        "chunk": [(JobInfo.of(rows[item]), item == items[0]) for item in shown if item in rows],
+        "chunk_size": len(items),
+    }
+
+
+def _chunk_items(request: PageRequest, job_id: bytes) -> list[bytes]:
+    store = request.call.store
+    job = store.insights.job(job_id)
+    if job is None or not job.epoch:
+        return []
+    if job.state is State.RUNNING and job.started_at:
+        return store.insights.chunk_of(job_id, job.task, job.started_at, store.now())
+    last = store.insights.attempts(job_id)[-1:]
+    return store.insights.chunk_of(job_id, job.task, last[0].started_at, last[0].ended_at) if last else []
 
 
 def enqueue_snippets(job: JobInfo, args: Any) -> dict[str, str]:
@@ -224,6 +253,7 @@ PAGES = (
             "steps": load_steps_panel,
             "timeline": _load_timeline,
             "messages": _load_deliveries,
+            "chunk": _load_chunk,
         },
         parent="jobs",
         live=("facts", "history", "logs", "attempts"),

@@ -18,6 +18,7 @@ from relet.operations.stored_names import stored_names
 from relet.records.admin import SavedView
 from relet.rules.monitoring.search import FIELDS, format_search, format_view, parse_view, quoted
 from relet.web.filters import CAP
+from relet.web.pages.job_notes import job_notes
 from relet.web.pages.layout import count_unresolved
 from relet.web.pages.page import Page, PageData, PageRequest
 from relet.web.pages.query_bar import PageQuery, hints
@@ -68,6 +69,7 @@ def load_page(request: PageRequest) -> PageData:
     timed = next((name for name in ("failed_since", "ended_since") if name in search.fields), None)
     return {
         **listing,
+        "notes": job_notes(request, listing["jobs"]),
         "q": str(search),
         "search": search,
         "state": state,

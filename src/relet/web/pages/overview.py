@@ -19,7 +19,7 @@ from relet.store.port.store import Store
 from relet.web.filters import count as capped
 from relet.web.pages.activity import recent_activity
 from relet.web.pages.charts import spark
-from relet.web.pages.leases import lease_bars, leased_jobs
+from relet.web.pages.leases import lease_statuses, leased_jobs
 from relet.web.pages.page import Page, PageData, PageRequest
 from relet.web.pages.problems import delayed_queues, load_problems, load_queues, load_silence_page
 from relet.web.pages.queues import queue_table
@@ -85,8 +85,8 @@ def _load_leases(request: PageRequest) -> PageData:
     now = request.call.store.now()
     all_workers = request.cached(load_workers)
     return {
-        "bars": lease_bars(leases, all_workers, now),
-        "running": leased_jobs(request, leases),
+        "leases": lease_statuses(leases, all_workers, now),
+        **leased_jobs(request, leases),
         "held": sum(worker.held for worker in all_workers),
     }
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from msgspec.structs import replace
 
@@ -13,6 +13,9 @@ from relet.operations.problems.snapshot import Snapshot, read_snapshot
 from relet.records.queues import QueueInfo
 from relet.web.filters import CAP
 from relet.web.pages.page import PageData, PageRequest
+
+MAX_FLOW_DEPTH = 5
+"""How many levels of child flows are followed to find the job that failed first."""
 
 
 def load_queues(request: PageRequest) -> list[QueueInfo]:
@@ -32,8 +35,34 @@ def load_snapshot(request: PageRequest) -> Snapshot:
 
 
 def load_problems(request: PageRequest) -> list[PageData]:
-    """Return the problems, the most serious first, in the form that the template `problems.html` shows."""
-    return [_item(problem) for problem in limit_each_kind(request.cached(_find))]
+    """Return the problems, the most serious first, in the form that the template `problems.html` shows.
+
+    Problems about the same job share one entry. They stay separate problems, because each may have its own alert.
+    """
+    problems = limit_each_kind(request.cached(_find))
+    listed = {problem.key for problem in problems}
+    by_topic: dict[str, list[Problem]] = {}
+    for problem in problems:
+        by_topic.setdefault(_topic(problem, request.cached(load_snapshot), listed), []).append(problem)
+    return [_item(first) | {"related": [*map(_item, others)]} for first, *others in by_topic.values()]
+
+
+def _topic(problem: Problem, snapshot: Snapshot, listed: Collection[str]) -> str:
+    """Return a text that is equal for problems about the same job, and for a flow and the child that made it fail."""
+    if problem.subject == SUMMARY:
+        return problem.key
+    key = problem.key
+    if problem.job_id is not None:
+        key = snapshot.failures.key_of_job(problem.job_id)
+        if key not in listed:
+            return problem.job_id.hex()
+    group = next((group for group in snapshot.failures.groups.values() if group.key == key), None)
+    job_id = group.latest.id if group else None
+    for _ in range(MAX_FLOW_DEPTH):
+        job_id = job_id and snapshot.store.insights.fatal_child(job_id)
+        if job_id and (key_of_child := snapshot.failures.key_of_job(job_id)) in listed:
+            key = key_of_child
+    return key
 
 
 def problems_panel(section: str) -> Callable[[PageRequest], PageData]:
@@ -79,4 +108,5 @@ def _item(problem: Problem, page: str = "") -> PageData:
         "command": program + arguments,
         "is_here": problem.page == page,
         "is_summary": problem.subject == SUMMARY,
+        "related": [],
     }

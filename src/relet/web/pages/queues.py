@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from relet.errors import StoreError
+from relet.records.jobs import JobInfo
 from relet.records.queues import QueueInfo
 from relet.records.workers import WorkerInfo
 from relet.rules.limits.breaker import queue_breaker
@@ -15,6 +16,7 @@ from relet.rules.monitoring.run_stats import RunCounters
 from relet.runtime.clock import HOUR
 from relet.store.port.rows import QueueRow
 from relet.web.filters import CAP
+from relet.web.pages.job_notes import job_notes
 from relet.web.pages.page import Page, PageData, PageRequest
 from relet.web.pages.problems import problems_panel
 from relet.web.pages.query_bar import PageQuery
@@ -90,7 +92,8 @@ def _load_charts(request: PageRequest) -> PageData:
 
 def _load_jobs(request: PageRequest) -> PageData:
     name = request.path_params["name"]
-    return {"jobs": request.read("jobs.list", queue=name, limit=MAX_JOBS).jobs if request.may("jobs.list") else []}
+    jobs: list[JobInfo] = request.read("jobs.list", queue=name, limit=MAX_JOBS).jobs if request.may("jobs.list") else []
+    return {"jobs": jobs, "notes": job_notes(request, jobs)}
 
 
 def _load_tenants(request: PageRequest) -> PageData:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from relet.operations.schedules import FiringPage
+from relet.operations.schedules import FiringPage, ScheduleList
 from relet.records.output import to_output
 from relet.records.schedules import FiringInfo, RoutineStatus
 from relet.web.pages.page import Page, PageData, PageRequest
@@ -18,21 +18,30 @@ STRIP_LENGTH = 28
 HISTORY_PAGE_SIZE = 50
 Routines = Sequence[RoutineStatus]
 
-MAX_STRIPS = 40
-"""How many scheduled tasks in a table get a row of coloured cells that shows their recent results."""
+PAGE_SIZE = 50
+"""The number of schedules on a page. In a longer table of routines, only this many get a history strip."""
 
 
-def _list_loader(noun: str) -> Any:
-    def load_page(request: PageRequest) -> PageData:
-        items: Routines = getattr(request.read(f"{noun}.list"), noun) if request.may(f"{noun}.list") else []
-        strips = {
-            item.name: history_strip(request.read(f"{noun}.history", name=item.name, limit=STRIP_LENGTH).firings)
-            for item in items[:MAX_STRIPS]
-            if request.may(f"{noun}.history")
-        }
-        return {noun: items, f"{noun}_strips": strips, "length": STRIP_LENGTH}
+def _load_routines(request: PageRequest) -> PageData:
+    return _table(request, "routines", request.read("routines.list").routines)
 
-    return load_page
+
+def _load_schedules(request: PageRequest) -> PageData:
+    """Load a page of schedules. To sort by a column, the template needs all of them, and then shows the first ones."""
+    page = ScheduleList([])
+    if request.may("schedules.list"):
+        paging = {} if request.param("sort") else {"after": request.param("after"), "limit": PAGE_SIZE}
+        page = request.read("schedules.list", search=request.query.get("search", "").strip(), **paging)
+    return {**_table(request, "schedules", page.schedules), "next": page.next or None, "page_size": PAGE_SIZE}
+
+
+def _table(request: PageRequest, noun: str, items: Routines) -> PageData:
+    strips = {
+        item.name: history_strip(request.read(f"{noun}.history", name=item.name, limit=STRIP_LENGTH).firings)
+        for item in items[:PAGE_SIZE]
+        if request.may(f"{noun}.history")
+    }
+    return {noun: items, f"{noun}_strips": strips, "length": STRIP_LENGTH}
 
 
 def history_strip(firings: Sequence[FiringInfo]) -> list[Any]:
@@ -82,7 +91,7 @@ PAGES = (
         "/routines",
         "Routines & schedules",
         "routines.list",
-        panels={"routines": _list_loader("routines"), "schedules": _list_loader("schedules")},
+        panels={"routines": _load_routines, "schedules": _load_schedules},
         key="s",
         group="Work",
     ),

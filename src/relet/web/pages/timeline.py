@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from relet.formats.duration import format_us
 from relet.formats.ids import id_text
+from relet.job.job import options_of
 from relet.job.state import State
 from relet.job.steps import UNDO_SUFFIX
 from relet.operations.related_jobs import external_ids_of, members_of
@@ -21,7 +22,7 @@ from relet.web.filters import arguments
 MAX_ITEMS = 30
 """The maximum number of jobs in a timeline, and of attempts shown for each job."""
 _IMMEDIATE_US = 50 * MS
-"""The timeline does not show a job as delayed if it became ready within this time after its enqueue.
+"""The timeline does not show a job as held back if it became ready within this time after its enqueue.
 
 Merely storing the job can take this long.
 """
@@ -36,7 +37,7 @@ _STATE_BY_OUTCOME = {
 
 
 class TimelineSpan(NamedTuple):
-    """A period in which a job was running or, with the state "waiting", was waiting."""
+    """A period in which a job was in one state."""
 
     start_at: int
     end_at: int | None
@@ -92,33 +93,48 @@ def job_row(insights: Insights, job: JobRow) -> TimelineRow:
 
 def _spans(insights: Insights, job: JobRow) -> Iterator[TimelineSpan]:
     attempts = insights.attempts(job.id) if job.epoch else []
+    noun = "run" if any(attempt.outcome == "wait" for attempt in attempts) else "attempt"
     at = attempts[-MAX_ITEMS - 1].ended_at if len(attempts) > MAX_ITEMS else job.created_at
     for attempt in attempts[-MAX_ITEMS:]:
         failed = "dead" if job.state is State.DEAD and attempt.epoch == job.epoch else "retrying"
-        yield from _spans_before_attempt(at, attempt.ready_at, attempt.started_at)
+        yield from _spans_before_attempt(insights, job, at, attempt.ready_at, attempt.started_at)
         yield TimelineSpan(
             attempt.started_at,
             attempt.ended_at,
             _STATE_BY_OUTCOME.get(attempt.outcome, failed),
-            f"attempt {attempt.epoch}, {attempt.outcome}",
+            f"{noun} {attempt.epoch}, {attempt.outcome}",
         )
         at = attempt.ended_at
     if job.state is State.RUNNING and job.started_at:
-        yield from _spans_before_attempt(at, job.ready_at, job.started_at)
-        yield TimelineSpan(job.started_at, None, "running", f"attempt {job.epoch}, running")
-    elif job.ended_at is None or job.ended_at > at:
-        yield TimelineSpan(at, job.ended_at, "waiting", "waited")
+        yield from _spans_before_attempt(insights, job, at, job.ready_at, job.started_at)
+        yield TimelineSpan(job.started_at, None, "running", f"{noun} {job.epoch}, running")
+    elif job.ended_at is None:
+        yield TimelineSpan(at, None, job.state.value, f"now {job.state}")
+    elif job.ended_at > at:
+        yield TimelineSpan(at, job.ended_at, "waiting", "did not run")
 
 
-def _spans_before_attempt(since: int, ready_at: int | None, started_at: int) -> Iterator[TimelineSpan]:
-    """Yield the timeline spans before an attempt: the job's delay, if it had one, and then its wait for a worker.
+def _spans_before_attempt(
+    insights: Insights, job: JobRow, since: int, ready_at: int | None, started_at: int
+) -> Iterator[TimelineSpan]:
+    """Yield the spans before an attempt: the time in which the job was held back, and then its wait for a worker.
 
     Only the wait for a worker counts as wait time in the metrics.
     """
     if ready_at is not None and since + _IMMEDIATE_US < ready_at <= started_at:
-        yield TimelineSpan(since, ready_at, "scheduled", "delayed or held back")
+        yield TimelineSpan(since, ready_at, *_state_before_ready(insights, job, is_first=since == job.created_at))
         since = ready_at
-    yield TimelineSpan(since, started_at, "waiting", "waited")
+    yield TimelineSpan(since, started_at, "ready", "ready")
+
+
+def _state_before_ready(insights: Insights, job: JobRow, *, is_first: bool) -> tuple[str, str]:
+    """Return the state in which a job was held back, and its title. The store records only when that ended."""
+    options = options_of(job.options)
+    if is_first and insights.parents(job.id, 1):
+        return "waiting", "waiting"
+    if options.gates or options.order is not None:
+        return "waiting" if is_first else "scheduled", "waiting or scheduled"
+    return "scheduled", "scheduled"
 
 
 def related_job_rows(insights: Insights, job_id: bytes) -> list[TimelineRow]:

@@ -8,7 +8,7 @@ from itertools import groupby
 from relet.errors import NotFound
 from relet.records.workers import LeaseInfo, WorkerInfo
 from relet.rules.webhooks import webhook
-from relet.web.pages.leases import lease_bars, leased_jobs
+from relet.web.pages.leases import lease_statuses, leased_jobs
 from relet.web.pages.page import Page, PageData, PageRequest
 from relet.web.pages.problems import problems_panel
 
@@ -48,8 +48,8 @@ def _load_leases(request: PageRequest) -> PageData:
     leases: list[LeaseInfo] = request.read("leases.list", limit=MAX_LEASES).leases if request.may("leases.list") else []
     now = request.call.store.now()
     return {
-        "bars": lease_bars(leases, request.cached(load_workers), now),
-        "running": leased_jobs(request, leases),
+        "leases": lease_statuses(leases, request.cached(load_workers), now),
+        **leased_jobs(request, leases),
         "more": len(leases) == MAX_LEASES,
     }
 
@@ -67,7 +67,7 @@ def load_detail_page(request: PageRequest) -> PageData:
         raise NotFound(f"There is no worker {name!r}. It may have exited long ago.")
     held: list[LeaseInfo] = request.read("leases.list", limit=1_000).leases if request.may("leases.list") else []
     leases = [item for item in held if item.worker == name][:MAX_LEASES]
-    running = {"bars": lease_bars(leases, processes, request.call.store.now()), "running": leased_jobs(request, leases)}
+    running = {"leases": lease_statuses(leases, processes, request.call.store.now()), **leased_jobs(request, leases)}
     return {"worker": processes[0], "others": processes[1:11], **running}
 
 

@@ -18,7 +18,7 @@ from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import RunTiming, Settle
 from relet.runtime.clock import Rng
 from relet.runtime.events import ignore
-from relet.store.port.values import JobUpdate
+from relet.store.port.values import JobUpdate, chunk_record
 from relet.work.claiming.breakers import FAILED
 from relet.work.runs.run import Executor, Run
 
@@ -135,6 +135,8 @@ class ChunkCall(Run):
         self._leave_out(self._prepare)
         for item in self.items:
             item.call_size = len(self.items)
+        if len(self.items) > 1:
+            self.host.note(chunk_record([item.key for item in self.items], self.now()))
         self.args = ([item.args[0] for item in self.items],)
         return None if self.items else _DECIDED_BY_ITEM
 
