@@ -112,6 +112,7 @@ def test_database_contains_no_plaintext_before_or_after_key_rotation(app: App, t
     with make_app(app.url, NEW) as only:
         assert all(PLAINTEXT in job.args["name"] for job in only.jobs.list(task="greet"))
         assert PLAINTEXT in repr(only.schedules["daily"].status())
+        assert PLAINTEXT in repr(only.schedules.list(search="daily"))
     app.close()
     assert not [file for file in tmp_path.glob("jobs.db*") if PLAINTEXT.encode() in file.read_bytes()]
 

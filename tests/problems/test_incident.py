@@ -43,7 +43,11 @@ def test_dashboard_status_doctor_and_metrics_list_the_same_problems_with_the_mos
         assert {site.get(f"/admin/workers{problem.page}").status_code for problem in problems} == {200}
 
     assert [(problem.key, problem.severity) for problem in problems] == expected
-    assert re.findall(r'data-k="([^"]+)"><span class="severity"><span[^>]*>(\w+)', page) == expected
+    # The overview shows a problem about the same job inside the entry of the more serious one.
+    inside = re.findall(r'data-problem="([^"]+)"', page)
+    entries = re.findall(r'data-k="([^"]+)"><span class="severity"><span[^>]*>(\w+)', page)
+    assert [key.partition("/")[0] for key in inside] == ["jobs_failing:order"]
+    assert entries == [problem for problem in expected if problem[0] not in inside]
     assert re.findall(r"<b>(?:ai|imports)</b>.*?</span> (\w+)", page) == ["delayed", "delayed"]
     assert all(problem.what[1:] in page for problem in problems)
     assert [finding["problem"] for finding in findings if finding["problem"]] == [key for key, _ in expected]

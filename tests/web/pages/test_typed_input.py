@@ -263,7 +263,7 @@ def test_flow_page_shows_step_logs_and_accepts_an_approval_only_once(open_site: 
     with app.worker(queues=["default"]):
         until(lambda: [flow.activity for flow in app.flows.list()] == ["waiting for event"])
     assert not is_folded()
-    assert re.search(r"(?s)initech.*waiting for event", open_site.get(f"{BASE}/flows").text)
+    assert re.search(r"(?s)initech.*waits for the event", open_site.get(f"{BASE}/flows").text)
     assert "waiting <b>0</b>" in open_site.get(f"{BASE}/jobs").text, "the undo job only stands by"
     status = open_site.get(f"{API}/status").json()
     assert (status["counts"]["waiting"], {queue["waiting"] for queue in status["queues"]}) == (0, {0})
