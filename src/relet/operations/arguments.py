@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, Protocol, cast
 
 import msgspec
@@ -15,6 +16,7 @@ from relet.formats.hidden_argument import HIDDEN_ARGUMENT, refuse_edited_preview
 from relet.job.job import options_of
 from relet.operations.operation import Invocation, Name
 from relet.records.record import decode_object
+from relet.store.jobs.erasure import link_correction
 
 _KEY_OPTIONS = ("unique", "order", "gates", "fair")
 """The options that are computed from a job's arguments: its unique key, order key, keys of limits, and tenant."""
@@ -102,7 +104,15 @@ def retry_with(call: Invocation, job_id: bytes, args: str | None, *, dependents:
     Returns False if the job is not dead. Raises UniqueConflict.
     """
     keys = None if args is None else _changed_keys(call, job_id, args)
+    if args is not None:
+        record_correction(call, job_id)
     return call.store.retry_dead(job_id, args, call.by, keys, dependents=dependents)
+
+
+def record_correction(call: Invocation, job_id: bytes) -> None:
+    """Link a job to this call's audit entry, so that deleting the job erases the arguments in that entry."""
+    if (entry_id := call.audit.entry_id) is not None:
+        call.store.write_values(partial(link_correction, job_id, entry_id, call.app.settings.keep_audit_us))
 
 
 def _changed_keys(call: Invocation, job_id: bytes, args: str) -> dict[str, Any]:

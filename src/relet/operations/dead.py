@@ -69,6 +69,8 @@ class DeadQuery(TaskFilter):
     """Match dead letters in these groups of similar failures, given by their keys from `GET /dead/causes`."""
     search: SearchText | None = None
     """Match by a search text, as in the list of jobs."""
+    customer: Name | None = None
+    """Match dead letters of this customer, as in the list of jobs."""
 
 
 class ListDead(DeadQuery):
@@ -172,7 +174,7 @@ class ResolveMany(ManyDead):
 def ls(call: Invocation, params: ListDead) -> DeadPage:
     """List dead letters, newest first, with the total number of matches."""
     dead_filter = replace(filter_of(call.store, params), before=id_or_none(params.before), limit=params.limit)
-    rows = call.store.insights.dead(dead_filter) if params.search is None else _matching(call, params, dead_filter)
+    rows = call.store.insights.dead(dead_filter) if _store_can_filter(params) else _matching(call, params, dead_filter)
     letters = [DeadJob.of(row) for row in islice(rows, params.limit)]
     total = _count(call, params, dead_filter) if params.counted else None
     return DeadPage(letters, total, letters[-1].id if len(letters) == params.limit else None)
@@ -223,8 +225,10 @@ def delete_many(call: Invocation, params: ManyDead) -> Changes:
     """Permanently delete all matching dead letters. With `dry_run`, only count them."""
 
     def delete(job_ids: list[bytes]) -> Iterator[Change]:
-        deleted = set(call.store.delete_many_dead(job_ids))
-        return _change_each(job_ids, "deleted", lambda job_id: job_id in deleted or call.store.delete_dead(job_id))
+        deleted = set(call.store.delete_many_dead(job_ids, for_good=True))
+        return _change_each(
+            job_ids, "deleted", lambda job_id: job_id in deleted or call.store.delete_dead(job_id, for_good=True)
+        )
 
     return _change_many(call, params, delete)
 
@@ -238,8 +242,9 @@ def show(call: Invocation, params: OneDead) -> DeadJob:
 @act("dead.delete", "/dead/{id}", method="DELETE")
 def delete(call: Invocation, params: OneDead) -> Change:
     """Permanently delete a dead letter and its job."""
-    call.audit.was = show.run(call, params)
-    return _change_one(call, params, "deleted", call.store.delete_dead)
+    # The audit log must not keep the data that the user wants gone.
+    call.audit.was = replace(show.run(call, params), args={}, error="", stack="", notes=None)
+    return _change_one(call, params, "deleted", partial(call.store.delete_dead, for_good=True))
 
 
 @act("dead.retry", "/dead/{id}/retry")
@@ -351,13 +356,17 @@ def _selected_ids(call: Invocation, params: ManyDead, dead_filter: DeadFilter) -
 def _matching(call: Invocation, params: DeadQuery, dead_filter: DeadFilter) -> Iterator[DeadRow]:
     before = dead_filter.before
     while page := call.store.insights.dead(replace(dead_filter, before=before, limit=PAGE_SIZE)):
-        found = matching_search(call.store, params.search, [row.job_id for row in page])
+        found = matching_search(call.store, params.search, [row.job_id for row in page], params.customer)
         yield from (row for row in page if row.job_id in found)
         before = page[-1].job_id
 
 
+def _store_can_filter(params: DeadQuery) -> bool:
+    return params.search is None and params.customer is None
+
+
 def _count(call: Invocation, params: DeadQuery, dead_filter: DeadFilter) -> int:
-    if params.search is None:
+    if _store_can_filter(params):
         return call.store.insights.dead_count(dead_filter, MAX_COUNT)
     return sum(1 for _ in islice(_matching(call, params, replace(dead_filter, before=None)), MAX_COUNT))
 

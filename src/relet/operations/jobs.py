@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from datetime import datetime
+from functools import partial
 from itertools import islice
 from typing import Any
 from uuid import UUID
@@ -321,7 +322,7 @@ def _grace_us(call: Invocation, grace: str | float | None) -> int:
 @act("jobs.delete", "/jobs/{id}", method="DELETE")
 def delete(call: Invocation, params: OneJob) -> Change:
     """Delete a job that succeeded or was cancelled, with its history."""
-    result = change_one(call, params.id, DELETE, call.store.delete_job)
+    result = change_one(call, params.id, DELETE, partial(call.store.delete_job, for_good=True))
     if not result.done:
         raise Refused(f"Job {result.id} was not deleted: {result.why}.")
     return result
@@ -332,10 +333,12 @@ def delete_many(call: Invocation, params: ManyJobs) -> Changes:
     """Delete succeeded or cancelled jobs, selected by filters or ids. With `dry_run`, only count them."""
 
     def delete_one(job_id: bytes) -> Change:
-        return bulk.try_change(id_text(job_id), lambda: DELETE.result(job_id, call.store.delete_job(job_id)))
+        return bulk.try_change(
+            id_text(job_id), lambda: DELETE.result(job_id, call.store.delete_job(job_id, for_good=True))
+        )
 
     def delete_batch(batch: list[SelectedJob]) -> Iterator[Change]:
-        deleted = call.store.delete_many_finished([job.id for job in batch])
+        deleted = call.store.delete_many_finished([job.id for job in batch], for_good=True)
         # If the batch delete skipped a job, try to delete that job alone to find out why.
         return (DELETE.result(job.id, deleted[job.id]) if job.id in deleted else delete_one(job.id) for job in batch)
 

@@ -209,11 +209,13 @@ def build_matcher(store: Callable[[], Store], query: JobQuery, now: int | None =
     )
 
 
-def matching_search(store: Store, search: str | None, job_ids: Sequence[bytes]) -> set[bytes]:
-    """Return the given jobs that match a search, or all of them if there is none. Raises UsageError."""
-    if search is None:
+def matching_search(
+    store: Store, search: str | None, job_ids: Sequence[bytes], customer: str | None = None
+) -> set[bytes]:
+    """Return the given jobs that match a search and a customer, where these are given. Raises UsageError."""
+    if search is None and customer is None:
         return set(job_ids)
-    matcher = build_matcher(lambda: store, JobQuery(search=search))
+    matcher = build_matcher(lambda: store, JobQuery(search=search, customer=customer))
     return {job_id for job_id, row in store.insights.jobs_by_id(job_ids).items() if matcher.matches(row)}
 
 

@@ -125,6 +125,8 @@ class AuditDetails(msgspec.Struct):
     """The number of items that were changed."""
     was: Any = None
     became: Any = None
+    entry_id: bytes | None = None
+    """The id of the entry, which exists before the action runs."""
 
 
 class Invocation(msgspec.Struct):

@@ -109,7 +109,7 @@ def perform(call: Invocation, operation: Operation[T], params: Input, reason: st
     if not operation.changes or getattr(params, "dry_run", False):
         return operation.run(call, params)
     visitor = call.visitor
-    audit_id = call.app.ids.job()
+    audit_id = call.audit.entry_id = call.app.ids.job()
     input_json = clip(redact_json(_input_json(params)), MAX_AUDIT_JSON_CHARS)
     stored_reason = storable(clip(redact(reason), MAX_REASON_CHARS))
     call.store.begin_audit(

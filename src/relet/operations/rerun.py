@@ -15,7 +15,7 @@ from relet.formats.ids import id_text
 from relet.job.job import NewJob, options_of
 from relet.job.state import State
 from relet.operations import bulk
-from relet.operations.arguments import encode_arguments
+from relet.operations.arguments import encode_arguments, record_correction
 from relet.operations.bulk import Changes
 from relet.operations.bulk_changes import MAX_TRANSACTION_CHARS
 from relet.operations.job_copy import copy_of, with_arguments, with_declaration
@@ -54,7 +54,10 @@ class RunAgain(OneJob):
 def run_again(call: Invocation, params: RunAgain) -> EnqueuedJob:
     """Enqueue a copy of a job with the same options, and optionally with new arguments."""
     row = require_job(call.store, params.id)
-    (job,) = call.write_jobs([_checked_copy(call, row, call.job_id, params.patch)])
+    copy = _checked_copy(call, row, call.job_id, params.patch)
+    if params.patch:
+        record_correction(call, call.job_id)
+    (job,) = call.write_jobs([copy])
     call.audit.done = int(job.created)
     return EnqueuedJob(job.id, row.task, job.created)
 

@@ -64,6 +64,8 @@ class DeadConditions(TypedDict, total=False):
     """True selects only resolved dead letters, False only unresolved ones, and None both."""
     search: str
     """A search as in the dashboard, such as "acme timeout -queue:mail"."""
+    customer: str | int
+    """Select the dead letters of this customer. That is a job's tenant, or else an argument such as `account_id`."""
 
 
 class Dead(AdminNamespace):
@@ -310,6 +312,8 @@ def _filter_arguments(query: DeadConditions) -> dict[str, Any]:
     resolved = query.get("resolved", False)
     cause = query.get("cause")
     arguments = {name: None if value == "" else value for name, value in query.items() if name != "cause"}
+    if isinstance(customer := query.get("customer"), int):
+        arguments["customer"] = str(customer)
     return {
         **arguments,
         "task": task_name_of(query.get("task")) or None,

@@ -49,7 +49,7 @@ class JobConditions(TypedDict, total=False):
     """Select jobs that have been running for longer than this, or whose worker is gone."""
     tenant: str
     """Select the jobs of this tenant. A job's tenant comes from the option `fair_by`, or else from its tag `tenant`."""
-    customer: str
+    customer: str | int
     """Select the jobs of this customer. A job's customer is its tenant, or else an argument such as `account_id`."""
     args: Mapping[str, object]
     """Select jobs whose arguments have these values. Use a dotted path for a nested value: `{"user.id": 42}`."""
@@ -354,6 +354,8 @@ def filter_arguments(query: JobConditions) -> dict[str, Any]:
     state = arguments.get("state")
     if (args := query.get("args")) is not None:
         arguments["args"] = [f"{path}={compact(value)}" for path, value in args.items()]
+    if isinstance(customer := query.get("customer"), int):
+        arguments["customer"] = str(customer)
     if (tags := query.get("tags")) is not None:
         arguments["tags"] = [f"{name}={value}" for name, value in tags.items()]
     return arguments | {

@@ -64,6 +64,7 @@ def add_dead_filter(group: FlagGroup) -> None:
     )
     group.add_argument("--error", metavar="TEXT", help="only jobs with this text in their error, ignoring case")
     add_search_filter(group)
+    group.add_argument("--customer", help="only jobs with this tenant, or this value in an argument such as customer")
     group.add_argument("--cause", help="only jobs with this cause, as named by `relet dead causes`")
     group.add_argument("--since", metavar="WHEN", help='only jobs that died since WHEN: "2h" ago, or an ISO 8601 time')
     group.add_argument("--until", metavar="WHEN", help="only jobs that died before WHEN")

@@ -148,11 +148,11 @@ TABLES = (
     Table(
         "audit",
         "id",
-        SecretColumn("asked", "audit_begin"),
+        SecretColumn("asked", "audit_begin audit_erase"),
         SecretColumn("reason", "audit_begin"),
         SecretColumn("was", "audit_end"),
         SecretColumn("became", "audit_end"),
-        SecretColumn("outcome", "audit_end", plain="done"),
+        SecretColumn("outcome", "audit_end audit_erase", plain="done"),
     ),
 )
 

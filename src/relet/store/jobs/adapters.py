@@ -13,6 +13,7 @@ from relet.job.state import State
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.script import SqlScript, SqlStep, run_script
 from relet.store.jobs.control import find_and_cancel
+from relet.store.port.adapters import related_key
 
 T = TypeVar("T")
 
@@ -58,11 +59,6 @@ def relate_job(job_id: bytes, external_ids: Sequence[str], keep_us: int) -> SqlS
     """Let `jobs_related_to` find a job by each of its `related_ids`, until `keep_us` has passed."""
     row = {"field": job_id.hex(), "value": "", "keep_us": keep_us}
     yield SqlStep("adapter_value_put", [row | {"key": related_key(each)} for each in external_ids])
-
-
-def related_key(external_id: str) -> str:
-    """Return the key whose fields are the jobs that are related to this id."""
-    return f"related-{external_id}"
 
 
 class AdapterMethods(StoreMethods):

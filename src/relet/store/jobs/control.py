@@ -46,22 +46,22 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
         return min(limit, sum(self._write_batch("cancel requests", _honour_cancels, limit)))
 
     @retry_transient
-    def delete_job(self, job_id: bytes) -> State | None:
+    def delete_job(self, job_id: bytes, *, for_good: bool = False) -> State | None:
         with self._db.write() as tx:
             ended = tx.all("lock_finished", job_id=job_id)
             if not ended:
                 return read_state(tx, job_id)
             refuse_if_needed(tx, job_id, is_dead=False)
-            erase(tx, [job_id])
+            erase(tx, [job_id], for_good=for_good)
             return State(ended[0][1])
 
     @retry_transient
-    def delete_many_finished(self, job_ids: Sequence[bytes]) -> dict[bytes, State]:
+    def delete_many_finished(self, job_ids: Sequence[bytes], *, for_good: bool = False) -> dict[bytes, State]:
         with self._db.write() as tx:
             locked = tx.each("lock_finished", job_params(sorted(set(job_ids))))
             states = {job_id: State(outcome) for job_id, outcome in locked}
             deleted = unneeded(tx, list(states), is_dead=False)
-            erase(tx, deleted)
+            erase(tx, deleted, for_good=for_good)
             return {job_id: states[job_id] for job_id in deleted}
 
     def close_queue(self, queue: str, by: str, reason: str) -> None:

@@ -148,21 +148,21 @@ class DeadLetterMethods(StoreMethods):
             return job_ids
 
     @retry_transient
-    def delete_dead(self, job_id: bytes) -> bool:
+    def delete_dead(self, job_id: bytes, *, for_good: bool = False) -> bool:
         notify_remaining_children(self._db, [job_id])
         with self._db.write() as tx:
             if not _lock_letters(tx, [job_id]):
                 return False
             refuse_if_needed(tx, job_id, is_dead=True)
-            _delete_letters(tx, [job_id])
+            _delete_letters(tx, [job_id], for_good=for_good)
             return True
 
     @retry_transient
-    def delete_many_dead(self, job_ids: Sequence[bytes]) -> list[bytes]:
+    def delete_many_dead(self, job_ids: Sequence[bytes], *, for_good: bool = False) -> list[bytes]:
         notify_remaining_children(self._db, job_ids)
         with self._db.write() as tx:
             deleted = unneeded(tx, [letter.job_id for letter in _lock_letters(tx, job_ids)], is_dead=True)
-            _delete_letters(tx, deleted)
+            _delete_letters(tx, deleted, for_good=for_good)
             return deleted
 
 
@@ -188,7 +188,7 @@ def _lock_letters(tx: Tx, job_ids: Iterable[bytes]) -> list[_LockedLetter]:
     ]
 
 
-def _delete_letters(tx: Tx, job_ids: Sequence[bytes]) -> None:
+def _delete_letters(tx: Tx, job_ids: Sequence[bytes], *, for_good: bool) -> None:
     """Delete these dead jobs, and update the jobs that were waiting for them. The caller must have locked them.
 
     A deleted job can never be retried, which affects other jobs:
@@ -200,7 +200,7 @@ def _delete_letters(tx: Tx, job_ids: Sequence[bytes]) -> None:
     outcomes = dict.fromkeys(job_ids, DELETED) | dict.fromkeys(abandon_batches(tx, job_ids), FAILED)
     skipped = run_script(tx, notify_children(outcomes))
     run_script(tx, consequences([*skipped, *map(_leaves_line, job_ids)]))
-    erase(tx, job_ids)
+    erase(tx, job_ids, for_good=for_good)
 
 
 def _retry_all(

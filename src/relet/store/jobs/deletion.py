@@ -13,6 +13,7 @@ from relet.formats.ids import id_text
 from relet.store.db.db_connection import Tx
 from relet.store.flows.reading import flows_among
 from relet.store.flows.undo import refuse_delete
+from relet.store.jobs.erasure import erase_traces
 
 _ERASE_STATEMENTS = (
     "erase_finished",
@@ -67,8 +68,13 @@ def abandon_batches(tx: Tx, dead: Iterable[bytes]) -> list[bytes]:
     return [batch for batch, open_jobs in batches if open_jobs <= 0]
 
 
-def erase(tx: Tx, job_ids: Sequence[bytes]) -> None:
-    """Delete all rows of these jobs. The caller must check that they have ended and that no other job needs them."""
+def erase(tx: Tx, job_ids: Sequence[bytes], *, for_good: bool = False) -> None:
+    """Delete all rows of these jobs. The caller must check that they have ended and that no other job needs them.
+
+    `for_good` also erases what other tables hold about them. See `erasure.py`.
+    """
+    if for_good and job_ids:
+        erase_traces(tx, job_ids)
     rows = [{"job_id": job_id} for job_id in job_ids]
     tx.many("undo_abandoned", [{"job_id": job_id} for (job_id,) in tx.each("undo_job_exists", rows)])
     for name in _ERASE_STATEMENTS:

@@ -10,7 +10,7 @@ from relet.job.state import State
 from relet.runtime.clock import MINUTE
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Row, Tx
-from relet.store.jobs.adapters import related_key
+from relet.store.port.adapters import related_key
 from relet.store.port.order import LineRow
 from relet.store.port.page import ANY_TEXT, ANY_TIME, FIRST_ID, LAST_ID, SearchResult, like_pattern, page_size
 from relet.store.port.rows import AttemptRow, JobFilter, JobRow, LeaseRow

@@ -37,3 +37,8 @@ class AdapterPort(Protocol):
     def prune_adapter_rows(self, limit: int) -> bool:
         """Delete a batch of expired values, and of notices about deleted jobs. Return whether more may remain."""
         ...
+
+
+def related_key(external_id: str) -> str:
+    """Return the key whose fields are the jobs that are related to this id."""
+    return f"related-{external_id}"

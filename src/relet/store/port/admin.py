@@ -169,11 +169,11 @@ class AdminPort(Protocol):
         """
         ...
 
-    def delete_many_finished(self, job_ids: Sequence[bytes]) -> dict[bytes, State]:
+    def delete_many_finished(self, job_ids: Sequence[bytes], *, for_good: bool = False) -> dict[bytes, State]:
         """Delete many finished jobs, and return their former states. Skips the jobs that `delete_job` would not delete."""
         ...
 
-    def delete_many_dead(self, job_ids: Sequence[bytes]) -> list[bytes]:
+    def delete_many_dead(self, job_ids: Sequence[bytes], *, for_good: bool = False) -> list[bytes]:
         """Delete many dead letters, and return their ids. Skips those that `delete_dead` would not delete."""
         ...
 

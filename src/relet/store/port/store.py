@@ -466,8 +466,10 @@ class Store(
         """
         ...
 
-    def delete_job(self, job_id: bytes) -> State | None:
+    def delete_job(self, job_id: bytes, *, for_good: bool = False) -> State | None:
         """Delete a succeeded or cancelled job with its history. A job in any other state is left unchanged.
+
+        `for_good` also erases its Celery result and its corrected arguments in the audit log.
 
         Returns the state that the job was in, or None if it does not exist.
         """
@@ -548,7 +550,7 @@ class Store(
         """
         ...
 
-    def delete_dead(self, job_id: bytes) -> bool:
+    def delete_dead(self, job_id: bytes, *, for_good: bool = False) -> bool:
         """Permanently delete a dead letter and its job. Returns False if the job is not in the dead letters."""
         ...
 

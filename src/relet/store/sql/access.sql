@@ -79,6 +79,18 @@ from relet.audit
 where subject = :subject and id < :before and (:who = '' or who = :who) and (:act = '' or act = :act)
 order by id desc limit :limit;
 
+-- name: audit_corrections_of
+-- Return the entries about a job whose request can hold new arguments.
+select id from relet.audit
+where subject = :subject and act in ('dead.retry', 'dead.retry-matching', 'jobs.run-again');
+
+-- name: audit_request
+select id, asked, outcome from relet.audit where id = :id;
+
+-- name: audit_erase
+-- Replace an entry's request and outcome by versions without a deleted job's arguments.
+update relet.audit set asked = :asked, outcome = coalesce(:outcome, outcome) where id = :id;
+
 -- name: audit_prune
 delete from relet.audit where id in (
     select id from relet.audit where id < :before order by id limit :limit);
