@@ -62,8 +62,8 @@ def choose_route(jobs: Sequence[NewJob], batches: Sequence[NewBatch], offered: f
     has_parents = any(job.after for job in jobs)
     if len(flag_sets) == 1 and not (batches or has_parents):
         is_single = len(jobs) == 1 and not features & ~(_UNIQUE | _GATED) and jobs[0].options.flow is None
-        # For a job without flags, the plain INSERT is cheaper than the SQL function.
-        if is_single and Route.SINGLE in offered and (jobs[0].flags or Route.PLAIN not in offered):
+        # For a job without features, the plain INSERT is cheaper than the SQL function.
+        if is_single and Route.SINGLE in offered and (features or Route.PLAIN not in offered):
             return Route.SINGLE
         route = _ROUTE_BY_ONLY_FEATURE.get(features)
         if route is not None and route in offered and (route is Route.PLAIN or _are_due(jobs)):

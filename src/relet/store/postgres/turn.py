@@ -154,8 +154,8 @@ def run_turn_statement(
     if tx.cipher is not None:
         settles = tx.cipher.encrypt_results(settles)
         request = request and replace(request, offers=(*request.offers, *tx.cipher.offers))
-    quick = tx.is_autocommit and not (settles or before) and request is not None and not request.durable
-    statement, params = compose_turn(schema, session_id, settles, request, quick=quick)
+    only_claims = tx.is_autocommit and not (settles or before)
+    statement, params = compose_turn(schema, session_id, settles, request, only_claims=only_claims)
     if request is not None and request.limited:
         before = [*before, *tx.bind("limit_claim", [{"rule": rule_name(queue)} for queue in request.limited])]
     results = tx.together([*before, (statement, statement.values(params))])
@@ -177,9 +177,17 @@ def run_turn_statement(
 
 
 def compose_turn(
-    schema: str, session_id: bytes, settles: Sequence[Settle], request: ClaimRequest | None, *, quick: bool = False
+    schema: str,
+    session_id: bytes,
+    settles: Sequence[Settle],
+    request: ClaimRequest | None,
+    *,
+    only_claims: bool = False,
 ) -> tuple[Prepared, dict[str, object]]:
-    """Return the SQL statement that writes these run outcomes and claims the requested jobs, and its parameters."""
+    """Return the SQL statement that writes these run outcomes and claims the requested jobs, and its parameters.
+
+    `only_claims` states that the transaction writes nothing but these claims.
+    """
     flag_sets = {settle.flags for settle in settles}
     params: dict[str, object] = {"session_id": session_id}
     if settles:
@@ -195,7 +203,9 @@ def compose_turn(
     if request is not None:
         params |= _claim_params(request)
     limited = request is not None and bool(request.limited)
-    effect = "quick" if quick else ""
+    effect = ""
+    if only_claims and request is not None:
+        effect = "quick_if_empty" if request.durable else "quick"
     if any(flags & _COUNTED for flags in flag_sets):
         effect = "wake_limited" if limited else "wake"
     unique = any(flags & _UNIQUE for flags in flag_sets)

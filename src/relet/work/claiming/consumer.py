@@ -336,7 +336,8 @@ class Consumer:
         limit = next(size for size in CLAIM_SIZES if size <= capacity)
         config = self.config
         if config.has_few_slots:
-            limit = max(limit, min(freed, self._free_slots() + freed))
+            # A claim of one job cannot tell whether it has emptied the queue, so an empty claim would follow it.
+            limit = max(limit, min(max(freed, 2), self._free_slots() + freed))
         blocked, tasks = self.breakers.exclude_blocked(self.limits.blocked_queues(now), config.tasks)
         plan = self.lanes.next(now, blocked)
         if not plan.lanes or not tasks:

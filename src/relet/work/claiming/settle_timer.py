@@ -42,7 +42,9 @@ delay results, the delay is the likely cause, so the threshold doubles. If the s
 threshold halves.
 """
 
-_FLAGS_WITH_DEPENDANTS = ~int(Flag.FAIR)
+_FLAGS_WITH_DEPENDANTS = ~int(Flag.FAIR | Flag.REPORTS_END)
+_ADAPTED = int(Flag.REPORTS_END)
+"""Marks the jobs of an adapter, such as Celery's. Their callers read results from that library's own backend."""
 
 
 class SettleTimer:
@@ -111,9 +113,9 @@ class SettleTimer:
 def _has_no_dependants(settle: Settle) -> bool:
     """Return whether this job's result can be saved a little later without making anything else wait.
 
-    The job must have succeeded and returned None, and no other job may depend on it. It also must not hold anything
-    that other jobs wait for: a unique key, its place in an ordered sequence of jobs, or capacity under a limit.
+    The job must have succeeded without a result for its caller, and no other job may depend on it. It also must not
+    hold anything that other jobs wait for: a unique key, its place in an ordered sequence of jobs, or capacity under a
+    limit.
     """
-    return (
-        settle.to is State.SUCCEEDED and settle.result in (None, "null") and not settle.flags & _FLAGS_WITH_DEPENDANTS
-    )
+    is_unread = settle.result in (None, "null") or bool(settle.flags & _ADAPTED)
+    return settle.to is State.SUCCEEDED and is_unread and not settle.flags & _FLAGS_WITH_DEPENDANTS

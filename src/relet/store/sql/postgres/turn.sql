@@ -269,6 +269,11 @@ case when (select count(*) from gone) < cardinality(:settle_ids) then array(sele
 -- For a turn that only claims: commit without waiting for the disk or for a standby.
 set_config('synchronous_commit', 'off', true)
 
+-- name: part_quick_if_empty
+-- Do the same only if the turn has claimed nothing. It has then written nothing but row locks, which end with the
+-- transaction whether or not its commit reaches the disk.
+case when not exists (select 1 from taken) then set_config('synchronous_commit', 'off', true) end
+
 -- name: part_limits
 (select queues from limited)
 
