@@ -34,6 +34,7 @@ from relet.work.claiming.actions import (
     FetchClaims,
     FetchLanes,
     FillChunk,
+    HandOver,
     ListClaims,
     Probe,
     ReportOutcomes,
@@ -217,8 +218,9 @@ class ConsumerThread:
         if self.consumer.breakers.events:
             self._emit_breaker_events()
         self._wake_on_update = self.consumer.updates.since is None
-        if (notifier := self._current_notifier()) is not None and notifier.take():
-            self.consumer.notify_work()
+        if (notifier := self._current_notifier()) is not None:
+            for notification in notifier.take():
+                self.consumer.handle_notification(notification, now)
 
     def _current_notifier(self) -> Notifier | None:
         """Return the open connection's listener for new-job notifications, or None."""
@@ -407,11 +409,10 @@ class ConsumerThread:
                     pairs = store.ranks(queues)
                     now = self._clock.steady()
                     self.consumer.handle_lanes(pairs, now, now - started)
+                case HandOver(session_id, lanes):
+                    store.hand_over(session_id, lanes)
                 case ListClaims(session_id):
-                    answer = store.poll_session(session_id)
-                    self.consumer.handle_claim_list(answer.held, self._clock.steady(), exact=True, live=answer.live)
-                    if not answer.live:
-                        self.on_session_doubt()
+                    self._list_claims(store, session_id)
                 case FetchClaims(session_id, job_ids):
                     claims = store.claims(session_id, job_ids)
                     self._start_claims(
@@ -433,6 +434,12 @@ class ConsumerThread:
         except Exception as error:  # noqa: BLE001  these calls are safe to repeat
             self._connection.failed(error)
             self.consumer.handle_call_failure(action, self._clock.steady())
+
+    def _list_claims(self, store: Store, session_id: bytes) -> None:
+        answer = store.poll_session(session_id)
+        self.consumer.handle_claim_list(answer.held, self._clock.steady(), exact=True, live=answer.live)
+        if not answer.live:
+            self.on_session_doubt()
 
     def _claim_awaited(self, store: Store, session_id: bytes, job_ids: Sequence[bytes]) -> None:
         """If a running job is waiting for another job, claim that other job and start it on this worker."""

@@ -14,7 +14,7 @@ from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
 from relet.rules.limits.limits import QueueRule
 from relet.store.port.store import Store
-from relet.store.port.values import Lane
+from relet.store.port.values import Lane, SessionTasks
 from tests.store.beds import BEGINNING, Bed
 from tests.store.helpers import Worker, decide, ids, new, news, put, put_new
 
@@ -356,3 +356,18 @@ def test_claim_from_hundreds_of_queues_obeys_queue_limit(store: Store):
     other = put(store, *news(2, queue="b"))
 
     assert ids(worker.claim(lanes=wide(Lane("a", -1), Lane("b", -1)), limited=("a",))) == [first, *other]
+
+
+@pytest.mark.parametrize("limit", [1, 3, 100])
+@pytest.mark.parametrize("queues", [1, 40])
+def test_claim_for_all_tasks_of_the_session_agrees_with_a_claim_that_lists_them(store: Store, limit: int, queues: int):
+    known = ("t", 'grüße "x"', "T")
+    names = [known[0], known[1], "t2", known[2], "other", known[0]]
+    claimed = []
+    for prefix, tasks in (("a", known), ("b", SessionTasks(known))):
+        put(store, *[job for name in names for job in news(1, task=name, queue=f"{prefix}0")])
+        worker = Worker(store, prefix, tasks=known, queues=[f"{prefix}{n}" for n in range(queues)])
+        claimed.append([[claim.task for claim in worker.claim(limit, tasks=tasks)] for _ in range(5)])
+
+    assert claimed[0] == claimed[1]
+    assert [task for tasks in claimed[1] for task in tasks] == [name for name in names if name in known]

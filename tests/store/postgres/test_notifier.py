@@ -11,11 +11,13 @@ from relet.job.job import After
 from relet.job.outcome import Ended
 from relet.rules.limits.limits import QueueRule
 from relet.store.port.store import Notifier
+from relet.store.port.values import Lane, Notification
 from relet.store.postgres.notifier import BUSY_US, FLOOD_GAP_US, IDLE_GAP_US, MAX_EMPTY_POLLS, POLLING_US, SleepState
 from relet.store.postgres.store import PostgresStore
 from tests.store.helpers import Worker, news, put, put_new
 from tests.store.postgres.conftest import Raw
 from tests.support.proxy import PostgresProxy
+from tests.support.waiting import until
 
 Open = Callable[..., PostgresStore]
 SECONDS = 5.0
@@ -113,13 +115,109 @@ def test_worker_is_woken_for_any_queue_matching_its_queue_list(open_store: Open,
     assert sleeper.is_woken()
 
 
+NOW = Notification(("default", -1))
+BACKUP = Notification(("default", -1), is_backup=True)
+
+
+def received(*sleepers: Sleeper) -> list[set[Notification]]:
+    """Return what each worker has been told by all earlier commits."""
+    for sleeper in sleepers:
+        sleeper.store.now()
+    return [set(sleeper.notifier.take()) for sleeper in sleepers]
+
+
 @pytest.mark.slow
-def test_enqueueing_one_job_wakes_only_three_of_nine_idle_workers(open_store: Open):
-    sleepers = [Sleeper(open_store(), name=f"w{n}") for n in range(9)]
+def test_each_job_wakes_one_random_worker_and_one_backup_on_their_own_channels(open_store: Open, url: str):
+    sleepers = [Sleeper(open_store(), name=f"w{n}") for n in range(4)]
+    producer, chosen = open_store(), set()
+    with psycopg.connect(url, autocommit=True) as common_channel:
+        common_channel.execute("listen relet_relet")
+        for _ in range(100):
+            put_new(producer)
+
+            told = received(*sleepers)
+            assert (told.count({NOW}), told.count({BACKUP}), told.count(set())) == (1, 1, 2)
+            chosen.add(told.index({NOW}))
+        common_channel.execute("select")
+        assert list(common_channel.notifies(timeout=0)) == []
+    assert len(chosen) == 4
+
+
+@pytest.mark.slow
+def test_each_of_a_few_jobs_wakes_another_worker(open_store: Open):
+    sleepers = [Sleeper(open_store(), name=f"w{n}") for n in range(4)]
+
+    put(open_store(), *news(3))
+
+    assert sum(NOW in told for told in received(*sleepers)) == 3
+
+
+def test_notification_names_the_queue_and_priority_of_each_job(open_store: Open):
+    sleeper = Sleeper(open_store(), queues=("default", "*"))
+
+    put(open_store(), *news(1, queue="mail.eu", priority=70), *news(1, queue="default"))
+
+    assert received(sleeper) == [{Notification(("mail.eu", -70)), NOW}]
+
+
+@pytest.mark.slow
+def test_killed_workers_and_those_without_the_required_label_do_not_take_the_only_notification(
+    open_store: Open, raw: Raw
+):
+    killed = Sleeper(open_store(), name="killed", offers=("gpu",))
+    Sleeper(open_store(), name="plain")
+    sleeper = Sleeper(open_store(), offers=("gpu",))
+    killed.store.close()
+    listeners = "select count(*) from pg_locks l join pg_database d on d.oid = l.database where locktype = 'advisory' and datname = current_database()"
+    until(lambda: raw.execute(listeners).fetchone() == (2,))
+    producer = open_store()
+
+    for _ in range(20):
+        put_new(producer, needs=("gpu",))
+        assert received(sleeper) == [{NOW}]
+
+
+def test_worker_of_an_earlier_version_is_woken_on_the_common_channel(open_store: Open, url: str):
+    old = Worker(open_store())
+    old.store.set_session_waiting(old.id, True)
+    with psycopg.connect(url, autocommit=True) as common_channel:
+        common_channel.execute("listen relet_relet")
+
+        put_new(open_store())
+
+        assert [n.payload for n in common_channel.notifies(timeout=SECONDS, stop_after=1)] == [old.id.hex()]
+
+
+def test_worker_listens_on_the_channel_of_its_new_session(open_store: Open):
+    former = Sleeper(open_store())
+    former.leave()
+    sleeper = Sleeper(former.store)
 
     put_new(open_store())
 
-    assert sum(not not_woken(sleeper) for sleeper in sleepers) == 3
+    assert received(sleeper) == [{NOW}]
+
+
+def test_full_worker_hands_its_job_over_and_is_left_alone_until_it_is_idle_again(open_store: Open):
+    full, producer = Sleeper(open_store(), name="full"), open_store()
+    put_new(producer)
+    other = Worker(open_store())
+    other.store.notifier()
+    assert other.claim(lanes=(Lane("elsewhere", 0),)) == ()
+    other.notifier = other.store.notifier()
+    received(full, other)
+
+    full.store.hand_over(full.id, [Lane("default", -1)])
+    assert received(full, other) == [set(), {NOW}]
+
+    put_new(producer)
+    assert received(full, other) == [set(), {NOW}]
+
+    assert len(full.claim()) == 2
+    assert full.claim() == ()
+    received(full)
+    put_new(producer)
+    assert received(full) in ([{NOW}], [{BACKUP}])
 
 
 @pytest.mark.slow

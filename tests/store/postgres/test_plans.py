@@ -18,7 +18,7 @@ from relet.job.state import State
 from relet.store.db.script import run_script
 from relet.store.db.statements import load
 from relet.store.limits.shares import assign_positions, tenant_job_of
-from relet.store.port.values import ClaimRequest, Lane
+from relet.store.port.values import ClaimRequest, Lane, SessionTasks
 from relet.store.postgres.sets import SET_STATEMENTS, set_form
 from relet.store.postgres.store import PostgresStore
 from relet.store.postgres.turn import compose_turn
@@ -47,6 +47,7 @@ BY_CLOCK = re.compile(
 SETTLES = [Settle(Ids().job(), 1, Ended.SUCCESS, State.SUCCEEDED, flags=Flag.UNIQUE) for _ in range(3)]
 WANT = ClaimRequest(10, (Lane("default", -1), Lane("other", 0)), ("t",), ("gpu=a",), 1_000_000)
 LIMITED = replace(WANT, limited=("default",))
+ALL_TASKS = replace(WANT, tasks=SessionTasks(["t"]))
 
 
 def plan_of(store: PostgresStore, statement: Prepared) -> str:
@@ -90,7 +91,8 @@ def statistics(request: pytest.FixtureRequest, raw: Raw) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("settles", "want"), [(SETTLES, WANT), (SETTLES, None), ([], WANT), (SETTLES, LIMITED), ([], LIMITED)]
+    ("settles", "want"),
+    [(SETTLES, WANT), (SETTLES, None), ([], WANT), (SETTLES, LIMITED), ([], LIMITED), ([], ALL_TASKS)],
 )
 def test_statement_that_saves_results_and_claims_jobs_uses_indexes(
     statistics: str, store: PostgresStore, settles: Sequence[Settle], want: ClaimRequest | None
@@ -337,7 +339,7 @@ def test_statements_that_save_results_and_claim_jobs_are_not_replanned_for_each_
         "select name, generic_plans, custom_plans from pg_prepared_statements where name like 'relet_turn%%'"
     ).fetchall()
 
-    assert {name: custom for name, _, custom in plans} == {"relet_turn_10001": 0, "relet_turn_00few001": 0}
+    assert [custom for _, _, custom in plans] == [0, 0], "one statement claims, and one settles"
 
 
 @pytest.mark.slow

@@ -11,6 +11,7 @@ from relet.job.settlement import SettleAnswer
 from relet.rules.limits.limits import QueueRule
 from relet.store.port.values import JobProgress, JobUpdates, JobUsage, LogLine
 from relet.store.postgres.store import PostgresStore
+from relet.store.postgres.turn import compose_turn
 from tests.store.helpers import Worker, decide, new, put, put_new
 from tests.support.proxy import PostgresProxy
 
@@ -115,3 +116,17 @@ def test_polling_for_many_results_takes_one_statement(worker: Worker, proxy: Pos
         proxy.forget()
         read()
         assert proxy.traffic() == (expected, expected)
+
+
+@pytest.mark.parametrize(("jobs", "commit_mode"), [(0, "off"), (1, "on")])
+def test_only_a_claim_that_finds_a_job_waits_for_the_disk(store: PostgresStore, jobs: int, commit_mode: str):
+    worker = Worker(store)
+    for _ in range(jobs):
+        put_new(store)
+    statement, params = compose_turn("relet", worker.id, (), worker.want(), only_claims=True)
+
+    with store.db.write() as tx:
+        tx.connection.execute(b"set local synchronous_commit = on")
+        tx.together([(statement, statement.values(params))])
+
+        assert tx.connection.execute(b"show synchronous_commit").fetchone() == (commit_mode,)

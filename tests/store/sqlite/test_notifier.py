@@ -70,7 +70,8 @@ def test_all_idle_workers_are_notified(opened: Open, store: Store):
 
     put_new(other)
 
-    assert (first.take(), second.take()) == (True, True)
+    assert first.take()
+    assert second.take()
 
 
 def test_rolled_back_enqueue_does_not_notify(opened: Open, store: Store):

@@ -80,8 +80,7 @@ def test_worker_requests_no_jobs_before_it_has_registered_with_the_store() -> No
 
 def test_worker_never_claims_more_jobs_than_it_has_free_slots() -> None:
     consumer = make_consumer(slots=3)
-    for n in (1, 2):
-        assert len(take(consumer, 0, claim(n)).start) == 1
+    assert len(take(consumer, 0, claim(1), claim(2)).start) == 2
     turn = expect_turn(consumer, 0)
     assert turn.request is not None
     assert turn.request.limit == 1

@@ -16,7 +16,7 @@ Every implementation follows these rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Protocol
 
 from relet.job.job import Claim, ClaimKey, NewBatch, NewJob
@@ -45,6 +45,7 @@ from relet.store.port.values import (
     Enqueued,
     JobUpdates,
     Lane,
+    Notification,
     ReadyPosition,
     Reclaimed,
     SessionInfo,
@@ -143,8 +144,8 @@ class Notifier(Protocol):
         """Return a file descriptor that becomes readable on a notification, for use with `select`."""
         ...
 
-    def take(self) -> bool:
-        """Return whether a notification has arrived since the last call.
+    def take(self) -> Collection[Notification]:
+        """Return the notifications that have arrived since the last call.
 
         Never blocks, and is cheap enough for every claim.
         """
@@ -289,6 +290,13 @@ class Store(
         """Record whether a worker is idle and must be notified of new jobs.
 
         This is needed only if the worker listens for notifications on one connection and claims jobs through another.
+        """
+        ...
+
+    def hand_over(self, session_id: bytes, lanes: Sequence[Lane]) -> None:
+        """Stop waking a worker that cannot take jobs for now, and wake others for the first jobs of these lanes.
+
+        The worker is woken again once one of its claims has found nothing.
         """
         ...
 

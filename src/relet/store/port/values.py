@@ -1,6 +1,6 @@
 """The argument and result types of the store's methods. The protocols in this package describe how they are used."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 from uuid import UUID
 
@@ -72,6 +72,25 @@ class Lane(NamedTuple):
     rank: int
     """The negated priority, so that lower ranks are claimed first."""
     after: int = -(2**63)
+
+
+class SessionTasks(tuple[str, ...]):  # noqa: SLOT001  a tuple cannot have slots, and this one needs an attribute
+    """The names of all the tasks with which a worker has opened its session.
+
+    A store can look these up instead of reading them from each `ClaimRequest`, which pays off if there are many.
+    """
+
+    def __init__(self, _names: Iterable[str]) -> None:
+        self.as_set = frozenset(self)
+
+
+class Notification(NamedTuple):
+    """A hint to an idle worker that a job may be ready."""
+
+    lane: tuple[str, int] | None = None
+    """The job's queue and rank (negated priority), if the store names them."""
+    is_backup: bool = False
+    """True if another worker was woken for the job. This one looks a moment later, in case that worker is frozen."""
 
 
 class ClaimRequest(msgspec.Struct, frozen=True):
@@ -282,6 +301,8 @@ class TurnResult(msgspec.Struct, frozen=True):
     """The result of saving each flow step, in the order in which the worker sent the steps."""
     is_awake: bool = False
     """True if the worker is so busy that the store has stopped notifying it of new jobs."""
+    is_asleep: bool = False
+    """True if the store chooses this worker for new jobs, and tells it their lanes. See `Store.hand_over`."""
 
 
 class ProbeOutcome(NamedTuple):

@@ -71,11 +71,11 @@ class PostgresInsights(RelationalInsights):
         db = self._postgres
         if not db.listen():
             return False
-        db.take_notified()
+        db.take_notifications()
         channel = f"relet_{db.address.schema}"
         with suppress(Contended), db.translating_errors():  # The server's notification queue may be full.
             db.wire.command(f"notify \"{channel}\", '{_PROBE}'".encode())
         if db.pooled and (listening := db.listening_wire) is not None:
             with suppress(psycopg.Error):  # An empty query makes the server deliver any pending notifications.
                 listening.command(b"select")
-        return db.take_notified()
+        return bool(db.take_notifications())

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import socket
+from collections.abc import Collection
 
 from relet.runtime.clock import FAR_PAST, MS, SECOND
+from relet.store.port.values import Notification
 from relet.store.postgres.db_connection import PostgresDbConnection
 
 BUSY_US = SECOND // 20
@@ -36,8 +38,8 @@ class PostgresNotifier:
         wire = self._db.listening_wire
         return self._idle_sockets[0].fileno() if wire is None else wire.connection.fileno()
 
-    def take(self) -> bool:
-        return self._db.take_notified()
+    def take(self) -> Collection[Notification]:
+        return self._db.take_notifications()
 
     def close(self) -> None:
         """Close the placeholder sockets, but not the database connection.
@@ -121,6 +123,10 @@ class SleepState:
         if self._busy_since is None:
             self._busy_since = now
         return self._mark(asleep=False) if now - self._busy_since > BUSY_US else None
+
+    def record_hand_over(self) -> None:
+        """Note that the worker is marked as awake, because it cannot take jobs for now."""
+        self._marked_asleep = False
 
     def _mark(self, *, asleep: bool) -> bool | None:
         changed = asleep != self._marked_asleep

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import os
+import re
+from collections.abc import Collection
+from contextlib import suppress
 
 import psycopg
 from psycopg import Notify
@@ -12,6 +15,7 @@ from psycopg.pq import TransactionStatus
 from relet.runtime.clock import MS, SECOND, SystemClock, jitter, pause
 from relet.store.connections.connectivity import ReconnectWindow
 from relet.store.db.call_timer import current_timer
+from relet.store.port.values import Notification
 from relet.store.postgres.address import Address
 from relet.store.postgres.connection import (
     OpenedConnection,
@@ -36,8 +40,10 @@ The check is needed because a pooler keeps the client's connection open during a
 """
 HELD_NOTIFICATION = "RL001"
 """A custom SQLSTATE with which Relet's SQL functions tell the client: "send a NOTIFY after you commit"."""
+OWN_CHANNEL_LOCK = 1919249510
+"""The class of the advisory lock that a worker holds while it listens on its own channel."""
 
-
+_NAMED_LANE = re.compile(r"(now|backup) (-?[0-9]{1,10}) (.+)")
 _CLOCK = SystemClock()
 
 
@@ -51,8 +57,7 @@ class ReconnectingConnection:
         self.url = address.shown
         self.address = address
         self.pooled = False
-        self.notified = False
-        """Set when a notification arrives, and cleared by `take_notified`."""
+        self._notifications: set[Notification] = set()
         self.notification_count = 0
         """The number of notifications that have arrived for the worker that uses this connection."""
         self.listener = b""
@@ -68,6 +73,8 @@ class ReconnectingConnection:
         self._listening = self._is_terminating = False
         self._wire: Wire | None = None
         self._direct_listener: DirectListener | None = None
+        self._own_channel: tuple[Wire, bytes] | None = None
+        """The connection that listens on a worker's own channel, and that worker's session id."""
         self._pid = 0
         self._next_search_at = self._timeline_checked_at = 0
         self._hosts: Hosts | None = None
@@ -217,7 +224,7 @@ class ReconnectingConnection:
                     self.address.listen, self.address.schema, self._on_notify, _CLOCK
                 )
             self._direct_listener.receive()
-            self.notified = True
+            self.notify_self()
             return True
         try:
             if self.pooled:
@@ -230,31 +237,60 @@ class ReconnectingConnection:
         except psycopg.Error as error:
             self.close()
             raise translate(error, self.url, committing=False) from error
-        self.notified = True
+        self.notify_self()
         return True
 
-    def take_notified(self) -> bool:
-        """Return whether a notification has arrived since the last call, without blocking.
+    def listen_on_own_channel(self) -> None:
+        """Also listen on the channel of the session `listener`, so that a job can wake this worker and no other.
+
+        The advisory lock tells the SQL function `sleepers_for` about it. If this fails, the worker is woken on the
+        common channel.
+        """
+        wire = self.listening_wire
+        if wire is None or self._own_channel == (wire, self.listener):
+            return
+        unlisten = "" if self._own_channel is None else f"unlisten relet_{self._own_channel[1].hex()}; "
+        self._own_channel = wire, self.listener
+        session = self.listener.hex()
+        with suppress(psycopg.Error):  # The next use of the connection notices if it is lost.
+            wire.command(
+                f"{unlisten}listen relet_{session}; select pg_advisory_unlock_all(), "
+                f"pg_try_advisory_lock({OWN_CHANNEL_LOCK}, uuid_hash('{session}'))".encode()
+            )
+        self.notify_self()
+
+    def notify_self(self) -> None:
+        """Make the worker look for jobs once more, because it may have missed a notification."""
+        self._notifications.add(Notification())
+
+    def take_notifications(self) -> Collection[Notification]:
+        """Return the notifications that have arrived since the last call, without blocking.
 
         A lost connection counts as one.
         """
         wire = self.connected
         if wire is not None and not self._is_alive(wire):
             self.close()
-            self.notified = True
+            self.notify_self()
         if self._direct_listener is not None and self._direct_listener.receive():
-            self.notified = True
-        notified, self.notified = self.notified, False
-        return notified
+            self.notify_self()
+        taken, self._notifications = self._notifications, set()
+        return taken
 
     def _on_notify(self, notify: Notify) -> None:
         """Record a PostgreSQL NOTIFY if it is meant for this worker.
 
-        The payload lists the session ids of the workers to wake. An empty payload means all workers.
+        On the worker's own channel, the payload names a lane. On the common channel, it lists the session ids of the
+        workers to wake, or is empty for all workers.
         """
-        if not notify.payload or self.listener.hex() in notify.payload:
-            self.notified = True
-            self.notification_count += 1
+        if named := _NAMED_LANE.fullmatch(notify.payload):
+            role, rank, queue = named.groups()
+            self._notifications.add(Notification((queue, int(rank)), is_backup=role == "backup"))
+        elif not notify.payload or self.listener.hex() in notify.payload:
+            self.notify_self()
+        else:
+            return
+        self.notification_count += 1
 
     def _on_notice(self, notice: Diagnostic) -> None:
         """Handle a notice from the server.

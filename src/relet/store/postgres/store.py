@@ -124,6 +124,13 @@ class PostgresStore(RelationalStore):
     def set_session_waiting(self, session_id: bytes, waits: bool) -> None:
         self._set_asleep(session_id, waits)
 
+    def hand_over(self, session_id: bytes, lanes: Sequence[Lane]) -> None:
+        self._sleep_state.record_hand_over()
+        self._set_asleep(session_id, asleep=False)
+        with self._db.single_write() as tx:
+            queues = texts([lane.queue for lane in lanes])
+            tx.all("ring_for_first_jobs", queue_texts=queues, rank_integers=integers([lane.rank for lane in lanes]))
+
     def lane_ends(self, lanes: Sequence[Lane]) -> list[int]:
         with self._db.single_read() as tx:
             queues = texts([lane.queue for lane in lanes])
@@ -263,8 +270,10 @@ class PostgresStore(RelationalStore):
         now = self.real_clock.steady()
         self._sleep_state.record_notifications(self._db.notification_count, now)
         change = self._sleep_state.record_claim(session_id, found, now, exhausted=found < request.limit)
+        self._db.listen_on_own_channel()
         self._set_asleep(session_id, change)
-        return replace(result, is_awake=self._sleep_state.is_awake)
+        is_awake = self._sleep_state.is_awake
+        return replace(result, is_awake=is_awake, is_asleep=not is_awake)
 
     def _set_asleep(self, session_id: bytes, asleep: bool | None) -> None:
         """Mark a worker as asleep, so that enqueues notify it of new jobs, or as awake. None changes nothing.
@@ -276,7 +285,8 @@ class PostgresStore(RelationalStore):
             return
         with suppress(StoreError), self._db.single_write() as tx:
             tx.run("session_asleep", session_id=session_id, asleep=int(asleep))
-        self._db.notified = self._db.notified or asleep
+        if asleep:
+            self._db.notify_self()
 
     def _turn(
         self, session_id: bytes, settles: Sequence[Settle], updates: JobUpdates, request: ClaimRequest | None

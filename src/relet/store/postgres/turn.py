@@ -29,7 +29,7 @@ from relet.store.db.statements import load
 from relet.store.dependencies.consequences import Moved, admission_flags_of, admit_successors
 from relet.store.jobs.turn import write_settles
 from relet.store.metrics.run_stats import count_by_outcome, count_runs
-from relet.store.port.values import ClaimRequest, LimitedQueue, LimitPause, WhileWaiting
+from relet.store.port.values import ClaimRequest, LimitedQueue, LimitPause, SessionTasks, WhileWaiting
 from relet.store.postgres.arrays import ids, integers, once_or_each, texts
 from relet.store.postgres.db_connection import PostgresDbConnection, PostgresTx, prepare
 from relet.store.postgres.wire import Bound, Prepared
@@ -89,6 +89,7 @@ def _statement(
     effect: str,
     chosen: bool = False,
     counted: bool = True,
+    known: str = "listed",
 ) -> Prepared:
     """Build the SQL statement that saves job results and claims new jobs, leaving out the parts that are not needed.
 
@@ -96,13 +97,15 @@ def _statement(
     - `effect`: the name of an extra piece of SQL to run, for example to wake other workers, or "" for none.
     - `chosen`: whether only the jobs at given positions are claimed.
     - `counted`: whether the limits of queues apply.
+    - `known`: where the worker's task names are: "listed" in a parameter, or "in_session".
     """
     part = load_parts()
     middle = [part["part_settle"], part["part_ran"]] * settles + [part["part_unique"]] * unique
     middle += [part["part_settle_none"]] * (limited and not settles)
     if claims:
         claim = part["part_claim_limited" if limited else "part_claim"].format(
-            mine=part[f"part_mine_{claims}"],
+            mine=part[f"part_mine_{claims}"].format(known=part[f"part_known_{known}"]),
+            known=part[f"part_known_{known}"],
             chosen=part["part_chosen"] if chosen else "",
             unlimited=part["part_unlimited"] if counted else "true",
         )
@@ -118,7 +121,7 @@ def _statement(
     )
     text = "with " + ",\n".join([part["part_me"], *middle]) + "\n" + answer
     text += f"\n{part['part_claimed']}\n{part[f'part_jobs_{claims}']}" if claims else ""
-    return prepare(f"turn_{settles:d}{unique:d}{claims}{limited:d}{effect}{chosen:d}{counted:d}", text, schema)
+    return prepare(f"turn_{settles:d}{unique:d}{claims}{limited:d}{effect}{chosen:d}{counted:d}{known}", text, schema)
 
 
 @cache
@@ -212,7 +215,8 @@ def compose_turn(
     claims = "" if request is None else "many" if request.limit >= MANY_CLAIMS else "few"
     chosen = request is not None and bool(request.positions)
     counted = request is None or request.is_counted
-    return _statement(schema, bool(settles), unique, claims, limited, effect, chosen, counted), params
+    known = "listed" if request is None or "task_texts" in params else "in_session"
+    return _statement(schema, bool(settles), unique, claims, limited, effect, chosen, counted, known), params
 
 
 def _claim_params(request: ClaimRequest) -> dict[str, object]:
@@ -223,11 +227,12 @@ def _claim_params(request: ClaimRequest) -> dict[str, object]:
         optional["rule_texts"] = texts([rule_name(queue) for queue in request.limited])
     if request.positions:
         optional["seq_integers"] = integers(request.positions)
+    if not isinstance(request.tasks, SessionTasks):
+        optional["task_texts"] = texts(request.tasks)
     return optional | {
         "queue_texts": texts(queues),
         "rank_integers": integers(ranks),
         "after_integers": integers(afters),
-        "task_texts": texts(request.tasks),
         "offer_texts": texts((*request.offers, *VERSION_NEEDS)),
         "younger_than_us": request.younger_than_us,
         "limit": request.limit,

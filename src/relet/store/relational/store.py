@@ -227,6 +227,9 @@ class RelationalStore(
     def set_session_waiting(self, session_id: bytes, waits: bool) -> None:
         """Do nothing. By default, new jobs wake all idle workers, so the store need not track which are idle."""
 
+    def hand_over(self, session_id: bytes, lanes: Sequence[Lane]) -> None:
+        """Do nothing, for the same reason."""
+
     def begin_effects(self, session_id: bytes) -> EffectsTransaction:
         return RelationalEffects(self._db, session_id, self)
 

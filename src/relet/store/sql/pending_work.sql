@@ -16,9 +16,15 @@ select
     exists (select 1 from relet.schedule s where s.untold = 1)
     or exists (select 1 from relet.schedule s
                where s.next_at <= (select at from soon) and s.paused_at is null and s.disabled_by = 'relet')
-    or exists (select 1 from relet.schedule s where s.paused_at is null and s.disabled_at is null and (
-        s.pending_at is not null or s.next_at <= (select at from soon)
-        or s.next_at is not null and s.settled_until > (select at from soon) - :soon_us + 60000000)),
+    or (select 1 from relet.schedule s where s.pending_at is not null and s.paused_at is null and s.disabled_at is null
+        order by s.name limit 1) is not null
+    or (select 1 from relet.schedule s
+        where s.next_at <= (select at from soon) and s.paused_at is null and s.disabled_at is null
+        order by s.next_at limit 1) is not null
+    or (select 1 from relet.schedule s
+        where s.settled_until > (select at from soon) - :soon_us + 60000000 and s.next_at + 0 is not null
+          and s.paused_at is null and s.disabled_at is null
+        order by s.settled_until limit 1) is not null,
     -- CONTINUOUS
     exists (select 1 from relet.firing f where f.cause = 'kept up' and f.ended_at is null and f.job_id is not null),
     -- CANCELS

@@ -55,34 +55,43 @@ for update skip locked;
 
 -- name: schedule_due
 -- Lock and return the schedules that are due, must be checked for a trial run, or wait for other schedules (indexes
--- schedule_due, schedule_trial, schedule_pending).
+-- schedule_due, schedule_settled, schedule_trial, schedule_pending). Each branch stops at the limit by itself.
 -- A schedule that another worker is firing is skipped. If `settled_until` is more than a minute ahead, the clock was set
 -- back, and the next due time must be computed again.
-select s.name from relet.schedule s
-where s.name in (
-    select d.name from relet.schedule d
-    where (d.next_at <= relet.now_us() or d.settled_until > relet.now_us() + 60000000)
-      and d.paused_at is null and d.disabled_at is null
-    union all
-    select t.name from relet.schedule t
-    where t.next_at <= (select relet.now_us()) and t.paused_at is null and t.disabled_by = 'relet'
-    union all
-    select p.name from relet.schedule p
-    where p.pending_at is not null and p.paused_at is null and p.disabled_at is null)
-order by s.next_at, s.name
-limit :limit
-for update skip locked;
+select c.name from (
+    select * from (select d.name, d.next_at from relet.schedule d
+                   where d.next_at <= (select relet.now_us()) and d.paused_at is null and d.disabled_at is null
+                   order by d.next_at limit :limit for update skip locked) due
+    union
+    select * from (select a.name, a.next_at from relet.schedule a
+                   where a.settled_until > (select relet.now_us()) + 60000000
+                     and a.paused_at is null and a.disabled_at is null
+                   order by a.settled_until limit :limit for update skip locked) ahead
+    union
+    select * from (select t.name, t.next_at from relet.schedule t
+                   where t.next_at <= (select relet.now_us()) and t.paused_at is null and t.disabled_by = 'relet'
+                   order by t.next_at limit :limit for update skip locked) trial
+    union
+    select * from (select p.name, p.next_at from relet.schedule p
+                   where p.pending_at is not null and p.paused_at is null and p.disabled_at is null
+                   order by p.name limit :limit for update skip locked) pending) c
+order by c.next_at, c.name
+limit :limit;
 
 -- name: schedule_next
--- Return the earliest next due time, the earliest check for a trial run, the current time, and the number of
--- automatically disabled schedules that must be reported at once. Times up to `:after_at` are ignored.
-select min(case when s.settled_until > relet.now_us() + 60000000 then relet.now_us() else s.next_at end),
+-- Return the earliest next due time, the current time if the clock was set back, the earliest check for a trial run,
+-- the current time, and the number of automatically disabled schedules that must be reported at once. Times up to
+-- `:after_at` are ignored.
+select (select min(s.next_at) from relet.schedule s
+        where s.next_at > :after_at and s.paused_at is null and s.disabled_at is null),
+       (select relet.now_us() from relet.schedule a
+        where a.settled_until > (select relet.now_us()) + 60000000 and a.next_at + 0 > :after_at
+          and a.paused_at is null and a.disabled_at is null
+        order by a.settled_until limit 1),
        (select min(t.next_at) from relet.schedule t
         where t.next_at > :after_at and t.paused_at is null and t.disabled_by = 'relet'),
        relet.now_us(),
-       (select count(*) from relet.schedule u where u.untold = 1)
-from relet.schedule s
-where s.next_at > :after_at and s.paused_at is null and s.disabled_at is null;
+       (select count(*) from relet.schedule u where u.untold = 1);
 
 -- name: schedule_due_definitions
 -- Return the definitions of the schedules that must be checked by `:due_at` (indexes schedule_due, schedule_trial).

@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Collection
 from contextlib import closing, suppress
 from functools import lru_cache
 from pathlib import Path
 
 from relet.introspection.socket import SOCK_DGRAM, socket, unix_family
+from relet.store.port.values import Notification
 
 MAX_LISTENERS = 8
 """How many workers on one host can be notified of new jobs in one SQLite file. Any further workers poll."""
@@ -63,12 +65,12 @@ class SqliteNotifier:
     def fileno(self) -> int:
         return self._socket.fileno()
 
-    def take(self) -> bool:
+    def take(self) -> Collection[Notification]:
         notified = False
         with suppress(BlockingIOError):
             while self._socket.recv(1):
                 notified = True
-        return notified
+        return (Notification(),) if notified else ()
 
     def close(self) -> None:
         """Close the socket and release its address."""

@@ -17,7 +17,7 @@ from relet.job.job import FAST_SUCCESS_FLAGS, Claim, Counters, Flag
 from relet.job.requirements import VERSION_NEEDS
 from relet.runtime.clock import FAR_FUTURE
 from relet.store.db.db_connection import Row
-from relet.store.port.values import ClaimRequest, Lane
+from relet.store.port.values import ClaimRequest, Lane, SessionTasks
 from relet.store.sqlite.tx import SqliteTx
 
 _ZERO_COUNTERS = Counters()
@@ -67,13 +67,26 @@ def move_to_succeeded(
 def claim_filters(request: ClaimRequest, now: int) -> dict[str, Any]:
     """Return the statement parameters that restrict which jobs the worker may claim."""
     return {
-        "tasks": json.dumps(request.tasks),
+        "tasks": request.tasks,
         "offers": json.dumps((*request.offers, *VERSION_NEEDS)),
         "ready_before": now - request.younger_than_us if request.younger_than_us is not None else FAR_FUTURE,
         "until_seq": max(request.positions) + 1 if request.positions else _END_OF_LANE,
         "positions": json.dumps(request.positions) if request.positions else None,
         "flags": 0,
     }
+
+
+def _read_known(tx: SqliteTx, statement: str, task_column: int, *, tasks: Sequence[str], **params: Any) -> list[Row]:
+    """Run a statement that reads the first ready jobs of these tasks.
+
+    SQLite would parse and index the names each time. For a worker with many tasks, the statement therefore first runs
+    without them. If the worker knows all the jobs that it finds, the names would have changed nothing.
+    """
+    if isinstance(tasks, SessionTasks):
+        rows = tx.all(statement, tasks=None, **params)
+        if tasks.as_set.issuperset([row[task_column] for row in rows]):
+            return rows
+    return tx.all(statement, tasks=json.dumps(tasks), **params)
 
 
 def claim_from_lane(
@@ -93,7 +106,7 @@ def claim_from_lane(
     if not tx.driver.execute(tx.sql("lane_any"), lane):
         return []
     queue, rank, after = lane
-    rows = tx.all("claim_lane", queue=queue, rank=rank, after=after, limit=limit, **filters)
+    rows = _read_known(tx, "claim_lane", 2, queue=queue, rank=rank, after=after, limit=limit, **filters)
     if not rows:
         return rows
     seqs = [row[3] for row in rows]
@@ -142,9 +155,8 @@ def claim_from_many_lanes(tx: SqliteTx, session_id: bytes, request: ClaimRequest
     instead of up to four statements for each pair.
     """
     lanes = list({lane[:2]: lane for lane in request.lanes}.values())
-    taken = tx.all(
-        "claim_wide", lanes=msgspec.json.encode(lanes).decode(), limit=request.limit, **claim_filters(request, now)
-    )
+    encoded = msgspec.json.encode(lanes).decode()
+    taken = _read_known(tx, "claim_wide", 3, lanes=encoded, limit=request.limit, **claim_filters(request, now))
     rows = [row for row in taken if row[12] is not None]  # Skip `ready` rows whose job was deleted by hand.
     tx.each_row("wide_running", [row[1:2] for row in rows], session_id, now)
     tx.each_row("wide_taken", [row[1:2] for row in taken])

@@ -5,6 +5,7 @@ These classes only hold values.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -13,6 +14,7 @@ import msgspec
 from relet.job.chunk import ChunkKey, ChunkSpec
 from relet.job.job import Claim, ClaimKey
 from relet.job.settlement import Settle, SettleAnswer
+from relet.job.state import State
 from relet.rules.limits.keyed_limits import GateKey
 from relet.store.port.values import BreakerReport, ClaimRequest, JobUpdates, Lane, TurnResult
 from relet.work.claiming.bisection import Part
@@ -67,6 +69,13 @@ class FetchLanes(NamedTuple):
     """
 
     queues: tuple[str, ...]
+
+
+class HandOver(NamedTuple):
+    """A request to wake other workers instead of this one, which cannot take jobs for now (`store.hand_over`)."""
+
+    session_id: bytes
+    lanes: tuple[Lane, ...]
 
 
 class ListClaims(NamedTuple):
@@ -190,7 +199,7 @@ class Sleep(NamedTuple):
 
 
 ChunkRequest = FillChunk | CountCall | CheckPauses
-AuxiliaryCall = FetchLanes | ListClaims | FetchClaims | ReportOutcomes | Probe | ClaimAwaited | ChunkRequest
+AuxiliaryCall = FetchLanes | HandOver | ListClaims | FetchClaims | ReportOutcomes | Probe | ClaimAwaited | ChunkRequest
 Action = Turn | AuxiliaryCall | StartChunks | ReturnItems | Sleep
 
 
@@ -215,3 +224,18 @@ class TurnSummary(NamedTuple):
 
     The heartbeat thread then tries to renew the lease, to find out whether it is really lost.
     """
+
+
+def sort_by_answer(
+    settles: Sequence[Settle], answers: Sequence[SettleAnswer]
+) -> tuple[list[tuple[Settle, SettleAnswer]], list[Settle], int]:
+    """Return the outcomes that the store has refused, the failures that it has just saved, and the number of successes."""
+    succeeded = State.SUCCEEDED
+    if answers.count(SettleAnswer.ACCEPTED) == len(settles):
+        unsuccessful = [settle for settle in settles if settle.to is not succeeded]
+        return [], unsuccessful, len(settles) - len(unsuccessful)
+    answered = list(zip(settles, answers, strict=True))
+    refused = [pair for pair in answered if pair[1] is SettleAnswer.FENCED or pair[1] is SettleAnswer.EXPIRED]
+    unsuccessful = [one for one, answer in answered if answer is SettleAnswer.ACCEPTED and one.to is not succeeded]
+    repeated = sum(one.to is not succeeded for one, answer in answered if answer is SettleAnswer.REPLAYED)
+    return refused, unsuccessful, len(settles) - len(refused) - len(unsuccessful) - repeated

@@ -12,12 +12,21 @@ from relet.rules.limits.breaker import Breaker, BreakerRule, rules_of
 from relet.runtime.clock import SECOND
 from relet.runtime.version import __version__
 from relet.settings import Settings
-from relet.store.port.values import SessionInfo
+from relet.store.port.values import SessionInfo, SessionTasks
 from relet.work.registry import Registry, fingerprints_of, timeouts_of
 from relet.work.system.host import host_name
 from relet.work.system.lease_process import LeaseProcessConfig
 
+CLAIM_SIZES = (1000, 500, 250, 100, 50, 25, 10, 5, 2, 1)
+"""The allowed values of `LIMIT` in the query that claims jobs.
+
+The limit is written into the SQL text, so each value needs its own prepared statement and query plan. That is why there
+are only a few values.
+"""
+
 FEW_SLOTS = 32
+FEW_TASKS = 32
+"""Up to this many task names are cheaper to send with each claim than to look up."""
 
 
 class WorkerConfig(msgspec.Struct, frozen=True):
@@ -73,6 +82,15 @@ class WorkerConfig(msgspec.Struct, frozen=True):
         """
         return self.slots <= FEW_SLOTS
 
+    def claim_size(self, free: int, freed: int) -> int:
+        """Return how many jobs to claim with `free` slots, in a transaction that frees `freed` more."""
+        capacity = min(free + freed, self.max_claims_per_turn)
+        size = next((size for size in CLAIM_SIZES if size <= capacity), 0)
+        if not self.has_few_slots:
+            return size
+        # A claim of one job cannot tell whether it has emptied the queue, so an empty claim would follow it.
+        return max(size, min(max(freed, 2), free + freed))
+
     @property
     def can_rely_on_notifier(self) -> bool:
         """Whether the worker can count on being notified of every new job that it may claim.
@@ -117,7 +135,7 @@ def worker_config(
         settings.poll_us,
         dict(settings.queues),
         tuple(sorted({"default", *(task._spec.queue for task in tasks.values())})),
-        tuple(sorted(tasks)),
+        SessionTasks(sorted(tasks)) if len(tasks) > FEW_TASKS else tuple(sorted(tasks)),
         settings.offers,
         settings.tier,
         settings.tier_wait_us,

@@ -36,7 +36,7 @@ from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, Settle, SettleAnswer, settle
 from relet.job.state import State
 from relet.runtime.clock import FAR_FUTURE, FAR_PAST, MS, SECOND, Rng
-from relet.store.port.values import ClaimRequest, ProbeClaim, TurnResult
+from relet.store.port.values import ClaimRequest, Notification, ProbeClaim, TurnResult
 from relet.work.claiming.actions import (
     Action,
     AuxiliaryCall,
@@ -47,30 +47,25 @@ from relet.work.claiming.actions import (
     FetchLanes,
     FillChunk,
     FillResult,
+    HandOver,
     Probe,
     ReportOutcomes,
     Sleep,
     Turn,
     TurnSummary,
+    sort_by_answer,
 )
 from relet.work.claiming.bisection import Bisection
 from relet.work.claiming.breakers import BLOCKED_BY_BREAKER, FAILED, WorkerBreakers
 from relet.work.claiming.chunks import Chunks
 from relet.work.claiming.config import WorkerConfig
-from relet.work.claiming.lanes import LanePlan, Lanes, Pair
+from relet.work.claiming.lanes import MAX_LANES, LanePlan, Lanes, Pair
 from relet.work.claiming.poll_timer import PollTimer
 from relet.work.claiming.queue_limits import WorkerLimits
 from relet.work.claiming.settle_timer import LINGER_US, MAX_SETTLE_DELAY_US, SettleTimer
 from relet.work.claiming.slot_lending import SlotLending
 from relet.work.claiming.unconfirmed import UnconfirmedClaims
 from relet.work.claiming.update_buffer import NO_UPDATES, UpdateBuffer
-
-CLAIM_SIZES = (1000, 500, 250, 100, 50, 25, 10, 5, 2, 1)
-"""The allowed values of `LIMIT` in the query that claims jobs.
-
-The limit is written into the SQL text, so each value needs its own prepared statement and query plan. That is why there
-are only a few values.
-"""
 
 MAX_UPDATE_DELAY_US = 200 * MS
 """The longest time that a job's logs, progress and costs stay buffered.
@@ -183,6 +178,14 @@ class Consumer:
         if again:
             self.lanes.reset_positions()
 
+    def handle_notification(self, notification: Notification, now: int) -> None:
+        """Record that the store has notified this worker of a new job."""
+        self.lanes.announce(notification.lane, now)
+        if notification.is_backup:
+            self.poll_timer.notify_as_backup(now)
+        else:
+            self.notify_work()
+
     def rescan(self) -> None:
         """Poll every queue for jobs right away, starting again at its first job.
 
@@ -212,7 +215,8 @@ class Consumer:
         """Return the store call that `ConsumerThread` should make now, or a `Sleep` if there is none."""
         if now < self._wait_until:
             return Sleep(self._wait_until, FAR_FUTURE)
-        return self._urgent_action(now) or self._next_turn(now) or self._fetch_lanes_if_due(now) or self._sleep(now)
+        action = self._urgent_action(now) or self._next_turn(now) or self._hand_over_if_due(now)
+        return action or self._fetch_lanes_if_due(now) or self._sleep(now)
 
     def _urgent_action(self, now: int) -> Action | None:
         """Return a store call that must come before the regular saving of results and claiming of jobs, or None.
@@ -258,6 +262,16 @@ class Consumer:
 
     def _fetch_lanes_if_due(self, now: int) -> FetchLanes | None:
         return FetchLanes(self.lanes.wanted_queues) if self._is_claiming() and self.lanes.fetch_at() <= now else None
+
+    def _hand_over_at(self) -> int:
+        return FAR_FUTURE if self._may_claim() or self.standby else self.poll_timer.hand_over_at()
+
+    def _hand_over_if_due(self, now: int) -> HandOver | None:
+        if self.session_id is None or now < self._hand_over_at():
+            return None
+        self.poll_timer.is_asleep = self.lanes.is_announced = False
+        self.poll_timer.reset()
+        return HandOver(self.session_id, self.lanes.from_start(None, self.limits.blocked_queues(now))[:MAX_LANES])
 
     def _next_turn(self, now: int) -> Turn | None:
         if self.session_id is None or not (
@@ -330,14 +344,10 @@ class Consumer:
         )
 
     def _claim_request(self, freed: int, now: int) -> tuple[ClaimRequest | None, LanePlan | None]:
-        capacity = min(self._free_slots() + freed, self.config.max_claims_per_turn)
-        if self.stopping or self._session_in_doubt or self.standby or capacity <= 0:
-            return None, None
-        limit = next(size for size in CLAIM_SIZES if size <= capacity)
         config = self.config
-        if config.has_few_slots:
-            # A claim of one job cannot tell whether it has emptied the queue, so an empty claim would follow it.
-            limit = max(limit, min(max(freed, 2), self._free_slots() + freed))
+        limit = config.claim_size(self._free_slots(), freed)
+        if not (limit and self._is_claiming()):
+            return None, None
         blocked, tasks = self.breakers.exclude_blocked(self.limits.blocked_queues(now), config.tasks)
         plan = self.lanes.next(now, blocked)
         if not plan.lanes or not tasks:
@@ -363,6 +373,7 @@ class Consumer:
             times += [self._settle_at()] if self._ended else []
             times += [self.updates.since + MAX_UPDATE_DELAY_US] if self.updates.since is not None else []
             times += [self._claim_at(), self._next_query_at()] if self._may_claim() else []
+            times += [at] if (at := self._hand_over_at()) < FAR_FUTURE else []
             times += [self.breakers.report_at()] if self.breakers.has_unreported else []
         return max(now, min(times)) if times else None
 
@@ -385,6 +396,8 @@ class Consumer:
             limited_queues = self.limits.handle_claim_result(
                 turn.plan.lanes, answer.limited, answer.claims, now, answer.now
             )
+            self.poll_timer.is_asleep = answer.is_asleep
+            self.lanes.is_announced = answer.is_asleep and self.poll_timer.has_notifier and not self.config.is_burst
             self.lanes.record_claim(turn.plan, answer.claims, turn.request.limit, ends, now, took_us, limited_queues)
             found = len(answer.claims)
             exhausted = found < turn.request.limit and self.lanes.covered_all
@@ -401,30 +414,13 @@ class Consumer:
 
     def _acknowledge(self, turn: Turn, answer: TurnResult) -> tuple[list[tuple[Settle, SettleAnswer]], list[Settle]]:
         settles = turn.settles
-        answers = answer.answers
-        succeeded = State.SUCCEEDED
         keys = [(settle_.job_id, settle_.epoch) for settle_ in settles]
         self.held.difference_update(keys)
         self.limits.ended(keys)
         self.breakers.ended(keys)
         self.chunks.ended(keys)
-        if answers.count(SettleAnswer.ACCEPTED) == len(settles):
-            refused: list[tuple[Settle, SettleAnswer]] = []
-            unsuccessful = [settle_ for settle_ in settles if settle_.to is not succeeded]
-        else:
-            answered = list(zip(settles, answers, strict=True))
-            refused = [pair for pair in answered if pair[1] is SettleAnswer.FENCED or pair[1] is SettleAnswer.EXPIRED]
-            unsuccessful = [
-                settle_
-                for settle_, settle_answer in answered
-                if settle_answer is SettleAnswer.ACCEPTED and settle_.to is not State.SUCCEEDED
-            ]
-            self.done -= sum(
-                settle_.to is not State.SUCCEEDED
-                for settle_, settle_answer in answered
-                if settle_answer is SettleAnswer.REPLAYED
-            )
-        self.done += len(settles) - len(refused) - len(unsuccessful)
+        refused, unsuccessful, successes = sort_by_answer(settles, answer.answers)
+        self.done += successes
         self.failed_count += sum(settle_.ended in _FAILED for settle_ in unsuccessful)
         return refused, unsuccessful
 
@@ -507,7 +503,7 @@ class Consumer:
             self._unconfirmed.reserve(1, now)
         elif isinstance(action, (ClaimAwaited, FillChunk)):
             self._unconfirmed.reserve(1, now)
-        elif not isinstance(action, (CountCall, CheckPauses)):
+        elif not isinstance(action, (CountCall, CheckPauses, HandOver)):
             self._unconfirmed.check_failed(now)
         self._back_off(now)
 

@@ -7,7 +7,8 @@ starves. This module does no I/O.
 If there are at most 64 lanes, every claim query scans all of them. If there are more, a query scans only the lanes that
 have jobs. The worker fetches the list of those lanes ten times a second, or at once if it knows of none. It skips lanes
 that it has emptied since. If each queue has only a few jobs, one query covers more lanes. Claiming a job therefore
-costs the same with 10,000 queues as with 100.
+costs the same with 10,000 queues as with 100. On PostgreSQL, the notifications to an idle worker announce the lane of
+each new job, and the worker then needs the list only once a second.
 
 A scan can be slow if a lane is full of jobs that this worker cannot run, because their task is unknown or their
 requirements are not met. Only after a slow scan does the worker remember how far it got, and start the next scan there.
@@ -68,7 +69,7 @@ REFRESH_INTERVAL_US = 100 * MS
 """How often a worker with very many queues or priorities refreshes its list of those that have ready jobs.
 
 Such a worker cannot poll them all in one query, so it relies on this list. It may therefore take this long to notice a
-job in a queue or priority that was empty.
+job in a queue or priority that was empty, unless a notification announces the job.
 """
 
 _FAIR = int(Flag.FAIR)
@@ -106,6 +107,9 @@ class Lanes:
         self._named = {name: weight for name, weight in queues.items() if name != "*"}
         self._default_weight = queues.get("*", 0 if queues else 1)
         self._always = frozenset([*self._named, *(known if self._default_weight else ())])
+        self._any_queue = min(self._always, default=None)
+        self.is_announced = False
+        """True while the store's notifications name the lanes of new jobs."""
         self._seen: dict[str, int] = {}
         """The time at which the store last listed each queue as having ready jobs."""
         self._ranks: dict[str, list[int]] = {}
@@ -149,7 +153,8 @@ class Lanes:
         A new worker loads the list before it claims any job. A busy worker refreshes the list between claims. An idle
         worker tries to claim before it refreshes, so that the refresh does not delay a new job.
         """
-        min_interval_us = 0 if self._needs_fetch else SECOND if self._all_fit else REFRESH_INTERVAL_US
+        usual_us = SECOND if self._all_fit or self.is_announced else REFRESH_INTERVAL_US
+        min_interval_us = 0 if self._needs_fetch else usual_us
         return self._fetched_at + max(min_interval_us, TIME_BUDGET_RATIO * self._fetch_took_us)
 
     @property
@@ -206,6 +211,23 @@ class Lanes:
         self._update_round_robin(found)
         self._just_found_lanes = new
         return new
+
+    def announce(self, pair: Pair | None, now: int) -> None:
+        """Record that this lane has a new job. With None, the lane is unknown."""
+        if pair is None:
+            self._needs_fetch = not self._all_fit
+            self._just_found_lanes = False
+            return
+        queue, rank = pair
+        ranks = self._ranks.get(queue, RANKS)
+        if not self._weight(queue) or (queue in self._round_robin and rank in ranks):
+            return
+        self._seen[queue] = now
+        if rank not in ranks:
+            self._ranks[queue] = sorted([*ranks, rank])
+        if self._all_fit:
+            self._update_round_robin()
+        self._round_robin.join(queue, self._weight(queue))
 
     def fetch_failed(self, now: int) -> None:
         """Record a failed query for the list of non-empty queues, so that it is not repeated at once.
@@ -265,11 +287,14 @@ class Lanes:
         ordered_queues.close()
         if pairs:
             self._round_robin.serve(pairs[0][0], self._weight(pairs[0][0]))
-        for queue in reversed(self._recently_emptied):
+        for queue in () if self.is_announced else reversed(self._recently_emptied):
             if len(pairs) + len(RANKS) > MAX_LANES:
                 break
             if queue not in self._round_robin and queue not in blocked:
                 pairs += [(queue, rank) for rank in RANKS]
+        # The store learns from an empty claim that the worker is idle, and notifies it only from then on.
+        if not (pairs or self._any_queue is None or self._any_queue in blocked):
+            return [(self._any_queue, rank) for rank in RANKS]
         return pairs
 
     def from_start(self, queue: str | None, blocked: Container[str]) -> tuple[Lane, ...]:
@@ -319,12 +344,13 @@ class Lanes:
     def _request_fetch(self) -> None:
         """Plan to ask the store again which queues have jobs, because those that it listed last time are now empty.
 
-        There is no need to ask in two cases:
+        There is no need to ask in three cases:
 
         - The worker has so few queues that it polls all of them anyway.
         - The worker has only just asked, and the answer included new queues.
+        - The store announces the lanes of new jobs.
         """
-        self._needs_fetch = not (self._all_fit or self._just_found_lanes)
+        self._needs_fetch |= not (self._all_fit or self._just_found_lanes or self.is_announced)
         self._just_found_lanes = False
 
     def reset_positions(self) -> None:

@@ -6,7 +6,7 @@ wakes it. This module does no I/O.
 
 from __future__ import annotations
 
-from relet.runtime.clock import FAR_PAST, MS, Rng
+from relet.runtime.clock import FAR_FUTURE, FAR_PAST, MS, Rng
 
 FIRST_POLL_US = 5 * MS
 FIRST_POLL_WITH_NOTIFIER_US = 500 * MS
@@ -20,6 +20,12 @@ MAX_NOTIFY_DELAY_US = 20 * MS
 
 The delay grows toward this limit while notifications keep leading to polls that find no job.
 """
+BACKUP_DELAY_US = 50 * MS
+"""How long a worker that was notified as a backup leaves the job to the worker that was woken for it."""
+HAND_OVER_US = 50 * MS
+"""How long a worker may be unable to claim before it has the store wake other workers instead."""
+NOTIFIED_HAND_OVER_US = 5 * MS
+"""The same time if a notification is waiting for it. Most short jobs end sooner, and the worker then claims the job."""
 
 
 class PollTimer:
@@ -29,6 +35,9 @@ class PollTimer:
         self.exhausted = False
         self.has_notifier = False
         """True if the store notifies this worker of every new job that it may claim."""
+        self.is_asleep = False
+        """True if the store may wake this worker, and no other, for a new job."""
+        self._backup_at = FAR_FUTURE
         self._max_poll_us = poll_us
         self._rng = rng
         self._poll_us = FIRST_POLL_US
@@ -40,6 +49,16 @@ class PollTimer:
     def notify(self) -> None:
         """Note that jobs may be ready."""
         self._notified = True
+
+    def notify_as_backup(self, now: int) -> None:
+        """Poll in a moment, for a job that another worker will probably have claimed by then."""
+        self._backup_at = min(self._backup_at, now + BACKUP_DELAY_US)
+
+    def hand_over_at(self) -> int:
+        """Return when a worker that cannot claim should have the store wake other workers instead."""
+        if not self.is_asleep:
+            return FAR_FUTURE
+        return self._last_claim_at + (NOTIFIED_HAND_OVER_US if self._notified else HAND_OVER_US)
 
     def reset(self) -> None:
         """Poll for jobs again immediately, because the result of the last poll is outdated or missing."""
@@ -53,7 +72,7 @@ class PollTimer:
         """Return when to poll for jobs next. While more jobs are ready, that time is in the past."""
         if not self.exhausted:
             return FAR_PAST
-        return self._last_claim_at + self._notify_delay_us if self._notified else self._poll_at
+        return self._last_claim_at + self._notify_delay_us if self._notified else min(self._poll_at, self._backup_at)
 
     def record_claim(self, found: int, *, exhausted: bool, now: int, is_awake: bool = False) -> None:
         """Schedule the next poll for jobs, after a poll has returned `found` jobs.
@@ -82,4 +101,5 @@ class PollTimer:
             self._poll_us = min(self._poll_us * 2, self._max_poll_us)
         self.exhausted = exhausted
         self._notified = False
+        self._backup_at = FAR_FUTURE
         self._last_claim_at = now

@@ -108,9 +108,19 @@ coalesce(l.queue <> all((select queues from limited)::text[]), true)
 -- The placeholder `chosen`, if the request names the positions of its jobs.
 and r.seq = any(:seq_integers)
 
+-- name: part_known_listed
+-- The condition for the placeholder `known`: the request lists the job's task.
+r.task = any(:task_texts)
+
+-- name: part_known_in_session
+-- The same condition for a request for all tasks of the session. The concatenation unpacks the array once, instead of
+-- once for each job.
+hashtextextended(r.task collate "C", 0) = any(
+    (select s.task_hashes || '{}'::int8[] from relet.session s where s.id = :session_id)::int8[])
+
 -- name: part_mine_few
 -- The condition for the placeholder `mine` in `part_claim`: the worker knows the job's task.
-r.task = any(:task_texts)
+{known}
 
 -- name: part_mine_many
 -- The same condition for large claims. Other workers' large claims hold thousands of rows at the front of a queue.
@@ -121,7 +131,7 @@ case when r.xmax = '0' or r.xmax <> all(array(
     select pg_snapshot_xip(pg_current_snapshot())::xid
     union all
     select generate_series(pg_snapshot_xmax(pg_current_snapshot())::text::int8, pg_current_xact_id()::text::int8 - 1)::text::xid8::xid))
-then r.task = any(:task_texts) end
+then {known} end
 
 -- name: part_settle_none
 -- An empty `gone`, for a turn that claims from limited queues but settles nothing.
@@ -180,7 +190,7 @@ taken as (
                     where r.queue = l.queue and r.rank = l.rank and r.seq > l.after
                       and r.seq < case when l.spent then 0 else 9223372036854775807 end
                       and (not l.spent or r.flags & 2048 <> 0)
-                      and r.task = any(:task_texts) {chosen}
+                      and {known} {chosen}
                       and (r.needs is null or not exists (
                           select 1 from jsonb_array_elements_text(r.needs::jsonb) n where n.value <> all(:offer_texts)))
                       and (l.before is null or r.ready_at <= l.before)

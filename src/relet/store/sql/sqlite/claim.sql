@@ -16,7 +16,7 @@ select r.job_id, r.epoch + 1, r.task, r.seq, r.flags, r.attempt, r.crashes, r.su
 from relet.ready r left join relet.job j on j.id = r.job_id
 where r.queue = :queue and r.rank = :rank and r.seq > :after and r.seq < :until_seq and r.flags & :flags = :flags
   and (:positions is null or r.seq in (select value from json_each(:positions)))
-  and r.task in (select value from json_each(:tasks))
+  and (:tasks is null or r.task in (select value from json_each(:tasks)))
   and (r.needs is null or not exists (
       select 1 from json_each(r.needs) n where n.value not in (select value from json_each(:offers))))
   and r.ready_at <= :ready_before

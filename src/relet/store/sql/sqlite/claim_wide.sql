@@ -7,7 +7,7 @@ select l.key, r.job_id, r.epoch + 1, r.task, r.seq, r.flags, r.attempt, r.crashe
        j.args, j.options, j.created_at, r.ready_at
 from json_each(:lanes) l cross join relet.ready r left join relet.job j on j.id = r.job_id
 where r.queue = json_extract(l.value, '$[0]') and r.rank = json_extract(l.value, '$[1]') and r.seq > json_extract(l.value, '$[2]')
-  and r.task in (select value from json_each(:tasks))
+  and (:tasks is null or r.task in (select value from json_each(:tasks)))
   and (r.needs is null or not exists (
       select 1 from json_each(r.needs) n where n.value not in (select value from json_each(:offers))))
   and r.ready_at <= :ready_before
